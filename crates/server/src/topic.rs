@@ -71,6 +71,11 @@ pub(crate) fn namespace_of(topic: &str) -> &str {
     path.rsplit_once('/').map_or("", |(namespace, _)| namespace)
 }
 
+/// Returns the tenant of a namespace.
+pub(crate) fn tenant_of(namespace: &str) -> &str {
+    namespace.split_once('/').map_or("", |(tenant, _)| tenant)
+}
+
 /// Returns a request that creates a durable subscription unless it exists. It attaches a consumer,
 /// which the caller must close.
 pub(crate) fn create_subscription(

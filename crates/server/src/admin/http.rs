@@ -28,7 +28,8 @@ use super::access::{self, Peer};
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
 use super::hosts::HostPolicy;
-use super::request::{Request, segments};
+use super::path::segments;
+use super::request::Request;
 use super::response::{HttpError, Result};
 use super::routes;
 use crate::auth::common_name;
@@ -193,7 +194,7 @@ impl Service {
         self.hosts.check(&head, peer.is_tls)?;
         self.admit(peer.address.ip())?;
         access::check_transport(&self.shared.security, peer)?;
-        let path = segments(head.uri.path())?;
+        let path = segments(&head)?;
         let route = routes::find(&Vec::from_iter(path.iter().map(|it| &**it)));
         let required = route.access(&head.method);
         let restricted_to = access::authorize(&self.shared, required, &head, peer).await?;

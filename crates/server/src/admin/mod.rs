@@ -12,6 +12,8 @@ mod handlers;
 mod hosts;
 mod http;
 mod measured;
+mod path;
+mod reader;
 mod request;
 mod response;
 mod route;

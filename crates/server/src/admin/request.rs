@@ -1,4 +1,4 @@
-//! Path segments, query parameters and the body of a request.
+//! The query parameters and the body of a request.
 
 use std::borrow::Cow;
 
@@ -9,6 +9,7 @@ use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
+use super::path::Dialect;
 use super::response::{HttpError, Result};
 
 /// The parts of a request that handlers read. As in Pulsar, unknown parameters are ignored.
@@ -16,6 +17,7 @@ pub(super) struct Request {
     uri: Uri,
     body: Bytes,
     accepts_gzip: bool,
+    dialect: Dialect,
 }
 
 impl Request {
@@ -26,11 +28,16 @@ impl Request {
             uri: head.uri.clone(),
             body,
             accepts_gzip: accepts_gzip(&codings.join(",")),
+            dialect: Dialect::of(head),
         }
     }
 
     pub(super) fn accepts_gzip(&self) -> bool {
         self.accepts_gzip
+    }
+
+    pub(super) fn dialect(&self) -> Dialect {
+        self.dialect
     }
 
     pub(super) fn body(&self) -> &[u8] {
@@ -65,8 +72,12 @@ impl Request {
         })
     }
 
-    /// Returns the other reading of a segment with an unescaped `+`, which Java sends for a space.
+    /// Returns the other reading of a segment with an unescaped `+`, by which an unknown client may
+    /// mean a space.
     pub(super) fn form_decoded(&self, segment: &str) -> Option<String> {
+        if self.dialect != Dialect::Standard {
+            return None;
+        }
         let raw = self
             .uri
             .path()
@@ -92,16 +103,6 @@ fn accepts_gzip(codings: &str) -> bool {
 
 fn decode(text: &str) -> Cow<'_, str> {
     percent_decode_str(text).decode_utf8_lossy()
-}
-
-/// Splits a path into decoded segments, ignoring leading and trailing slashes.
-pub(super) fn segments(path: &str) -> Result<Vec<Cow<'_, str>>> {
-    let segments = path.trim_matches('/').split_terminator('/').map(|segment| {
-        percent_decode_str(segment)
-            .decode_utf8()
-            .map_err(|_| HttpError::invalid(format!("path segment {segment:?} is not valid UTF-8")))
-    });
-    segments.collect()
 }
 
 pub(super) fn number(text: &str) -> Result<u64> {

@@ -11,6 +11,7 @@ use pelton_wire::ServerError;
 use serde::Serialize;
 
 use crate::auth::AuthError;
+use crate::catalog::Outcome;
 use crate::error::Refusal;
 
 /// The body is complete, or [streamed](super::stream).
@@ -37,6 +38,17 @@ pub(super) fn json(value: impl Serialize) -> Response {
         "application/json",
         serde_json::to_vec(&value).expect("map keys are strings"),
     )
+}
+
+/// Responds to a change of `subject` in the catalog.
+pub(super) fn outcome(outcome: Outcome, subject: &str) -> Result {
+    match outcome {
+        Outcome::Done => Ok(no_content()),
+        Outcome::Exists => Err(HttpError::conflict(format!("{subject} exists"))),
+        Outcome::InUse(user) => Err(HttpError::conflict(format!(
+            "{subject} is not empty; delete {user:?} and any others first"
+        ))),
+    }
 }
 
 /// A failed request, sent as `{"reason": ...}`.

@@ -7,11 +7,11 @@ use pelton_wire::Domain;
 
 use super::access::Access;
 use super::context::Context;
-use super::handlers::cluster::CLUSTER;
+use super::handlers::cluster::{CLUSTER, CLUSTER_ALIAS};
 use super::handlers::policies::Scope;
 use super::handlers::{
-    backup, cluster, delete, explain, health, metrics, namespaces, overview, partitions, policies,
-    rates, schemas, stats, subscriptions, topics, trace,
+    backup, cluster, delete, explain, health, messages, metrics, namespaces, overview, partitions,
+    permissions, policies, rates, schemas, stats, subscriptions, tenants, topics, trace,
 };
 use super::response::HttpError;
 use super::route::{Handler, Route, Unsupported, on};
@@ -82,20 +82,26 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
             .post_or_put(rates::set_server)
             .delete(rates::unset_server),
         ["brokers", "configuration"] => route.get(cluster::setting_names),
-        ["brokers", "configuration", "values"] => route.get(cluster::settings),
+        ["brokers", "configuration", "values" | "runtime"] => route.get(cluster::settings),
         ["brokers", "configuration", name] => {
             route.delete(move |cx| cluster::configure(cx, name, None))
         }
         ["brokers", "configuration", name, value] => {
             route.post(move |cx| cluster::configure(cx, name, Some(value)))
         }
-        ["brokers", CLUSTER] => route.get(cluster::brokers),
+        ["brokers"] | ["brokers", CLUSTER | CLUSTER_ALIAS] => route.get(cluster::brokers),
+        ["brokers", "leaderBroker"] => route.get(cluster::leader),
+        ["brokers", "version"] => route.get(cluster::version),
         ["clusters"] => route.get(cluster::list),
-        ["clusters", CLUSTER] => route.get(cluster::get),
-        ["tenants"] => route.get(namespaces::tenants),
-        ["tenants", tenant] => route.get(move |cx| namespaces::tenant(cx, tenant)),
+        ["clusters", CLUSTER | CLUSTER_ALIAS] => route.get(cluster::get),
+        ["tenants"] => route.get(tenants::list),
+        ["tenants", tenant] => route
+            .get(move |cx| tenants::get(cx, tenant))
+            .post(move |cx| tenants::update(cx, tenant))
+            .put(move |cx| tenants::create(cx, tenant))
+            .delete(move |cx| tenants::delete(cx, tenant)),
         ["brokers" | "clusters" | "tenants", ..] => route.fail(unknown(path)),
-        ["namespaces", tenant] => route.get(move |cx| namespaces::list(cx, tenant)),
+        ["namespaces", tenant] => route.get(move |cx| tenants::namespaces(cx, tenant)),
         ["namespaces", tenant, name, ref rest @ ..] => namespace(Namespace { tenant, name }, rest),
         ["schemas", tenant, name, ref rest @ ..] => schema(Namespace { tenant, name }, rest),
         ["persistent", tenant, name, ref rest @ ..] => {
@@ -112,13 +118,30 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
 fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     let route = administered(ns);
     match *path {
+        // No role can be granted a right in a namespace without a name, so this leaves the tenant's
+        // administrators.
+        [] => administered(Namespace { name: "", ..ns })
+            .readable_by(Access::Right(&[Right::Admin], ns))
+            .get(move |cx| namespaces::get(cx, ns))
+            .put(move |cx| namespaces::create(cx, ns))
+            .delete(move |cx| namespaces::delete(cx, ns)),
+        ["clearBacklog"] => route
+            .post(move |cx| namespaces::clear_backlog(cx, ns, None))
+            .untimed(),
+        ["clearBacklog", name] => route
+            .post(move |cx| namespaces::clear_backlog(cx, ns, Some(name)))
+            .untimed(),
+        ["unsubscribe", name] => route
+            .post(move |cx| namespaces::unsubscribe(cx, ns, name))
+            .untimed(),
+        ["unload"] => route.put(move |cx| namespaces::unload(cx, ns)).untimed(),
         ["topics"] => route
             .readable_by(any_right(ns))
             .get(move |cx| namespaces::topics_by_mode(cx, ns)),
-        ["permissions"] => route.get(move |cx| namespaces::permissions(cx, ns)),
+        ["permissions"] => route.get(move |cx| permissions::of_namespace(cx, ns)),
         ["permissions", role] => route
-            .post_or_put(move |cx| namespaces::grant(cx, ns, role))
-            .delete(move |cx| namespaces::revoke(cx, ns, role)),
+            .post_or_put(move |cx| permissions::grant(cx, ns, role))
+            .delete(move |cx| permissions::revoke(cx, ns, role)),
         [name] => policy(
             route,
             move |cx| async move { Scope::namespace(cx, ns) },
@@ -137,6 +160,12 @@ fn schema<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
             .get(on(topic(local), |it| schemas::get(it, None)))
             .post(on(topic(local), schemas::upload))
             .delete(on(topic(local), schemas::delete)),
+        [local, "schemas"] => route.get(on(topic(local), schemas::list)),
+        // These two change nothing.
+        [local, "version"] => Route::new(any_right(ns)).post(on(topic(local), schemas::version)),
+        [local, "compatibility"] => {
+            Route::new(any_right(ns)).post(on(topic(local), schemas::compatibility))
+        }
         [local, "schema", version] => {
             route.get(on(topic(local), move |it| schemas::get(it, Some(version))))
         }
@@ -175,13 +204,24 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
             .put(on(any, partitions::create))
             .delete(on(any, delete::partitions)),
         ["partitioned-stats"] => route.get(on(any, stats::partitioned)),
+        ["partitioned-internalStats"] => route.get(on(any, stats::partitioned_internal)),
+        ["createMissedPartitions"] => route.post(on(any, partitions::create_missed)),
+        ["terminate", "partitions"] => route.post(on(any, partitions::terminate)).untimed(),
+        ["truncate"] => route.delete(on(any, subscriptions::truncate)),
+        ["lastMessageId"] => route.get(on(single, messages::last_id)),
+        ["messageid", time] => route.get(on(single, move |it| messages::id_at(it, time))),
+        ["examinemessage"] => route.get(on(single, messages::examine)),
+        ["ledger", ledger, "entry", entry] => {
+            route.get(on(single, move |it| messages::by_id(it, ledger, entry)))
+        }
+        ["permissions"] => route.get(on(any, permissions::of_topic)),
         ["stats"] => route.get(on(single, stats::get)),
         ["internalStats"] => route.get(on(single, stats::internal)),
         ["terminate"] => route.post(on(single, topics::terminate)),
-        ["unload"] => route.put(on(single, topics::unload)),
+        ["unload"] => route.put(on(any, partitions::unload)).untimed(),
         ["subscriptions"] => route.get(on(any, subscriptions::list)),
         ["all_subscription", "expireMessages", age] => {
-            route.post(on(single, move |it| subscriptions::expire_all(it, age)))
+            route.post(on(any, move |it| subscriptions::expire_all(it, age)))
         }
         ["subscription", name] => {
             let sub = move |cx| async move { Subscription::resolve(any(cx).await?, name).await };
@@ -190,9 +230,12 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
                 .delete(on(sub, delete::subscription))
                 .refuse(REPLICATED)
         }
-        ["subscription", name, ref rest @ ..] => subscription(route, single, name, rest),
+        ["subscription", name, ref rest @ ..] => subscription(route, any, name, rest),
         // Pulsar's form of this path, which cannot name a subscription called "subscription".
-        [name, "dispatchRate"] => subscription(route, single, name, &path[1..]),
+        [name, "dispatchRate"] => subscription(route, any, name, &path[1..]),
+        ["permissions", role] => route
+            .post_or_put(on(any, move |it| permissions::grant_on_topic(it, role)))
+            .delete(on(any, move |it| permissions::revoke_on_topic(it, role))),
         [name] => {
             let scope = move |cx| async move { Scope::topic(any(cx).await?).await };
             policy(route, scope, name).refuse(IS_GLOBAL)
@@ -209,8 +252,13 @@ fn subscription<'a>(
     path: &[&'a str],
 ) -> Route<'a> {
     let sub = move |cx| async move { Subscription::resolve(topic(cx).await?, name).await };
+    let single = move |cx| async move {
+        Subscription::resolve(topic(cx).await?.unpartitioned().await?, name).await
+    };
     match *path {
-        ["explain"] => route.get(on(sub, explain::subscription)),
+        ["position", n] => route.get(on(single, move |it| messages::peek(it, n))),
+        ["expireMessages"] => route.post(on(single, subscriptions::expire_through)),
+        ["explain"] => route.get(on(single, explain::subscription)),
         ["dispatchRate"] => route
             .get(on(sub, rates::get_subscription))
             .post_or_put(on(sub, rates::set_subscription))
@@ -219,7 +267,7 @@ fn subscription<'a>(
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
-        ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
+        ["skip", count] => route.post(on(single, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),
         ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None))),
         ["resetcursor", time] => route.post(on(sub, move |it| subscriptions::seek(it, Some(time)))),
@@ -299,6 +347,9 @@ mod tests {
             ("GET /admin/v2/schemas/a/b/t/schema", any),
             ("POST /admin/v2/schemas/a/b/t/schema", admin),
             ("DELETE /admin/v2/tenants/a", Access::Superuser),
+            ("GET /admin/v2/namespaces/a/b", admin),
+            ("GET /admin/v2/persistent/a/b/t/examinemessage", admin),
+            ("POST /admin/v2/schemas/a/b/t/compatibility", any),
             ("GET /something/new", Access::Superuser),
         ] {
             let (method, path) = request.split_once(" /").unwrap();

@@ -9,7 +9,7 @@ use pelton_wire::Domain;
 
 use super::context::{Context, call, receive};
 use super::response::{self, HttpError, Result};
-use crate::catalog::{Operation, Outcome};
+use crate::catalog::Operation;
 use crate::topic::TopicPath;
 
 /// The unvalidated segments of a namespace. Displays as `tenant/name`.
@@ -72,14 +72,29 @@ impl<'a> Topic<'a> {
 
     /// Returns a message that names the partitions, if the name is only that of a partitioned topic.
     pub(super) async fn partition_hint(&self) -> Result<Option<String>> {
-        let (name, count) = (&self.path.name, self.partition_count().await?);
-        if count == 0 || self.find().await.is_ok() {
+        let (name, count) = (&self.path.name, self.member_count().await?);
+        if count == 0 {
             return Ok(None);
         }
         let [first, last] = [0, count - 1].map(|index| partition::name(name, index));
         Ok(Some(format!(
-            "topic {name:?} has partitions; delete it at its /partitions path, and send other requests to each of {first} to {last}"
+            "topic {name:?} has partitions; delete it at its /partitions path, and send this request to each of {first} to {last}"
         )))
+    }
+
+    /// Like [`Self::partition_count`], but 0 if the name is also that of a plain topic.
+    pub(super) async fn member_count(&self) -> Result<u32> {
+        match self.partition_count().await? {
+            count if count > 0 && self.find().await.is_err() => Ok(count),
+            _ => Ok(0),
+        }
+    }
+
+    /// Returns the partitions, or the topic itself.
+    pub(super) async fn members(&self) -> Result<Vec<Topic<'a>>> {
+        let paths = self.path.or_partitions(self.member_count().await?);
+        let member = |path| Topic { cx: self.cx, path };
+        Ok(paths.into_iter().map(member).collect())
     }
 
     pub(super) async fn find(&self) -> Result<(&'a ShardHandle, FoundTopic)> {
@@ -159,10 +174,8 @@ impl<'a> Topic<'a> {
             Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
             _ => format!("topic {:?}", self.path.name),
         };
-        match receive(self.cx.catalog().operate(self.path.clone(), operation)).await?? {
-            Outcome::Exists => Err(HttpError::conflict(format!("{subject} exists"))),
-            Outcome::Done => Ok(response::no_content()),
-        }
+        let outcome = receive(self.cx.catalog().operate(self.path.clone(), operation)).await??;
+        response::outcome(outcome, &subject)
     }
 }
 
@@ -176,13 +189,42 @@ impl<'a> Subscription<'a> {
     /// A `+` in the name is read as a space if only that subscription exists.
     pub(super) async fn resolve(topic: Topic<'a>, name: &str) -> Result<Subscription<'a>> {
         let mut name = name.to_owned();
-        if let Some(spaced) = topic.cx.request().form_decoded(&name) {
+        if let Some(spaced) = topic.cx.request().form_decoded(&name)
+            && topic.exists().await?
+        {
             let existing = topic.subscription_names().await?;
             if !existing.contains(&name) && existing.contains(&spaced) {
                 name = spaced;
             }
         }
         Ok(Subscription { topic, name })
+    }
+
+    /// Returns the subscription of each partition that has it, or that of the topic itself. Fails with
+    /// 404 if there is none.
+    pub(super) async fn members(&self) -> Result<Vec<Subscription<'a>>> {
+        let mut members = Vec::new();
+        for topic in self.topic.members().await? {
+            let all = topic.stats().await?.subscriptions;
+            if let Some(found) = all.into_iter().find(|it| it.name == self.name) {
+                members.push(Subscription {
+                    topic,
+                    name: found.name,
+                });
+            }
+        }
+        match members.is_empty() {
+            true => Err(self.topic.no_subscription(&self.name)),
+            false => Ok(members),
+        }
+    }
+
+    /// Like [`Self::call`], for each of [`Self::members`] in turn.
+    pub(super) async fn call_each(self, request: impl Fn(TopicId, String) -> Request) -> Result {
+        for member in self.members().await? {
+            member.call(&request).await?;
+        }
+        Ok(response::no_content())
     }
 
     pub(super) async fn stats(&self) -> Result<SubscriptionStats> {

@@ -12,8 +12,11 @@ use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::{Kv, ReplyFrom, Runtime, reply, spawn_named};
 use serde_json::Value;
 
+use super::evolution::Strategy;
 use super::lifecycle::{Operation, Outcome};
 use super::link::LinkClaim;
+use super::namespaces::TenantChange;
+use super::policies::Settings;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::quotas::{QuotaType, Quotas};
 use super::rights::Rights;
@@ -69,8 +72,8 @@ impl Catalog {
         self.published.any_policies.load(Ordering::Acquire)
     }
 
-    /// Returns whether any topic has partitions or an unfinished operation. If not, clients without a
-    /// schema can skip [`Self::admit`].
+    /// Returns whether any topic has partitions or an unfinished operation, or any namespace a policy
+    /// on creating topics. If not, clients without a schema can skip [`Self::admit`].
     pub(crate) fn any_partitioned(&self) -> bool {
         self.published.any_partitioned.load(Ordering::Acquire)
     }
@@ -84,9 +87,14 @@ impl Catalog {
         schema: Option<StoredSchema>,
     ) -> Pending<Option<u64>> {
         self.call(move |worker| {
-            worker.admit(&topic, exists)?;
+            worker.admit_client(&topic, exists)?;
+            let strategy = worker.policies.schema_strategy(&topic);
             schema
-                .map(|schema| worker.schemas.register(&worker.store, &topic, schema))
+                .map(|schema| {
+                    worker
+                        .schemas
+                        .register(&worker.store, &topic, schema, strategy)
+                })
                 .transpose()
         })
     }
@@ -99,8 +107,9 @@ impl Catalog {
         schema: Option<StoredSchema>,
     ) -> Pending<Option<u64>> {
         self.call(move |worker| {
-            worker.admit(&topic, exists)?;
-            schema.map_or(Ok(None), |schema| worker.schemas.check(&topic, &schema))
+            worker.admit_client(&topic, exists)?;
+            let strategy = worker.policies.schema_strategy(&topic);
+            schema.map_or(Ok(None), |it| worker.schemas.check(&topic, &it, strategy))
         })
     }
 
@@ -110,7 +119,31 @@ impl Catalog {
             if worker.partitions.count(&topic.name) == 0 {
                 check_name(Resource::Topic, &topic.name)?;
             }
-            worker.schemas.register(&worker.store, &topic, schema)
+            let strategy = worker.policies.schema_strategy(&topic);
+            worker
+                .schemas
+                .register(&worker.store, &topic, schema, strategy)
+        })
+    }
+
+    /// Returns the topic's strategy, and what registering a schema would find: its version, `None` if
+    /// it is new, or a refusal.
+    pub(crate) fn try_schema(
+        &self,
+        topic: TopicPath,
+        schema: StoredSchema,
+    ) -> Pending<(Strategy, Result<Option<u64>, Refusal>)> {
+        self.call(move |worker| {
+            let strategy = worker.policies.schema_strategy(&topic);
+            Ok((strategy, worker.schemas.check(&topic, &schema, strategy)))
+        })
+    }
+
+    /// Returns the versions of a topic's schema since its last deletion, newest first.
+    pub(crate) fn schemas(&self, topic: TopicPath) -> Pending<Vec<(u64, StoredSchema)>> {
+        self.call(move |worker| {
+            let versions = worker.schemas.live(&topic.parent);
+            Ok(versions.map(|(n, schema)| (n, schema.clone())).collect())
         })
     }
 
@@ -136,7 +169,8 @@ impl Catalog {
         self.call(move |worker| Ok(worker.partitions.count(&topic.name)))
     }
 
-    /// Creates a missing topic with `count` partitions, and returns the count that the topic has.
+    /// Creates a missing topic with `count` partitions, unless its namespace sets another count. Returns
+    /// the count that the topic has.
     pub(crate) fn auto_partition(&self, topic: TopicPath, count: u32) -> Pending<u32> {
         self.call(move |worker| worker.auto_partition(&topic, count))
     }
@@ -177,7 +211,9 @@ impl Catalog {
                 worker.check_dead_letter(&scope, policy)?;
             }
             worker.announce_policies();
-            worker.policies.set(&worker.store, &scope, field, value)
+            let result = worker.policies.set(&worker.store, &scope, field, value);
+            worker.update_admission();
+            result
         })
     }
 
@@ -215,19 +251,33 @@ impl Catalog {
         self.call(move |worker| worker.policies.set_unacked_limit(&worker.store, limit))
     }
 
-    /// Replaces a role's rights in a namespace.
+    /// Replaces a role's rights in a namespace or topic.
     pub(crate) fn grant(
         &self,
-        namespace: String,
+        scope: String,
         role: String,
         rights: BTreeSet<Right>,
     ) -> Pending<()> {
         self.call(move |worker| {
-            let mut updated = Rights::clone(&worker.published.rights.load());
-            updated.grant(&worker.store, &namespace, role, rights)?;
-            worker.published.rights.store(Arc::new(updated));
-            Ok(())
+            worker.change_rights(|all, store| all.grant(store, &scope, role, rights))
         })
+    }
+
+    /// Returns the namespaces that exist even without topics.
+    pub(crate) fn stored_namespaces(&self) -> Pending<BTreeSet<String>> {
+        self.call(|worker| Ok(worker.stored_namespaces()))
+    }
+
+    pub(crate) fn change_tenant(&self, name: String, change: TenantChange) -> Pending<Outcome> {
+        self.call(move |worker| worker.change_tenant(&name, change))
+    }
+
+    pub(crate) fn create_namespace(&self, name: String, settings: Settings) -> Pending<Outcome> {
+        self.call(move |worker| worker.create_namespace(&name, settings))
+    }
+
+    pub(crate) fn delete_namespace(&self, name: String) -> Pending<Outcome> {
+        self.call(move |worker| worker.delete_namespace(&name))
     }
 
     pub(super) fn call<T: Send + 'static>(

@@ -24,13 +24,13 @@ impl Worker {
         let had_partitions = self.partitions.count(&topic.parent) > 0;
         self.count_partitions(&topic.parent)?;
         if self.partitions.count(&topic.name) == 0 {
-            self.policies.remove(&self.store, &topic.name)?;
+            self.remove_scope(&topic.name)?;
         }
         if self.partitions.count(&topic.parent) > 0 {
             return Ok(());
         }
         if had_partitions {
-            self.policies.remove(&self.store, &topic.parent)?;
+            self.remove_scope(&topic.parent)?;
         }
         self.purge_unused_schemas(topic)
     }

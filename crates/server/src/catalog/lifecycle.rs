@@ -14,6 +14,7 @@ use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
 use serde_json::Value;
 
+use super::auto_creation::AutoCreation;
 use super::intents::Intent;
 use super::library::is_library_partition;
 use super::policies::is_dead_letter_target;
@@ -46,8 +47,10 @@ pub(crate) enum Operation {
         name: String,
         fences: Vec<Claim>,
     },
-    /// Acks the oldest part of the backlog of each subscription.
+    /// Acks the oldest part of the backlog of each subscription, on all `partitions` or with 0 on the
+    /// topic itself.
     Skip {
+        partitions: u32,
         subscriptions: Vec<String>,
         to: SkipTo,
     },
@@ -55,12 +58,14 @@ pub(crate) enum Operation {
     Resume,
 }
 
-/// The result of an [`Operation`] that was not refused.
+/// The result of a change that was not refused.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Done,
-    /// The topic or subscription to be created already exists.
+    /// What was to be created already exists.
     Exists,
+    /// The tenant or namespace to be deleted contains this namespace or topic.
+    InUse(String),
 }
 
 impl Worker {
@@ -74,8 +79,14 @@ impl Worker {
         let count = self.partitions.count(&topic.name);
         match operation {
             Operation::Resume => Ok(Outcome::Done),
-            Operation::Skip { subscriptions, to } => {
-                let targets = self.shards.plan_skip(topic, subscriptions, to)?;
+            Operation::Skip {
+                partitions,
+                subscriptions,
+                to,
+            } => {
+                let targets = self
+                    .shards
+                    .plan_skip(topic, partitions, &subscriptions, to)?;
                 if targets.is_empty() {
                     return Ok(Outcome::Done);
                 }
@@ -121,7 +132,7 @@ impl Worker {
                 if partitions == 0 && !self.shards.exists(topic)? {
                     return Err(no_topic(topic));
                 }
-                let has_records = self.policies.has(&topic.name) || self.schemas.has(&topic.parent);
+                let has_records = self.has_scope(&topic.name) || self.schemas.has(&topic.parent);
                 if partitions == 0 && !force && !has_records && !self.partitions.contains(topic) {
                     // A single step needs no intent, and so no extra space on a full disk.
                     return self
@@ -167,8 +178,11 @@ impl Worker {
         }
     }
 
-    /// Creates a topic with the default partition count, unless it exists or cannot have partitions.
+    /// Creates a topic with the partition count of its namespace or else `count`, unless it exists or
+    /// cannot have that many partitions.
     pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Result<u32, Refusal> {
+        let policy = self.policies.auto_creation(topic);
+        let count = policy.map_or(count, |it| it.partitions());
         // A consumer may open a dead-letter topic before the policy that feeds it is set.
         if !topic.has_dead_letter_suffix() && self.check_growth(topic, count).is_ok() {
             self.operate(topic, Operation::CreatePartitioned(count))?;
@@ -176,8 +190,17 @@ impl Worker {
         Ok(self.partitions.count(&topic.name))
     }
 
-    /// Checks that clients may attach to `topic`, which exists or may be created if `exists` is set.
-    pub(super) fn admit(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+    /// Checks that a client may attach to `topic`, which exists or may be created if `exists` is set.
+    pub(super) fn admit_client(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+        self.admit(topic, exists)?;
+        let policy = self.policies.auto_creation(topic);
+        if policy.is_some_and(|it| !it.is_allowed()) && !self.shards.exists(topic)? {
+            return Err(AutoCreation::refusal(topic));
+        }
+        Ok(())
+    }
+
+    fn admit(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         check_name(Resource::Topic, &topic.name)?;
         for name in [&topic.name, &topic.parent] {
             let is_blocked = match self.intents.get(name) {
@@ -344,18 +367,18 @@ impl Worker {
         partitions: u32,
         keep_schema: bool,
     ) -> Result<(), Refusal> {
-        let (store, topics) = (&self.store, topic.or_partitions(partitions));
+        let topics = topic.or_partitions(partitions);
         if self.shards.delete(&topics).is_err() {
             // A producer that waits for backlog space cannot close until the subscriptions are gone.
             self.shards.unsubscribe(&topics, |_| true)?;
             self.shards.delete(&topics)?;
         }
         if partitions > 0 {
-            self.partitions.remove(store, topic)?;
+            self.partitions.remove(&self.store, topic)?;
         }
         for deleted in topics.iter().chain([topic]) {
             if self.partitions.count(&deleted.name) == 0 {
-                self.policies.remove(store, &deleted.name)?;
+                self.remove_scope(&deleted.name)?;
             }
         }
         if self.partitions.count(&topic.parent) > 0 {

@@ -1,13 +1,16 @@
-//! Server metadata: partition counts, schemas, policies and permissions.
+//! Server metadata: tenants, namespaces, partition counts, schemas, policies and permissions.
 //!
 //! One thread, the [`Worker`], owns the metadata, so changes are serialized and no shard waits for the
 //! disk. Other threads reach it through the [`Catalog`] handle.
 
+mod auto_creation;
+mod evolution;
 mod handle;
 mod intents;
 mod library;
 mod lifecycle;
 mod link;
+mod namespaces;
 mod partitions;
 mod policies;
 mod policy_fields;
@@ -28,12 +31,16 @@ use crossbeam_channel::{Receiver, never, select, tick};
 use pelton_shard::Runtime;
 use pelton_shard::broker::storage::Durability;
 
+pub(crate) use evolution::STRATEGY_POLICY;
 pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use link::{Link, LinkClaim};
+pub(crate) use namespaces::TenantChange;
 pub use partitions::PARTITIONS_MAX;
+pub(crate) use policies::Settings;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
+pub(crate) use rights::Tenant;
 pub(crate) use schemas::{StoredSchema, VersionedSchema};
 
 use crate::error::Refusal;
@@ -117,10 +124,35 @@ impl Worker {
     }
 
     fn update_admission(&self) {
-        let is_needed = self.partitions.any() || !self.intents.is_empty();
+        let is_needed =
+            self.partitions.any() || !self.intents.is_empty() || self.policies.any_auto_creation();
         self.published
             .any_partitioned
             .store(is_needed, Ordering::Release);
+    }
+
+    fn change_rights(
+        &self,
+        change: impl FnOnce(&mut Rights, &Store) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        let mut rights = Rights::clone(&self.published.rights.load());
+        change(&mut rights, &self.store)?;
+        self.published.rights.store(Arc::new(rights));
+        Ok(())
+    }
+
+    /// Returns whether a namespace or topic has policies or permissions of its own.
+    fn has_scope(&self, scope: &str) -> bool {
+        self.policies.has(scope) || self.published.rights.load().has_grants(scope)
+    }
+
+    /// Removes the policies and permissions of a deleted namespace or topic, so that a new one of that
+    /// name does not get them.
+    fn remove_scope(&mut self, scope: &str) -> Result<(), Refusal> {
+        if self.published.rights.load().has_grants(scope) {
+            self.change_rights(|rights, store| rights.put(store, scope, Default::default()))?;
+        }
+        self.policies.remove(&self.store, scope)
     }
 
     /// Must precede a policy change, so that a topic created while the change is applied to the

@@ -11,8 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Request};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
+use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::policy_fields::{DEAD_LETTER_POLICY, POLICY_FIELDS, PolicyField};
 use super::quotas::{QUOTA_POLICY, QuotaType, Quotas};
 use super::shards::Shards;
@@ -28,9 +31,38 @@ const UNACKED_KEY: &str = "maxUnackedMessagesPerBroker";
 /// Values by field name. `None` marks a field that was unset, whose old value topics may still have.
 type Values = BTreeMap<String, Option<Value>>;
 
+/// The policies of a new namespace.
+#[derive(Debug, Default)]
+pub(crate) struct Settings(Values);
+
+impl Settings {
+    /// Validates and adds a value. That of a backlog quota is a map by type.
+    pub(crate) fn set(
+        &mut self,
+        namespace: &str,
+        field: &PolicyField,
+        value: Value,
+    ) -> Result<(), Refusal> {
+        let value = match field.name() {
+            QUOTA_POLICY => json!(Quotas::parse_map(value)?),
+            _ => field.normalize(value, namespace)?,
+        };
+        if !value.is_null() {
+            self.0.insert(field.name().to_owned(), Some(value));
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
 /// Policies by scope, which is a namespace (`tenant/name`) or a full topic name.
 pub(super) struct Policies {
     scopes: BTreeMap<String, Values>,
+    /// Whether any namespace has ever set how topics are created.
+    any_auto_creation: bool,
     /// The server-wide limit, in messages.
     unacked_limit: Option<u64>,
     /// Scopes with a stored change that has not reached all of their topics, and the changed fields.
@@ -40,8 +72,12 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn load(snapshot: &Snapshot, shards: Shards) -> io::Result<Policies> {
+        let scopes: BTreeMap<String, Values> = snapshot.table(TABLE)?;
         Ok(Policies {
-            scopes: snapshot.table(TABLE)?,
+            any_auto_creation: scopes
+                .values()
+                .any(|it| it.contains_key(AUTO_CREATION_POLICY)),
+            scopes,
             unacked_limit: snapshot.table(CONFIG_TABLE)?.remove(UNACKED_KEY),
             pending: BTreeMap::new(),
             shards,
@@ -49,7 +85,43 @@ impl Policies {
     }
 
     pub(super) fn any(&self) -> bool {
-        !self.scopes.is_empty()
+        self.scopes.values().any(|values| !values.is_empty())
+    }
+
+    pub(super) fn any_auto_creation(&self) -> bool {
+        self.any_auto_creation
+    }
+
+    pub(super) fn scopes(&self) -> impl Iterator<Item = &String> {
+        self.scopes.keys()
+    }
+
+    pub(super) fn auto_creation(&self, topic: &TopicPath) -> Option<AutoCreation> {
+        self.nearest(&[topic.namespace()], AUTO_CREATION_POLICY)
+    }
+
+    /// Partitions share their schemas, and so their strategy.
+    pub(super) fn schema_strategy(&self, topic: &TopicPath) -> Strategy {
+        let strategy = self.nearest(&[&topic.parent, topic.namespace()], STRATEGY_POLICY);
+        strategy.unwrap_or_default()
+    }
+
+    fn nearest<T: DeserializeOwned>(&self, scopes: &[&str], name: &str) -> Option<T> {
+        let value = |scope: &&str| self.scopes.get(*scope)?.get(name)?.as_ref();
+        T::deserialize(scopes.iter().find_map(value)?).ok()
+    }
+
+    /// Stores the record of a new namespace.
+    pub(super) fn create(
+        &mut self,
+        store: &Store,
+        namespace: &str,
+        Settings(values): Settings,
+    ) -> Result<(), Refusal> {
+        self.store_scope(store, namespace, values)?;
+        // A client may have created a topic in it meanwhile.
+        self.pending.entry(namespace.to_owned()).or_default();
+        self.apply_pending().map_err(|refusal| unfinished(&refusal))
     }
 
     pub(super) fn has(&self, scope: &str) -> bool {
@@ -82,9 +154,21 @@ impl Policies {
             .contains("://")
             .then(|| TopicPath::parse(scope))
             .transpose()?;
+        let misplaced = match (field.name(), topic.as_ref().filter(|_| value.is_some())) {
+            (AUTO_CREATION_POLICY, Some(_)) => Some("a namespace"),
+            (STRATEGY_POLICY, Some(it)) => it.partition.map(|_| "the whole topic"),
+            _ => None,
+        };
+        if let Some(place) = misplaced {
+            return Err(Refusal::not_allowed(format!(
+                "set {} on {place}",
+                field.name()
+            )));
+        }
         let namespace = topic.as_ref().map_or(scope, TopicPath::namespace);
         let value = value.map(|value| field.normalize(value, namespace));
-        self.put(store, scope, field.name(), value.transpose()?)
+        let value = value.transpose()?.filter(|value| !value.is_null());
+        self.put(store, scope, field.name(), value)
     }
 
     /// Replaces one type of backlog quota, or both.
@@ -132,13 +216,19 @@ impl Policies {
     ) -> Result<(), Refusal> {
         let mut values = self.scopes.get(scope).cloned().unwrap_or_default();
         values.insert(name.to_owned(), value);
-        store.put(TABLE, scope, &values)?;
-        self.scopes.insert(scope.to_owned(), values);
+        self.store_scope(store, scope, values)?;
         self.pending
             .entry(scope.to_owned())
             .or_default()
             .insert(name);
         self.apply_pending().map_err(|refusal| unfinished(&refusal))
+    }
+
+    fn store_scope(&mut self, store: &Store, scope: &str, values: Values) -> Result<(), Refusal> {
+        store.put(TABLE, scope, &values)?;
+        self.any_auto_creation |= values.contains_key(AUTO_CREATION_POLICY);
+        self.scopes.insert(scope.to_owned(), values);
+        Ok(())
     }
 
     /// Applies stored changes to the topics of their scopes.
@@ -188,11 +278,11 @@ impl Policies {
             .map(drop)
     }
 
-    /// Removes a deleted topic's policies, so that a new topic of that name does not get them.
-    pub(super) fn remove(&mut self, store: &Store, topic: &str) -> Result<(), Refusal> {
-        if self.scopes.contains_key(topic) {
-            store.remove(TABLE, [topic])?;
-            self.scopes.remove(topic);
+    /// Removes the record of a deleted topic or namespace.
+    pub(super) fn remove(&mut self, store: &Store, scope: &str) -> Result<(), Refusal> {
+        if self.scopes.contains_key(scope) {
+            store.remove(TABLE, [scope])?;
+            self.scopes.remove(scope);
         }
         Ok(())
     }

@@ -1,13 +1,15 @@
 //! The policy fields that operators can set.
 //!
 //! An entry in [`POLICY_FIELDS`] gives a field of [`Policy`] its routes on namespaces and topics,
-//! persistence and inheritance.
+//! persistence and inheritance. So does an entry for a policy that the catalog enforces itself.
 
 use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Resource, check_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
+use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::quotas::{QUOTA_MAP, QUOTA_POLICY};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -28,6 +30,24 @@ pub(crate) struct PolicyField {
     aliases: &'static [&'static str],
     get: fn(&Policy) -> Value,
     set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
+    /// Validates a field that is not part of [`Policy`]. For such a field, `get` returns the default.
+    normalize: Option<Normalize>,
+}
+
+type Normalize = fn(Value) -> Result<Value, String>;
+
+const fn catalog_field(
+    name: &'static str,
+    default: fn(&Policy) -> Value,
+    normalize: Normalize,
+) -> PolicyField {
+    PolicyField {
+        name,
+        aliases: &[],
+        get: default,
+        set: |_, _| Ok(()),
+        normalize: Some(normalize),
+    }
 }
 
 macro_rules! field {
@@ -37,6 +57,7 @@ macro_rules! field {
             aliases: &[$($alias),*],
             get: |policy| json!(policy.$field),
             set: |policy, value| put(&mut policy.$field, value),
+            normalize: None,
         }
     };
 }
@@ -79,7 +100,9 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("keySharedLookAheadMsgInReplayThresholdPerSubscription", key_shared_look_ahead_msg_in_replay_threshold_per_subscription),
     field!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
     field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
-    PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery },
+    PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery, normalize: None },
+    catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize),
+    catalog_field(AUTO_CREATION_POLICY, |_| Value::Null, AutoCreation::normalize),
 ];
 
 fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
@@ -99,6 +122,8 @@ fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_j
     #[serde(deny_unknown_fields, rename_all = "camelCase")]
     struct DelayedDelivery {
         active: Option<bool>,
+        /// Go's admin client uses the alias.
+        #[serde(alias = "maxDelayInMillis")]
         max_delivery_delay_in_millis: Option<u64>,
         /// Sent by Pulsar's tools. Ignored, because delivery does not run on ticks.
         #[serde(rename = "tickTime")]
@@ -120,6 +145,11 @@ impl PolicyField {
 
     pub(crate) fn name(&self) -> &'static str {
         self.name
+    }
+
+    /// Returns whether the shards hold this field as part of a topic's [`Policy`].
+    pub(crate) fn is_on_shards(&self) -> bool {
+        self.normalize.is_none()
     }
 
     /// Returns whether this sets the field of [`Policy`] that has the JSON name `key`.
@@ -144,10 +174,14 @@ impl PolicyField {
         policy.check().map_err(|reason| self.invalid(reason))
     }
 
-    /// Validates a value for a namespace or one of its topics, and fills in its defaults.
+    /// Validates a value for a namespace or one of its topics, and fills in its defaults. A null
+    /// result unsets the field.
     pub(super) fn normalize(&self, value: Value, namespace: &str) -> Result<Value, Refusal> {
         if value.is_null() {
             return Err(self.invalid("null is not allowed; use DELETE to unset it"));
+        }
+        if let Some(normalize) = self.normalize {
+            return normalize(value).map_err(|reason| self.invalid(&reason));
         }
         let mut policy = Policy::default();
         self.put(&mut policy, value)?;

@@ -1,54 +1,132 @@
-//! Access rights of roles, by namespace.
+//! Access rights of roles, by tenant, namespace and topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use super::store::{Snapshot, Store};
 use crate::auth::Right;
 use crate::error::Refusal;
+use crate::topic::{TopicPath, tenant_of};
 
 const TABLE: &str = "permissions";
+const TENANT_TABLE: &str = "tenant";
 
 /// Rights by role.
 pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 
-/// Grants by namespace (`tenant/name`).
+/// The record of a tenant, in Pulsar's JSON form.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Tenant {
+    /// These roles have every right in the tenant's namespaces.
+    pub(crate) admin_roles: BTreeSet<String>,
+    pub(crate) allowed_clusters: BTreeSet<String>,
+}
+
+/// Everything that gives a role a right. A scope is a namespace (`tenant/name`) or a full topic name.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rights(BTreeMap<String, Grants>);
+pub(crate) struct Rights {
+    scopes: BTreeMap<String, Grants>,
+    tenants: BTreeMap<String, Tenant>,
+}
 
 impl Rights {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Rights> {
-        snapshot.table(TABLE).map(Rights)
+        Ok(Rights {
+            scopes: snapshot.table(TABLE)?,
+            tenants: snapshot.table(TENANT_TABLE)?,
+        })
     }
 
-    /// Whether a role has at least one of the rights.
-    pub(crate) fn has(&self, role: &str, any_of: &[Right], namespace: &str) -> bool {
-        let granted = self.0.get(namespace).and_then(|roles| roles.get(role));
-        granted.is_some_and(|rights| any_of.iter().any(|right| rights.contains(right)))
+    /// Whether a role has at least one of the rights in a scope or in one that encloses it.
+    pub(crate) fn has(&self, role: &str, any_of: &[Right], scope: &str) -> bool {
+        let is_granted = |scope: &str| {
+            let granted = self.scopes.get(scope).and_then(|roles| roles.get(role));
+            granted.is_some_and(|rights| any_of.iter().any(|right| rights.contains(right)))
+        };
+        if scope.contains("://") {
+            return TopicPath::parse(scope).is_ok_and(|it| {
+                self.has(role, any_of, it.namespace())
+                    || is_granted(scope)
+                    || is_granted(&it.parent)
+            });
+        }
+        let tenant = self.tenant(tenant_of(scope));
+        is_granted(scope) || tenant.is_some_and(|it| it.admin_roles.contains(role))
     }
 
-    pub(crate) fn grants(&self, namespace: &str) -> Grants {
-        self.0.get(namespace).cloned().unwrap_or_default()
+    /// Returns the grants of the scope itself.
+    pub(crate) fn grants(&self, scope: &str) -> Grants {
+        self.scopes.get(scope).cloned().unwrap_or_default()
     }
 
-    /// Replaces a role's rights in a namespace. An empty set revokes them all.
+    pub(super) fn has_grants(&self, scope: &str) -> bool {
+        self.scopes.contains_key(scope)
+    }
+
+    /// Returns the scopes that have grants.
+    pub(crate) fn scopes(&self) -> impl Iterator<Item = &String> {
+        self.scopes.keys()
+    }
+
+    pub(crate) fn tenant(&self, name: &str) -> Option<&Tenant> {
+        self.tenants.get(name)
+    }
+
+    /// Returns the tenants that have a record.
+    pub(crate) fn tenants(&self) -> impl Iterator<Item = &String> {
+        self.tenants.keys()
+    }
+
+    /// Replaces or removes a tenant's record.
+    pub(super) fn set_tenant(
+        &mut self,
+        store: &Store,
+        name: &str,
+        tenant: Option<Tenant>,
+    ) -> Result<(), Refusal> {
+        if let Some(tenant) = tenant {
+            store.put(TENANT_TABLE, name, &tenant)?;
+            self.tenants.insert(name.to_owned(), tenant);
+        } else {
+            store.remove(TENANT_TABLE, [name])?;
+            self.tenants.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Replaces a role's rights in a scope. An empty set revokes them all.
     pub(super) fn grant(
         &mut self,
         store: &Store,
-        namespace: &str,
+        scope: &str,
         role: String,
         rights: BTreeSet<Right>,
     ) -> Result<(), Refusal> {
-        let mut granted = self.grants(namespace);
+        let mut grants = self.grants(scope);
         match rights.is_empty() {
-            true => granted.remove(&role),
-            false => granted.insert(role, rights),
+            true => grants.remove(&role),
+            false => grants.insert(role, rights),
         };
-        match granted.is_empty() {
-            true => store.remove(TABLE, [namespace])?,
-            false => store.put(TABLE, namespace, &granted)?,
+        self.put(store, scope, grants)
+    }
+
+    /// Replaces all grants of a scope.
+    pub(super) fn put(
+        &mut self,
+        store: &Store,
+        scope: &str,
+        grants: Grants,
+    ) -> Result<(), Refusal> {
+        if grants.is_empty() {
+            store.remove(TABLE, [scope])?;
+            self.scopes.remove(scope);
+        } else {
+            store.put(TABLE, scope, &grants)?;
+            self.scopes.insert(scope.to_owned(), grants);
         }
-        self.0.insert(namespace.to_owned(), granted);
         Ok(())
     }
 }

@@ -1,14 +1,16 @@
 //! Schema versions of topics.
 //!
-//! Versions count from 0. An identical definition keeps its version, and a different type is
-//! rejected. A new definition of the same type is accepted without an evolution check.
+//! Versions count from 0. An identical definition keeps its version, and the topic's [`Strategy`]
+//! decides on a new one.
 
 use std::collections::BTreeMap;
 use std::io;
 
 use pelton_wire::{Schema, SchemaType, ServerError};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
+use super::evolution::{Definition, Strategy};
 use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -48,6 +50,10 @@ impl StoredSchema {
     pub(crate) fn schema_type(&self) -> SchemaType {
         SchemaType::from_number(self.type_number).unwrap_or_default()
     }
+
+    fn definition(&self) -> Definition<'_> {
+        (self.schema_type(), &self.data)
+    }
 }
 
 /// All versions of all topics, in order. `None` marks a deletion: earlier versions no longer constrain
@@ -70,24 +76,42 @@ impl Schemas {
         self.0.contains_key(topic)
     }
 
+    pub(super) fn topics(&self) -> impl Iterator<Item = &String> {
+        self.0.keys()
+    }
+
+    /// Returns the version of a schema, unless it is new.
+    fn version_of(
+        &self,
+        path: &TopicPath,
+        schema: &StoredSchema,
+        strategy: Strategy,
+    ) -> Option<u64> {
+        // A strategy must not refuse a definition for its layout alone.
+        let json = |it: &StoredSchema| serde_json::from_slice::<Value>(&it.data).ok();
+        let parsed = json(schema).filter(|_| strategy != Strategy::Undefined);
+        let is_same = |old: &StoredSchema| {
+            old.type_number == schema.type_number
+                && (old.data == schema.data || (parsed.is_some() && json(old) == parsed))
+        };
+        let found = self.live(&path.parent).find(|(_, old)| is_same(old));
+        found.map(|(version, _)| version)
+    }
+
     /// Checks that a schema is compatible, and returns its version if it is already registered.
     pub(super) fn check(
         &self,
         path: &TopicPath,
         schema: &StoredSchema,
+        strategy: Strategy,
     ) -> Result<Option<u64>, Refusal> {
-        let versions = self.versions(&path.parent).iter().enumerate().rev();
-        for (version, old) in versions.map_while(|(version, old)| Some((version, old.as_ref()?))) {
-            if old.type_number != schema.type_number {
-                let (current, requested) = (old.schema_type(), schema.schema_type());
-                let text = format!("the topic has a schema of type {current:?}, not {requested:?}");
-                return Err(Refusal::new(ServerError::IncompatibleSchema, text));
-            }
-            if old.data == schema.data {
-                return Ok(Some(version as u64));
-            }
+        let version = self.version_of(path, schema, strategy);
+        if version.is_none() {
+            let earlier = self.live(&path.parent).map(|(n, it)| (n, it.definition()));
+            (strategy.check(schema.definition(), earlier))
+                .map_err(|text| Refusal::new(ServerError::IncompatibleSchema, text))?;
         }
-        Ok(None)
+        Ok(version)
     }
 
     /// Returns the version of a schema, registering it if it is new.
@@ -96,11 +120,18 @@ impl Schemas {
         store: &Store,
         path: &TopicPath,
         schema: StoredSchema,
+        strategy: Strategy,
     ) -> Result<u64, Refusal> {
-        match self.check(path, &schema)? {
+        match self.check(path, &schema, strategy)? {
             Some(version) => Ok(version),
             None => self.append(store, &path.parent, Some(schema)),
         }
+    }
+
+    /// Returns the versions since the last deletion, newest first.
+    pub(super) fn live(&self, topic: &str) -> impl Iterator<Item = (u64, &StoredSchema)> {
+        let versions = self.versions(topic).iter().enumerate().rev();
+        versions.map_while(|(version, schema)| Some((version as u64, schema.as_ref()?)))
     }
 
     /// Deletes the current schema, and returns its version if there was one.
@@ -179,7 +210,7 @@ mod tests {
         let topic = TopicPath::parse("t-partition-1").unwrap();
         let register = |schemas: &mut Schemas, data| {
             let schema = schema(SchemaType::String, data);
-            schemas.register(&store, &topic, schema)
+            schemas.register(&store, &topic, schema, Strategy::Undefined)
         };
         let mut schemas = Schemas::default();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
@@ -187,7 +218,12 @@ mod tests {
         let mut schemas = Schemas::load(&store.snapshot().unwrap()).unwrap();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
         assert_eq!(register(&mut schemas, "c"), Ok(2));
-        let refused = schemas.register(&store, &topic, schema(SchemaType::Bool, "a"));
+        let refused = schemas.register(
+            &store,
+            &topic,
+            schema(SchemaType::Bool, "a"),
+            Strategy::Undefined,
+        );
         let code = refused.map_err(|refusal| refusal.code);
         assert_eq!(code, Err(ServerError::IncompatibleSchema));
         // All partitions have the schemas of their topic.

@@ -14,17 +14,37 @@ use crate::topic::TopicPath;
 /// The last entry that a subscription skips.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Target {
+    /// Set if the operation covers all partitions of its topic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partition: Option<u32>,
     subscription: String,
     ledger: u64,
     entry: u64,
 }
 
 impl Shards {
-    /// Resolves `to` for each subscription that has something to skip. Changes nothing.
+    /// Resolves `to` for each subscription that has something to skip, on all `partitions` or with 0
+    /// on the topic itself. Changes nothing.
     pub(super) fn plan_skip(
         &self,
         path: &TopicPath,
-        subscriptions: Vec<String>,
+        partitions: u32,
+        subscriptions: &[String],
+        to: SkipTo,
+    ) -> Result<Vec<Target>, Refusal> {
+        let mut targets = Vec::new();
+        for (index, path) in (0..).zip(path.or_partitions(partitions)) {
+            let partition = (partitions > 0).then_some(index);
+            targets.extend(self.plan_one(&path, partition, subscriptions, to)?);
+        }
+        Ok(targets)
+    }
+
+    fn plan_one(
+        &self,
+        path: &TopicPath,
+        partition: Option<u32>,
+        subscriptions: &[String],
         to: SkipTo,
     ) -> Result<Vec<Target>, Refusal> {
         let mut targets = Vec::new();
@@ -45,7 +65,8 @@ impl Shards {
                 }
             }
             targets.extend(after.map(|Position { ledger, entry }| Target {
-                subscription,
+                partition,
+                subscription: subscription.clone(),
                 ledger,
                 entry,
             }));
@@ -55,6 +76,16 @@ impl Shards {
 
     /// Acks through each target, and waits until that is durable.
     pub(super) fn skip(&self, path: &TopicPath, targets: &[Target]) -> Result<(), Refusal> {
+        for targets in targets.chunk_by(|a, b| a.partition == b.partition) {
+            match targets[0].partition {
+                Some(index) => self.skip_one(&path.partitions(index..index + 1)[0], targets)?,
+                None => self.skip_one(path, targets)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn skip_one(&self, path: &TopicPath, targets: &[Target]) -> Result<(), Refusal> {
         let Some(topic) = self.id_of(path)? else {
             return Ok(());
         };
@@ -62,6 +93,7 @@ impl Shards {
             ref subscription,
             ledger,
             entry,
+            ..
         } in targets
         {
             let to = SkipTo::Through(Position { ledger, entry });

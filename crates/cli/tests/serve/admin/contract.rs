@@ -23,7 +23,7 @@ fn a_wrong_method_gets_405_with_allow() {
         ),
         (
             "GET, HEAD",
-            "@clusters @clusters/pelton @tenants @tenants/a @namespaces/a @persistent/a/b",
+            "@clusters @clusters/pelton @tenants @brokers/version @namespaces/a @persistent/a/b",
         ),
         (
             "GET, HEAD",
@@ -36,9 +36,10 @@ fn a_wrong_method_gets_405_with_allow() {
         ("GET, HEAD, POST, DELETE", "@schemas/a/b/t/schema"),
         (
             "GET, HEAD, POST, PUT, DELETE",
-            "#/partitions #/retention #/s/dispatchRate @brokers/dispatchRate",
+            "@tenants/a #/partitions #/retention #/s/dispatchRate @brokers/dispatchRate",
         ),
         ("POST, PUT, DELETE", "@namespaces/a/b/permissions/r"),
+        ("GET, HEAD, PUT, DELETE", "@namespaces/a/b"),
         ("PUT, DELETE", "# $"),
         ("PUT", "#/unload"),
         (

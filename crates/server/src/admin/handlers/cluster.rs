@@ -11,6 +11,9 @@ use crate::admin::response::{self, HttpError, Result};
 /// The name of the only cluster.
 pub(in crate::admin) const CLUSTER: &str = "pelton";
 
+/// What scripts for a single Pulsar broker call its cluster.
+pub(in crate::admin) const CLUSTER_ALIAS: &str = "standalone";
+
 /// The only dynamic setting.
 const UNACKED_LIMIT: &str = "maxUnackedMessagesPerBroker";
 
@@ -24,9 +27,33 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
 }
 
 pub(in crate::admin) async fn brokers(cx: &Context) -> Result {
+    Ok(response::json(broker_id(cx).as_slice()))
+}
+
+pub(in crate::admin) async fn leader(cx: &Context) -> Result {
+    let url = cx.shared().urls.first();
+    Ok(response::json(
+        json!({ "brokerId": broker_id(cx), "serviceUrl": url }),
+    ))
+}
+
+pub(in crate::admin) async fn version(_: &Context) -> Result {
+    Ok(response::text("text/plain", env!("CARGO_PKG_VERSION")))
+}
+
+/// Refuses the name of any other cluster.
+pub(super) fn check_name(name: &str) -> Result<()> {
+    match name {
+        CLUSTER | CLUSTER_ALIAS => Ok(()),
+        _ => Err(HttpError::invalid(format!(
+            "no cluster {name:?}: there is no geo-replication, and this cluster is {CLUSTER:?}"
+        ))),
+    }
+}
+
+fn broker_id(cx: &Context) -> Option<&str> {
     let first = cx.shared().urls.first();
-    let address = first.map(|url| url.trim_start_matches("pulsar://"));
-    Ok(response::json(address.as_slice()))
+    first.map(|url| url.trim_start_matches("pulsar://"))
 }
 
 pub(in crate::admin) async fn setting_names(_: &Context) -> Result {

@@ -1,31 +1,77 @@
-//! Tenants, namespaces, their topics and their permissions.
-//!
-//! Tenants and namespaces are implicit: they exist while they have topics. `public/default` always does.
+//! Namespaces, their topics, and operations on all of those.
 
 use std::collections::BTreeSet;
 
+use pelton_shard::broker::SkipTo;
 use pelton_wire::{Domain, TopicName};
-use serde_json::json;
 
-use super::cluster::CLUSTER;
+use super::{delete, namespace_policies, subscriptions, topics};
 use crate::admin::context::{Context, receive};
 use crate::admin::response::{self, HttpError, Response, Result};
-use crate::admin::target::Namespace;
+use crate::admin::target::{Namespace, Subscription, Topic};
+use crate::topic::{TopicPath, namespace_of};
 
-pub(in crate::admin) async fn tenants(cx: &Context) -> Result {
-    let topics = cx.topic_names().await?;
-    let tenants: BTreeSet<_> = namespaces(&topics).map(|it| it.tenant).collect();
-    Ok(response::json(tenants))
+pub(in crate::admin) async fn get(cx: &Context, ns: Namespace<'_>) -> Result {
+    let name = existing(cx, ns).await?;
+    namespace_policies::describe(cx, &name)
+        .await
+        .map(response::json)
 }
 
-pub(in crate::admin) async fn tenant(cx: &Context, tenant: &str) -> Result {
-    tenant_namespaces(cx, tenant).await?;
-    let body = json!({ "adminRoles": [], "allowedClusters": [CLUSTER] });
-    Ok(response::json(body))
+pub(in crate::admin) async fn create(cx: &Context, ns: Namespace<'_>) -> Result {
+    let name = ns.validated()?;
+    let settings = namespace_policies::parse(cx.request().body(), &name)?;
+    let outcome = receive(cx.catalog().create_namespace(name, settings)).await??;
+    response::outcome(outcome, &format!("namespace \"{ns}\""))
 }
 
-pub(in crate::admin) async fn list(cx: &Context, tenant: &str) -> Result {
-    tenant_namespaces(cx, tenant).await.map(response::json)
+pub(in crate::admin) async fn delete(cx: &Context, ns: Namespace<'_>) -> Result {
+    let outcome = receive(cx.catalog().delete_namespace(ns.validated()?)).await??;
+    response::outcome(outcome, &format!("namespace \"{ns}\""))
+}
+
+/// Clears the backlog of every durable subscription, or of those with one name.
+pub(in crate::admin) async fn clear_backlog(
+    cx: &Context,
+    ns: Namespace<'_>,
+    only: Option<&str>,
+) -> Result {
+    for_each_topic(cx, ns, async |topic| {
+        let mut names = topic.find().await?.1.subscriptions;
+        names.retain(|name| topic.path.persistent && only.is_none_or(|only| only == name));
+        subscriptions::skip_each(&topic, names, SkipTo::End).await
+    })
+    .await
+}
+
+pub(in crate::admin) async fn unsubscribe(cx: &Context, ns: Namespace<'_>, name: &str) -> Result {
+    for_each_topic(cx, ns, async |topic| {
+        let name = name.to_owned();
+        delete::subscription(Subscription { topic, name }).await
+    })
+    .await
+}
+
+pub(in crate::admin) async fn unload(cx: &Context, ns: Namespace<'_>) -> Result {
+    for_each_topic(cx, ns, topics::unload).await
+}
+
+/// Stops at the first failure. A topic that is gone, or lacks the subscription, is none.
+async fn for_each_topic<'a>(
+    cx: &'a Context,
+    ns: Namespace<'_>,
+    operation: impl AsyncFn(Topic<'a>) -> Result,
+) -> Result {
+    let namespace = existing(cx, ns).await?;
+    let names = cx.topic_names().await?;
+    for name in names.iter().filter(|it| namespace_of(it) == namespace) {
+        let path = TopicPath::parse(name)?;
+        match operation(Topic { cx, path }).await {
+            Err(error) if !error.is_not_found() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(response::no_content())
 }
 
 pub(in crate::admin) async fn topics_by_mode(cx: &Context, ns: Namespace<'_>) -> Result {
@@ -59,48 +105,27 @@ pub(in crate::admin) async fn partitioned_topics(
     Ok(topic_list(names, ns, Some(domain)))
 }
 
-pub(in crate::admin) async fn permissions(cx: &Context, ns: Namespace<'_>) -> Result {
-    let grants = cx.catalog().rights().grants(&ns.validated()?);
-    Ok(response::json(grants))
-}
-
-pub(in crate::admin) async fn grant(cx: &Context, ns: Namespace<'_>, role: &str) -> Result {
-    let namespace = ns.validated()?;
-    let rights = serde_json::from_slice(cx.request().body()).map_err(|error| {
-        HttpError::invalid(format!(
-            r#"expected a list of rights such as ["produce", "consume", "admin"]: {error}"#
-        ))
-    })?;
-    receive(cx.catalog().grant(namespace, role.into(), rights)).await??;
-    Ok(response::no_content())
-}
-
-pub(in crate::admin) async fn revoke(cx: &Context, ns: Namespace<'_>, role: &str) -> Result {
-    let namespace = ns.validated()?;
-    receive(cx.catalog().grant(namespace, role.into(), BTreeSet::new())).await??;
-    Ok(response::no_content())
-}
-
-fn namespaces(topics: &[String]) -> impl Iterator<Item = pelton_wire::Namespace<'_>> {
-    topics
-        .iter()
-        .flat_map(|name| TopicName::parse(name))
-        .map(|name| name.namespace)
-        .chain([pelton_wire::Namespace::DEFAULT])
-}
-
-/// Fails with 404 if the tenant has no namespaces.
-async fn tenant_namespaces(cx: &Context, tenant: &str) -> Result<BTreeSet<String>> {
-    let names: BTreeSet<_> = namespaces(&cx.topic_names().await?)
-        .filter(|it| it.tenant == tenant)
-        .map(|it| format!("{tenant}/{}", it.name))
-        .collect();
-    if names.is_empty() {
-        return Err(HttpError::not_found(format!(
-            "tenant {tenant:?} has no topics"
-        )));
-    }
+/// Returns the namespaces that the caller may see, and `public/default`.
+pub(super) async fn visible(cx: &Context) -> Result<BTreeSet<String>> {
+    let mut names = receive(cx.catalog().stored_namespaces()).await??;
+    names.retain(|name| is_visible(cx, name));
+    names.insert(pelton_wire::Namespace::DEFAULT.to_string());
+    let topics = cx.topic_names().await?;
+    names.extend(topics.iter().map(|it| namespace_of(it).to_owned()));
     Ok(names)
+}
+
+/// All topics of a namespace are visible to the same roles.
+pub(super) fn is_visible(cx: &Context, namespace: &str) -> bool {
+    cx.is_visible(&format!("{namespace}/any"))
+}
+
+async fn existing(cx: &Context, ns: Namespace<'_>) -> Result<String> {
+    let name = ns.validated()?;
+    match visible(cx).await?.contains(&name) {
+        true => Ok(name),
+        false => Err(HttpError::not_found(format!("no namespace {name:?}"))),
+    }
 }
 
 fn topic_list(mut names: Vec<String>, ns: Namespace<'_>, domain: Option<Domain>) -> Response {

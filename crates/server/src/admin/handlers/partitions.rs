@@ -1,7 +1,8 @@
-//! Reads and raises the partition count of a topic.
+//! The partition count of a topic, and operations on all of its partitions.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::{messages, topics};
 use crate::admin::context::receive;
 use crate::admin::request::refuse_properties;
 use crate::admin::response::{self, HttpError, Result};
@@ -11,7 +12,7 @@ use crate::catalog::Operation;
 pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
     let may_create = topic.cx.request().flag("checkAllowAutoCreation", false)?;
     let count = match topic.partition_count().await? {
-        0 if may_create => auto_create(topic).await?,
+        0 if may_create => auto_create(&topic).await?,
         0 => topic.find().await.map(|_| 0)?,
         count => count,
     };
@@ -36,14 +37,45 @@ pub(in crate::admin) async fn grow(topic: Topic<'_>) -> Result {
     topic.operate(Operation::Grow(count)).await
 }
 
-/// Applies `--default-partitions` for a client that looks topics up over HTTP.
-async fn auto_create(Topic { cx, path }: Topic<'_>) -> Result<u32> {
+/// Creates the declared partitions that do not exist.
+pub(in crate::admin) async fn create_missed(topic: Topic<'_>) -> Result {
+    topic.require_partitions().await?;
+    let path = topic.path.partitions(0..1).swap_remove(0);
+    Topic { path, ..topic }.operate(Operation::Create).await
+}
+
+/// Responds with the last message id of each partition.
+pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
+    let (cx, mut ids) = (topic.cx, Map::new());
+    let paths = topic.path.partitions(0..topic.require_partitions().await?);
+    for (index, path) in paths.into_iter().enumerate() {
+        topics::terminate(Topic {
+            cx,
+            path: path.clone(),
+        })
+        .await?;
+        let id = messages::last_id_of(&Topic { cx, path }).await?;
+        ids.insert(index.to_string(), id);
+    }
+    Ok(response::json(ids))
+}
+
+/// Unloads each partition, or the topic itself.
+pub(in crate::admin) async fn unload(topic: Topic<'_>) -> Result {
+    for member in topic.members().await? {
+        topics::unload(member).await?;
+    }
+    Ok(response::no_content())
+}
+
+/// Gives a missing topic the partitions that a client's first use would, and returns their count.
+pub(super) async fn auto_create(Topic { cx, path }: &Topic<'_>) -> Result<u32> {
     let count = cx.shared().default_partitions;
     // Clients probe the system namespace to learn whether there are transactions.
-    if count == 0 || path.namespace() == "pulsar/system" {
+    if path.namespace() == "pulsar/system" {
         return Ok(0);
     }
-    Ok(receive(cx.catalog().auto_partition(path, count)).await??)
+    Ok(receive(cx.catalog().auto_partition(path.clone(), count)).await??)
 }
 
 /// Clients send `3`, `"3"` or `{"partitions": 3, "properties": null}`.

@@ -5,10 +5,13 @@ use pelton_shard::partition;
 use serde_json::{Map, Value, json};
 
 use crate::admin::context::{Context, receive};
+use crate::admin::path::Dialect;
 use crate::admin::request::Request;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Namespace, Topic};
-use crate::catalog::{POLICY_FIELDS, PolicyField, QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
+use crate::catalog::{
+    POLICY_FIELDS, PolicyField, QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas, STRATEGY_POLICY,
+};
 
 /// A namespace or topic on which policies can be set.
 pub(in crate::admin) struct Scope<'a> {
@@ -73,7 +76,7 @@ impl<'a> Scope<'a> {
         if !is_applied {
             return self.stored(&self.name, field).await;
         }
-        if let Some(policy) = &self.effective {
+        if let Some(policy) = self.effective.as_ref().filter(|_| field.is_on_shards()) {
             return Ok(Some(field.get(policy)));
         }
         for scope in [&self.name].into_iter().chain(&self.outer) {
@@ -117,7 +120,11 @@ pub(in crate::admin) async fn list(scope: Scope<'_>) -> Result {
 }
 
 pub(in crate::admin) async fn get(scope: Scope<'_>, field: &'static PolicyField) -> Result {
-    let value = scope.value(field).await?;
+    let mut value = scope.value(field).await?;
+    // Go's admin client fails on an empty response here.
+    if field.name() == STRATEGY_POLICY && scope.outer.is_empty() {
+        value.get_or_insert_with(|| field.get(&Policy::default()));
+    }
     Ok(value.map_or_else(response::no_content, response::json))
 }
 
@@ -143,6 +150,10 @@ pub(in crate::admin) async fn get_quota(
     name: &str,
 ) -> Result {
     let quotas = scope.quotas(field).await?;
+    // Java's client would hand its caller null instead of an empty map.
+    if name == QUOTA_MAP && scope.cx.request().dialect() == Dialect::Java {
+        return Ok(response::json(quotas.for_display()));
+    }
     Ok(match quotas.get(quota_type(scope.cx.request())?) {
         Some(_) if name == QUOTA_MAP => response::json(quotas.for_display()),
         Some(quota) => response::json(quota),

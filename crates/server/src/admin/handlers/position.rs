@@ -24,6 +24,23 @@ struct MessageId {
     properties: Value,
 }
 
+/// Parses the message id of the last entry to expire.
+pub(super) fn parse_last(body: &[u8], topic: &TopicPath) -> Result<Position> {
+    let id = serde_json::from_slice::<MessageId>(body);
+    let is_excluded = id.is_ok_and(|id| id.excluded == Some(true));
+    match parse(body, topic)? {
+        _ if is_excluded => Err(HttpError::invalid(
+            "excluded is not supported here: give the id of the last message to expire",
+        )),
+        SeekTo::Start(InitialPosition::At(position)) | SeekTo::Message { position, .. } => {
+            Ok(position)
+        }
+        _ => Err(HttpError::invalid(
+            "expected the id of a message; skip_all expires everything",
+        )),
+    }
+}
+
 /// Parses `"earliest"`, `"latest"` or a message id of `topic`. An empty body means latest.
 pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo> {
     if body.is_empty() {

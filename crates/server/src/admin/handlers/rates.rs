@@ -9,6 +9,7 @@ use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
 
 pub(in crate::admin) async fn get_subscription(sub: Subscription<'_>) -> Result {
+    let sub = sub.members().await?.swap_remove(0);
     let mut rate = sub.stats().await?.dispatch_rate;
     if sub.topic.cx.request().flag("applied", false)? {
         let (_, found) = sub.topic.find().await?;
@@ -50,7 +51,7 @@ pub(in crate::admin) async fn unset_server(cx: &Context) -> Result {
 }
 
 async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -> Result {
-    sub.call(|topic, subscription| Request::SetSubscriptionRate {
+    sub.call_each(|topic, subscription| Request::SetSubscriptionRate {
         topic,
         subscription,
         rate,

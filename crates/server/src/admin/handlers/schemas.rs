@@ -1,4 +1,4 @@
-//! Reads, uploads and deletes the schema of a topic.
+//! Reads, tests, uploads and deletes the schemas of a topic.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,30 @@ pub(in crate::admin) async fn get(Topic { cx, path }: Topic<'_>, version: Option
     let found = receive(cx.catalog().schema(path, version)).await??;
     let found = found.ok_or_else(no_schema)?;
     Ok(response::json(describe(found.version, &found.schema)))
+}
+
+pub(in crate::admin) async fn list(Topic { cx, path }: Topic<'_>) -> Result {
+    let versions = receive(cx.catalog().schemas(path)).await??;
+    let all = Vec::from_iter(versions.iter().rev().map(|(n, it)| describe(*n, it)));
+    Ok(response::json(json!({ "getSchemaResponses": all })))
+}
+
+/// Responds with the version of the schema in the body. As in Pulsar, that is -1 if it has none.
+pub(in crate::admin) async fn version(Topic { cx, path }: Topic<'_>) -> Result {
+    let schema = parse(cx.request().body(), &path)?;
+    let (_, result) = receive(cx.catalog().try_schema(path, schema)).await??;
+    let version = result.ok().flatten().map_or(-1, u64::cast_signed);
+    Ok(response::json(json!({ "version": version })))
+}
+
+/// Tells whether the schema in the body would be accepted.
+pub(in crate::admin) async fn compatibility(Topic { cx, path }: Topic<'_>) -> Result {
+    let schema = parse(cx.request().body(), &path)?;
+    let (strategy, result) = receive(cx.catalog().try_schema(path, schema)).await??;
+    Ok(response::json(json!({
+        "compatibility": result.is_ok(),
+        "schemaCompatibilityStrategy": strategy,
+    })))
 }
 
 pub(in crate::admin) async fn upload(Topic { cx, path }: Topic<'_>) -> Result {

@@ -115,7 +115,22 @@ fn add(name: &str, total: &mut Value, part: &Value) {
 }
 
 pub(in crate::admin) async fn internal(target: Topic<'_>) -> Result {
-    let topic = target.stats().await?;
+    Ok(response::json(internal_of(&target.stats().await?)))
+}
+
+pub(in crate::admin) async fn partitioned_internal(target: Topic<'_>) -> Result {
+    let (cx, count) = (target.cx, target.require_partitions().await?);
+    let mut partitions = Map::new();
+    for path in target.path.partitions(0..count) {
+        let stats = Topic { cx, path }.stats().await?;
+        partitions.insert(stats.name.clone(), internal_of(&stats));
+    }
+    Ok(response::json(
+        json!({ "metadata": { "partitions": count }, "partitions": partitions }),
+    ))
+}
+
+fn internal_of(topic: &TopicStats) -> Value {
     let cursors = topic.subscriptions.iter().map(|sub| {
         let cursor = json!({
             "markDeletePosition": format_position(sub.mark_delete),
@@ -128,12 +143,12 @@ pub(in crate::admin) async fn internal(target: Topic<'_>) -> Result {
         });
         (sub.name.clone(), cursor)
     });
-    Ok(response::json(json!({
+    json!({
         "numberOfEntries": topic.entries,
         "totalSize": topic.bytes,
         "state": if topic.terminated { "Terminated" } else { "LedgerOpened" },
         "cursors": cursors.collect::<Map<_, _>>(),
-    })))
+    })
 }
 
 async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {

@@ -1,10 +1,10 @@
 //! Creates and pauses subscriptions, and moves their cursors.
 
 use pelton_shard::Ports;
-use pelton_shard::broker::{InitialPosition, Reply, Request, SeekTo, SkipTo};
+use pelton_shard::broker::{InitialPosition, Reply, Request, Resource, SeekTo, SkipTo, check_name};
 
-use super::position;
-use crate::admin::context::{Context, call, unexpected};
+use super::{partitions, position};
+use crate::admin::context::{Context, call, receive, unexpected};
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
@@ -22,6 +22,11 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
             "a subscription cannot start at a batchIndex: create it, then use resetcursor",
         ));
     };
+    let is_at_an_end = matches!(initial, InitialPosition::Earliest | InitialPosition::Latest);
+    if is_at_an_end && !topic.exists().await? {
+        check_name(Resource::Subscription, &name)?;
+        auto_create(&topic).await?;
+    }
     if topic.partition_count().await? > 0 {
         return create_on_partitions(topic, name, initial).await;
     }
@@ -41,6 +46,16 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
     }
 }
 
+/// Creates a topic as a consumer would.
+async fn auto_create(topic: &Topic<'_>) -> Result<()> {
+    let (catalog, path) = (topic.cx.catalog(), &topic.path);
+    if partitions::auto_create(topic).await? == 0 {
+        receive(catalog.admit(path.clone(), true, None)).await??;
+        receive(catalog.operate(path.clone(), Operation::Create)).await??;
+    }
+    Ok(())
+}
+
 async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPosition) -> Result {
     let earliest = initial == InitialPosition::Earliest;
     if !earliest && initial != InitialPosition::Latest {
@@ -58,7 +73,7 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
 }
 
 pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
-    sub.call(|topic, subscription| Request::SetPaused {
+    sub.call_each(|topic, subscription| Request::SetPaused {
         topic,
         subscription,
         paused,
@@ -72,10 +87,19 @@ pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>)
         Some(unix_ms) => InitialPosition::Since(number(unix_ms)?).into(),
         None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
     };
-    sub.call(|topic, subscription| Request::Seek {
+    let is_id = matches!(
+        to,
+        SeekTo::Start(InitialPosition::At(_)) | SeekTo::Message { .. }
+    );
+    if is_id && sub.topic.member_count().await? > 0 {
+        return Err(HttpError::invalid(
+            "a message id belongs to one partition: reset the cursor of that partition",
+        ));
+    }
+    sub.call_each(|topic, subscription| Request::Seek {
         topic,
         subscription,
-        to,
+        to: to.clone(),
     })
     .await
 }
@@ -93,18 +117,60 @@ pub(in crate::admin) async fn expire(sub: Subscription<'_>, seconds: &str) -> Re
     skip_to(sub, to).await
 }
 
+/// Expires the entries up to and including the one that the body names.
+pub(in crate::admin) async fn expire_through(sub: Subscription<'_>) -> Result {
+    let last = position::parse_last(sub.topic.cx.request().body(), &sub.topic.path)?;
+    skip_to(sub, SkipTo::Through(last)).await
+}
+
 pub(in crate::admin) async fn expire_all(topic: Topic<'_>, seconds: &str) -> Result {
     let to = older_than(topic.cx, seconds)?;
-    let subscriptions = Vec::from_iter(topic.subscription_names().await?);
-    topic.operate(Operation::Skip { subscriptions, to }).await
+    skip_each(&topic, topic.subscription_names().await?, to).await
+}
+
+/// Clears every backlog. Refuses if a new subscription could still read messages afterwards, because
+/// shards have no request that drops retained entries.
+pub(in crate::admin) async fn truncate(topic: Topic<'_>) -> Result {
+    for member in topic.members().await? {
+        let (_, found) = member.find().await?;
+        let retention = found.policy.retention;
+        let cause =
+            if retention.retention_time_in_minutes != 0 && retention.retention_size_in_mb != 0 {
+                "its retention policy keeps them; set that to 0 first"
+            } else if found.subscriptions.is_empty() {
+                "it has no subscription to release them; create one first"
+            } else {
+                continue;
+            };
+        if member.stats().await?.entries > 0 {
+            return Err(HttpError::invalid(format!(
+                "the messages of {:?} cannot be truncated: {cause}",
+                member.path.name
+            )));
+        }
+    }
+    skip_each(&topic, topic.subscription_names().await?, SkipTo::End).await
 }
 
 async fn skip_to(Subscription { topic, name }: Subscription<'_>, to: SkipTo) -> Result {
     if !topic.subscription_names().await?.contains(&name) {
         return Err(topic.no_subscription(&name));
     }
-    let subscriptions = vec![name];
-    topic.operate(Operation::Skip { subscriptions, to }).await
+    skip_each(&topic, [name], to).await
+}
+
+/// Skips on all partitions, or on the topic itself.
+pub(super) async fn skip_each(
+    topic: &Topic<'_>,
+    subscriptions: impl IntoIterator<Item = String>,
+    to: SkipTo,
+) -> Result {
+    let skip = Operation::Skip {
+        partitions: topic.member_count().await?,
+        subscriptions: Vec::from_iter(subscriptions),
+        to,
+    };
+    topic.operate(skip).await
 }
 
 fn older_than(cx: &Context, seconds: &str) -> Result<SkipTo> {

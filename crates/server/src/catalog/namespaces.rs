@@ -1,0 +1,121 @@
+//! Creates and deletes tenants and namespaces.
+//!
+//! Clients may use any name without creating it. So a namespace exists if it has a topic, a permission
+//! or a record of policies, which creation stores. A tenant exists if it has a record or a namespace.
+
+use std::collections::BTreeSet;
+
+use pelton_wire::{Namespace, ServerError};
+
+use super::Worker;
+use super::lifecycle::Outcome;
+use super::policies::Settings;
+use super::rights::Tenant;
+use crate::error::Refusal;
+use crate::topic::{namespace_of, tenant_of};
+
+/// A change to a tenant.
+#[derive(Debug)]
+pub(crate) enum TenantChange {
+    Create(Tenant),
+    Update(Tenant),
+    Delete,
+}
+
+impl Worker {
+    /// Returns the namespaces that exist even without topics.
+    pub(super) fn stored_namespaces(&self) -> BTreeSet<String> {
+        let rights = self.published.rights.load();
+        let scopes = self.policies.scopes().chain(rights.scopes());
+        let namespaces = scopes.filter(|scope| !scope.contains("://")).cloned();
+        namespaces.chain([Namespace::DEFAULT.to_string()]).collect()
+    }
+
+    pub(super) fn change_tenant(
+        &mut self,
+        name: &str,
+        change: TenantChange,
+    ) -> Result<Outcome, Refusal> {
+        let namespaces = self.namespaces_of(name)?;
+        let exists = self.has_tenant_record(name) || !namespaces.is_empty();
+        let tenant = match (change, namespaces.first()) {
+            (TenantChange::Create(_), _) if exists => return Ok(Outcome::Exists),
+            (TenantChange::Update(_) | TenantChange::Delete, _) if !exists => {
+                return Err(not_found("tenant", name));
+            }
+            (TenantChange::Delete, Some(namespace)) => {
+                return Ok(Outcome::InUse(namespace.clone()));
+            }
+            (TenantChange::Delete, None) => None,
+            (TenantChange::Create(tenant) | TenantChange::Update(tenant), _) => Some(tenant),
+        };
+        self.change_rights(|rights, store| rights.set_tenant(store, name, tenant))?;
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn create_namespace(
+        &mut self,
+        name: &str,
+        settings: Settings,
+    ) -> Result<Outcome, Refusal> {
+        let tenant = tenant_of(name);
+        let siblings = self.namespaces_of(tenant)?;
+        if siblings.contains(name) {
+            return Ok(Outcome::Exists);
+        }
+        if siblings.is_empty() && !self.has_tenant_record(tenant) {
+            return Err(not_found("tenant", tenant));
+        }
+        if !settings.is_empty() {
+            self.announce_policies();
+        }
+        let created = self.policies.create(&self.store, name, settings);
+        self.update_admission();
+        created.map(|()| Outcome::Done)
+    }
+
+    /// Deletes a namespace without topics. Its own record goes last, so that a deletion that a crash
+    /// has interrupted can be repeated.
+    pub(super) fn delete_namespace(&mut self, name: &str) -> Result<Outcome, Refusal> {
+        if name == Namespace::DEFAULT.to_string() {
+            return Err(Refusal::not_allowed(format!(
+                "namespace {name:?} holds the topics with short names and cannot be deleted"
+            )));
+        }
+        let is_inside = |topic: &String| namespace_of(topic) == name;
+        let topics = self.shards.topics()?.into_iter().map(|it| it.name);
+        let partitioned = self.partitions.topics().cloned();
+        if let Some(topic) =
+            (partitioned.chain(self.intents.topics()).chain(topics)).find(is_inside)
+        {
+            return Ok(Outcome::InUse(topic));
+        }
+        if !self.stored_namespaces().contains(name) {
+            return Err(not_found("namespace", name));
+        }
+        let rights = self.published.rights.load_full();
+        let records = self.policies.scopes().chain(rights.scopes());
+        let records = records.chain(self.schemas.topics()).cloned();
+        for topic in BTreeSet::from_iter(records.filter(is_inside)) {
+            self.schemas.purge(&self.store, &topic)?;
+            self.remove_scope(&topic)?;
+        }
+        self.remove_scope(name).map(|()| Outcome::Done)
+    }
+
+    fn has_tenant_record(&self, name: &str) -> bool {
+        self.published.rights.load().tenant(name).is_some()
+    }
+
+    fn namespaces_of(&self, tenant: &str) -> Result<BTreeSet<String>, Refusal> {
+        let mut names = self.stored_namespaces();
+        let topics = self.shards.topics()?;
+        names.extend(topics.iter().map(|it| it.namespace().to_owned()));
+        names.retain(|name| tenant_of(name) == tenant);
+        Ok(names)
+    }
+}
+
+fn not_found(kind: &str, name: &str) -> Refusal {
+    Refusal::new(ServerError::TopicNotFound, format!("no {kind} {name:?}"))
+}

@@ -140,22 +140,22 @@ impl Shared {
         self.tls_urls.get(owner).map(String::as_str)
     }
 
-    /// Checks that a principal has one of the rights in a namespace (`tenant/name`).
+    /// Checks that a principal has one of the rights in a namespace (`tenant/name`) or on a topic.
     pub(crate) fn authorize(
         &self,
         principal: Option<&Principal>,
         any_of: &[Right],
-        namespace: &str,
+        scope: &str,
     ) -> Result<(), Refusal> {
         if self.security.is_superuser(principal) {
             return Ok(());
         }
         let role = principal.map_or("", |it| &it.role);
-        match self.catalog.rights().has(role, any_of, namespace) {
+        match self.catalog.rights().has(role, any_of, scope) {
             true => Ok(()),
             false => Err(Refusal::new(
                 ServerError::Authorization,
-                format!("role {role:?} is not authorized for this operation in {namespace}"),
+                format!("role {role:?} is not authorized for this operation in {scope}"),
             )),
         }
     }

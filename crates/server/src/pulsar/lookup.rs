@@ -63,7 +63,7 @@ impl Lookups {
             Ok(path) => path,
             Err(refusal) => return send_partitions(request_id, Err(refusal), session),
         };
-        let may_create = cx.shared.default_partitions > 0
+        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned())
             && command.metadata_auto_creation_enabled()
             && !path.name.contains(SYSTEM_NAMESPACE);
         if path.partition.is_some() || !(may_create || cx.shared.catalog.any_partitioned()) {

@@ -31,7 +31,6 @@ use crate::auth::Right;
 use crate::error::Refusal;
 use crate::registry::{Claim, ConsumerKey, OwnerRequest};
 use crate::state::count;
-use crate::topic::namespace_of;
 use acks::AckReceipt;
 use attached::{Consumer, Delivery};
 use drain::Action;
@@ -209,8 +208,7 @@ impl Consumers {
         } else {
             let (subscription, id) = self.closed.get(key).ok_or_else(not_found)?;
             // Checked every time, because an operator cannot evict a consumer that is closed.
-            let namespace = namespace_of(subscription.topic.name());
-            session.authorize(namespace, &[Right::Consume], cx)?;
+            session.authorize(subscription.topic.name(), &[Right::Consume], cx)?;
             if !acks::validate(ack, subscription.kind)? {
                 return Ok(false);
             }
@@ -285,7 +283,7 @@ impl Consumers {
             return Ok(());
         }
         // The first schema decides what producers may send, so the right to consume is not enough.
-        let write_access = session.authorize(path.namespace(), &[Right::Produce, Right::Admin], cx);
+        let write_access = session.authorize(&path.name, &[Right::Produce, Right::Admin], cx);
         let options = OpenOptions {
             schema: declared_schema(command.schema),
             may_create: command.force_topic_creation(),

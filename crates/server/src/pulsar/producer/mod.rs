@@ -273,7 +273,7 @@ impl Producers {
         let path = session.authorize_topic(command.topic, &[Right::Produce], cx)?;
         if let Some(subscription) = command.initial_subscription() {
             check_name(Resource::Subscription, subscription)?;
-            session.authorize(path.namespace(), &[Right::Consume], cx)?;
+            session.authorize(&path.name, &[Right::Consume], cx)?;
         }
         if self.open.len() >= PRODUCERS_MAX {
             return Err(Refusal::not_allowed("the connection has 10,000 producers"));

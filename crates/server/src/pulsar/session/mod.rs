@@ -132,15 +132,14 @@ impl Session {
         expires_ms.is_some_and(|expires_ms| expires_ms <= now_ms)
     }
 
-    /// Checks that the client has one of the rights in a namespace.
+    /// Checks that the client has one of the rights in a namespace, or on a topic given by its full name.
     pub(crate) fn authorize(
         &self,
-        namespace: &str,
+        scope: &str,
         any_of: &[Right],
         cx: &Context,
     ) -> Result<(), Refusal> {
-        cx.shared
-            .authorize(self.principal.as_ref(), any_of, namespace)
+        cx.shared.authorize(self.principal.as_ref(), any_of, scope)
     }
 
     /// Parses a topic name, and checks that the client has one of the rights on it.
@@ -151,7 +150,7 @@ impl Session {
         cx: &Context,
     ) -> Result<TopicPath, Refusal> {
         let path = TopicPath::parse(topic)?;
-        self.authorize(path.namespace(), any_of, cx)?;
+        self.authorize(&path.name, any_of, cx)?;
         Ok(path)
     }
 

@@ -3,7 +3,10 @@
 mod contract;
 mod fixture;
 mod lifecycle;
+mod messages;
 mod names;
+mod namespaces;
+mod partitioned;
 mod quotas;
 mod schemas;
 

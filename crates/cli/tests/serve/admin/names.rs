@@ -49,6 +49,32 @@ fn a_plus_is_a_space_unless_the_literal_name_exists() {
 }
 
 #[test]
+fn names_are_decoded_as_java_and_go_encode_them() {
+    let it = Fixture::start();
+    for (agent, topic, subscriptions) in [
+        (
+            "Pulsar-Java-v4.2.4",
+            "j+k%2B",
+            ["a%2Bb", "a%252Bb", "a%252Fb"],
+        ),
+        ("None", "g%20h+", ["a%2520b", "a+b", "a%252Fb"]),
+    ] {
+        for name in subscriptions {
+            let path = format!("/admin/v2/persistent/public/default/{topic}/subscription/{name}");
+            let (head, _) =
+                (it.server).http_with("PUT", &path, &format!("user-agent: {agent}\r\n"), "");
+            assert!(head.starts_with("HTTP/1.1 204"), "{path}: {head}");
+        }
+    }
+    for topic in ["j%20k%2B", "g%20h%2B"] {
+        assert_eq!(
+            it.get(&format!("{topic}/subscriptions")),
+            json!(["a b", "a+b", "a/b"])
+        );
+    }
+}
+
+#[test]
 fn partitions_that_no_client_could_use_are_refused() {
     let (it, name) = (Fixture::start(), "n".repeat(472));
     it.run(&format!("PUT {name}/partitions 10"));

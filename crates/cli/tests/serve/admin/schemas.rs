@@ -4,7 +4,7 @@ use pelton_wire::commands::{Producer, SubType, Subscribe};
 use pelton_wire::{Schema, SchemaType};
 use serde_json::json;
 
-use super::fixture::Fixture;
+use super::fixture::{Fixture, NAMESPACE};
 use crate::client::Client;
 
 const PATH: &str = "/admin/v2/schemas/public/default/t/schema";
@@ -58,6 +58,30 @@ fn upload_and_deletion_take_effect() {
     let pair = r#"{"key":"","value":{"type":"int"}}"#;
     it.expect(200, &upload("KEY_VALUE", pair));
     assert_eq!(it.get(&format!("{PATH}/0"))["data"], pair);
+}
+
+#[test]
+fn a_strategy_applies_from_when_it_is_set() {
+    let it = Fixture::start();
+    let set = |strategy| {
+        it.run(&format!(
+            r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "{strategy}""#
+        ))
+    };
+    let version =
+        |kind, definition| it.expect(200, &upload(kind, definition))["version"]["version"].take();
+    assert_eq!(version("AVRO", r#"{"type":"int"}"#), 0);
+    set("ALWAYS_INCOMPATIBLE");
+    it.expect(409, &upload("AVRO", r#""long""#));
+    assert_eq!(version("AVRO", r#"{ "type": "int" }"#), 0);
+    set("ALWAYS_COMPATIBLE");
+    assert_eq!(version("PROTOBUF_NATIVE", "{}"), 1);
+    set("FULL");
+    let reason = it.expect(409, &upload("PROTOBUF_NATIVE", "[]")).to_string();
+    assert!(reason.contains("cannot be checked"), "{reason}");
+    set("UNDEFINED");
+    assert_eq!(version("PROTOBUF_NATIVE", "[]"), 2);
+    it.expect(409, &upload("STRING", ""));
 }
 
 #[test]

@@ -1,0 +1,288 @@
+//! Tenants, namespaces and the rights that come with them.
+
+use std::path::Path;
+use std::process::Command;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use pelton_wire::commands::{Connect, SubType};
+use serde_json::json;
+
+use super::fixture::{Fixture, NAMESPACE};
+use crate::client::Client;
+use crate::server::Server;
+
+const TENANT: &str = "/admin/v2/tenants/acme";
+const ACME: &str = "/admin/v2/namespaces/acme";
+
+#[test]
+fn names_in_use_exist_without_being_created() {
+    let it = Fixture::start();
+    it.expect(404, &format!("GET {ACME}/a"));
+    it.subscribe("acme/a/t");
+    it.run(&format!("POST {ACME}/b/messageTTL 5"));
+    it.run(&format!(
+        r#"POST {ACME}/c/permissions/r ["admin","consume"]"#
+    ));
+    assert_eq!(it.get(ACME), json!(["acme/a", "acme/b", "acme/c"]));
+    for path in [TENANT, &format!("{ACME}/a"), NAMESPACE] {
+        it.expect(409, &format!("PUT {path}"));
+    }
+    assert_eq!(it.get(&format!("{ACME}/b"))["message_ttl_in_seconds"], 5);
+    let auth = it.get(&format!("{ACME}/c"))["auth_policies"].take();
+    assert_eq!(auth["namespace_auth"], json!({ "r": ["consume"] }));
+    it.expect(409, &format!("DELETE {ACME}/a?force=true"));
+    it.expect(412, &format!("DELETE {NAMESPACE}"));
+}
+
+#[test]
+fn a_deleted_namespace_leaves_nothing() {
+    let it = Fixture::start();
+    let schema = "/admin/v2/schemas/acme/a/t/schema";
+    it.run(&format!("PUT {TENANT}"));
+    for name in ["a", "ab"] {
+        it.run(&format!(
+            r#"PUT {ACME}/{name} {{"message_ttl_in_seconds":5}}"#
+        ));
+        it.run(&format!(r#"POST {ACME}/{name}/permissions/r ["consume"]"#));
+    }
+    it.expect(200, &format!(r#"POST {schema} {{"type":"STRING"}}"#));
+    it.run(&format!("DELETE {ACME}/a"));
+    let it = it.restart(&[]);
+    it.expect(404, &format!("DELETE {ACME}/a"));
+    it.expect(404, &format!("GET {schema}"));
+    it.expect(204, &format!("GET {ACME}/a/messageTTL"));
+    assert_eq!(it.get(&format!("{ACME}/a/permissions")), json!({}));
+    assert_eq!(it.get(&format!("{ACME}/ab/messageTTL")), 5);
+    assert_eq!(it.get(ACME), json!(["acme/ab"]));
+}
+
+#[test]
+fn what_would_not_be_enforced_is_refused() {
+    let it = Fixture::start();
+    it.run("PUT t/partitions 1");
+    let create = "PUT /admin/v2/namespaces/public/new";
+    for (request, cause) in [
+        (
+            &format!(r#"{create} {{"encryption_required":true}}"#)[..],
+            "encryption_required",
+        ),
+        (
+            &format!(r#"{create} {{"max_producers_per_topic":1}}"#),
+            "max_producers_per_topic",
+        ),
+        (
+            &format!(r#"{create} {{"is_allow_auto_update_schema":false}}"#),
+            "is_allow_auto",
+        ),
+        (
+            &format!(r#"{create} {{"replication_clusters":["west"]}}"#),
+            "west",
+        ),
+        (
+            &format!(r#"{create} {{"message_ttl_in_seconds":"x"}}"#),
+            "messageTTL",
+        ),
+        (
+            &format!(r#"{create} {{"auth_policies":{{"namespace_auth":{{"r":["produce"]}}}}}}"#),
+            "auth_policies",
+        ),
+        (&format!("{create} []"), "invalid namespace policies"),
+        ("PUT /admin/v2/tenants/a%2Fb", "tenant name"),
+        (
+            &format!(r#"PUT {TENANT} {{"adminRole":["r"]}}"#),
+            "adminRole",
+        ),
+        (
+            &format!(r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "SOME""#),
+            "SOME",
+        ),
+        (
+            r#"PUT t-partition-0/schemaCompatibilityStrategy "FULL""#,
+            "whole topic",
+        ),
+        (
+            r#"POST t/autoTopicCreation {"allowAutoTopicCreation":false}"#,
+            "namespace",
+        ),
+        (
+            &format!(
+                r#"POST {NAMESPACE}/autoTopicCreation {{"allowAutoTopicCreation":true,"topicType":"partitioned"}}"#
+            ),
+            "defaultNumPartitions",
+        ),
+        (r#"POST t/permissions/r ["admin"]"#, "only on a namespace"),
+    ] {
+        let reason = it.expect(412, request).to_string();
+        assert!(reason.contains(cause), "{request}: {reason}");
+    }
+    assert_eq!(
+        it.get("/admin/v2/namespaces/public"),
+        json!(["public/default"])
+    );
+    assert_eq!(it.get("/admin/v2/tenants"), json!(["public"]));
+}
+
+#[test]
+fn auto_creation_overrides_the_default_partitions() {
+    let server = Server::start(&["--default-partitions=3"]);
+    let topics = "/admin/v2/persistent/public/default";
+    server.update("PUT", &format!("{topics}/a/subscription/s"), "");
+    let policy = r#"{"allowAutoTopicCreation":true,"topicType":"non-partitioned"}"#;
+    server.post(&format!("{NAMESPACE}/autoTopicCreation"), policy);
+    server.update("PUT", &format!("{topics}/b/subscription/s"), "");
+    for (topic, count) in [("a", 3), ("b", 0)] {
+        let path = format!("{topics}/{topic}");
+        assert_eq!(
+            server.get(&format!("{path}/partitions"))["partitions"],
+            count
+        );
+        assert_eq!(server.get(&format!("{path}/subscriptions")), json!(["s"]));
+    }
+}
+
+#[test]
+fn tenants_and_namespaces_survive_a_backup_and_a_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let serve = |name| {
+        Server::start(&[
+            "--shards=1",
+            &format!("--data={}", dir.path().join(name).display()),
+        ])
+    };
+    let run = |arguments: &[&str]| {
+        let mut command = Command::new(crate::binary());
+        let output = command
+            .args(arguments)
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    let server = serve("data");
+    server.update("PUT", TENANT, r#"{"adminRoles":["boss"]}"#);
+    server.update("PUT", &format!("{ACME}/a"), "");
+    run(&[
+        "backup",
+        "copy",
+        &format!("--url=http://{}", server.address_of("http")),
+    ]);
+    std::fs::write(dir.path().join("copy/meta.redb"), "damaged").unwrap();
+    run(&["log", "repair", "copy"]);
+    let copy = serve("copy");
+    assert_eq!(copy.get(TENANT)["adminRoles"], json!(["boss"]));
+    assert_eq!(copy.get(ACME), json!(["acme/a"]));
+}
+
+/// A server with the superuser `root` and the roles `boss` and `user`.
+struct Secured(Server);
+
+impl Secured {
+    fn start(dir: &Path) -> Secured {
+        let (users, hash) = (dir.join("users"), bcrypt::hash("secret", 4).unwrap());
+        std::fs::write(&users, format!("root:{hash}\nboss:{hash}\nuser:{hash}\n")).unwrap();
+        let users = format!("--password-file={}", users.display());
+        Secured(Server::start(&[
+            &users,
+            "--superuser-roles=root",
+            "--restrict-metrics",
+        ]))
+    }
+
+    #[track_caller]
+    fn expect(&self, role: &str, status: u16, request: &str) -> String {
+        let (method, rest) = request.split_once(' ').unwrap();
+        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
+        let header = format!(
+            "authorization: Basic {}\r\n",
+            STANDARD.encode(format!("{role}:secret"))
+        );
+        let (head, body) = self.0.http_with(method, path, &header, body);
+        assert_eq!(head[9..12], status.to_string(), "{role}: {request}");
+        String::from_utf8(body).unwrap()
+    }
+
+    /// Returns whether a role may produce to a topic, and whether it may consume from it.
+    fn access(&self, role: &str, topic: &str) -> [bool; 2] {
+        let mut client = Client::raw(&self.0);
+        client.send(Connect {
+            protocol_version: Some(20),
+            auth_method_name: Some("basic"),
+            auth_data: Some(pelton_wire::Secret(format!("{role}:secret").as_bytes())),
+            ..Connect::default()
+        });
+        client.expect("CONNECTED", |it| {
+            matches!(it, pelton_wire::Command::Connected(_)).then_some(())
+        });
+        let results = [
+            client.produce(topic, 1, ""),
+            client.subscribe(topic, "s", SubType::Shared, 2),
+        ];
+        results.map(|result| {
+            result
+                .inspect_err(|it| assert!(it.starts_with("Authorization"), "{it}"))
+                .is_ok()
+        })
+    }
+}
+
+#[test]
+fn admin_roles_have_every_right_in_their_tenant_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let it = Secured::start(dir.path());
+    it.expect(
+        "root",
+        204,
+        &format!(r#"PUT {TENANT} {{"adminRoles":["boss"]}}"#),
+    );
+    assert_eq!(
+        it.expect("boss", 200, "GET /admin/v2/tenants"),
+        r#"["acme","public"]"#
+    );
+    it.expect("boss", 204, &format!("PUT {ACME}/a"));
+    assert_eq!(
+        it.expect("user", 200, "GET /admin/v2/tenants"),
+        r#"["public"]"#
+    );
+    it.expect("user", 404, &format!("GET {TENANT}"));
+    it.expect(
+        "boss",
+        204,
+        &format!(r#"POST {ACME}/a/permissions/user ["admin"]"#),
+    );
+    it.expect("user", 200, &format!("GET {ACME}/a"));
+    it.expect("user", 403, &format!("DELETE {ACME}/a"));
+    it.expect("user", 403, &format!("PUT {ACME}/b"));
+    it.expect("boss", 403, "PUT /admin/v2/namespaces/public/b");
+    it.expect("boss", 403, &format!("POST {TENANT} {{}}"));
+    assert_eq!(it.access("boss", "acme/a/t"), [true, true]);
+    assert_eq!(it.access("boss", "acme2/a/t"), [false, false]);
+    it.expect("root", 204, &format!("POST {TENANT} {{}}"));
+    assert_eq!(it.access("boss", "acme/a/t"), [false, false]);
+}
+
+#[test]
+fn a_topic_permission_covers_its_partitions_and_ends_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let it = Secured::start(dir.path());
+    let topics = "/admin/v2/persistent/public/default";
+    for (create, topic, right, access) in [
+        ("p/partitions", "p-partition-1", "produce", [true, false]),
+        ("t", "t", "consume", [false, true]),
+    ] {
+        let grant = format!(
+            r#"POST {topics}/{}/permissions/user ["{right}"]"#,
+            &create[..1]
+        );
+        it.expect("root", 404, &grant);
+        it.expect("root", 204, &format!("PUT {topics}/{create} 2"));
+        it.expect("user", 403, &grant);
+        it.expect("root", 204, &grant);
+        assert_eq!(it.access("user", topic), access);
+        assert_eq!(it.access("user", "other"), [false, false]);
+        assert_eq!(it.access("boss", topic), [false, false]);
+        it.expect("root", 204, &format!("DELETE {topics}/{create}?force=true"));
+        it.expect("root", 204, &format!("PUT {topics}/{create} 2"));
+        assert_eq!(it.access("user", topic), [false, false]);
+    }
+}

@@ -1,0 +1,108 @@
+//! Operations on a partitioned topic reach every partition.
+
+use serde_json::{Value, json};
+
+use super::fixture::Fixture;
+
+const PARTITIONS: [&str; 2] = ["t-partition-0", "t-partition-1"];
+
+/// Two partitions, with 2 and 3 messages for the subscription `s`.
+fn start() -> Fixture {
+    let it = Fixture::start();
+    it.run("PUT t/partitions 2");
+    it.run("PUT t/subscription/s");
+    it.publish(PARTITIONS[0], 2);
+    it.publish(PARTITIONS[1], 3);
+    it
+}
+
+fn each(it: &Fixture, route: &str, pointer: &str) -> [Value; 2] {
+    PARTITIONS.map(|name| {
+        it.get(&format!("{name}/{route}"))
+            .pointer(pointer)
+            .unwrap()
+            .clone()
+    })
+}
+
+#[test]
+fn pauses_rates_and_unloads_cover_all_partitions() {
+    let it = start();
+    for (route, paused) in [("pause", true), ("resume", false)] {
+        it.run(&format!("POST t/subscription/s/{route}"));
+        assert_eq!(
+            each(&it, "stats", "/subscriptions/s/pelton/paused"),
+            [paused; 2]
+        );
+    }
+    it.run(r#"POST t/s/dispatchRate {"dispatchThrottlingRateInMsg":7}"#);
+    assert_eq!(
+        each(&it, "s/dispatchRate", "/dispatchThrottlingRateInMsg"),
+        [7; 2]
+    );
+    assert_eq!(it.get("t/s/dispatchRate")["dispatchThrottlingRateInMsg"], 7);
+    it.expect(404, "POST t/subscription/missing/pause");
+    it.expect(404, "POST t/subscription/s/skip/1");
+
+    let before = each(&it, "stats", "/pelton/shard");
+    it.run("PUT t/unload");
+    let after = each(&it, "stats", "/pelton/shard");
+    assert!(before[0] != after[0] && before[1] != after[1]);
+    it.run("POST t/createMissedPartitions");
+    let stats = it.get("t/partitioned-internalStats");
+    let last = &stats["partitions"]["persistent://public/default/t-partition-1"];
+    assert_eq!(
+        [&stats["metadata"]["partitions"], &last["numberOfEntries"]],
+        [2, 3]
+    );
+}
+
+#[test]
+fn termination_returns_the_last_id_of_each_partition() {
+    let it = start();
+    let ids = it.expect(200, "POST t/terminate/partitions");
+    assert_eq!(each(&it, "stats", "/pelton/terminated"), [true; 2]);
+    for (index, name) in PARTITIONS.into_iter().enumerate() {
+        let mut client = it.consumer(name);
+        client.flow(2, 3);
+        let (ledger, entry) = (0..2 + index).map(|_| client.receive_id()).max().unwrap();
+        let id = json!({ "ledgerId": ledger, "entryId": entry, "partitionIndex": index, "batchIndex": -1 });
+        assert_eq!(ids[index.to_string()], id);
+    }
+}
+
+#[test]
+fn a_stored_skip_of_all_partitions_is_completed_at_start() {
+    let it = start();
+    let targets = [0, 1].map(|index| {
+        let id = it.get(&format!("{}/messageid/0", PARTITIONS[index]));
+        json!({ "partition": index, "subscription": "s", "ledger": id["ledgerId"], "entry": id["entryId"] })
+    });
+    let intent = json!({ "skip": targets }).to_string();
+    let it = it.restart(&[("intent/persistent://public/default/t", &intent)]);
+    assert_eq!(PARTITIONS.map(|name| it.backlog(name)), [1, 2]);
+}
+
+#[test]
+fn truncation_leaves_nothing_to_read_or_is_refused() {
+    let it = start();
+    it.run(r#"POST t-partition-1/retention {"retentionTimeInMinutes":-1,"retentionSizeInMB":-1}"#);
+    assert!(
+        it.expect(412, "DELETE t/truncate")
+            .to_string()
+            .contains("retention")
+    );
+    assert_eq!(PARTITIONS.map(|name| it.backlog(name)), [2, 3]);
+    it.run("DELETE t-partition-1/retention");
+    it.run("DELETE t/truncate");
+    it.run(r#"PUT t/subscription/new "earliest""#);
+    assert_eq!(PARTITIONS.map(|name| it.backlog(name)), [0, 0]);
+    assert_eq!(each(&it, "stats", "/subscriptions/new/msgBacklog"), [0, 0]);
+
+    it.publish("unread", 1);
+    assert!(
+        it.expect(412, "DELETE unread/truncate")
+            .to_string()
+            .contains("no subscription")
+    );
+}

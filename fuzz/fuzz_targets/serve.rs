@@ -77,6 +77,7 @@ impl Fixture {
             tls_addresses: Vec::new(),
             security: SecurityOptions::default(),
             advertised_host: None,
+            advertised: Default::default(),
             durability: Durability::Memory,
             limits: Limits::default(),
             default_partitions: 0,

@@ -14,10 +14,11 @@
 //! | `catalog` | partitions, schemas, policies and permissions |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
-//! | `topic`, `error` | topic names and request errors |
+//! | `advertised`, `topic`, `error` | the URLs that lookups return, topic names and request errors |
 #![forbid(unsafe_code)]
 
 mod admin;
+mod advertised;
 mod auth;
 mod catalog;
 mod error;
@@ -28,10 +29,11 @@ mod state;
 mod topic;
 
 pub use crate::admin::MetricsDetail;
+pub use crate::advertised::{AddressCountError, AdvertisedOptions, ListenerUrl, url_host};
 pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
 pub use crate::catalog::{Link, LinkClaim, PARTITIONS_MAX};
 pub use crate::server::{
     BoundServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError, engine_options,
-    message_bytes_max, url_host,
+    message_bytes_max,
 };
 pub use crate::state::Limits;

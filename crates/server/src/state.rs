@@ -6,6 +6,7 @@ use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Backups, Router, ShardHandle};
 use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
+use crate::advertised::Advertised;
 use crate::auth::{Principal, Right, Security};
 use crate::catalog::Catalog;
 use crate::error::Refusal;
@@ -18,10 +19,9 @@ pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
     pub(crate) backups: Backups,
-    /// The advertised URL of each shard; empty if only the admin API is served.
+    /// The default listener's URLs, starting with shard 0; empty if only the admin API is served.
     pub(crate) urls: Vec<String>,
-    /// The advertised TLS URL of each shard; empty without TLS.
-    pub(crate) tls_urls: Vec<String>,
+    pub(crate) advertised: Advertised,
     pub(crate) security: Security,
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
@@ -127,17 +127,6 @@ impl Shared {
     /// Returns the shard that owns a topic.
     pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
         &self.handles[self.router.shard_of(topic) as usize]
-    }
-
-    /// Returns the URL of the shard that owns a topic.
-    pub(crate) fn url_of(&self, topic: &str) -> &str {
-        &self.urls[self.router.shard_of(topic) as usize]
-    }
-
-    /// Returns the TLS URL of the shard that owns a topic.
-    pub(crate) fn tls_url_of(&self, topic: &str) -> Option<&str> {
-        let owner = self.router.shard_of(topic) as usize;
-        self.tls_urls.get(owner).map(String::as_str)
     }
 
     /// Checks that a principal has one of the rights in a namespace (`tenant/name`) or on a topic.

@@ -4,15 +4,15 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use pelton_load::parse;
-use pelton_server::{MetricsDetail, url_host as host};
+use pelton_server::{ListenerUrl, MetricsDetail, url_host as host};
 use serde::Serialize;
 
 use super::values::{at_least_1, partitions, positive_bytes, size, whole_seconds};
 use super::{Cpus, Disk, Durability, Idle, Shards};
 use crate::logging::{LogFormat, LogLevel};
 
-/// Each shard listens on its own port. Clients need only the --listen address and find the others by
-/// lookup.
+/// Each shard listens on its own port. Clients need only the --listen address, also behind a port
+/// mapping: their connections are handed to the shards that own their topics.
 ///
 /// Every client has full access unless authentication is enabled with --token-secret,
 /// --token-public-key, --password-file or --tls-client-ca. A role then has the rights granted to it
@@ -53,6 +53,20 @@ pub(crate) struct Serve {
     /// Host returned to clients by lookups, if it differs from that of --listen
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub(crate) advertised_host: Option<String>,
+
+    /// Comma-separated ports returned by lookups: one for all shards, or one for each, to which clients
+    /// then connect directly
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) advertised_ports: Vec<u16>,
+
+    /// Like --advertised-ports, for TLS
+    #[arg(long, value_name = "PORTS", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) advertised_tls_ports: Vec<u16>,
+
+    /// Comma-separated NAME:URL pairs for clients that set a listener name, e.g.
+    /// external:pulsar://example.com:16650; a name has one URL for all shards, or one for each
+    #[arg(long, value_name = "LISTENERS", value_delimiter = ',', value_parser = ListenerUrl::parse)]
+    pub(crate) advertised_listeners: Vec<ListenerUrl>,
 
     /// Listen address of the HTTP admin API, status page and metrics
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use pelton_server::{
-    BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, StartError, engine_options,
+    AdvertisedOptions, BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, StartError,
+    engine_options,
 };
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
 use pelton_shard::{
@@ -220,6 +221,11 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             restrict_metrics: serve.restrict_metrics,
         },
         advertised_host: serve.advertised_host.clone(),
+        advertised: AdvertisedOptions {
+            ports: serve.advertised_ports.clone(),
+            tls_ports: serve.advertised_tls_ports.clone(),
+            listeners: serve.advertised_listeners.clone(),
+        },
         durability: serve.durability.into(),
         default_partitions: serve.default_partitions,
         limits: Limits {

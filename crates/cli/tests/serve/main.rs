@@ -32,6 +32,7 @@ mod order;
 mod overtaking;
 mod overview;
 mod policies;
+mod port_mapping;
 mod rates;
 mod receipts;
 mod scrapes;

@@ -17,6 +17,7 @@ pub(crate) fn serving() -> ServerOptions {
         tls_addresses: Vec::new(),
         security: SecurityOptions::default(),
         advertised_host: None,
+        advertised: Default::default(),
         durability: Durability::Memory,
         limits: Limits::default(),
         default_partitions: 0,

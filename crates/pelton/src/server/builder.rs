@@ -5,7 +5,8 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use pelton_server::{
-    BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, message_bytes_max,
+    AdvertisedOptions, BoundServer, Limits, ListenerUrl, SecurityOptions, ServerOptions,
+    ShardPorts, message_bytes_max,
 };
 
 use super::{Server, ServerError};
@@ -23,6 +24,9 @@ pub struct ServerBuilder {
     admin: Option<String>,
     shard_port_base: u16,
     advertised_host: Option<String>,
+    advertised: AdvertisedOptions,
+    /// Names and URLs, which are checked at the start.
+    listeners: Vec<(String, String)>,
     security: SecurityOptions,
 }
 
@@ -34,6 +38,8 @@ impl ServerBuilder {
             admin: None,
             shard_port_base: 0,
             advertised_host: None,
+            advertised: AdvertisedOptions::default(),
+            listeners: Vec::new(),
             security: SecurityOptions::default(),
         }
     }
@@ -60,7 +66,8 @@ impl ServerBuilder {
     /// Fixes the Pulsar ports of the shards after the first: shard N listens on `port + N`, and on
     /// `port + 100 + N` with TLS. By default they get free ports.
     ///
-    /// Clients find these ports by lookup, and must be able to reach them.
+    /// Only clients that connect to shards directly need these ports: those that look topics up
+    /// over HTTP, and all if [`advertised_ports`](Self::advertised_ports) names each shard.
     pub fn shard_port_base(mut self, port: u16) -> ServerBuilder {
         self.shard_port_base = port;
         self
@@ -71,6 +78,34 @@ impl ServerBuilder {
     /// The default is the address of the Pulsar port, or the machine's name if that is a wildcard.
     pub fn advertised_host(mut self, host: impl Into<String>) -> ServerBuilder {
         self.advertised_host = Some(host.into());
+        self
+    }
+
+    /// Sets the ports that lookups return in place of those on which the shards listen.
+    ///
+    /// Give one for all shards, or one for each, to which clients then connect directly. Clients with a
+    /// `pulsar://` URL need neither: by default, they make all connections to that URL.
+    pub fn advertised_ports(mut self, ports: impl IntoIterator<Item = u16>) -> ServerBuilder {
+        self.advertised.ports = ports.into_iter().collect();
+        self
+    }
+
+    /// Like [`advertised_ports`](Self::advertised_ports), for TLS.
+    pub fn advertised_tls_ports(mut self, ports: impl IntoIterator<Item = u16>) -> ServerBuilder {
+        self.advertised.tls_ports = ports.into_iter().collect();
+        self
+    }
+
+    /// Adds a URL such as `pulsar://example.com:16650` for clients that set this listener name.
+    ///
+    /// A listener has one URL for all shards or one for each, in their order, and likewise for
+    /// `pulsar+ssl://`.
+    pub fn advertised_listener(
+        mut self,
+        name: impl Into<String>,
+        url: impl Into<String>,
+    ) -> ServerBuilder {
+        self.listeners.push((name.into(), url.into()));
         self
     }
 
@@ -153,6 +188,14 @@ impl ServerBuilder {
             tls_addresses: resolve(self.pulsar_tls)?.map_or(Vec::new(), |first| ports.tls(first)),
             security: self.security,
             advertised_host: self.advertised_host.as_deref().map(url_host).transpose()?,
+            advertised: AdvertisedOptions {
+                listeners: self
+                    .listeners
+                    .iter()
+                    .map(listener_url)
+                    .collect::<Result<_, _>>()?,
+                ..self.advertised
+            },
             durability: match runtime.durable() {
                 true => Durability::Synced,
                 false => Durability::Memory,
@@ -177,10 +220,15 @@ impl ServerBuilder {
 
     fn check(&self) -> Result<(), ServerError> {
         let lacks_tls_part = self.pulsar.is_none() || self.security.tls_cert.is_none();
+        let ports = [&self.advertised.ports[..], &self.advertised.tls_ports].concat();
         let why = if self.pulsar_tls.is_some() && lacks_tls_part {
             "pulsar_tls needs both pulsar and tls"
         } else if self.pulsar.is_none() && self.admin.is_none() {
             "there is no port; set pulsar, admin or both"
+        } else if self.pulsar.is_none() && !(ports.is_empty() && self.listeners.is_empty()) {
+            "advertised ports and listeners need pulsar"
+        } else if ports.contains(&0) {
+            "an advertised port cannot be 0"
         } else {
             return Ok(());
         };
@@ -191,6 +239,12 @@ impl ServerBuilder {
 fn url_host(host: &str) -> Result<String, ServerError> {
     pelton_server::url_host(host)
         .map_err(|why| ServerError::Options(format!("advertised_host is {host:?}: {why}")))
+}
+
+fn listener_url((name, url): &(String, String)) -> Result<ListenerUrl, ServerError> {
+    ListenerUrl::new(name, url).map_err(|why| {
+        ServerError::Options(format!("advertised_listener is {name:?}, {url:?}: {why}"))
+    })
 }
 
 fn resolve(address: Option<String>) -> Result<Option<SocketAddr>, ServerError> {

@@ -59,6 +59,7 @@ impl ServerError {
                 let address = address.to_string();
                 ServerError::Listen { address, source }
             }
+            StartError::Advertised(error) => ServerError::Options(error.to_string()),
             StartError::Catalog(source) => ServerError::Catalog(source),
             other => ServerError::Start(io::Error::other(other.to_string())),
         }

@@ -164,22 +164,24 @@ impl Lookups {
 pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) {
     let request_id = command.request_id;
     let path = session.authorize_topic(command.topic, Right::ANY, cx);
-    let path = path.and_then(|path| match command.listener() {
-        // Clients match on this text.
-        Some(name) => Err(Refusal::not_ready(format!(
-            "the broker do not have {name} listener"
-        ))),
-        None => Ok(path),
+    let (advertised, name) = (&cx.shared.advertised, command.listener());
+    let location = path.and_then(|path| {
+        let listener = advertised.listener(name).ok_or_else(|| {
+            let name = name.unwrap_or_default();
+            // Clients match on this text.
+            Refusal::not_ready(format!("the broker do not have {name} listener"))
+        })?;
+        Ok(advertised.lookup(listener, cx.shared.router.shard_of(&path.name)))
     });
-    session.send(match &path {
-        Ok(path) => LookupResponse {
-            broker_service_url: Some(cx.shared.url_of(&path.name)),
+    session.send(match &location {
+        Ok(location) => LookupResponse {
+            broker_service_url: location.url,
             // Omitted without TLS, because clients fail on an empty URL.
-            broker_service_url_tls: cx.shared.tls_url_of(&path.name),
+            broker_service_url_tls: location.tls_url,
             response: Some(LookupOutcome::Connect),
             request_id,
             authoritative: Some(true),
-            proxy_through_service_url: Some(false),
+            proxy_through_service_url: Some(location.is_proxied),
             ..LookupResponse::default()
         },
         Err(refusal) => LookupResponse {

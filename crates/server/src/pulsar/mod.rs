@@ -1,8 +1,8 @@
 //! The Pulsar binary protocol.
 //!
 //! Each shard listens on its own port and serves its connections on its own thread, so a message is
-//! read, published, dispatched and written without changing threads. LOOKUP returns the port of the
-//! shard that owns the topic. No code here may block.
+//! read, published, dispatched and written without changing threads. LOOKUP names the shard that owns
+//! the topic, and a connection whose CONNECT names another shard is handed to it. No code here may block.
 //!
 //! Each module imports only from those below it.
 //!

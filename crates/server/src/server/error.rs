@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use pelton_shard::SERVER_FILE;
 
+use crate::advertised::AddressCountError;
 use crate::auth::ConfigError;
 
 /// A server could not be started.
@@ -14,6 +15,9 @@ pub enum StartError {
     /// The security configuration is unusable.
     #[error(transparent)]
     Security(#[from] ConfigError),
+    /// The advertised addresses do not fit the shards.
+    #[error(transparent)]
+    Advertised(#[from] AddressCountError),
     /// A port of the Pulsar protocol could not be bound.
     #[error("cannot listen on {address}: {source}")]
     Listen {

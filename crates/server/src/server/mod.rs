@@ -14,9 +14,10 @@ use pelton_shard::{Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, 
 
 pub use engine::{engine_options, message_bytes_max};
 pub use error::{SegmentTooSmall, StartError};
-pub use options::{ServerOptions, ShardPorts, url_host};
+pub use options::{ServerOptions, ShardPorts};
 
 use crate::admin::{self, AdminHandle, MetricsDetail};
+use crate::advertised::{Advertised, Urls};
 use crate::auth::{ConfigError, Security};
 use crate::catalog::{Catalog, LinkClaim};
 use crate::pulsar;
@@ -35,6 +36,7 @@ const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Server {
     shared: Arc<Shared>,
+    urls: Urls,
     admin: Option<AdminHandle>,
     clock: Clock,
     /// Closes when the catalog has stopped, which waits for every owner of `shared`.
@@ -49,8 +51,10 @@ pub struct Server {
 pub struct BoundServer {
     options: ServerOptions,
     security: Security,
-    plain: Vec<(String, TcpListener)>,
-    tls: Vec<(String, TcpListener)>,
+    plain: Vec<TcpListener>,
+    tls: Vec<TcpListener>,
+    urls: Urls,
+    advertised: Advertised,
     admin: Option<std::net::TcpListener>,
     metrics_detail: MetricsDetail,
     claim: Option<LinkClaim>,
@@ -60,10 +64,10 @@ impl BoundServer {
     /// Loads the key files and binds the ports of the Pulsar protocol. Tokens expire by `clock`.
     ///
     /// # Errors
-    /// A file is unusable or an address cannot be bound.
+    /// A file is unusable, an address cannot be bound, or the advertised ones do not fit the shards.
     pub fn bind(options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
         let security = Security::start(options.security.clone(), clock)?;
-        let listen = |scheme, addresses: &[SocketAddr]| -> Result<Vec<_>, StartError> {
+        let listen = |scheme, addresses: &[SocketAddr]| -> Result<(Vec<_>, Vec<_>), StartError> {
             let bind = |&address| {
                 let failed = |source| StartError::Listen { address, source };
                 let listener = TcpListener::bind(address).map_err(failed)?;
@@ -72,12 +76,20 @@ impl BoundServer {
             };
             addresses.iter().map(bind).collect()
         };
+        let (plain_urls, plain) = listen("pulsar", &options.addresses)?;
+        let (tls_urls, tls) = match security.tls() {
+            Some(_) => listen("pulsar+ssl", &options.tls_addresses)?,
+            None => Default::default(),
+        };
+        let urls = Urls {
+            plain: plain_urls,
+            tls: tls_urls,
+        };
         Ok(BoundServer {
-            plain: listen("pulsar", &options.addresses)?,
-            tls: match security.tls() {
-                Some(_) => listen("pulsar+ssl", &options.tls_addresses)?,
-                None => Vec::new(),
-            },
+            plain,
+            tls,
+            advertised: Advertised::new(&urls, &options.advertised)?,
+            urls,
             admin: None,
             metrics_detail: MetricsDetail::default(),
             claim: None,
@@ -108,7 +120,7 @@ impl BoundServer {
 
     /// Warns of remotely reachable ports that lack authentication or encryption.
     fn warn_of_insecure_ports(&self) {
-        let address = |ports: &[(String, TcpListener)]| ports.first()?.1.local_addr().ok();
+        let address = |ports: &[TcpListener]| ports.first()?.local_addr().ok();
         let admin = self.admin.as_ref().and_then(|it| it.local_addr().ok());
         // With a certificate, the admin port requires TLS from remote clients.
         let has_tls = self.security.tls().is_some();
@@ -143,19 +155,17 @@ impl BoundServer {
         let (options, is_embedded) = (self.options, self.claim.is_some());
         let (catalog, stopped) =
             Catalog::start(runtime, options.durability, self.claim).map_err(StartError::Catalog)?;
-        let (urls, plain): (_, Vec<_>) = self.plain.into_iter().unzip();
-        let (tls_urls, tls): (_, Vec<_>) = self.tls.into_iter().unzip();
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
             backups: runtime.backups().clone(),
-            urls,
-            tls_urls,
+            urls: self.advertised.urls().plain.clone(),
+            advertised: self.advertised,
             security: self.security,
             durability: options.durability,
             limits: options.limits,
             catalog,
-            registry: Registry::new(plain.len()),
+            registry: Registry::new(self.plain.len()),
             default_partitions: options.default_partitions,
             counters: Counters::default(),
             draining: AtomicBool::new(false),
@@ -163,12 +173,8 @@ impl BoundServer {
             is_embedded,
             started_ms: runtime.clock().wall_ms(),
         });
-        let mut tls = tls.into_iter();
-        let frontends = (0..).zip(plain).try_for_each(|(shard, listener)| {
-            let listeners = [listener].into_iter().chain(tls.next());
-            pulsar::start(&shared, shard, listeners.collect())
-                .map_err(|source| StartError::Frontend { shard, source })
-        });
+        let frontends = pulsar::start(&shared, self.plain, self.tls)
+            .map_err(|(shard, source)| StartError::Frontend { shard, source });
         let start_admin = |listener| {
             admin::start(
                 listener,
@@ -181,6 +187,7 @@ impl BoundServer {
         let admin = frontends.and_then(|()| self.admin.map(start_admin).transpose());
         let mut server = Server {
             shared,
+            urls: self.urls,
             admin: None,
             clock: runtime.clock(),
             stopped,
@@ -213,16 +220,16 @@ impl Server {
         &self.shared
     }
 
-    /// Returns the advertised URL of each shard.
+    /// Returns the URL of each shard: the advertised host, and the port on which it listens.
     #[must_use]
     pub fn urls(&self) -> &[String] {
-        &self.shared.urls
+        &self.urls.plain
     }
 
-    /// Returns the advertised TLS URL of each shard, or nothing if TLS is disabled.
+    /// Like [`Server::urls`], for TLS. Empty if that is disabled.
     #[must_use]
     pub fn tls_urls(&self) -> &[String] {
-        &self.shared.tls_urls
+        &self.urls.tls
     }
 
     /// Returns whether clients must authenticate.

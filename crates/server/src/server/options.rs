@@ -1,9 +1,10 @@
 //! Server options.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use pelton_shard::broker::storage::Durability;
 
+use crate::advertised::AdvertisedOptions;
 use crate::auth::SecurityOptions;
 use crate::state::Limits;
 
@@ -18,6 +19,8 @@ pub struct ServerOptions {
     pub security: SecurityOptions,
     /// The host that lookups return, in place of the listen address.
     pub advertised_host: Option<String>,
+    /// Other ports and URLs under which clients reach the server.
+    pub advertised: AdvertisedOptions,
     /// The durability of new persistent topics.
     pub durability: Durability,
     /// Size, time and connection limits.
@@ -73,22 +76,6 @@ impl ShardPorts {
             _ => SocketAddr::new(first.ip(), port(shard)),
         };
         (0..self.shards).map(address).collect()
-    }
-}
-
-/// Parses a host into its URL form, with brackets around an IPv6 address.
-///
-/// # Errors
-/// Says what is expected.
-pub fn url_host(text: &str) -> Result<String, String> {
-    let bare = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
-    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    match bare.unwrap_or(text).parse::<Ipv6Addr>() {
-        Ok(address) => Ok(format!("[{address}]")),
-        Err(_) if !text.is_empty() && text.bytes().all(is_name_byte) => Ok(text.to_owned()),
-        Err(_) => {
-            Err("expected a name or an IP address without a port: each shard has its own".into())
-        }
     }
 }
 

@@ -12,9 +12,19 @@ use crate::catalog::Operation;
 use crate::registry::OwnerRequest;
 
 pub(in crate::admin) async fn lookup(Topic { cx, path }: Topic<'_>) -> Result {
-    let url = cx.shared().urls.get(cx.owner(&path.name).index() as usize);
-    let url = url.ok_or_else(|| HttpError::not_found("this server has no Pulsar port"))?;
-    let tls_url = cx.shared().tls_url_of(&path.name).unwrap_or_default();
+    let name = cx.request().query("listenerName")?;
+    let name = name.as_deref().filter(|name| !name.is_empty());
+    let listener = cx.shared().advertised.listener(name).ok_or_else(|| {
+        let name = name.unwrap_or_default();
+        HttpError::invalid(format!(
+            "listenerName {name:?} is not an advertised listener"
+        ))
+    })?;
+    let location = listener.location(cx.owner(&path.name).index());
+    if location.url.or(location.tls_url).is_none() {
+        return Err(HttpError::not_found("this server has no Pulsar port"));
+    }
+    let [url, tls_url] = [location.url, location.tls_url].map(Option::unwrap_or_default);
     Ok(response::json(json!({
         "brokerUrl": url, "nativeUrl": url, "brokerUrlTls": tls_url,
         "httpUrl": "", "httpUrlTls": "",

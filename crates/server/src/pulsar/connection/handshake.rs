@@ -23,6 +23,8 @@ const REFRESH: &[u8] = b"PulsarAuthRefresh";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     AwaitingConnect,
+    /// CONNECT names this other shard, which will handle it.
+    Leaving(u32),
     Authenticating,
     Connected,
 }
@@ -74,8 +76,21 @@ impl Handshake {
         if self.phase != Phase::AwaitingConnect {
             return Err(CloseReason::AlreadyConnected);
         }
+        let target = command.proxy_to_broker_url.filter(|it| !it.is_empty());
+        // Any shard serves any topic, so it is safe to stay: with an unknown name, or an unsent PONG.
+        if let Some(shard) = target.and_then(|it| cx.shared.advertised.shard_named(it))
+            && shard != cx.shard
+            && session.out().is_empty()
+        {
+            self.phase = Phase::Leaving(shard);
+            return Ok(());
+        }
         let version = negotiated_version(command.protocol_version());
-        session.identify(Client::new(command.client_version, version));
+        session.identify(Client::new(
+            command.client_version,
+            version,
+            target.is_some(),
+        ));
         self.method = command.auth_method_name.unwrap_or_default().to_owned();
         self.can_refresh = command
             .feature_flags

@@ -84,6 +84,26 @@ impl Connection {
         }
     }
 
+    /// Adds input that another shard has read from the socket.
+    pub(crate) fn resume(&mut self, input: &[u8]) {
+        self.input.extend(input);
+        self.pause = Some(Pause::Backlog);
+    }
+
+    /// Returns the shard that must serve this connection, if CONNECT has named another.
+    pub(crate) fn destination(&self) -> Option<u32> {
+        match self.handshake.phase() {
+            Phase::Leaving(shard) => Some(shard),
+            _ => None,
+        }
+    }
+
+    /// Returns the socket and the unhandled input of a connection that has a destination.
+    pub(crate) fn leave(mut self, sockets: &Sockets, cx: &Context) -> (Socket, Vec<u8>) {
+        self.deregister(sockets, cx);
+        (self.transport.into_socket(), self.input.take())
+    }
+
     pub(crate) fn id(&self) -> ConnectionId {
         self.session.id()
     }
@@ -223,7 +243,10 @@ impl Connection {
             #[cfg(test)]
             Command::Success(_) => panic!("injected by a test"),
             _ if handshake.phase() == Phase::Authenticating => return Ok(false),
-            Command::Connect(it) => handshake.connect(it, socket, session, cx)?,
+            Command::Connect(it) => {
+                handshake.connect(it, socket, session, cx)?;
+                return Ok(self.destination().is_none());
+            }
             _ if handshake.phase() != Phase::Connected => return Err(CloseReason::NotConnected),
             Command::Ack(it) => consumers.ack(it, session, cx),
             Command::CloseProducer(it) => producers.close(it, session),
@@ -476,12 +499,16 @@ impl Connection {
 
     /// Detaches all endpoints and closes the socket.
     pub(crate) fn finish_close(mut self, sockets: &Sockets, cx: &mut Context) {
-        self.backpressure
-            .update(0, HIGH_WATER_BYTES, &output_gauges(cx));
-        let _ = sockets.remove(self.transport.socket().stream());
+        self.deregister(sockets, cx);
         self.producers.detach_all(&mut self.session);
         self.abandon(cx);
         self.transport.socket().close();
+    }
+
+    fn deregister(&mut self, sockets: &Sockets, cx: &Context) {
+        self.backpressure
+            .update(0, HIGH_WATER_BYTES, &output_gauges(cx));
+        let _ = sockets.remove(self.transport.socket().stream());
     }
 
     /// Gives up everything except the open producers.

@@ -6,12 +6,14 @@ mod owner_calls;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod wake;
 
 use std::any::Any;
 use std::cmp::Reverse;
 use std::io;
-use std::net::IpAddr;
+use std::iter::zip;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,9 +29,10 @@ use super::transport::{READ_BYTES, Socket};
 use crate::registry::ConnectionKey;
 use crate::state::{Shared, count};
 use addresses::AddressLimits;
-use listeners::{Accepted, LISTENER_TOKENS, Listeners};
+use listeners::{LISTENER_TOKENS, Listeners};
 use owner_calls::OwnerCalls;
 use table::ConnectionTable;
+use transfers::{Arrival, Transfers};
 use wake::WakeSet;
 
 const ACCEPTS_PER_TURN: usize = 20;
@@ -37,16 +40,37 @@ const ACCEPTS_PER_TURN: usize = 20;
 /// The interval at which coarse timeouts are checked.
 const TICK_NS: u64 = 1_000_000_000;
 
-/// Starts serving on a shard's thread. The second listener, if any, uses TLS.
+/// Starts serving on the shards' threads, given a listener for each and optionally one for TLS.
+///
+/// Fails with the index of a shard that could not start.
 pub(crate) fn start(
+    shared: &Arc<Shared>,
+    plain: Vec<TcpListener>,
+    tls: Vec<TcpListener>,
+) -> Result<(), (u32, io::Error)> {
+    let key = own_key(shared);
+    let handles = shared.handles.iter().take(plain.len());
+    let wakes = Vec::from_iter(handles.map(|handle| WakeSet::new(key.0 + 1, handle.clone())));
+    let transfers = Transfers::between(wakes.iter().map(|wakes| wakes.waker(key)));
+    let mut tls = tls.into_iter();
+    for ((shard, listener), (wakes, transfers)) in (0..).zip(plain).zip(zip(wakes, transfers)) {
+        let listeners = [listener].into_iter().chain(tls.next()).collect();
+        install(shared, shard, listeners, wakes, transfers).map_err(|error| (shard, error))?;
+    }
+    Ok(())
+}
+
+fn install(
     shared: &Arc<Shared>,
     shard: u32,
     listeners: Vec<TcpListener>,
+    wakes: Arc<WakeSet>,
+    transfers: Transfers,
 ) -> io::Result<()> {
     let handle = &shared.handles[shard as usize];
     let shared = Arc::clone(shared);
     let factory = FrontendFactory::new(move |sockets| {
-        let frontend = PulsarFrontend::new(shared, shard, listeners, sockets)?;
+        let frontend = PulsarFrontend::new(shared, shard, listeners, wakes, transfers, sockets)?;
         Ok(Box::new(frontend) as Box<dyn Frontend>)
     });
     let (reply, started) = reply();
@@ -66,6 +90,7 @@ struct PulsarFrontend {
     descriptors: DescriptorBudget,
     connections: ConnectionTable,
     owner_calls: OwnerCalls,
+    transfers: Transfers,
     wakes: Arc<WakeSet>,
     /// The keys woken in this turn, sorted.
     woken: Vec<ConnectionKey>,
@@ -77,7 +102,7 @@ struct PulsarFrontend {
     shutdown_ns: Option<u64>,
 }
 
-/// Returns the key, above those of all connections, that cleanup tasks and owner calls wake.
+/// Returns the key, above those of all connections, that cleanup tasks, owner calls and transfers wake.
 fn own_key(shared: &Shared) -> ConnectionKey {
     ConnectionKey(shared.limits.connections_max)
 }
@@ -87,10 +112,11 @@ impl PulsarFrontend {
         shared: Arc<Shared>,
         shard: u32,
         listeners: Vec<TcpListener>,
+        wakes: Arc<WakeSet>,
+        transfers: Transfers,
         sockets: Sockets,
     ) -> io::Result<Self> {
         let key = own_key(&shared);
-        let wakes = WakeSet::new(key.0 + 1, shared.handles[shard as usize].clone());
         let inbox = shared.registry.open_inbox(shard, wakes.waker(key));
         Ok(PulsarFrontend {
             listeners: Listeners::new(listeners, &sockets)?,
@@ -99,6 +125,7 @@ impl PulsarFrontend {
             descriptors: DescriptorBudget::new(shared.handles.len()),
             connections: ConnectionTable::default(),
             owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
+            transfers,
             cx: Context::new(shared, shard, &wakes.waker(key)),
             wakes,
             woken: Vec::new(),
@@ -130,7 +157,12 @@ impl PulsarFrontend {
                 continue;
             };
             match connection.read(&mut self.scratch, &mut self.cx) {
-                Ok(frames) => work += frames,
+                Ok(frames) => {
+                    work += frames;
+                    if let Some(shard) = connection.destination() {
+                        self.hand_over(key, shard);
+                    }
+                }
                 Err(reason) => self.close(key, &reason),
             }
         }
@@ -146,6 +178,7 @@ impl PulsarFrontend {
         if self.woken.last() == Some(&own_key(&self.cx.shared)) {
             self.cx.poll_cleanup();
             self.owner_calls.receive(now_ns);
+            self.take_over();
         }
         let moves = self.cx.shared.router.moves();
         if std::mem::replace(&mut self.seen_moves, moves) != moves {
@@ -234,17 +267,60 @@ impl PulsarFrontend {
             }
         };
         count(&self.cx.shared.counters.accepted);
-        let peer = accepted.peer;
+        // This fails only if the peer has disconnected, which the first read reports.
+        let _ = accepted.stream.set_nodelay(true);
+        let (peer, tls) = (accepted.peer, self.cx.shared.security.tls());
+        self.admit(peer, &[], || {
+            Socket::new(accepted.stream, tls.filter(|_| accepted.is_tls))
+        });
+        true
+    }
+
+    #[cold]
+    fn hand_over(&mut self, key: ConnectionKey, shard: u32) {
+        let connection = self.connections.remove(key);
+        let peer = connection.peer();
+        let (socket, input) = connection.leave(&self.sockets, &self.cx);
+        self.transfers.send(
+            shard,
+            Arrival {
+                socket,
+                peer,
+                input,
+            },
+            &self.cx.shared,
+        );
+        self.count_out(peer);
+    }
+
+    /// Adds connections from other shards, under the same limits as those that it accepts.
+    fn take_over(&mut self) {
+        self.connections.take_current();
+        for _ in 0..ACCEPTS_PER_TURN {
+            let Some(arrival) = self.transfers.receive() else {
+                return;
+            };
+            self.admit(arrival.peer, &arrival.input, || Ok(arrival.socket));
+        }
+        self.wakes.wake(own_key(&self.cx.shared));
+    }
+
+    /// Adds a connection, unless a limit refuses it.
+    fn admit(
+        &mut self,
+        peer: SocketAddr,
+        input: &[u8],
+        socket: impl FnOnce() -> io::Result<Socket>,
+    ) {
         if !self.admits(peer.ip()) {
             count(&self.cx.shared.counters.refused);
-        } else if let Err(error) = self.add(accepted) {
+        } else if let Err(error) = socket().and_then(|socket| self.add(socket, peer, input)) {
             log!(
                 WARN,
                 "connection_failed",
                 "setting up the connection of {peer} failed: {error}"
             );
         }
-        true
     }
 
     fn admits(&mut self, address: IpAddr) -> bool {
@@ -263,21 +339,16 @@ impl PulsarFrontend {
             && self.addresses.allows(address, per_address, now_ns)
     }
 
-    fn add(&mut self, accepted: Accepted) -> io::Result<()> {
-        let (mut stream, peer, shared) = (accepted.stream, accepted.peer, &self.cx.shared);
-        let id = self.connections.next_id(self.cx.shard);
-        // This fails only if the peer has disconnected, which the first read reports.
-        let _ = stream.set_nodelay(true);
-        self.sockets.add(&mut stream, id.key.0 + LISTENER_TOKENS)?;
-        let socket = Socket::new(stream, shared.security.tls().filter(|_| accepted.is_tls))?;
+    fn add(&mut self, mut socket: Socket, peer: SocketAddr, input: &[u8]) -> io::Result<()> {
+        let (id, shared) = (self.connections.next_id(self.cx.shard), &self.cx.shared);
+        self.sockets
+            .add(socket.stream(), id.key.0 + LISTENER_TOKENS)?;
         let waker = self.wakes.waker(id.key);
-        self.connections.insert(Connection::new(
-            id,
-            socket,
-            peer,
-            &waker,
-            self.cx.now.mono_ns,
-        ));
+        let mut connection = Connection::new(id, socket, peer, &waker, self.cx.now.mono_ns);
+        if !input.is_empty() {
+            connection.resume(input);
+        }
+        self.connections.insert(connection);
         self.addresses.on_open(peer.ip());
         count(&shared.counters.open);
         if let Some(oldest) = self
@@ -347,12 +418,16 @@ impl PulsarFrontend {
                 return self.connections.schedule(key);
             }
         }
-        self.cx.shared.counters.open.fetch_sub(1, Ordering::Relaxed);
-        self.addresses.on_close(peer.ip());
+        self.count_out(peer);
         // Last, so that a panic in connection code leaves the counts right.
         self.connections
             .remove(key)
             .finish_close(&self.sockets, &mut self.cx);
+    }
+
+    fn count_out(&mut self, peer: SocketAddr) {
+        self.cx.shared.counters.open.fetch_sub(1, Ordering::Relaxed);
+        self.addresses.on_close(peer.ip());
     }
 
     /// Runs one half of a turn. A panic closes the connection that was being served.

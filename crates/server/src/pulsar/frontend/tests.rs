@@ -31,6 +31,7 @@ fn a_panic_closes_only_its_connection() {
         tls_addresses: Vec::new(),
         security: crate::auth::SecurityOptions::default(),
         advertised_host: None,
+        advertised: Default::default(),
         durability: Durability::Memory,
         limits: Limits::default(),
         default_partitions: 0,

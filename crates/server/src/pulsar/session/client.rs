@@ -6,16 +6,19 @@ pub(crate) struct Client {
     protocol_version: i32,
     supports_end_of_topic: bool,
     follows_redirects: bool,
+    may_get_url: bool,
 }
 
 impl Client {
-    pub(crate) fn new(version: &str, protocol_version: i32) -> Client {
+    /// `is_proxied` is true if CONNECT names a shard.
+    pub(crate) fn new(version: &str, protocol_version: i32, is_proxied: bool) -> Client {
         let is_any = |names: &[&str]| names.iter().any(|name| version.starts_with(name));
         Client {
             version: version.to_owned(),
             protocol_version,
             supports_end_of_topic: is_any(&["Pulsar-Java", "pulsar-rs", "magnetar"]),
             follows_redirects: !is_any(&["magnetar/", "pelton-bench"]),
+            may_get_url: is_proxied || !is_any(&["Pulsar Go", "Pulsar-Go"]),
         }
     }
 
@@ -39,5 +42,11 @@ impl Client {
     /// Returns `true` if the client reconnects to the topic's new owner after a close.
     pub(crate) fn follows_redirects(&self) -> bool {
         self.follows_redirects
+    }
+
+    /// Returns `true` if a redirect may include the new owner's URL. If the old owner's URL was its
+    /// service URL, the Go client connects to the new one directly, and that port may not be published.
+    pub(crate) fn may_get_url(&self) -> bool {
+        self.may_get_url
     }
 }

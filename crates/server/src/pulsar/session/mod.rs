@@ -24,6 +24,7 @@ use super::context::Context;
 use super::tasks::{call, recv};
 use super::topic::Topic;
 use super::transport::Outbox;
+use crate::advertised::Location;
 use crate::auth::{AuthError, Principal, Right};
 use crate::error::Refusal;
 use crate::registry::{
@@ -64,7 +65,7 @@ pub(crate) enum Closing {
     Client(u64),
     /// The client receives a close command.
     Server,
-    /// The client receives a close command with the new owner's URL.
+    /// The client receives a close command, with the new owner's URL if it is sure to reach that.
     Moved,
     /// The client already knows, or has disconnected.
     Quiet,
@@ -265,23 +266,23 @@ impl Session {
                 let shared = &cx.shared;
                 self.redirected
                     .insert(endpoint, shared.router.moves_of(topic));
-                self.send(close_command(
-                    endpoint,
-                    Some(shared.url_of(topic)),
-                    shared.tls_url_of(topic),
-                ));
+                let location = match self.client.may_get_url() {
+                    true => shared.advertised.redirect(shared.router.shard_of(topic)),
+                    false => Location::default(),
+                };
+                self.send(close_command(endpoint, location));
             }
         }
     }
 
     pub(crate) fn send_close(&mut self, endpoint: Endpoint) {
-        self.send(close_command(endpoint, None, None));
+        self.send(close_command(endpoint, Location::default()));
     }
 
     /// Closes a consumer behind its queued messages, which a restart may not bring back.
     pub(crate) fn send_close_after_messages(&mut self, key: ConsumerKey) {
         self.out
-            .push_notice(key, close_command(key.into(), None, None));
+            .push_notice(key, close_command(key.into(), Location::default()));
     }
 
     /// Returns the endpoints whose close requests are in flight.
@@ -321,11 +322,8 @@ impl Session {
     }
 }
 
-fn close_command<'a>(
-    endpoint: Endpoint,
-    url: Option<&'a str>,
-    tls_url: Option<&'a str>,
-) -> Command<'a> {
+fn close_command(endpoint: Endpoint, location: Location<'_>) -> Command<'_> {
+    let Location { url, tls_url, .. } = location;
     match endpoint {
         Endpoint::Producer(key) => Command::from(CloseProducer {
             producer_id: key.0,

@@ -46,6 +46,10 @@ impl Transport {
         &mut self.socket
     }
 
+    pub(crate) fn into_socket(self) -> Socket {
+        self.socket
+    }
+
     pub(crate) fn on_ready(&mut self, ready: &Ready) {
         self.is_readable |= ready.readable;
         self.is_writable |= ready.writable;

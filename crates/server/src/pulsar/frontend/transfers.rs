@@ -1,0 +1,68 @@
+//! Hands a new connection to the shard that its CONNECT names.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Waker;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+
+use crate::pulsar::transport::Socket;
+use crate::state::{Shared, count};
+
+/// A client that has not been served yet.
+pub(super) struct Arrival {
+    pub(super) socket: Socket,
+    pub(super) peer: SocketAddr,
+    /// What has been read from the socket, starting with CONNECT.
+    pub(super) input: Vec<u8>,
+}
+
+/// Counts a socket as open while it is between shards, so the descriptor limit bounds the queues.
+struct InTransit(Arc<Shared>);
+
+impl Drop for InTransit {
+    fn drop(&mut self) {
+        self.0.counters.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// One shard's ends of the queues.
+pub(super) struct Transfers {
+    inbox: Receiver<(Arrival, InTransit)>,
+    shards: Arc<[Outlet]>,
+}
+
+struct Outlet {
+    sender: Sender<(Arrival, InTransit)>,
+    waker: Waker,
+}
+
+impl Transfers {
+    /// Connects the shards. A shard's waker is woken when it has an arrival.
+    pub(super) fn between(wakers: impl Iterator<Item = Waker>) -> Vec<Transfers> {
+        let channel = |waker| {
+            let (sender, inbox) = unbounded();
+            (Outlet { sender, waker }, inbox)
+        };
+        let (shards, inboxes): (Vec<_>, Vec<_>) = wakers.map(channel).unzip();
+        let shards = Arc::from(shards);
+        let ends = |inbox| Transfers {
+            inbox,
+            shards: Arc::clone(&shards),
+        };
+        inboxes.into_iter().map(ends).collect()
+    }
+
+    /// If that shard has stopped listening, the socket is closed.
+    pub(super) fn send(&self, shard: u32, arrival: Arrival, shared: &Arc<Shared>) {
+        let outlet = &self.shards[shard as usize];
+        count(&shared.counters.open);
+        let _ = outlet.sender.send((arrival, InTransit(Arc::clone(shared))));
+        outlet.waker.wake_by_ref();
+    }
+
+    pub(super) fn receive(&self) -> Option<Arrival> {
+        self.inbox.try_recv().ok().map(|(arrival, _)| arrival)
+    }
+}

@@ -27,10 +27,6 @@ const IS_GLOBAL: Unsupported = Unsupported {
     parameter: "isGlobal",
     ..REPLICATED
 };
-const LISTENER_NAME: Unsupported = Unsupported {
-    parameter: "listenerName",
-    reason: "there are no named listeners",
-};
 const BUNDLE: Unsupported = Unsupported {
     parameter: "bundle",
     reason: "there are no namespace bundles",
@@ -68,7 +64,7 @@ fn lookup<'a>(domain: &str, ns: Namespace<'a>, local: &'a str) -> Route<'a> {
         _ => return route.fail(unknown(&[domain])),
     };
     let topic = move |cx| Topic::resolve(cx, domain, ns, local);
-    route.get(on(topic, topics::lookup)).refuse(LISTENER_NAME)
+    route.get(on(topic, topics::lookup))
 }
 
 /// Routes below `/admin/v2`.

@@ -36,7 +36,7 @@ pub enum FileError {
     #[error(transparent)]
     Text(#[from] pelton_shard::text::TextError),
     #[error(
-        "line {0} is not user:hash with a valid bcrypt or SHA-crypt hash; create it with `htpasswd -B`"
+        "line {0} is not user:hash with a valid bcrypt, SHA-crypt or apr1 hash; create it with `htpasswd -B`"
     )]
     PasswordLine(usize),
     #[error("the PEM section that starts on line {0} is malformed or incomplete")]

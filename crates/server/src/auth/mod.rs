@@ -2,6 +2,7 @@
 //!
 //! If no authentication method is configured, every client is a superuser.
 
+mod apr1;
 mod authenticator;
 mod credentials;
 mod error;

@@ -1,4 +1,4 @@
-//! Password files, with hashes from `htpasswd -B` or `openssl passwd -6`.
+//! Password files, with hashes from `htpasswd` or `openssl passwd -6`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use pelton_shard::text::{self, TextError};
 use sha_crypt::{Params, PasswordHashRef, PasswordVerifier as _, ShaCrypt};
 
 use super::error::{ConfigError, FileError};
-use super::files;
+use super::{apr1, files};
 
 /// Password hashes by user name.
 #[derive(Default)]
@@ -65,6 +65,7 @@ fn is_valid_hash(hash: &str) -> bool {
         ["", "2a" | "2b" | "2y", _, _] => hash
             .parse::<bcrypt::HashParts>()
             .is_ok_and(|parts| (4..=31).contains(&parts.get_cost())),
+        ["", "apr1", _, _] => apr1::Hash::parse(hash).is_some(),
         ["", id, ref rounds @ .., _salt, digest] => {
             matches!(
                 (id, rounds.len(), digest.len()),
@@ -79,6 +80,8 @@ fn is_valid_hash(hash: &str) -> bool {
 fn matches_hash(password: &str, hash: &str) -> bool {
     if hash.starts_with("$2") {
         bcrypt::verify(password, hash).unwrap_or(false)
+    } else if let Some(hash) = apr1::Hash::parse(hash) {
+        hash.matches(password)
     } else {
         ShaCrypt::default()
             .verify_password(password.as_bytes(), hash)
@@ -90,19 +93,20 @@ fn matches_hash(password: &str, hash: &str) -> bool {
 mod tests {
     use super::*;
 
-    // `openssl passwd -6` and `-5`, and crypt(3) with $2y$, all of "secret".
+    // `openssl passwd -6`, `-5` and `-apr1`, and crypt(3) with $2y$, all of "secret".
     const FILE: &str = "
 # users
 a:$6$abcdefgh$ltjgWl6579NluT/Vi1nwEvcil.G5Nbc4NiXZaNGStk8PSwGfQv72N2CKPPrVACtLtip/cZ/1GM/O6IND4WQhG.
 b:$5$abcdefgh$gruCpC7VkOTspMQTTSAR8mtlO9Upms.fwqE5y16JVM.
 c:$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW
 d:$5$rounds=1000$abcdefgh$XIppta5rT8zJUu4vAOKQXrwq9uY4Ijlz6VjyOmkx5i4
+e:$apr1$abcdefgh$h9FWgUz3n9YxylKLlR5SQ/
 ";
 
     #[test]
     fn verifies_hashes_from_other_tools() {
         let users = Passwords::parse(FILE.as_bytes()).unwrap();
-        for user in ["a", "b", "c", "d"] {
+        for user in ["a", "b", "c", "d", "e"] {
             assert!(users.verify(user, "secret"));
             assert!(!users.verify(user, "Secret"));
             assert!(!users.verify(user, ""));

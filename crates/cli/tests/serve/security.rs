@@ -1,6 +1,7 @@
 //! TLS, authentication and authorization.
 
 mod commands;
+mod certificate_versions;
 mod files;
 mod hosts;
 
@@ -15,9 +16,10 @@ use pelton_wire::commands::{
 };
 use pelton_wire::{FeatureFlags, NO_ID, Secret, ServerError};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::{ClientConfig, ClientConnection, ConfigBuilder, RootCertStore};
 use tempfile::TempDir;
 
 use crate::client::Client;
@@ -63,16 +65,20 @@ impl Authority {
         path
     }
 
-    /// A TLS session that trusts this authority, with an optional client certificate.
-    fn session(&self, identity: Option<&(PathBuf, PathBuf)>) -> ClientConnection {
+    fn client_config(&self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).expect("a certificate");
         #[expect(deprecated, reason = "the server uses this provider")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
+        ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("default protocol versions")
-            .with_root_certificates(roots);
+            .with_root_certificates(roots)
+    }
+
+    /// A TLS session that trusts this authority, with an optional client certificate.
+    fn session(&self, identity: Option<&(PathBuf, PathBuf)>) -> ClientConnection {
+        let builder = self.client_config();
         let config = match identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {

@@ -3,6 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+pub(super) const CERTIFICATE_VERSION: &str = "the certificate is X.509 version 1 or 2, but version 3 is required; \
+    issue it again with an extension, for example by giving `openssl x509 -req` an -extfile with a subjectAltName";
+
 /// The security configuration cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -51,6 +54,8 @@ pub enum FileError {
     UnsupportedPublicKey,
     #[error("{0}; check that the certificate and key are valid and belong together")]
     KeyPair(#[source] rustls::Error),
+    #[error("{CERTIFICATE_VERSION}")]
+    CertificateVersion,
     #[error(transparent)]
     Tls(#[from] rustls::Error),
     #[error(transparent)]

@@ -25,6 +25,7 @@ pub(crate) use credentials::{AuthResult, Credentials, Principal};
 pub(crate) use error::AuthError;
 pub use error::{ConfigError, FileError};
 pub(crate) use right::Right;
+pub(crate) use tls::{explain_tls_error, log_refused_certificate};
 pub use token::{NewToken, read_secret};
 pub(crate) use x509::common_name;
 

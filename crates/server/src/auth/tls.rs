@@ -1,14 +1,16 @@
 //! Builds the TLS server configuration.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{CertificateError, RootCertStore, ServerConfig};
 
 use super::SecurityOptions;
-use super::error::{ConfigError, FileError};
+use super::error::{CERTIFICATE_VERSION, ConfigError, FileError};
 use super::files::{load, parse_pem};
 
 /// Returns `None` if TLS is not configured.
@@ -49,8 +51,38 @@ pub(super) fn server_config(
             .with_client_cert_verifier(client_verifier)
             .with_single_cert(certificates(bytes)?, key)
             .map(Some)
-            .map_err(FileError::KeyPair)
+            .map_err(|error| match is_old_version(&error) {
+                true => FileError::CertificateVersion,
+                false => FileError::KeyPair(error),
+            })
     })
+}
+
+/// Converts the error of a connection, with a remedy for a client certificate of an old version.
+pub(crate) fn explain_tls_error(error: rustls::Error) -> io::Error {
+    match is_old_version(&error) {
+        true => io::Error::other(format!("invalid peer certificate: {CERTIFICATE_VERSION}")),
+        false => io::Error::other(error),
+    }
+}
+
+/// Logs a handshake that failed for the client's certificate. The client only gets an alert.
+pub(crate) fn log_refused_certificate(error: &io::Error, peer: SocketAddr) {
+    let cause = error.get_ref().and_then(|it| it.downcast_ref());
+    if let Some(cause @ rustls::Error::InvalidCertificate(_)) = cause {
+        let error = explain_tls_error(cause.clone());
+        pelton_shard::log!(
+            WARN,
+            "connection_closed",
+            "connection of {peer} closed: {error}"
+        );
+    }
+}
+
+/// rustls has no variant for this, and passes on the error of a crate that it does not export.
+fn is_old_version(error: &rustls::Error) -> bool {
+    matches!(error, rustls::Error::InvalidCertificate(CertificateError::Other(cause))
+        if format!("{cause:?}").contains("UnsupportedCertVersion"))
 }
 
 fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileError> {

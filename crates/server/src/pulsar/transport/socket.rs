@@ -8,7 +8,7 @@ use pelton_shard::net::{self, SendLimit, TcpStream};
 use rustls::{ServerConfig, ServerConnection};
 
 use super::outbox::Sink;
-use crate::auth::common_name;
+use crate::auth::{common_name, explain_tls_error};
 
 /// Ciphertext per read: a little more than one record. Its plaintext, plus the rest of an earlier
 /// record, must fit the caller's buffer.
@@ -147,7 +147,7 @@ impl Tls {
             self.session.read_tls(&mut rest)?;
             let state = self.session.process_new_packets().map_err(|error| {
                 let _ = self.flush(); // Sends the alert.
-                io::Error::other(error)
+                explain_tls_error(error)
             })?;
             let mut left = state.plaintext_bytes_to_read();
             while left > 0 {

@@ -32,7 +32,7 @@ use super::path::segments;
 use super::request::Request;
 use super::response::{HttpError, Result};
 use super::routes;
-use crate::auth::common_name;
+use crate::auth::{common_name, log_refused_certificate};
 use crate::state::Shared;
 
 /// The time from accept to the last byte of the response.
@@ -152,7 +152,8 @@ impl Service {
             time::timeout_at(deadline, socket.peek(&mut first)).await??;
             if first == [TLS_HANDSHAKE] {
                 let handshake = TlsAcceptor::from(config).accept(socket);
-                let socket = time::timeout_at(deadline, handshake).await??;
+                let socket = time::timeout_at(deadline, handshake).await?;
+                let socket = socket.inspect_err(|error| log_refused_certificate(error, address))?;
                 peer.is_tls = true;
                 peer.common_name = common_name(socket.get_ref().1.peer_certificates());
                 return self.serve(socket, &peer, is_untimed).await;

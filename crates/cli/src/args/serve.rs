@@ -225,7 +225,11 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Comma-separated roles that have every right; * matches any role
+    /// Role of clients that present no credentials; without it they are refused
+    #[arg(long, value_name = "ROLE", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) anonymous_role: Option<String>,
+
+    /// Comma-separated roles that have every right; * matches any role but --anonymous-role
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) superuser_roles: Vec<String>,
 }

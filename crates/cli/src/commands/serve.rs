@@ -216,6 +216,7 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             token_audience: serve.token_audience.clone(),
             token_issuer: serve.token_issuer.clone(),
             password_file: serve.password_file.clone(),
+            anonymous_role: serve.anonymous_role.clone(),
             superuser_roles: serve.superuser_roles.clone(),
             allowed_hosts: serve.allowed_hosts.clone(),
             restrict_metrics: serve.restrict_metrics,

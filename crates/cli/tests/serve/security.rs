@@ -1,6 +1,7 @@
 //! TLS, authentication and authorization.
 
 mod commands;
+mod anonymous;
 mod certificate_versions;
 mod files;
 mod hosts;

@@ -149,8 +149,15 @@ impl ServerBuilder {
         self
     }
 
-    /// Sets the roles that have every right; `*` matches any. Authentication needs at least one.
-    /// Other roles get their permissions through the admin API.
+    /// Gives this role to clients that present no credentials, instead of refusing them. It needs a
+    /// token key or a password file for the others.
+    pub fn anonymous_role(mut self, role: impl Into<String>) -> ServerBuilder {
+        self.security.anonymous_role = Some(role.into());
+        self
+    }
+
+    /// Sets the roles that have every right; `*` matches any but the anonymous one. Authentication
+    /// needs at least one. Other roles get their permissions through the admin API.
     pub fn superuser_roles(
         mut self,
         roles: impl IntoIterator<Item: Into<String>>,
@@ -227,6 +234,8 @@ impl ServerBuilder {
             "there is no port; set pulsar, admin or both"
         } else if self.pulsar.is_none() && !(ports.is_empty() && self.listeners.is_empty()) {
             "advertised ports and listeners need pulsar"
+        } else if self.security.anonymous_role.as_deref() == Some("") {
+            "anonymous_role is empty"
         } else if ports.contains(&0) {
             "an advertised port cannot be 0"
         } else {

@@ -46,6 +46,9 @@ impl ServerError {
             ConfigError::NoSuperuser => ServerError::Options(
                 "with authentication, no role could grant permissions; set superuser_roles".into(),
             ),
+            ConfigError::AnonymousWithoutAuthentication => ServerError::Options(
+                "anonymous_role needs token_secret, token_public_key or password_file".into(),
+            ),
             _ => ServerError::Security(error.to_string()),
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn check_transport(security: &Security, peer: &Peer) -> response::Res
 /// namespaces in which that role has a right.
 ///
 /// # Errors
-/// 401 if authentication fails, 403 if the caller lacks permission.
+/// 401 if authentication fails or an anonymous caller lacks permission, 403 if another caller does.
 pub(super) async fn authorize(
     shared: &Shared,
     access: Access<'_>,
@@ -55,7 +55,31 @@ pub(super) async fn authorize(
     if access == Access::Public || !security.requires_auth() {
         return Ok(None);
     }
-    let principal = authenticate(security, head, peer).await?;
+    // A Basic challenge makes browsers prompt for a password.
+    let challenge = match security.accepts_passwords() {
+        true => "Basic realm=\"pelton\"",
+        false => "Bearer",
+    };
+    let unauthorized = |error| HttpError::unauthorized(error, challenge);
+    let credentials = credentials(head, peer).map_err(unauthorized)?;
+    let is_anonymous = matches!(credentials, Credentials::Anonymous);
+    let principal = match security.authenticate(credentials) {
+        Some(reply) => receive(reply).await?.map_err(unauthorized)?,
+        None => return Err(HttpError::internal("authentication is not enabled")),
+    };
+    // Some clients send their credentials only after a challenge.
+    check_access(shared, access, principal).map_err(|error| match is_anonymous {
+        true => unauthorized(AuthError::MissingCredentials),
+        false => error,
+    })
+}
+
+fn check_access(
+    shared: &Shared,
+    access: Access<'_>,
+    principal: Principal,
+) -> response::Result<Option<String>> {
+    let security = &shared.security;
     if security.is_superuser(Some(&principal)) {
         return Ok(None);
     }
@@ -75,31 +99,11 @@ pub(super) async fn authorize(
     }
 }
 
-async fn authenticate(
-    security: &Security,
-    head: &Parts,
-    peer: &Peer,
-) -> response::Result<Principal> {
-    // A Basic challenge makes browsers prompt for a password.
-    let challenge = match security.accepts_passwords() {
-        true => "Basic realm=\"pelton\"",
-        false => "Bearer",
-    };
-    let unauthorized = |error| HttpError::unauthorized(error, challenge);
-    let credentials = credentials(head, peer).map_err(unauthorized)?;
-    match security.authenticate(credentials) {
-        Some(reply) => receive(reply).await?.map_err(unauthorized),
-        None => Err(HttpError::internal("authentication is not enabled")),
-    }
-}
-
 /// An `Authorization` header takes precedence over a client certificate.
 fn credentials(head: &Parts, peer: &Peer) -> Result<Credentials, AuthError> {
     let Some(header) = head.headers.get(AUTHORIZATION) else {
         let name = peer.common_name.clone();
-        return name
-            .map(Credentials::Certificate)
-            .ok_or(AuthError::MissingCredentials);
+        return Ok(name.map_or(Credentials::Anonymous, Credentials::Certificate));
     };
     let header = str::from_utf8(header.as_bytes()).unwrap_or_default();
     match header.split_once(' ') {

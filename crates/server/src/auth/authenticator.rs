@@ -22,6 +22,7 @@ pub(super) struct Methods {
     tokens: TokenVerifier,
     passwords: Passwords,
     certificates: bool,
+    anonymous_role: Option<String>,
 }
 
 impl Methods {
@@ -38,6 +39,7 @@ impl Methods {
             tokens,
             passwords,
             certificates,
+            anonymous_role: options.anonymous_role.clone(),
         }))
     }
 }
@@ -103,6 +105,10 @@ impl Worker {
 
     fn authenticate(&mut self, credentials: Credentials) -> AuthResult {
         let role = match credentials {
+            Credentials::Anonymous => {
+                let role = self.methods.anonymous_role.clone();
+                role.ok_or(AuthError::MissingCredentials)?
+            }
             Credentials::Token(token) => {
                 return self.methods.tokens.verify(&token, self.clock.wall_ms());
             }

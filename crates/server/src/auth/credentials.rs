@@ -16,6 +16,8 @@ pub(crate) type AuthResult = Result<Principal, AuthError>;
 
 /// Credentials presented by a client.
 pub(crate) enum Credentials {
+    /// None at all.
+    Anonymous,
     /// A JSON Web Token.
     Token(Vec<u8>),
     /// `user:password`.
@@ -32,6 +34,7 @@ impl Credentials {
         common_name: Option<String>,
     ) -> Result<Credentials, AuthError> {
         match method {
+            "" | "none" if data.is_empty() => Ok(Credentials::Anonymous),
             "token" => Ok(Credentials::Token(data.to_owned())),
             "basic" => Ok(Credentials::Password(data.to_owned())),
             "tls" => common_name
@@ -46,6 +49,7 @@ impl Credentials {
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Credentials::Anonymous => "Anonymous",
             Credentials::Token(_) => "Token",
             Credentials::Password(_) => "Password",
             Credentials::Certificate(_) => "Certificate",

@@ -25,6 +25,10 @@ pub enum ConfigError {
         "--restrict-metrics requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
     )]
     NoAuthentication,
+    #[error(
+        "--anonymous-role requires authentication; set --token-secret, --token-public-key, --password-file or --tls-client-ca"
+    )]
+    AnonymousWithoutAuthentication,
     #[error("cannot start the authentication thread: {0}")]
     Thread(#[source] io::Error),
 }

@@ -53,7 +53,9 @@ pub struct SecurityOptions {
     pub token_issuer: Option<String>,
     /// Lines of `user:hash`. The user name is the role.
     pub password_file: Option<PathBuf>,
-    /// Roles with every permission; `*` matches any role.
+    /// The role of clients that present no credentials. Without one, they are refused.
+    pub anonymous_role: Option<String>,
+    /// Roles with every permission; `*` matches any role but the anonymous one.
     pub superuser_roles: Vec<String>,
     /// Additional names of the admin interface, as `host` or `host:port`; `*` allows any host.
     pub allowed_hosts: Vec<String>,
@@ -80,6 +82,9 @@ impl Security {
                 Some(Authenticator::start(methods, clock).map_err(ConfigError::Thread)?)
             }
             None if options.restrict_metrics => return Err(ConfigError::NoAuthentication),
+            None if options.anonymous_role.is_some() => {
+                return Err(ConfigError::AnonymousWithoutAuthentication);
+            }
             None => None,
         };
         Ok(Security {
@@ -115,6 +120,11 @@ impl Security {
         self.authenticator.is_some()
     }
 
+    /// Returns `true` if a client without credentials is served.
+    pub(crate) fn admits_anyone(&self) -> bool {
+        !self.requires_auth() || self.options.anonymous_role.is_some()
+    }
+
     pub(crate) fn accepts_passwords(&self) -> bool {
         self.options.password_file.is_some()
     }
@@ -128,7 +138,8 @@ impl Security {
         let mut roles = self.options.superuser_roles.iter();
         !self.requires_auth()
             || principal.is_some_and(|principal| {
-                roles.any(|role| role == ANY_ROLE || *role == principal.role)
+                let is_anonymous = self.options.anonymous_role.as_ref() == Some(&principal.role);
+                roles.any(|role| (role == ANY_ROLE && !is_anonymous) || *role == principal.role)
             })
     }
 }

@@ -135,7 +135,11 @@ impl BoundServer {
             };
             let risk = match (self.security.requires_auth(), is_encrypted) {
                 (false, _) => "does not authenticate clients",
+                (true, false) if self.security.admits_anyone() => {
+                    "admits anonymous clients, and accepts tokens and passwords without TLS"
+                }
                 (true, false) => "accepts tokens and passwords without TLS",
+                (true, true) if self.security.admits_anyone() => "admits anonymous clients",
                 (true, true) => continue,
             };
             log!(

@@ -1,0 +1,65 @@
+//! The role of clients without credentials.
+
+use super::*;
+
+const PERMISSIONS: &str = "/admin/v2/namespaces/public/default/permissions/guest";
+
+#[test]
+fn a_client_without_credentials_has_only_the_granted_rights() {
+    let it = TokenServer::start(&["--anonymous-role=guest", "--superuser-roles=*"]);
+    let mut guest = Client::connected(&it.server);
+    let refusal = guest.produce("t", 1, "p").unwrap_err();
+    assert!(
+        refusal.starts_with("Authorization: role \"guest\""),
+        "{refusal}"
+    );
+    assert_eq!(it.server.http("POST", PERMISSIONS, r#"["produce"]"#).0, 401);
+    let anyone = format!("authorization: Bearer {}\r\n", it.token("anyone"));
+    let (head, _) = it
+        .server
+        .http_with("POST", PERMISSIONS, &anyone, r#"["produce"]"#);
+    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
+    assert_eq!(guest.produce("t", 1, "p"), Ok(()));
+    assert!(guest.subscribe("t", "s", SubType::Shared, 2).is_err());
+    assert_eq!(it.server.owner_of("t"), it.server.address);
+    let mut java = Client::raw(&it.server);
+    java.send(connect_with("none", b""));
+    java.expect_connected();
+}
+
+#[test]
+fn wrong_credentials_are_not_anonymous() {
+    let it = TokenServer::start(&["--anonymous-role=guest"]);
+    for (method, data) in [
+        ("token", "x"),
+        ("token", ""),
+        ("tls", ""),
+        ("sasl", ""),
+        ("", "x"),
+    ] {
+        let mut client = Client::raw(&it.server);
+        client.send(connect_with(method, data.as_bytes()));
+        client.expect_auth_error();
+    }
+    assert_eq!(it.server.http("GET", "/metrics", "").0, 200);
+    let (head, _) = it
+        .server
+        .http_with("GET", "/metrics", "authorization: Bearer x\r\n", "");
+    assert!(head.starts_with("HTTP/1.1 401"), "{head}");
+}
+
+#[test]
+fn a_loopback_port_refuses_foreign_host_names() {
+    let it = TokenServer::start(&["--anonymous-role=guest"]);
+    let (status, body) = it.request("GET", "/metrics", "", "");
+    assert!(
+        status == 403 && body.contains("--allowed-hosts"),
+        "{status} {body}"
+    );
+}
+
+#[test]
+fn the_role_needs_authentication() {
+    let error = startup_error(&["--anonymous-role=guest"]);
+    assert!(error.contains("--anonymous-role requires"), "{error}");
+}

@@ -34,7 +34,7 @@ impl HostPolicy {
         HostPolicy {
             allowed: shared.security.options().allowed_hosts.clone(),
             advertised: url.and_then(|url| host_name(url.host()?)),
-            relies_on_loopback: is_loopback && !shared.security.requires_auth(),
+            relies_on_loopback: is_loopback && shared.security.admits_anyone(),
         }
     }
 

@@ -832,6 +832,8 @@ pub struct FoundTopic {
     pub age_quota: Option<BacklogQuota>,
     /// Names of its durable subscriptions.
     pub subscriptions: Vec<String>,
+    /// The last entry that was appended, whether it still exists or not.
+    pub last: Option<Position>,
 }
 
 /// The result of starting a request. `Ok(None)` means that the reply follows a metadata write or

@@ -71,7 +71,7 @@ impl Broker {
                 unpin,
             } => self.apply_policy(id, topic, *policy, &unpin),
             Request::FindTopic { name } => match self.topics.named(&name) {
-                Some(topic) => Ok(Some(Reply::Found(Box::new(topic.describe(subs))))),
+                Some(topic) => Ok(Some(Reply::Found(Box::new(topic.describe(subs, &self.cx))))),
                 None => Err(RequestError::not_found(Resource::Topic, name)),
             },
             Request::DeleteTopic { name } => self.delete_topic(id, name),

@@ -386,7 +386,7 @@ impl Topic {
                 .sum::<usize>()
     }
 
-    pub(crate) fn describe(&self, subs: &Subscriptions) -> FoundTopic {
+    pub(crate) fn describe(&self, subs: &Subscriptions, cx: &Ctx) -> FoundTopic {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
         FoundTopic {
             id: self.info.id,
@@ -397,6 +397,9 @@ impl Topic {
             pinned: self.pinned.clone(),
             age_quota: self.quota.age_override(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
+            last: cx
+                .log
+                .position_before(self.info.slot, cx.log.end(self.info.slot)),
         }
     }
 

@@ -44,6 +44,7 @@ mod server;
 mod skip;
 mod starts;
 mod stats;
+mod termination;
 mod topics;
 mod turns;
 mod workloads;

@@ -39,8 +39,17 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     topic.operate(Operation::Create).await
 }
 
+/// Returns the id of the last message if the client asks for JSON. Scripts that do not may rely on 204.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
-    topic.call(|topic| Request::Terminate { topic }).await
+    let done = topic.call(|topic| Request::Terminate { topic }).await?;
+    if !topic.cx.request().asks_for_json() {
+        return Ok(done);
+    }
+    let last = topic.find().await?.1.last;
+    let [ledger, entry] = last.map_or([-1; 2], |at| [at.ledger, at.entry].map(u64::cast_signed));
+    Ok(response::json(json!({
+        "ledgerId": ledger, "entryId": entry, "partitionIndex": topic.path.partition.unwrap_or(-1),
+    })))
 }
 
 /// Moves a topic to the next shard. With a single shard, its clients only reconnect.

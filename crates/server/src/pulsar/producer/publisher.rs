@@ -93,9 +93,14 @@ impl Publisher {
         self.in_flight.is_empty()
     }
 
-    /// Returns `true` if a refusal has stopped the producer, or another producer has fenced it.
+    /// Returns `true` if a refusal has stopped the producer, another has fenced it or its topic is
+    /// terminated. A client fails its sends only once it is refused a new producer.
     pub(super) fn must_close(&self) -> bool {
-        self.is_stopped || self.handle.signal().state() == ProducerState::Fenced
+        self.is_stopped
+            || matches!(
+                self.handle.signal().state(),
+                ProducerState::Fenced | ProducerState::Terminated
+            )
     }
 
     /// Publishes a SEND with `bytes` of content that the budget has admitted. The ring must have room.

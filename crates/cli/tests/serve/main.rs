@@ -25,6 +25,7 @@ mod faults;
 mod hostile;
 mod limits;
 mod memory;
+mod metadata;
 mod moves;
 mod names;
 mod one_catalog;

@@ -58,7 +58,8 @@ fn a_metadata_request_creates_a_topic_with_usable_partitions() {
     let mut client = Client::connected(&server);
     assert_eq!(client.produce("plain", 1, "p"), Ok(()));
     assert_eq!(partitions(&mut client, "plain", true), 0);
-    assert_eq!(partitions(&mut client, "parted", false), 0);
+    let missing = crate::metadata::partitions(&mut client, "parted", false);
+    assert_eq!(missing, Err(pelton_wire::ServerError::TopicNotFound));
     assert_eq!(topics(&mut client), ["persistent://public/default/plain"]);
     assert_eq!(partitions(&mut client, "parted", true), 3);
     assert_eq!(partitions(&mut client, "public/default/parted", false), 3);

@@ -16,7 +16,7 @@ use super::session::Session;
 use super::tasks::{Pass, Tasks, recv};
 use super::topic;
 use crate::auth::Right;
-use crate::catalog::{StoredSchema, VersionedSchema};
+use crate::catalog::VersionedSchema;
 use crate::error::Refusal;
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
@@ -63,13 +63,17 @@ impl Lookups {
             Ok(path) => path,
             Err(refusal) => return send_partitions(request_id, Err(refusal), session),
         };
-        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned())
-            && command.metadata_auto_creation_enabled()
-            && !path.name.contains(SYSTEM_NAMESPACE);
+        let shared = Arc::clone(&cx.shared);
+        if !command.metadata_auto_creation_enabled() {
+            return self.tasks.start(async move {
+                let count = existing_partition_count(&shared, path).await;
+                (request_id, Event::Partitions(count))
+            });
+        }
+        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned()) && !path.name.contains(SYSTEM_NAMESPACE);
         if path.partition.is_some() || !(may_create || cx.shared.catalog.any_partitioned()) {
             return send_partitions(request_id, Ok(0), session);
         }
-        let shared = Arc::clone(&cx.shared);
         self.tasks.start(async move {
             let count = partition_count(&shared, path, may_create).await;
             (request_id, Event::Partitions(count))
@@ -121,7 +125,9 @@ impl Lookups {
             Ok(path) => path,
             Err(refusal) => return send_version(request_id, Err(refusal), session),
         };
-        let schema = StoredSchema::of(&command.schema);
+        let Some(schema) = topic::declared_schema(Some(command.schema)) else {
+            return send_version(request_id, Ok(None), session);
+        };
         let reply = cx.shared.catalog.register_schema(path, schema);
         self.tasks.push(async move {
             let version = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
@@ -137,7 +143,7 @@ impl Lookups {
             match event {
                 Event::Partitions(result) => send_partitions(request_id, result, session),
                 Event::Schema(Ok(found)) => send_schema(request_id, found, session),
-                Event::Registered(result) => send_version(request_id, result, session),
+                Event::Registered(result) => send_version(request_id, result.map(Some), session),
                 Event::Scanned(listing, Ok(true)) => listing.send(request_id, session),
                 Event::Scanned(listing, Ok(false)) => match listing.check_retry(cx.now.mono_ns) {
                     Ok(()) => self.scan(request_id, listing, cx),
@@ -212,6 +218,21 @@ async fn partition_count(
     .await?
 }
 
+/// Returns a topic's partition count, or `TopicNotFound`. This is how the Java client finds out
+/// whether retry and dead-letter topics with its former default names exist.
+async fn existing_partition_count(shared: &Shared, path: TopicPath) -> Result<u32, Refusal> {
+    let parent = TopicPath::parse(&path.parent)?;
+    let count = recv(shared.catalog.partition_count(parent)).await??;
+    match path.partition {
+        None if count > 0 => Ok(count),
+        Some(index) if index.cast_unsigned() < count => Ok(0),
+        _ => topic::find(shared, &path).await?.map(|_| 0).ok_or_else(|| {
+            let text = format!("topic {} does not exist", path.name);
+            Refusal::new(ServerError::TopicNotFound, text)
+        }),
+    }
+}
+
 fn send_partitions(request_id: u64, result: Result<u32, Refusal>, session: &mut Session) {
     let refusal = result.as_ref().err();
     session.send(PartitionedMetadataResponse {
@@ -254,14 +275,16 @@ fn refuse_schema(request_id: u64, refusal: &Refusal, session: &mut Session) {
     });
 }
 
-fn send_version(request_id: u64, result: Result<u64, Refusal>, session: &mut Session) {
-    let version = result.as_ref().ok().map(|it| it.to_be_bytes());
+/// The version of "no schema" is empty.
+fn send_version(request_id: u64, result: Result<Option<u64>, Refusal>, session: &mut Session) {
+    let bytes = |version: &Option<u64>| version.map_or(Vec::new(), |it| it.to_be_bytes().into());
+    let version = result.as_ref().ok().map(bytes);
     let refusal = result.as_ref().err();
     session.send(GetOrCreateSchemaResponse {
         request_id,
         error_code: refusal.map(|refusal| refusal.code),
         error_message: refusal.map(|refusal| refusal.text.as_str()),
-        schema_version: version.as_ref().map(|version| &version[..]),
+        schema_version: version.as_deref(),
     });
 }
 

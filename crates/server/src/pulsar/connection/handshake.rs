@@ -3,7 +3,7 @@
 use std::task::Waker;
 
 use pelton_wire::commands::{AuthChallenge, AuthData, AuthResponse, Connect, Connected};
-use pelton_wire::{Secret, negotiated_version};
+use pelton_wire::{FeatureFlags, Secret, negotiated_version};
 
 use crate::auth::{AuthError, AuthResult, Credentials};
 use crate::pulsar::close::CloseReason;
@@ -188,7 +188,10 @@ impl Handshake {
             server_version: SERVER_VERSION,
             protocol_version: Some(session.client().protocol_version()),
             max_message_size: Some(cx.shared.limits.message_bytes_max.cast_signed()),
-            feature_flags: None,
+            feature_flags: Some(FeatureFlags {
+                supports_get_partitioned_metadata_without_auto_creation: Some(true),
+                ..FeatureFlags::default()
+            }),
         });
     }
 }

@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# The Java client against `pelton serve`, on one and on two shards. Arguments select scenarios by name.
+# shellcheck disable=SC2154 # common.sh sets the variables of the server.
+set -euo pipefail
+cd "$(dirname "$0")"
+source common.sh
+
+if ! mvn -B -q -f java/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:build-classpath \
+  -Dmdep.outputFile="$work/classpath" >"$work/mvn" 2>&1; then
+  not_run "the Java client" "$work/mvn"
+  exit 0
+fi
+classpath=$(<"$work/classpath")
+javac -encoding UTF-8 -Xlint:all -Werror -d "$work/classes" -cp "$classpath" java/*.java
+
+openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost \
+  -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout "$work/key.pem" -out "$work/cert.pem" 2>"$work/openssl" ||
+  { cat "$work/openssl" >&2; exit 1; }
+
+for shards in 1 2; do
+  echo "--- $shards shard(s)"
+  start "$shards" "$work/data-$shards" --balance=false \
+    --listen-tls 127.0.0.1:0 --tls-cert "$work/cert.pem" --tls-key "$work/key.pem"
+  # The runs are too short for the optimizing compiler to pay off.
+  timeout 300 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$work/classes:$classpath" \
+    -Dorg.slf4j.simpleLogger.logFile="$work/client" -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
+    -DtlsUrl="$tls_url" -Dcertificate="$work/cert.pem" \
+    Main "$url" "$admin" "$shards" "$@" || { tail -n 60 "$work/client" "$work/err"; exit 1; }
+  ended
+done

@@ -1,12 +1,14 @@
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.TimeUnit;
+import java.util.stream.Stream;
 import org.apache.pulsar.client.api.MessageId;
 import org.apache.pulsar.client.api.MessageIdAdv;
 import org.apache.pulsar.client.api.ProducerAccessMode;
 import org.apache.pulsar.client.api.PulsarClientException;
 import org.apache.pulsar.client.api.Schema;
 import org.apache.pulsar.client.api.SubscriptionType;
+import org.apache.pulsar.client.impl.PatternMultiTopicsConsumerImpl;
 
 /** Partitions, patterns and the life of a topic. */
 final class Topics {
@@ -14,6 +16,7 @@ final class Topics {
             "partitions", Topics::partitions,
             "missing_topic", Topics::missingTopic,
             "pattern", Topics::pattern,
+            "pattern_watcher", Topics::patternWatcher,
             "non_persistent", it -> nonPersistent(it.with("non-persistent://public/default/t")),
             "exclusive_producer", Topics::exclusiveProducer,
             "terminate", Topics::terminate);
@@ -41,16 +44,38 @@ final class Topics {
         Check.equal(it.client().getPartitionsForTopic(it.topic(), false).get(), List.of(it.topic()));
     }
 
+    /** The server refuses to watch this pattern, so the client polls. */
     static void pattern(Fixture it) throws Exception {
         it.with("pattern-p").admin("PUT", "/partitions", "2");
         sendOne(it.with("pattern-other"), -1);
         sendOne(it.with("pattern-a"), 0);
         sendOne(it.with("pattern-p"), 1);
-        try (var consumer = it.consumer(Schema.INT32, SubscriptionType.Shared).topicsPattern(it.fullName() + "-.")
+        try (var consumer = it.consumer(Schema.INT32, SubscriptionType.Shared).topicsPattern(it.fullName() + "-(?!x).")
                 .patternAutoDiscoveryPeriod(1, TimeUnit.SECONDS).subscribe()) {
             Check.equal(Check.sorted(Fixture.take(consumer, 2)), List.of(0, 1));
             sendOne(it.with("pattern-b"), 2);
             Check.equal(Fixture.take(consumer, 1), List.of(2));
+        }
+    }
+
+    /** The client would poll only after an hour. */
+    static void patternWatcher(Fixture it) throws Exception {
+        sendOne(it.with("watched-a"), 0);
+        try (var consumer = it.consumer(Schema.INT32, SubscriptionType.Shared).topicsPattern("persistent://public/default/watched-.")
+                .patternAutoDiscoveryPeriod(1, TimeUnit.HOURS).subscribe()) {
+            var watching = (PatternMultiTopicsConsumerImpl<Integer>) consumer;
+            Check.equal(Fixture.take(consumer, 1), List.of(0));
+            sendOne(it.with("watched-b"), 1);
+            Check.equal(Fixture.take(consumer, 1), List.of(1));
+            it.with("watched-p").admin("PUT", "/partitions", "2");
+            sendOne(it.with("watched-other"), -1);
+            sendOne(it.with("watched-p"), 2);
+            Check.equal(Fixture.take(consumer, 1), List.of(2));
+            it.with("watched-a").admin("DELETE", "?force=true", "");
+            it.with("watched-p").admin("POST", "/partitions", "3");
+            var expected = Stream.of("b", "p-partition-0", "p-partition-1", "p-partition-2")
+                    .map(name -> "persistent://public/default/watched-" + name).toList();
+            Check.eventually("the consumers " + expected, () -> watching.getPartitions().stream().sorted().toList().equals(expected));
         }
     }
 

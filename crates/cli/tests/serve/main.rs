@@ -49,6 +49,7 @@ mod termination;
 mod topics;
 mod turns;
 mod workloads;
+mod watchers;
 
 /// The binary under test. `PELTON` selects another build, such as an earlier release.
 fn binary() -> &'static str {

@@ -6,12 +6,14 @@ use std::task::Waker;
 use pelton_shard::ShardHandle;
 use pelton_shard::broker::Now;
 
+use super::scanner::Scanner;
 use super::tasks::{Pass, Tasks};
 use crate::state::Shared;
 
 pub(crate) struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u32,
+    pub(crate) scanner: Scanner,
     /// The time of the current turn.
     pub(crate) now: Now,
     cleanup: Tasks<()>,
@@ -21,10 +23,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(shared: Arc<Shared>, shard: u32, waker: &Waker) -> Context {
+    pub(crate) fn new(shared: Arc<Shared>, shard: u32, scanner: Scanner, waker: &Waker) -> Context {
         Context {
             shared,
             shard,
+            scanner,
             now: Now::default(),
             cleanup: Tasks::new(waker),
             generated_names: 0,

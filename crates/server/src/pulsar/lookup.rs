@@ -12,6 +12,7 @@ use pelton_wire::commands::{
 use pelton_wire::{Domain, KeyValue, Namespace, Schema, ServerError, TopicName, Values};
 
 use super::context::Context;
+use super::scanner;
 use super::session::Session;
 use super::tasks::{Pass, Tasks, recv};
 use super::topic;
@@ -308,21 +309,12 @@ impl Listing {
 
     /// Queries every shard once. Returns `false` if the list may be incomplete.
     async fn scan(&mut self, shared: &Shared) -> Result<bool, Refusal> {
-        let moves = shared.router.moves();
-        for shard in shared.handles.iter().rev() {
-            let full = |name: String| shared.router.full_name(&name);
-            let extend = |names: Vec<String>| self.extend(names.into_iter().filter_map(full));
-            shard.topic_names(extend).await?;
-        }
-        // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
-        if !shared.router.is_stable_since(moves) {
-            return Ok(false);
-        }
-        // Declared partitions are listed even if no client has used them.
-        if shared.catalog.any_partitioned() {
-            self.extend(recv(shared.catalog.partition_names()).await??);
-        }
-        Ok(true)
+        let insert = |name: String| {
+            if self.matches(&name) {
+                self.found.insert(name);
+            }
+        };
+        scanner::list(shared, insert).await
     }
 
     /// Fails after the deadline. The client then keeps its previous list.
@@ -330,14 +322,6 @@ impl Listing {
         match now_ns < self.deadline_ns {
             true => Ok(()),
             false => Err(Refusal::not_ready("topics are moving; try again")),
-        }
-    }
-
-    fn extend(&mut self, names: impl IntoIterator<Item = String>) {
-        for name in names {
-            if self.matches(&name) {
-                self.found.insert(name);
-            }
         }
     }
 

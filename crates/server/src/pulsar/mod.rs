@@ -2,7 +2,8 @@
 //!
 //! Each shard listens on its own port and serves its connections on its own thread, so a message is
 //! read, published, dispatched and written without changing threads. LOOKUP names the shard that owns
-//! the topic, and a connection whose CONNECT names another shard is handed to it. No code here may block.
+//! the topic, and a connection whose CONNECT names another shard is handed to it. Only the
+//! scanner's thread may block.
 //!
 //! Each module imports only from those below it.
 //!
@@ -10,10 +11,12 @@
 //! |---|---|
 //! | `frontend` | a shard's listeners and connections, and their place in its turn |
 //! | `connection` | one connection: framing, handshake, keep-alive and command routing |
-//! | `producer`, `consumer`, `lookup` | the commands |
+//! | `producer`, `consumer`, `lookup`, `watchers` | the commands |
 //! | `session` | the client identity and output that all commands share |
 //! | `topic`, `transport` | opening topics; socket I/O |
-//! | `context`, `tasks`, `close` | per-shard state, requests in flight and close reasons |
+//! | `context` | per-shard state |
+//! | `scanner` | topic lists, and the thread that finds their changes |
+//! | `tasks`, `close` | requests in flight and close reasons |
 
 mod close;
 mod connection;
@@ -23,9 +26,11 @@ pub(crate) mod entry_format;
 mod frontend;
 mod lookup;
 mod producer;
+mod scanner;
 mod session;
 mod tasks;
 mod topic;
 mod transport;
+mod watchers;
 
 pub(crate) use frontend::start;

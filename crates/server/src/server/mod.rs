@@ -177,7 +177,7 @@ impl BoundServer {
             is_embedded,
             started_ms: runtime.clock().wall_ms(),
         });
-        let frontends = pulsar::start(&shared, self.plain, self.tls)
+        let frontends = pulsar::start(&shared, self.plain, self.tls, runtime.clock())
             .map_err(|(shard, source)| StartError::Frontend { shard, source });
         let start_admin = |listener| {
             admin::start(

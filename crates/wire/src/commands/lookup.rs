@@ -112,6 +112,45 @@ message! {
 }
 
 message! {
+    /// Subscribes to the changes of a namespace's persistent topics that match a pattern.
+    WatchTopicList<'a> {
+        1 required request_id: u64,
+        2 required watcher_id: u64,
+        3 required namespace: &'a str,
+        4 required topics_pattern: &'a str,
+        5 optional topics_hash: &'a str,
+    }
+}
+
+message! {
+    /// The response to WATCH_TOPIC_LIST: the matching topics, one name per partition.
+    WatchTopicListSuccess<'a> {
+        1 required request_id: u64,
+        2 required watcher_id: u64,
+        3 repeated topic: &'a str,
+        4 required topics_hash: &'a str,
+    }
+}
+
+message! {
+    /// A change of the topics that a watcher matches.
+    WatchTopicUpdate<'a> {
+        1 required watcher_id: u64,
+        2 repeated new_topics: &'a str,
+        3 repeated deleted_topics: &'a str,
+        4 required topics_hash: &'a str,
+    }
+}
+
+message! {
+    /// Ends a watcher. The response is SUCCESS.
+    WatchTopicListClose {
+        1 required request_id: u64,
+        2 required watcher_id: u64,
+    }
+}
+
+message! {
     /// Requests the latest or a specific version of a topic's schema.
     GetSchema<'a> {
         1 required request_id: u64,

@@ -16,7 +16,8 @@ pub use consume::{
 pub use lookup::{
     GetOrCreateSchema, GetOrCreateSchemaResponse, GetSchema, GetSchemaResponse,
     GetTopicsOfNamespace, GetTopicsOfNamespaceResponse, Lookup, LookupOutcome, LookupResponse,
-    MetadataOutcome, PartitionedMetadata, PartitionedMetadataResponse, TopicMode,
+    MetadataOutcome, PartitionedMetadata, PartitionedMetadataResponse, TopicMode, WatchTopicList,
+    WatchTopicListClose, WatchTopicListSuccess, WatchTopicUpdate,
 };
 pub use produce::{
     AccessMode, CloseProducer, Producer, ProducerSuccess, Send, SendError, SendReceipt,
@@ -143,6 +144,10 @@ commands! {
     38 AckResponse<'a> "ACK_RESPONSE" Server,
     39 GetOrCreateSchema<'a> "GET_OR_CREATE_SCHEMA" Client,
     40 GetOrCreateSchemaResponse<'a> "GET_OR_CREATE_SCHEMA_RESPONSE" Server,
+    64 WatchTopicList<'a> "WATCH_TOPIC_LIST" Client,
+    65 WatchTopicListSuccess<'a> "WATCH_TOPIC_LIST_SUCCESS" Server,
+    66 WatchTopicUpdate<'a> "WATCH_TOPIC_UPDATE" Server,
+    67 WatchTopicListClose "WATCH_TOPIC_LIST_CLOSE" Client,
 }
 
 impl<'a> Command<'a> {
@@ -189,11 +194,11 @@ fn find(number: u32, mut fields: Reader<'_>) -> Result<Option<Reader<'_>>, Proto
     Ok(found)
 }
 
-/// A request for an unsupported feature: transactions, topic watchers, scalable topics. The
+/// A request for an unsupported feature: transactions or scalable topics. The
 /// response is an ERROR with [`CODE`](Self::CODE) and [`text`](Self::text).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unsupported {
-    /// The number of the command: 50 to 68, 70 to 81.
+    /// The number of the command: 50 to 63, 68, 70 to 81.
     pub number: u32,
     /// The request id to respond with.
     pub request_id: u64,
@@ -220,7 +225,7 @@ impl Unsupported {
     }
 
     fn read(number: u32, body: &mut Reader<'_>) -> Result<Self, ProtocolError> {
-        if !matches!(number, 50..=68 | 70..=81) {
+        if !matches!(number, 50..=63 | 68 | 70..=81) {
             return Err(ProtocolError::UnknownCommand(number));
         }
         let request_id = Request::read_fields(body)?.request_id;

@@ -8,7 +8,7 @@ use crate::data::{encoded, every_field, whole};
 fn every_field_round_trips_under_its_protocol_name() {
     let recordings = every_field();
     let numbers: BTreeSet<u32> = recordings.iter().map(|r| number(r.about[0])).collect();
-    assert_eq!(numbers, (2..=40).collect());
+    assert_eq!(numbers, (2..=40).chain(64..=67).collect());
     for recorded in &recordings {
         let frame = whole(&recorded.bytes);
         let (number, name) = (number(recorded.about[0]), recorded.about[1]);

@@ -128,7 +128,7 @@ fn key(number: u8) -> Vec<u8> {
 fn unsupported_requests_keep_their_request_id() {
     for (number, text) in [
         (50, "Transactions are not enabled."),
-        (64, "Not supported"),
+        (68, "Not supported"),
         (81, "Not supported"),
     ] {
         let unsupported = Unsupported {

@@ -8,6 +8,11 @@ const PERMISSIONS: &str = "/admin/v2/namespaces/public/default/permissions/guest
 fn a_client_without_credentials_has_only_the_granted_rights() {
     let it = TokenServer::start(&["--anonymous-role=guest", "--superuser-roles=*"]);
     let mut guest = Client::connected(&it.server);
+    guest.send(pelton_wire::commands::WatchTopicList {
+        namespace: "public/default",
+        ..Default::default()
+    });
+    assert!(guest.response(0).unwrap_err().starts_with("Authorization"));
     let refusal = guest.produce("t", 1, "p").unwrap_err();
     assert!(
         refusal.starts_with("Authorization: role \"guest\""),

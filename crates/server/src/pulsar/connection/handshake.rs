@@ -189,6 +189,7 @@ impl Handshake {
             protocol_version: Some(session.client().protocol_version()),
             max_message_size: Some(cx.shared.limits.message_bytes_max.cast_signed()),
             feature_flags: Some(FeatureFlags {
+                supports_topic_watchers: Some(true),
                 supports_get_partitioned_metadata_without_auto_creation: Some(true),
                 ..FeatureFlags::default()
             }),

@@ -23,6 +23,7 @@ use super::lookup::{Lookups, lookup};
 use super::producer::Producers;
 use super::session::{Closing, Session};
 use super::transport::{HIGH_WATER_BYTES, READS_PER_TURN, Socket, Transport};
+use super::watchers::Watchers;
 use crate::error::Refusal;
 use crate::registry::{ConnectionId, Endpoint, OwnerRequest};
 use backpressure::{Backpressure, high_water};
@@ -57,6 +58,7 @@ pub(crate) struct Connection {
     producers: Producers,
     consumers: Consumers,
     lookups: Lookups,
+    watchers: Watchers,
     linger: Option<Linger>,
 }
 
@@ -80,6 +82,7 @@ impl Connection {
             producers: Producers::new(waker),
             consumers: Consumers::new(waker),
             lookups: Lookups::new(waker),
+            watchers: Watchers::new(waker),
             linger: None,
         }
     }
@@ -271,6 +274,8 @@ impl Connection {
             Command::GetTopicsOfNamespace(it) => lookups.topics(it, session, cx),
             Command::GetSchema(it) => lookups.schema(it, session, cx),
             Command::GetOrCreateSchema(it) => lookups.register_schema(it, session, cx),
+            Command::WatchTopicList(it) => self.watchers.open(it, session, cx),
+            Command::WatchTopicListClose(it) => self.watchers.close(*it, session),
             Command::Unsupported(it) => {
                 session.refuse(it.request_id, &Refusal::new(Unsupported::CODE, it.text()))
             }
@@ -299,6 +304,7 @@ impl Connection {
             + self.lookups.poll_tasks(session, cx)
             + self.consumers.poll_tasks(session, cx)
             + self.producers.poll_tasks(session, cx);
+        self.watchers.poll(session);
         while let Some(command) = self.session.deferred().pop() {
             self.handle(&command.get(), &[], cx)?;
         }
@@ -516,6 +522,7 @@ impl Connection {
         self.consumers.abandon(&mut self.session, cx);
         self.producers.abandon_requests(cx);
         self.lookups.abandon();
+        self.watchers.abandon();
         self.handshake.abandon();
         self.session.abandon();
     }

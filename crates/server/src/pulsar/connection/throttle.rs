@@ -33,6 +33,7 @@ impl RequestQuota {
             | Command::GetLastMessageId(_)
             | Command::ConsumerStats(_)
             | Command::PartitionedMetadata(_)
+            | Command::WatchTopicList(_)
             | Command::GetTopicsOfNamespace(_) => {
                 cx.handle().admit(&self.0, 1).map_err(|error| Pause::Quota {
                     until_ns: cx.now.mono_ns + nanos(error.retry_after),

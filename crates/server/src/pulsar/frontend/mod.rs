@@ -20,11 +20,14 @@ use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::Now;
 use pelton_shard::net::{Ready, Sockets, TcpListener};
-use pelton_shard::{Control, DescriptorBudget, Frontend, FrontendFactory, PushError, log, reply};
+use pelton_shard::{
+    Clock, Control, DescriptorBudget, Frontend, FrontendFactory, PushError, ShardHandle, log, reply,
+};
 
 use super::close::CloseReason;
 use super::connection::{Connection, SHUTDOWN_GRACE_NS};
 use super::context::Context;
+use super::scanner::Scanner;
 use super::transport::{READ_BYTES, Socket};
 use crate::registry::ConnectionKey;
 use crate::state::{Shared, count};
@@ -47,7 +50,12 @@ pub(crate) fn start(
     shared: &Arc<Shared>,
     plain: Vec<TcpListener>,
     tls: Vec<TcpListener>,
+    clock: Clock,
 ) -> Result<(), (u32, io::Error)> {
+    if plain.is_empty() {
+        return Ok(());
+    }
+    let scanner = Scanner::start(Arc::clone(shared), clock).map_err(|error| (0, error))?;
     let key = own_key(shared);
     let handles = shared.handles.iter().take(plain.len());
     let wakes = Vec::from_iter(handles.map(|handle| WakeSet::new(key.0 + 1, handle.clone())));
@@ -55,24 +63,19 @@ pub(crate) fn start(
     let mut tls = tls.into_iter();
     for ((shard, listener), (wakes, transfers)) in (0..).zip(plain).zip(zip(wakes, transfers)) {
         let listeners = [listener].into_iter().chain(tls.next()).collect();
-        install(shared, shard, listeners, wakes, transfers).map_err(|error| (shard, error))?;
+        let handle = &shared.handles[shard as usize];
+        let (shared, scanner) = (Arc::clone(shared), scanner.clone());
+        let factory = FrontendFactory::new(move |sockets| {
+            let cx = Context::new(shared, shard, scanner, &wakes.waker(key));
+            let frontend = PulsarFrontend::new(cx, listeners, wakes, transfers, sockets)?;
+            Ok(Box::new(frontend) as Box<dyn Frontend>)
+        });
+        install(handle, factory).map_err(|error| (shard, error))?;
     }
     Ok(())
 }
 
-fn install(
-    shared: &Arc<Shared>,
-    shard: u32,
-    listeners: Vec<TcpListener>,
-    wakes: Arc<WakeSet>,
-    transfers: Transfers,
-) -> io::Result<()> {
-    let handle = &shared.handles[shard as usize];
-    let shared = Arc::clone(shared);
-    let factory = FrontendFactory::new(move |sockets| {
-        let frontend = PulsarFrontend::new(shared, shard, listeners, wakes, transfers, sockets)?;
-        Ok(Box::new(frontend) as Box<dyn Frontend>)
-    });
+fn install(handle: &ShardHandle, factory: FrontendFactory) -> io::Result<()> {
     let (reply, started) = reply();
     if let Err(PushError::Full(control)) =
         handle.control(Control::InstallFrontend { factory, reply })
@@ -109,15 +112,16 @@ fn own_key(shared: &Shared) -> ConnectionKey {
 
 impl PulsarFrontend {
     fn new(
-        shared: Arc<Shared>,
-        shard: u32,
+        cx: Context,
         listeners: Vec<TcpListener>,
         wakes: Arc<WakeSet>,
         transfers: Transfers,
         sockets: Sockets,
     ) -> io::Result<Self> {
-        let key = own_key(&shared);
-        let inbox = shared.registry.open_inbox(shard, wakes.waker(key));
+        let shared = &cx.shared;
+        let inbox = shared
+            .registry
+            .open_inbox(cx.shard, wakes.waker(own_key(shared)));
         Ok(PulsarFrontend {
             listeners: Listeners::new(listeners, &sockets)?,
             sockets,
@@ -126,7 +130,7 @@ impl PulsarFrontend {
             connections: ConnectionTable::default(),
             owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
             transfers,
-            cx: Context::new(shared, shard, &wakes.waker(key)),
+            cx,
             wakes,
             woken: Vec::new(),
             scratch: vec![0; READ_BYTES].into_boxed_slice(),

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The Java client against `pelton serve`, on one and on two shards. Arguments select scenarios by name.
+# The Java client against `pelton serve`, on one and on two shards.
 # shellcheck disable=SC2154 # common.sh sets the variables of the server.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -17,14 +17,36 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -su
   -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout "$work/key.pem" -out "$work/cert.pem" 2>"$work/openssl" ||
   { cat "$work/openssl" >&2; exit 1; }
 
+scenarios() { # SHARDS [SCENARIO...]
+  # The runs are too short for the optimizing compiler to pay off.
+  timeout 300 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$work/classes:$classpath" \
+    -Dorg.slf4j.simpleLogger.logFile="$work/client" -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
+    -Durls="$(sed -n 's/^ready: //p' "$work/out")" -Dcertificate="$work/cert.pem" -DouterPort="${port:-}" \
+    Main "$url" "$admin" "$@" || { tail -n 60 "$work/client" "$work/err"; exit 1; }
+}
+
 for shards in 1 2; do
   echo "--- $shards shard(s)"
   start "$shards" "$work/data-$shards" --balance=false \
     --listen-tls 127.0.0.1:0 --tls-cert "$work/cert.pem" --tls-key "$work/key.pem"
-  # The runs are too short for the optimizing compiler to pay off.
-  timeout 300 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$work/classes:$classpath" \
-    -Dorg.slf4j.simpleLogger.logFile="$work/client" -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
-    -DtlsUrl="$tls_url" -Dcertificate="$work/cert.pem" \
-    Main "$url" "$admin" "$shards" "$@" || { tail -n 60 "$work/client" "$work/err"; exit 1; }
+  scenarios "$shards"
   ended
 done
+
+echo "--- a named listener, as an anonymous client"
+# Two free ports, below those that the kernel hands out.
+port=$(python3 -c '
+import random, socket
+while True:
+    port = random.randrange(20000, 30000)
+    try:
+        with socket.create_server(("127.0.0.1", port)), socket.create_server(("127.0.0.1", port + 1)):
+            break
+    except OSError:
+        pass
+print(port)')
+"$bin" token secret "$work/secret"
+start 2 "$work/named" --balance=false --token-secret "$work/secret" --anonymous-role guest --superuser-roles guest \
+  --advertised-listeners "outer:pulsar://127.0.0.1:$port,outer:pulsar://127.0.0.1:$((port + 1))"
+scenarios 2 named_listener
+ended

@@ -7,13 +7,15 @@ import java.net.URI;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 
-/** A port mapping: copies bytes between a free port and one port of the server. */
+/** A port mapping: copies bytes between a port of its own and one port of the server. */
 final class Forwarder implements Closeable {
-    private final ServerSocket listener = new ServerSocket(0, 50, InetAddress.getLoopbackAddress());
+    private final ServerSocket listener;
     private final Set<String> sources = ConcurrentHashMap.newKeySet();
     private final URI target;
 
-    Forwarder(String url) throws IOException {
+    /** Port 0 selects a free one. */
+    Forwarder(int port, String url) throws IOException {
+        listener = new ServerSocket(port, 50, InetAddress.getLoopbackAddress());
         target = URI.create(url);
         background(this::accept);
     }

@@ -20,6 +20,8 @@ final class Main {
         scenarios.putAll(Topics.ALL);
         scenarios.putAll(Network.ALL);
         List<String> names = args.length > 3 ? List.of(args).subList(3, args.length) : List.copyOf(scenarios.keySet());
+        // It needs a server with other flags, so it runs only if it is named.
+        scenarios.put("named_listener", Network::namedListener);
         PulsarClient client = PulsarClient.builder().serviceUrl(args[0]).build();
         // Scenarios share no topics, and mostly wait for the client's timers.
         ExecutorService threads = Executors.newFixedThreadPool(4);

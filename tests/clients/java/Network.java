@@ -13,14 +13,26 @@ final class Network {
             "port_mapping", it -> mapped(it, it.url(), PulsarClient.builder()),
             "port_mapping_tls", Network::mappedWithTls);
 
+    /** The URL of each shard, and then its TLS URL. */
+    private static final String[] URLS = System.getProperty("urls").split(" ");
+
+    /** The service URL is not forwarded here, so only the listener's URLs lead to the forwarders. */
+    static void namedListener(Fixture it) throws Exception {
+        int port = Integer.getInteger("outerPort");
+        try (var first = new Forwarder(port, URLS[0]); var second = new Forwarder(port + 1, URLS[1])) {
+            var builder = PulsarClient.builder().serviceUrl(it.url()).listenerName("outer");
+            followsTopic(it, builder, address -> first.forwards(address) || second.forwards(address));
+        }
+    }
+
     static void mappedWithTls(Fixture it) throws Exception {
         var builder = PulsarClient.builder().tlsTrustCertsFilePath(System.getProperty("certificate"));
-        mapped(it, System.getProperty("tlsUrl"), builder.enableTlsHostnameVerification(true));
+        mapped(it, URLS[it.shards()], builder.enableTlsHostnameVerification(true));
     }
 
     /** The inner ports are reachable here, so only the clients' addresses show that they were not used. */
     static void mapped(Fixture it, String url, ClientBuilder builder) throws Exception {
-        try (var forwarder = new Forwarder(url)) {
+        try (var forwarder = new Forwarder(0, url)) {
             followsTopic(it, builder.serviceUrl(forwarder.url()), forwarder::forwards);
         }
     }

@@ -200,7 +200,7 @@ impl Changes {
             let (label, before, after) = (printable(&it.label), show(it.before), show(it.after));
             let _ = writeln!(
                 out,
-                "  {label:32}{before:>14}{after:>14}{:>+8.1} %{noise:>9}{judgement}",
+                "  {label:32}{before:>14}{after:>14} {:>+7.1} %{noise:>9}{judgement}",
                 it.change * 100.0
             );
         }

@@ -48,8 +48,8 @@ mod stats;
 mod termination;
 mod topics;
 mod turns;
-mod workloads;
 mod watchers;
+mod workloads;
 
 /// The binary under test. `PELTON` selects another build, such as an earlier release.
 fn binary() -> &'static str {

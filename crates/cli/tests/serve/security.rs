@@ -1,8 +1,8 @@
 //! TLS, authentication and authorization.
 
-mod commands;
 mod anonymous;
 mod certificate_versions;
+mod commands;
 mod files;
 mod hosts;
 

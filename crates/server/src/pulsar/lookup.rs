@@ -71,7 +71,8 @@ impl Lookups {
                 (request_id, Event::Partitions(count))
             });
         }
-        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned()) && !path.name.contains(SYSTEM_NAMESPACE);
+        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned())
+            && !path.name.contains(SYSTEM_NAMESPACE);
         if path.partition.is_some() || !(may_create || cx.shared.catalog.any_partitioned()) {
             return send_partitions(request_id, Ok(0), session);
         }

@@ -3,6 +3,7 @@
 use std::panic::catch_unwind;
 
 use apache_avro::Schema;
+use apache_avro::schema::ResolvedSchema;
 use apache_avro::schema_compatibility::{Compatibility, SchemaCompatibility};
 use pelton_wire::SchemaType;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,9 @@ pub(crate) const STRATEGY_POLICY: &str = "schemaCompatibilityStrategy";
 
 /// The library's messages can quote both schemas in full.
 const CAUSE_CHARS_MAX: usize = 300;
+
+/// The comparison of fields takes quadratic time, during which the catalog admits no client.
+const DEFINITION_BYTES_MAX: usize = 256 << 10;
 
 /// Pulsar's `SchemaCompatibilityStrategy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +103,9 @@ impl Strategy {
 }
 
 fn parse(data: &[u8]) -> Result<Schema, String> {
+    if data.len() > DEFINITION_BYTES_MAX {
+        return Err(format!("it exceeds {DEFINITION_BYTES_MAX} bytes"));
+    }
     let mut definition = serde_json::from_slice(data).map_err(shorten)?;
     drop_null_defaults(&mut definition);
     // The definition comes from a client, and a panic would end the catalog thread.
@@ -127,7 +134,18 @@ fn drop_null_defaults(value: &mut Value) {
     }
 }
 
+/// The library compares references by name alone, so this also compares what they refer to.
 fn can_read(reader: &Schema, writer: &Schema) -> Result<(), String> {
+    can_read_by_name(reader, writer)?;
+    let [reader, writer] = [reader, writer].map(|it| ResolvedSchema::new(it).map_err(shorten));
+    let (reader, writer) = (reader?, writer?);
+    reader.get_names().iter().try_for_each(|(name, reader)| {
+        let writer = writer.get_names().get(name);
+        writer.map_or(Ok(()), |writer| can_read_by_name(reader, writer))
+    })
+}
+
+fn can_read_by_name(reader: &Schema, writer: &Schema) -> Result<(), String> {
     match SchemaCompatibility::can_read(writer, reader).map_err(shorten)? {
         Compatibility::Full => Ok(()),
         Compatibility::Partial => Err("a union lacks a branch, or an enum a symbol".to_owned()),
@@ -218,6 +236,37 @@ mod tests {
             let error = check(Strategy::Full, &[field]).unwrap_err();
             assert!(error.contains("is not valid"), "{field}: {error}");
         }
+    }
+
+    #[test]
+    fn a_type_that_is_reached_by_name_is_compared() {
+        let named = |kind| {
+            format!(r#"{{"type":"record","name":"S","fields":[{{"name":"x","type":"{kind}"}}]}}"#)
+        };
+        let by_name = r#"{"name":"b","type":"S"}"#;
+        let old = format!(r#"{{"name":"a","type":{}}},{by_name}"#, named("int"));
+        for (kind, is_accepted) in [("long", true), ("string", false)] {
+            let new = format!(
+                r#"{{"name":"c","type":["null",{}],"default":null}},{by_name}"#,
+                named(kind)
+            );
+            assert_eq!(
+                check(Strategy::Backward, &[&old, &new]).is_ok(),
+                is_accepted,
+                "{kind}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_huge_definition_is_refused_only_where_it_would_be_compared() {
+        let padding = " ".repeat(DEFINITION_BYTES_MAX);
+        assert!(
+            check(Strategy::Full, &[&padding])
+                .unwrap_err()
+                .contains("exceeds")
+        );
+        assert_eq!(check(Strategy::Undefined, &[&padding]), Ok(()));
     }
 
     #[test]

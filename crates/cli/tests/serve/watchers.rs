@@ -80,3 +80,13 @@ fn a_watcher_that_cannot_be_served_is_refused() {
     let refusal = client.response(1_000).unwrap_err();
     assert!(refusal.contains("1000 topic list watchers"), "{refusal}");
 }
+
+#[test]
+fn watchers_hold_a_bounded_number_of_names() {
+    let server = Server::start(&["--durability=memory"]);
+    server.update("PUT", &format!("{TOPICS}/p/partitions"), "1000");
+    let mut client = Client::connected(&server);
+    (0..=200).for_each(|id| watch(&mut client, id, "public/default", ".*"));
+    let refusal = client.response(200).unwrap_err();
+    assert!(refusal.contains("200000 names"), "{refusal}");
+}

@@ -21,6 +21,10 @@ use crate::state::Shared;
 use crate::topic::namespace_of;
 
 const WATCHERS_MAX: usize = 1_000;
+
+/// Each watcher keeps a copy of its names, so new ones are refused once there are this many in all.
+const NAMES_MAX: usize = 200_000;
+
 const PATTERN_BYTES_MAX: usize = 1_024;
 const COMPILED_BYTES_MAX: usize = 64 << 10;
 
@@ -167,7 +171,7 @@ fn run(shared: &Shared, clock: Clock, requests: &Receiver<Request>) {
     }
 }
 
-fn scan(shared: &Shared, all: &mut [Watched]) {
+fn scan(shared: &Shared, all: &mut Vec<Watched>) {
     let namespaces = all
         .iter()
         .map(|it| (it.request.namespace.clone(), BTreeSet::new()));
@@ -180,10 +184,21 @@ fn scan(shared: &Shared, all: &mut [Watched]) {
     if block_on(listed) != Ok(true) {
         return;
     }
-    // Connections must not keep a stopping server waiting for their patterns.
-    for watched in all.iter_mut().take_while(|_| !shared.is_draining()) {
-        watched.update(&topics[&watched.request.namespace]);
-    }
+    let mut names = 0;
+    // The watchers are oldest first.
+    all.retain_mut(|watched| {
+        if watched.known.is_none() && names >= NAMES_MAX {
+            let text = format!("the server's topic list watchers hold {NAMES_MAX} names");
+            watched.request.send(Err(Refusal::not_allowed(text)));
+            return false;
+        }
+        // Connections must not keep a stopping server waiting for their patterns.
+        if !shared.is_draining() {
+            watched.update(&topics[&watched.request.namespace]);
+        }
+        names += watched.known.as_ref().map_or(0, BTreeSet::len);
+        true
+    });
 }
 
 impl Watched {

@@ -26,6 +26,7 @@ pub(crate) struct Watchers {
 
 struct Watcher {
     watch: Watch,
+    namespace: String,
     /// The request to answer with the first list.
     request_id: Option<u64>,
 }
@@ -49,9 +50,12 @@ impl Watchers {
         let allowed = session.authorize(namespace, Right::ANY, cx);
         match allowed.and_then(|()| cx.scanner.watch(namespace, pattern, &self.waker)) {
             Ok(watch) => {
-                let request_id = Some(command.request_id);
-                self.open
-                    .insert(command.watcher_id, Watcher { watch, request_id });
+                let watcher = Watcher {
+                    watch,
+                    namespace: namespace.to_owned(),
+                    request_id: Some(command.request_id),
+                };
+                self.open.insert(command.watcher_id, watcher);
             }
             Err(refusal) => session.refuse(command.request_id, &refusal),
         }
@@ -68,21 +72,28 @@ impl Watchers {
 
     /// Sends the changes that have been found.
     #[inline]
-    pub(crate) fn poll(&mut self, session: &mut Session) {
+    pub(crate) fn poll(&mut self, session: &mut Session, cx: &Context) {
         if !self.open.is_empty() {
-            self.open.retain(|&id, watcher| watcher.poll(id, session));
+            self.open
+                .retain(|&id, watcher| watcher.poll(id, session, cx));
         }
     }
 }
 
 impl Watcher {
     /// Returns `false` if the watcher has been refused.
-    fn poll(&mut self, watcher_id: u64, session: &mut Session) -> bool {
+    fn poll(&mut self, watcher_id: u64, session: &mut Session, cx: &Context) -> bool {
         while let Some(change) = self.watch.next() {
-            let change = match change {
+            // The right may have been revoked since the last change.
+            let change = match session
+                .authorize(&self.namespace, Right::ANY, cx)
+                .and(change)
+            {
                 Ok(change) => change,
                 Err(refusal) => {
-                    session.refuse(self.request_id.unwrap_or_default(), &refusal);
+                    if let Some(request_id) = self.request_id {
+                        session.refuse(request_id, &refusal);
+                    }
                     return false;
                 }
             };

@@ -304,7 +304,7 @@ impl Connection {
             + self.lookups.poll_tasks(session, cx)
             + self.consumers.poll_tasks(session, cx)
             + self.producers.poll_tasks(session, cx);
-        self.watchers.poll(session);
+        self.watchers.poll(session, cx);
         while let Some(command) = self.session.deferred().pop() {
             self.handle(&command.get(), &[], cx)?;
         }

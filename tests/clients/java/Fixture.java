@@ -76,6 +76,7 @@ record Fixture(PulsarClient client, String url, String adminUrl, int shards, Str
         HttpURLConnection request = (HttpURLConnection) uri.toURL().openConnection();
         request.setRequestMethod(method);
         request.setRequestProperty("Accept", "application/json");
+        request.setRequestProperty("User-Agent", "Pulsar-Java-v4.2.4");
         if (!body.isEmpty()) {
             request.setDoOutput(true);
             request.setRequestProperty("Content-Type", "application/json");

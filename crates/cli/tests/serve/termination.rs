@@ -8,7 +8,7 @@ use crate::server::Server;
 
 fn terminate(server: &Server, topic: &str) -> Value {
     let path = format!("{TOPICS}/{topic}/terminate");
-    let (head, body) = server.http_with("POST", &path, "accept: application/json\r\n", "");
+    let (head, body) = server.http_with("POST", &path, "user-agent: Pulsar-Java-v4.2.4\r\n", "");
     serde_json::from_slice(&body).expect(&head)
 }
 
@@ -35,4 +35,7 @@ fn an_empty_partition_has_no_last_entry() {
     server.update("PUT", &format!("{TOPICS}/p/partitions"), "2");
     let none = json!({"ledgerId": -1, "entryId": -1, "partitionIndex": 1});
     assert_eq!(terminate(&server, "p-partition-1"), none);
+    let path = format!("{TOPICS}/p-partition-0/terminate");
+    let (head, _) = server.http_with("POST", &path, "accept: application/json\r\n", "");
+    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    InitialPosition, KeyShared, Reply, Request, Run, Subscribe, SubscriptionKind, TopicId,
+    DeadlineAction, InitialPosition, KeyShared, Reply, Request, Run, Subscribe, SubscriptionKind,
+    TopicId,
 };
 use pelton_shard::{ConsumerHandle, Popped, Ports, UnattachedConsumer};
 use tokio::time;
@@ -33,6 +34,15 @@ impl<'a> Reader<'a> {
     pub(super) async fn open(topic: &Topic<'a>, initial: InitialPosition) -> Result<Reader<'a>> {
         let (cx, path) = (topic.cx, topic.path.clone());
         let (shard, found) = topic.find().await?;
+        let policy = &found.policy;
+        if initial != InitialPosition::Latest
+            && policy.deadline_action == DeadlineAction::DeadLetter
+            && policy.dead_letter.is_some()
+        {
+            return Err(HttpError::invalid(
+                "messages cannot be read while deadlineAction is deadLetter: reading a late one would dead-letter it",
+            ));
+        }
         let name = format!(
             "pelton-admin-reader-{}",
             READERS.fetch_add(1, Ordering::Relaxed)

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use hyper::Uri;
 use hyper::body::Bytes;
-use hyper::header::{ACCEPT, ACCEPT_ENCODING};
+use hyper::header::ACCEPT_ENCODING;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
@@ -18,7 +18,6 @@ pub(super) struct Request {
     body: Bytes,
     accepts_gzip: bool,
     dialect: Dialect,
-    asks_for_json: bool,
 }
 
 impl Request {
@@ -30,10 +29,6 @@ impl Request {
             body,
             accepts_gzip: accepts_gzip(&codings.join(",")),
             dialect: Dialect::of(head),
-            asks_for_json: head.headers.get_all(ACCEPT).iter().any(|types| {
-                let types = types.to_str().unwrap_or_default().to_ascii_lowercase();
-                types.contains("application/json")
-            }),
         }
     }
 
@@ -43,11 +38,6 @@ impl Request {
 
     pub(super) fn dialect(&self) -> Dialect {
         self.dialect
-    }
-
-    /// Returns whether `Accept` names JSON, as it does in Pulsar's admin clients.
-    pub(super) fn asks_for_json(&self) -> bool {
-        self.asks_for_json
     }
 
     pub(super) fn body(&self) -> &[u8] {

@@ -123,6 +123,8 @@ fn a_read_that_would_hang_or_write_is_refused() {
             .to_string()
             .contains("deadlineAction")
     );
+    it.expect(412, "GET t/messageid/0");
+    it.expect(200, "GET t/lastMessageId");
 }
 
 #[test]
@@ -134,6 +136,10 @@ fn expiry_by_id_includes_that_message() {
     id["excluded"] = true.into();
     it.expect(412, &format!("POST t/subscription/s/expireMessages {id}"));
     it.expect(412, "POST t/subscription/s/expireMessages");
+    it.expect(
+        412,
+        r#"POST t/subscription/s/expireMessages {"ledgerId":999,"entryId":0}"#,
+    );
     id["excluded"] = false.into();
     it.run(&format!("POST t/subscription/s/expireMessages {id}"));
     assert_eq!(it.backlog("t"), 2);

@@ -286,3 +286,17 @@ fn a_topic_permission_covers_its_partitions_and_ends_with_it() {
         assert_eq!(it.access("user", topic), [false, false]);
     }
 }
+
+#[test]
+fn a_grant_that_outlives_its_topic_can_be_revoked() {
+    let (it, topic) = (
+        Fixture::start(),
+        "/admin/v2/non-persistent/public/default/t",
+    );
+    it.run(&format!("PUT {topic}"));
+    it.run(&format!(r#"POST {topic}/permissions/r ["produce"]"#));
+    let it = it.restart(&[]);
+    let grants = format!("{topic}/permissions");
+    assert_eq!(it.get(&grants), json!({"r": ["produce"]}));
+    it.run(&format!("DELETE {grants}/r"));
+}

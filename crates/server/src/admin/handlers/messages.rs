@@ -3,7 +3,7 @@
 use pelton_codec::Stored;
 use pelton_shard::Ports;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{DeadlineAction, InitialPosition, Reply, Request, SkipTo};
+use pelton_shard::broker::{InitialPosition, Reply, Request, SkipTo};
 use serde_json::{Value, json};
 
 use super::entry;
@@ -64,15 +64,9 @@ pub(in crate::admin) async fn examine(topic: Topic<'_>) -> Result {
 }
 
 async fn read(topic: &Topic<'_>, position: Position) -> Result {
-    let policy = topic.find().await?.1.policy;
-    if policy.dispatch_paused {
+    if topic.find().await?.1.policy.dispatch_paused {
         return Err(HttpError::invalid(
             "messages cannot be read while dispatchPaused is set",
-        ));
-    }
-    if policy.deadline_action == DeadlineAction::DeadLetter && policy.dead_letter.is_some() {
-        return Err(HttpError::invalid(
-            "messages cannot be read while deadlineAction is deadLetter: reading a late one would dead-letter it",
         ));
     }
     let mut reader = Reader::open(topic, InitialPosition::At(position)).await?;

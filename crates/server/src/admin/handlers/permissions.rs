@@ -57,8 +57,10 @@ pub(in crate::admin) async fn revoke_on_topic(topic: Topic<'_>, role: &str) -> R
     set(cx, path.name, role, BTreeSet::new()).await
 }
 
+/// The grants of a memory topic outlive it across a restart, and must remain revocable.
 async fn existing(topic: Topic<'_>) -> Result<Topic<'_>> {
-    match topic.exists().await? {
+    let grants = topic.cx.catalog().rights().grants(&topic.path.name);
+    match !grants.is_empty() || topic.exists().await? {
         true => Ok(topic),
         false => Err(topic.not_found()),
     }

@@ -120,6 +120,12 @@ pub(in crate::admin) async fn expire(sub: Subscription<'_>, seconds: &str) -> Re
 /// Expires the entries up to and including the one that the body names.
 pub(in crate::admin) async fn expire_through(sub: Subscription<'_>) -> Result {
     let last = position::parse_last(sub.topic.cx.request().body(), &sub.topic.path)?;
+    // The shard would take such an id for the end, so a typo would discard the backlog.
+    if Some(last) > sub.topic.find().await?.1.last {
+        return Err(HttpError::invalid(
+            "the id is past the topic's last message; skip_all expires everything",
+        ));
+    }
     skip_to(sub, SkipTo::Through(last)).await
 }
 

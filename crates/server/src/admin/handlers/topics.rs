@@ -5,6 +5,7 @@ use pelton_shard::{Control, MoveTopic, reply};
 use serde_json::json;
 
 use crate::admin::context::{push, receive};
+use crate::admin::path::Dialect;
 use crate::admin::request::refuse_properties;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
@@ -39,10 +40,10 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     topic.operate(Operation::Create).await
 }
 
-/// Returns the id of the last message if the client asks for JSON. Scripts that do not may rely on 204.
+/// Returns the id of the last message to Pulsar's admin clients. Other programs may rely on 204.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
     let done = topic.call(|topic| Request::Terminate { topic }).await?;
-    if !topic.cx.request().asks_for_json() {
+    if topic.cx.request().dialect() == Dialect::Standard {
         return Ok(done);
     }
     let last = topic.find().await?.1.last;

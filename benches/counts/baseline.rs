@@ -22,7 +22,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("dispatch_3_scopes_100", 12_750),
     ("ack_100", 24_823),
     ("lone_message_x1000", 2_725_239),
-    ("recorded_lone_message_x1000", 2_740_000),
+    ("recorded_lone_message_x1000", 2_739_156),
     ("lone_message_and_ack_turn_x1000", 3_353_541),
     ("empty_turn_x1000", 549_423),
     ("limits_off_1_x100", 54_931),

@@ -184,6 +184,11 @@ impl Checks {
     /// Excuses the redeliveries after a server closed a consumer, whose last acks may be lost.
     pub(super) fn consumer_reattached(&mut self, consumer: usize) {
         self.excuse(consumer / self.workload.consumers, true);
+        // The others can get what the server held for this consumer before it hears of the close.
+        if self.workload.kind == SubscriptionKind::Shared {
+            let (verifier, index) = self.verifier(consumer);
+            verifier.excuse_reordered(index);
+        }
     }
 
     /// Excuses duplicates of a producer's last `messages`.
@@ -340,6 +345,21 @@ mod tests {
         assert_eq!(run.ack(&[(0, 2)]), [2, 0, 0]);
         assert_eq!(run.ack(&[(0, 0)]), [1, 0, 0]);
         assert_eq!(run.ack(&[(0, 1), (0, 0)]), [0, 1, 1]);
+    }
+
+    #[test]
+    fn a_redelivery_may_overtake_the_close_that_caused_it_on_shared_only() {
+        use SubscriptionKind::{KeyShared, Shared};
+        for (kind, reordered) in [(Shared, 0), (KeyShared, 1)] {
+            let mut run = Run::new(kind);
+            assert_eq!(run.send(&[0, 0]).ack(&[(0, 1), (0, 0)]), [0, 0, 1]);
+            run.checks.consumer_reattached(1);
+            assert_eq!(run.ack(&[]), [0, 0, reordered]);
+            assert_eq!(
+                run.send(&[0, 0]).ack(&[(0, 3), (0, 2)]),
+                [0, 0, reordered + 1]
+            );
+        }
     }
 
     #[test]

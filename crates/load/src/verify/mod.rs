@@ -235,6 +235,11 @@ impl Verifier {
         Outcome::InOrder
     }
 
+    /// Excuses the messages that have arrived out of order on a consumer's subscription so far.
+    pub(crate) fn excuse_reordered(&mut self, consumer: usize) {
+        self.subscriptions[self.consumers[consumer].subscription].out_of_order = 0;
+    }
+
     /// Records a corrupt message, which counts as lost.
     pub(crate) fn damaged(&mut self, consumer: usize) {
         self.subscriptions[self.consumers[consumer].subscription].damaged += 1;

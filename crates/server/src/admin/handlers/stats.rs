@@ -151,7 +151,7 @@ fn internal_of(topic: &TopicStats) -> Value {
     })
 }
 
-async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
+pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let (shard, topic) = (measured.shard(), measured.stats());
     let name = &topic.name;
     let (owner, found) = cx.find(name).await?;

@@ -47,9 +47,12 @@ impl Connection {
         address: &Address,
         security: &Security,
         (registry, token): (&Registry, Token),
+        is_first: bool,
     ) -> Result<Connection, ClientError> {
         let tls = security.tls(address)?;
         let open = || {
+            // A later connection is retried by the loop that attaches its producer or consumer again.
+            let connect = if is_first { connect } else { connect_once };
             let mut stream = TcpStream::from_std(connect(address)?);
             stream.set_nodelay(true)?;
             registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;

@@ -187,12 +187,14 @@ impl Pool {
         if let Some(link) = self.links.iter().find(|link| link.route == route) {
             return Ok(link.id);
         }
+        let is_first = self.serial == 0;
         self.serial += 1;
         let (id, registration) = (
             LinkId(self.serial),
             (self.poll.registry(), Token(self.serial)),
         );
-        let mut connection = Connection::open(&route.address, &self.security, registration)?;
+        let mut connection =
+            Connection::open(&route.address, &self.security, registration, is_first)?;
         let authentication = self.security.authentication();
         let connect = Connect {
             client_version: CLIENT_VERSION,

@@ -22,7 +22,7 @@ use crate::security::Security;
 const REATTACH_NS: u64 = 15_000_000_000;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// What [`Client::poll`] reports.
+/// An event from [`Client::poll`].
 #[derive(Debug)]
 pub enum Event<'a> {
     /// An entry was stored. A producer's receipts come in the order of its sends.

@@ -10,7 +10,7 @@ pub enum ClientError {
     /// A token, certificate or key cannot be used.
     #[error("reading the {what} from {} failed: {why}; {remedy}", path.display())]
     File {
-        /// What the file should contain.
+        /// The expected content of the file.
         what: &'static str,
         /// The file.
         path: PathBuf,

@@ -17,7 +17,7 @@ pub struct ProducerId(pub usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerId(pub usize);
 
-/// What to subscribe to, and how.
+/// The topic, name and options of a subscription.
 #[derive(Clone, Debug)]
 pub struct Subscription {
     /// The full name of an unpartitioned topic, or of one partition.

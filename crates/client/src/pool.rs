@@ -27,7 +27,7 @@ const WAKER: Token = Token(usize::MAX);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LinkId(usize);
 
-/// What tells the connections of a pool apart.
+/// The key of a connection in the pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Route {
     address: Address,
@@ -44,7 +44,7 @@ struct Link {
     connection: Connection,
 }
 
-/// What [`Pool::poll`] reports.
+/// An event from [`Pool::poll`].
 pub(crate) enum Input<'a> {
     Frame(LinkId, &'a Frame<'a>),
     Lost(LinkId),
@@ -57,7 +57,7 @@ enum Deferred {
     Lost(LinkId),
 }
 
-/// What a server said about itself.
+/// The server's version, size limit and address, from the handshake.
 #[derive(Debug, Default)]
 pub(crate) struct ServerInfo {
     pub(crate) version: String,

@@ -15,7 +15,7 @@ struct Change {
     /// For the report: "moved".
     verb: &'static str,
     method: Method,
-    /// What follows the subscription's path.
+    /// The route below the subscription's path.
     route: String,
     body: String,
     scope: Scope,

@@ -13,7 +13,7 @@ use crate::driver::workers::{Job, Workers};
 use crate::error::LoadError;
 use crate::workload::spec::Workload;
 
-/// What the consumers act on.
+/// The transport and checks that the consumers use.
 pub(super) struct Context<'a> {
     pub(super) transport: &'a mut dyn Transport,
     pub(super) checks: &'a mut Checks,

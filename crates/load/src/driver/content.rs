@@ -20,7 +20,7 @@ pub(crate) enum Content {
     },
 }
 
-/// What the checks need to know about a delivered entry.
+/// A summary of a delivered entry, for the checks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Received {
     /// The header of its first message, unless that has none.

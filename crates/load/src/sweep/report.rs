@@ -20,7 +20,7 @@ pub(super) struct Step {
     pub(super) achieved_per_s: f64,
     /// By the name of the percentile.
     pub(super) latency_ns: BTreeMap<String, Option<u64>>,
-    /// What did not hold, if anything.
+    /// The objective that was missed, if any.
     pub(super) missed: Option<String>,
 }
 

@@ -23,7 +23,7 @@ pub(crate) enum Outcome {
     Foreign,
 }
 
-/// What is not a violation for one message.
+/// The anomalies that are permitted for one message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allowed {
     pub(crate) reorder: bool,

@@ -10,7 +10,7 @@ use crate::{parse, units};
 
 const DEFAULT_LENGTH: Duration = Duration::from_secs(1);
 
-/// What a [`Fault`] does.
+/// The effect of a [`Fault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
     /// A consumer stays attached and processes nothing.

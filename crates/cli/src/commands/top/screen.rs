@@ -18,7 +18,7 @@ const DEFAULT_NAMESPACE: &str = "persistent://public/default/";
 const PAGE_ROWS: usize = 10;
 const DETAIL_LINES: u16 = 5;
 
-/// What a key asks for.
+/// The action for a key press.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reaction {
     Redraw,

@@ -65,7 +65,7 @@ impl Counts {
     }
 }
 
-/// What all clients share.
+/// State shared by all clients.
 pub(super) struct Context {
     pub(super) address: String,
     /// False while a topic is being deleted: opening it would create it again.

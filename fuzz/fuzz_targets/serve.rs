@@ -81,6 +81,8 @@ impl Fixture {
             durability: Durability::Memory,
             limits: Limits::default(),
             default_partitions: 0,
+            cluster_name: pelton_server::ClusterName::default(),
+            require_namespaces: false,
         };
         let server = Server::start(&runtime, &serving).expect("a port");
         let url = server.urls()[0].as_str();

@@ -14,13 +14,14 @@
 //! | `catalog` | partitions, schemas, policies and permissions |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
-//! | `advertised`, `topic`, `error` | the URLs that lookups return, topic names and request errors |
+//! | `advertised`, `cluster`, `topic`, `error` | the URLs that lookups return, cluster and topic names, and request errors |
 #![forbid(unsafe_code)]
 
 mod admin;
 mod advertised;
 mod auth;
 mod catalog;
+mod cluster;
 mod error;
 mod pulsar;
 mod registry;
@@ -32,6 +33,7 @@ pub use crate::admin::MetricsDetail;
 pub use crate::advertised::{AddressCountError, AdvertisedOptions, ListenerUrl, url_host};
 pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
 pub use crate::catalog::{Link, LinkClaim, PARTITIONS_MAX};
+pub use crate::cluster::ClusterName;
 pub use crate::server::{
     BoundServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError, engine_options,
     message_bytes_max,

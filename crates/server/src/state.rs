@@ -1,5 +1,6 @@
 //! State shared by the admin API and all connections.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pelton_shard::broker::storage::Durability;
@@ -9,6 +10,7 @@ use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 use crate::advertised::Advertised;
 use crate::auth::{Principal, Right, Security};
 use crate::catalog::Catalog;
+use crate::cluster::ClusterName;
 use crate::error::Refusal;
 use crate::registry::Registry;
 use crate::topic::TopicPath;
@@ -26,7 +28,10 @@ pub(crate) struct Shared {
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
     pub(crate) catalog: Catalog,
-    pub(crate) registry: Registry,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) cluster: ClusterName,
+    /// Whether a namespace must be created before it is used.
+    pub(crate) require_namespaces: bool,
     /// The partition count of auto-created topics; 0 for none.
     pub(crate) default_partitions: u32,
     pub(crate) counters: Counters,

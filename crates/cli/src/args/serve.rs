@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{ArgAction, builder::NonEmptyStringValueParser};
 use pelton_load::parse;
-use pelton_server::{ListenerUrl, MetricsDetail, url_host as host};
+use pelton_server::{ClusterName, ListenerUrl, MetricsDetail, url_host as host};
 use serde::Serialize;
 
 use super::values::{at_least_1, partitions, positive_bytes, size, whole_seconds};
@@ -133,6 +133,14 @@ pub(crate) struct Serve {
     /// Partition count of automatically created topics; 0 leaves them unpartitioned
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = partitions, allow_negative_numbers = true)]
     pub(crate) default_partitions: u32,
+
+    /// Refuses topics, policies and permissions in a namespace that has not been created
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) require_namespaces: bool,
+
+    /// Name of the cluster in the admin API and in the labels of metrics
+    #[arg(long, value_name = "NAME", default_value_t = ClusterName::default(), value_parser = ClusterName::parse)]
+    pub(crate) cluster_name: ClusterName,
 
     /// Disk driver
     #[arg(long, value_enum, default_value_t = Disk::Auto)]

@@ -229,6 +229,8 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
         },
         durability: serve.durability.into(),
         default_partitions: serve.default_partitions,
+        cluster_name: serve.cluster_name.clone(),
+        require_namespaces: serve.require_namespaces,
         limits: Limits {
             message_bytes_max: serve.max_message_bytes,
             handshake_ns: serve.handshake_timeout_s * 1_000_000_000,

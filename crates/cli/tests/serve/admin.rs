@@ -1,12 +1,16 @@
 //! The admin API over HTTP.
 
+mod cluster;
 mod contract;
+mod expiry;
 mod fixture;
 mod lifecycle;
 mod messages;
 mod names;
 mod namespaces;
 mod partitioned;
+mod producers;
+mod properties;
 mod quotas;
 mod schemas;
 

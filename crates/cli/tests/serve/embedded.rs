@@ -103,6 +103,62 @@ fn the_program_and_its_clients_fill_one_backlog() {
 }
 
 #[test]
+fn the_programs_topics_create_the_namespaces_that_clients_require() {
+    let engine = in_memory();
+    engine.topic("persistent://a/before/t").open().unwrap();
+    let builder = both_ports().cluster_name("west").require_namespaces(true);
+    let server = builder.start(&engine).unwrap();
+    engine.topic("persistent://a/after/t").open().unwrap();
+    let ports = Ports::of(&server);
+    assert_eq!(ports.get("/admin/v2/clusters"), json!(["west"]));
+    let produce = |topic| ports.client().produce(topic, 1, "p").is_ok();
+    let topics = ["a/before/u", "a/after/u", "a/never/u"];
+    assert_eq!(topics.map(produce), [true, true, false]);
+}
+
+#[test]
+fn the_programs_handles_keep_their_topic_from_expiry_and_forced_deletion() {
+    let engine = in_memory();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    let open = |name| {
+        engine
+            .topic(format!("persistent://a/b/{name}"))
+            .open()
+            .unwrap()
+    };
+    let mut producer = open("producer").producer().open().unwrap();
+    let _consumer = open("consumer").subscribe("s").open().unwrap();
+    open("a-first");
+    let count = || {
+        ports
+            .get("/admin/v2/persistent/a/b")
+            .as_array()
+            .unwrap()
+            .len()
+    };
+    let (status, _) = ports.http("DELETE", "/admin/v2/namespaces/a/b?force=true", "");
+    assert_eq!((status, count()), (412, 3));
+
+    let policy = r#"{"inactiveTopicDeleteMode":"delete_when_subscriptions_caught_up",
+        "maxInactiveDurationSeconds":0,"deleteWhileInactive":true}"#;
+    ports.update(
+        "POST",
+        "/admin/v2/namespaces/a/b/inactiveTopicPolicies",
+        policy,
+    );
+    open("z-last");
+    let start = std::time::Instant::now();
+    while count() > 2 {
+        assert!(start.elapsed() < TIMEOUT);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let left = ["persistent://a/b/consumer", "persistent://a/b/producer"];
+    assert_eq!(ports.get("/admin/v2/persistent/a/b"), json!(left));
+    producer.send("kept").unwrap().wait().unwrap();
+}
+
+#[test]
 fn either_port_can_be_served_alone() {
     let engine = in_memory();
     engine.topic("t").open().unwrap();
@@ -234,6 +290,7 @@ fn a_failed_start_names_its_cause_and_can_be_repeated() {
         (both_ports().admin(taken), &taken.to_string()),
         (both_ports().pulsar_tls(ANY_PORT), "pulsar_tls needs"),
         (both_ports().advertised_host("a:1"), "without a port"),
+        (both_ports().cluster_name("a/b"), "cluster_name is"),
         (both_ports().tls(&absent, &absent), "absent.pem"),
         (both_ports().token_secret(&secret), "set superuser_roles"),
     ] {

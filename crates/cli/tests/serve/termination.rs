@@ -19,7 +19,8 @@ fn producers_are_closed_and_the_last_id_is_returned() {
     client.flow(2, 2);
     let ids = [(); 2].map(|()| client.receive_id());
     ids.into_iter().for_each(|id| client.ack(2, id));
-    let last = json!({"ledgerId": ids[1].0, "entryId": ids[1].1, "partitionIndex": -1});
+    let last =
+        json!({"ledgerId": ids[1].0, "entryId": ids[1].1, "partitionIndex": -1, "batchIndex": -1});
     assert_eq!(terminate(&server, "t"), last);
     client.expect("CLOSE_PRODUCER", |command| {
         matches!(command, Command::CloseProducer(_)).then_some(())
@@ -33,7 +34,7 @@ fn producers_are_closed_and_the_last_id_is_returned() {
 fn an_empty_partition_has_no_last_entry() {
     let server = Server::start(&[]);
     server.update("PUT", &format!("{TOPICS}/p/partitions"), "2");
-    let none = json!({"ledgerId": -1, "entryId": -1, "partitionIndex": 1});
+    let none = json!({"ledgerId": -1, "entryId": -1, "partitionIndex": 1, "batchIndex": -1});
     assert_eq!(terminate(&server, "p-partition-1"), none);
     let path = format!("{TOPICS}/p-partition-0/terminate");
     let (head, _) = server.http_with("POST", &path, "accept: application/json\r\n", "");

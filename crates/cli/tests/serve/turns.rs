@@ -21,6 +21,8 @@ pub(crate) fn serving() -> ServerOptions {
         durability: Durability::Memory,
         limits: Limits::default(),
         default_partitions: 0,
+        cluster_name: pelton_server::ClusterName::default(),
+        require_namespaces: false,
     }
 }
 

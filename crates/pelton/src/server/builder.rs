@@ -5,8 +5,8 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 
 use pelton_server::{
-    AdvertisedOptions, BoundServer, Limits, ListenerUrl, SecurityOptions, ServerOptions,
-    ShardPorts, message_bytes_max,
+    AdvertisedOptions, BoundServer, ClusterName, Limits, ListenerUrl, SecurityOptions,
+    ServerOptions, ShardPorts, message_bytes_max,
 };
 
 use super::{Server, ServerError};
@@ -28,6 +28,8 @@ pub struct ServerBuilder {
     /// Names and URLs, which are checked at the start.
     listeners: Vec<(String, String)>,
     security: SecurityOptions,
+    cluster_name: Option<String>,
+    require_namespaces: bool,
 }
 
 impl ServerBuilder {
@@ -41,6 +43,8 @@ impl ServerBuilder {
             advertised: AdvertisedOptions::default(),
             listeners: Vec::new(),
             security: SecurityOptions::default(),
+            cluster_name: None,
+            require_namespaces: false,
         }
     }
 
@@ -115,6 +119,19 @@ impl ServerBuilder {
     /// Without this list, only an unauthenticated port on loopback refuses other names.
     pub fn allowed_hosts(mut self, hosts: impl IntoIterator<Item: Into<String>>) -> ServerBuilder {
         self.security.allowed_hosts = hosts.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the name of the cluster in the admin API and in metrics. The default is `pelton`.
+    pub fn cluster_name(mut self, name: impl Into<String>) -> ServerBuilder {
+        self.cluster_name = Some(name.into());
+        self
+    }
+
+    /// Sets whether clients are refused in a namespace that has not been created through the admin
+    /// API. The default is `false`. The program's own topics always create their namespaces.
+    pub fn require_namespaces(mut self, require: bool) -> ServerBuilder {
+        self.require_namespaces = require;
         self
     }
 
@@ -212,6 +229,8 @@ impl ServerBuilder {
                 ..Limits::default()
             },
             default_partitions: 0,
+            cluster_name: cluster_name(self.cluster_name)?,
+            require_namespaces: self.require_namespaces,
         };
         let mut bound = BoundServer::bind(options, engine.clock()).map_err(ServerError::start)?;
         let admin = admin.map(|address| bound.bind_admin(address)).transpose();
@@ -248,6 +267,14 @@ impl ServerBuilder {
 fn url_host(host: &str) -> Result<String, ServerError> {
     pelton_server::url_host(host)
         .map_err(|why| ServerError::Options(format!("advertised_host is {host:?}: {why}")))
+}
+
+fn cluster_name(name: Option<String>) -> Result<ClusterName, ServerError> {
+    let Some(name) = name else {
+        return Ok(ClusterName::default());
+    };
+    ClusterName::parse(&name)
+        .map_err(|why| ServerError::Options(format!("cluster_name is {name:?}: {why}")))
 }
 
 fn listener_url((name, url): &(String, String)) -> Result<ListenerUrl, ServerError> {

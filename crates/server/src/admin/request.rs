@@ -46,13 +46,26 @@ impl Request {
 
     /// Returns the decoded value of a query parameter. Fails if it is repeated with another value.
     pub(super) fn query(&self, key: &str) -> Result<Option<Cow<'_, str>>> {
+        self.query_with(key, decode)
+    }
+
+    /// Like [`Self::query`], for free text, in which clients encode a space as `+`.
+    pub(super) fn text(&self, key: &str) -> Result<Option<String>> {
+        self.query_with(key, |value| decode(&value.replace('+', " ")).into_owned())
+    }
+
+    fn query_with<'a, T: PartialEq>(
+        &'a self,
+        key: &str,
+        decode: impl Fn(&'a str) -> T,
+    ) -> Result<Option<T>> {
         let pairs = self.uri.query().unwrap_or_default().split('&');
         let mut values = pairs
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
             .filter(|&(name, _)| name == key)
             .map(|(_, value)| decode(value));
         let first = values.next();
-        if values.any(|value| Some(value) != first) {
+        if values.any(|value| Some(&value) != first.as_ref()) {
             return Err(HttpError::invalid(format!(
                 "parameter {key} has conflicting values"
             )));

@@ -5,8 +5,9 @@ use std::pin::Pin;
 use hyper::Method;
 
 use super::access::Access;
-use super::context::Context;
+use super::context::{Context, receive};
 use super::response::{HttpError, Response, Result};
+use super::target::Namespace;
 
 /// The methods that routes can have, in the order of the `Allow` header.
 const METHODS: [&str; 5] = ["GET", "HEAD", "POST", "PUT", "DELETE"];
@@ -54,6 +55,7 @@ pub(super) struct Route<'a> {
     handlers: Vec<(&'static [&'static str], BoxHandler<'a>)>,
     unsupported: Option<Unsupported>,
     error: Option<HttpError>,
+    namespace: Option<Namespace<'a>>,
     is_untimed: bool,
 }
 
@@ -65,6 +67,7 @@ impl<'a> Route<'a> {
             handlers: Vec::new(),
             unsupported: None,
             error: None,
+            namespace: None,
             is_untimed: false,
         }
     }
@@ -77,6 +80,12 @@ impl<'a> Route<'a> {
     /// Fails with 412 if the parameter is set.
     pub(super) fn refuse(mut self, unsupported: Unsupported) -> Self {
         self.unsupported = Some(unsupported);
+        self
+    }
+
+    /// Fails with 404 if the server requires namespaces to be created, and this one has not been.
+    pub(super) fn within(mut self, namespace: Namespace<'a>) -> Self {
+        self.namespace = Some(namespace);
         self
     }
 
@@ -149,6 +158,9 @@ impl<'a> Route<'a> {
             return Err(HttpError::invalid(format!(
                 "parameter {parameter} is not supported: {reason}"
             )));
+        }
+        if let Some(namespace) = self.namespace.filter(|_| cx.shared().require_namespaces) {
+            receive(cx.catalog().check_namespace(namespace.validated()?)).await??;
         }
         let (_, handler) = self.handlers.swap_remove(index);
         handler(cx).await

@@ -7,11 +7,11 @@ use pelton_wire::Domain;
 
 use super::access::Access;
 use super::context::Context;
-use super::handlers::cluster::{CLUSTER, CLUSTER_ALIAS};
 use super::handlers::policies::Scope;
 use super::handlers::{
     backup, cluster, delete, explain, health, messages, metrics, namespaces, overview, partitions,
-    permissions, policies, rates, schemas, stats, subscriptions, tenants, topics, trace,
+    permissions, policies, properties, rates, reports, schemas, stats, subscriptions, tenants,
+    topics, trace,
 };
 use super::response::HttpError;
 use super::route::{Handler, Route, Unsupported, on};
@@ -64,7 +64,7 @@ fn lookup<'a>(domain: &str, ns: Namespace<'a>, local: &'a str) -> Route<'a> {
         _ => return route.fail(unknown(&[domain])),
     };
     let topic = move |cx| Topic::resolve(cx, domain, ns, local);
-    route.get(on(topic, topics::lookup))
+    route.get(on(topic, topics::lookup)).within(ns)
 }
 
 /// Routes below `/admin/v2`.
@@ -85,17 +85,21 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
         ["brokers", "configuration", name, value] => {
             route.post(move |cx| cluster::configure(cx, name, Some(value)))
         }
-        ["brokers"] | ["brokers", CLUSTER | CLUSTER_ALIAS] => route.get(cluster::brokers),
+        ["brokers"] => route.get(cluster::brokers),
         ["brokers", "leaderBroker"] => route.get(cluster::leader),
         ["brokers", "version"] => route.get(cluster::version),
+        ["brokers", name] => route.get(move |cx| cluster::brokers_of(cx, name)),
+        // These include the addresses of the clients of every namespace.
+        ["broker-stats", "topics"] => Route::new(Access::Superuser).get(reports::all_topics),
         ["clusters"] => route.get(cluster::list),
-        ["clusters", CLUSTER | CLUSTER_ALIAS] => route.get(cluster::get),
+        ["clusters", name] => route.get(move |cx| cluster::get(cx, name)),
         ["tenants"] => route.get(tenants::list),
         ["tenants", tenant] => route
             .get(move |cx| tenants::get(cx, tenant))
             .post(move |cx| tenants::update(cx, tenant))
             .put(move |cx| tenants::create(cx, tenant))
-            .delete(move |cx| tenants::delete(cx, tenant)),
+            .delete(move |cx| tenants::delete(cx, tenant))
+            .untimed(),
         ["brokers" | "clusters" | "tenants", ..] => route.fail(unknown(path)),
         ["namespaces", tenant] => route.get(move |cx| tenants::namespaces(cx, tenant)),
         ["namespaces", tenant, name, ref rest @ ..] => namespace(Namespace { tenant, name }, rest),
@@ -116,11 +120,12 @@ fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     match *path {
         // No role can be granted a right in a namespace without a name, so this leaves the tenant's
         // administrators.
-        [] => administered(Namespace { name: "", ..ns })
+        [] => Route::new(Access::Right(&[Right::Admin], Namespace { name: "", ..ns }))
             .readable_by(Access::Right(&[Right::Admin], ns))
             .get(move |cx| namespaces::get(cx, ns))
             .put(move |cx| namespaces::create(cx, ns))
-            .delete(move |cx| namespaces::delete(cx, ns)),
+            .delete(move |cx| namespaces::delete(cx, ns))
+            .untimed(),
         ["clearBacklog"] => route
             .post(move |cx| namespaces::clear_backlog(cx, ns, None))
             .untimed(),
@@ -175,6 +180,7 @@ fn domain<'a>(domain: Domain, ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> 
         [] => Route::new(Access::Superuser)
             .readable_by(any_right(ns))
             .get(move |cx| namespaces::topics(cx, ns, Some(domain)))
+            .within(ns)
             .refuse(BUNDLE),
         // This is also a valid topic name.
         ["partitioned"] => topic(domain, ns, "partitioned", &[])
@@ -210,6 +216,11 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
         ["ledger", ledger, "entry", entry] => {
             route.get(on(single, move |it| messages::by_id(it, ledger, entry)))
         }
+        ["properties"] => route
+            .get(on(any, properties::get))
+            .put(on(any, properties::update))
+            .delete(on(any, properties::remove)),
+        ["internal-info"] => route.get(on(any, reports::internal_info)),
         ["permissions"] => route.get(on(any, permissions::of_topic)),
         ["stats"] => route.get(on(single, stats::get)),
         ["internalStats"] => route.get(on(single, stats::internal)),
@@ -263,7 +274,7 @@ fn subscription<'a>(
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
-        ["skip", count] => route.post(on(single, move |it| subscriptions::skip(it, count))),
+        ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),
         ["resetcursor"] => route.post(on(sub, |it| subscriptions::seek(it, None))),
         ["resetcursor", time] => route.post(on(sub, move |it| subscriptions::seek(it, Some(time)))),
@@ -298,7 +309,7 @@ fn server_wide<'a>() -> Route<'a> {
 
 /// A route that requires the namespace's admin right.
 fn administered(ns: Namespace<'_>) -> Route<'_> {
-    Route::new(Access::Right(&[Right::Admin], ns))
+    Route::new(Access::Right(&[Right::Admin], ns)).within(ns)
 }
 
 /// The access to routes that producers and consumers need for HTTP lookups.
@@ -330,6 +341,7 @@ mod tests {
             ("HEAD /metrics", Access::Authenticated),
             ("GET /", Access::Authenticated),
             ("POST /", Access::Superuser),
+            ("GET /admin/v2/broker-stats/topics", Access::Superuser),
             ("POST /pelton/backup", Access::Superuser),
             ("POST /admin/v2/brokers/dispatchRate", Access::Superuser),
             ("GET /admin/v2/persistent/a/b/partitioned", any),

@@ -9,7 +9,7 @@ use pelton_wire::Domain;
 
 use super::context::{Context, call, receive};
 use super::response::{self, HttpError, Result};
-use crate::catalog::Operation;
+use crate::catalog::{Operation, Properties};
 use crate::topic::TopicPath;
 
 /// The unvalidated segments of a namespace. Displays as `tenant/name`.
@@ -166,6 +166,19 @@ impl<'a> Topic<'a> {
         let (shard, found) = self.find().await?;
         call(shard, request(found.id), Ports::None).await?;
         Ok(response::no_content())
+    }
+
+    pub(super) async fn properties(&self) -> Result<Properties> {
+        Ok(receive(self.cx.catalog().properties(self.path.clone())).await??)
+    }
+
+    /// Runs an operation that creates the topic, and responds with 204.
+    pub(super) async fn create(&self, operation: Operation, properties: Properties) -> Result {
+        let created = (self.cx.catalog()).create(self.path.clone(), operation, properties);
+        response::outcome(
+            receive(created).await??,
+            &format!("topic {:?}", self.path.name),
+        )
     }
 
     /// Runs a catalog operation and responds with 204.

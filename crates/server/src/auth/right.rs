@@ -10,6 +10,12 @@ pub(crate) enum Right {
     Consume,
     /// Create, configure and delete topics, and grant rights.
     Admin,
+    /// This and the following rights concern features that the server lacks, so they allow nothing.
+    /// They are stored because provisioning tools grant them together with the others.
+    Functions,
+    Sources,
+    Sinks,
+    Packages,
 }
 
 impl Right {

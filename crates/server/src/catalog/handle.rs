@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
-use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::{Kv, ReplyFrom, Runtime, reply, spawn_named};
 use serde_json::Value;
@@ -18,11 +17,14 @@ use super::link::LinkClaim;
 use super::namespaces::TenantChange;
 use super::policies::Settings;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
+use super::producers::ProducerPermit;
+use super::properties::Properties;
 use super::quotas::{QuotaType, Quotas};
 use super::rights::Rights;
 use super::schemas::{StoredSchema, VersionedSchema};
 use super::store::Store;
-use super::{Job, Published, Worker};
+use super::throttle::PUBLISH_RATE_POLICY;
+use super::{CatalogOptions, Job, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -42,7 +44,7 @@ impl Catalog {
     /// returned channel closes once that thread has closed the store and given up `claim`.
     pub(crate) fn start(
         runtime: &Runtime,
-        durability: Durability,
+        options: CatalogOptions,
         claim: Option<LinkClaim>,
     ) -> io::Result<(Catalog, ReplyFrom<()>)> {
         let store = Store::open_for(runtime)?;
@@ -52,7 +54,7 @@ impl Catalog {
         if let Some(claim) = &claim {
             claim.connect(&jobs, store.downgrade());
         }
-        let worker = Worker::recover(store, runtime, durability)?;
+        let worker = Worker::recover(store, runtime, options)?;
         let published = Arc::clone(&worker.published);
         let (exit, exited) = reply();
         spawn_named("pelton-catalog", move || {
@@ -72,8 +74,8 @@ impl Catalog {
         self.published.any_policies.load(Ordering::Acquire)
     }
 
-    /// Returns whether any topic has partitions or an unfinished operation, or any namespace a policy
-    /// on creating topics. If not, clients without a schema can skip [`Self::admit`].
+    /// Returns whether any topic has partitions or an unfinished operation, or the creation of topics
+    /// is restricted anywhere. If not, clients without a schema can skip [`Self::admit`].
     pub(crate) fn any_partitioned(&self) -> bool {
         self.published.any_partitioned.load(Ordering::Acquire)
     }
@@ -113,9 +115,22 @@ impl Catalog {
         })
     }
 
+    /// Counts a new producer of a topic. The producer must wait for the verdict, if there is one;
+    /// without any policies there is none.
+    pub(crate) fn admit_producer(&self, topic: TopicPath) -> (ProducerPermit, Option<Pending<()>>) {
+        let (permit, may_refuse) = (ProducerPermit::default(), self.any_policies());
+        let weak = permit.downgrade();
+        let verdict = self.call(move |worker| {
+            let now_ns = worker.shards.now_ns();
+            (worker.producers).admit(&worker.policies, topic, weak, may_refuse, now_ns)
+        });
+        (permit, may_refuse.then_some(verdict))
+    }
+
     /// Returns the version of a schema, registering it if it is new.
     pub(crate) fn register_schema(&self, topic: TopicPath, schema: StoredSchema) -> Pending<u64> {
         self.call(move |worker| {
+            worker.check_namespace(topic.namespace())?;
             if worker.partitions.count(&topic.name) == 0 {
                 check_name(Resource::Topic, &topic.name)?;
             }
@@ -188,6 +203,36 @@ impl Catalog {
         self.call(move |worker| worker.operate(&topic, operation))
     }
 
+    /// Like [`Self::operate`], for an operation that creates the topic.
+    pub(crate) fn create(
+        &self,
+        topic: TopicPath,
+        operation: Operation,
+        properties: Properties,
+    ) -> Pending<Outcome> {
+        self.call(move |worker| worker.create_with_properties(&topic, operation, properties))
+    }
+
+    pub(crate) fn properties(&self, topic: TopicPath) -> Pending<Properties> {
+        self.call(move |worker| Ok(worker.properties.get(&topic.name)))
+    }
+
+    pub(crate) fn change_properties(
+        &self,
+        topic: TopicPath,
+        change: impl FnOnce(&mut Properties) + Send + 'static,
+    ) -> Pending<()> {
+        self.call(move |worker| worker.change_properties(&topic, change))
+    }
+
+    /// Restarts the expiry timers of a subscription.
+    pub(crate) fn reset_expiry(&self, topics: Vec<TopicPath>, subscription: String) {
+        drop(self.call(move |worker| {
+            worker.reset_expiry(&topics, &subscription);
+            Ok(())
+        }));
+    }
+
     /// Returns the value set on a namespace or topic itself, without inheritance.
     pub(crate) fn policy(
         &self,
@@ -212,6 +257,9 @@ impl Catalog {
             }
             worker.announce_policies();
             let result = worker.policies.set(&worker.store, &scope, field, value);
+            if field.name() == PUBLISH_RATE_POLICY {
+                worker.producers.apply_rates(&worker.policies);
+            }
             worker.update_admission();
             result
         })
@@ -232,9 +280,12 @@ impl Catalog {
         })
     }
 
-    /// Applies the stored policies to a topic that may have just been created.
+    /// Applies the stored policies to a topic that a client opens, and may have just created.
     pub(crate) fn apply_policies(&self, topic: TopicPath) -> Pending<()> {
-        self.call(move |worker| worker.policies.apply(&[topic]))
+        self.call(move |worker| {
+            worker.postpone_expiry(&topic);
+            worker.policies.apply(&[topic])
+        })
     }
 
     /// Returns the open `server.redb`, for a backup.
@@ -266,6 +317,11 @@ impl Catalog {
     /// Returns the namespaces that exist even without topics.
     pub(crate) fn stored_namespaces(&self) -> Pending<BTreeSet<String>> {
         self.call(|worker| Ok(worker.stored_namespaces()))
+    }
+
+    /// Fails if namespaces must be created, and this one has not been.
+    pub(crate) fn check_namespace(&self, name: String) -> Pending<()> {
+        self.call(move |worker| worker.check_namespace(&name))
     }
 
     pub(crate) fn change_tenant(&self, name: String, change: TenantChange) -> Pending<Outcome> {

@@ -11,12 +11,16 @@ use crate::topic::TopicPath;
 
 impl Worker {
     pub(super) fn on_opened(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        if let Some(adopted) = &mut self.adopted_namespaces {
+            adopted.insert(topic.namespace().to_owned());
+        }
         self.count_partitions(&topic.parent)?;
         if !self.policies.any() {
             return Ok(());
         }
         let mut topics = topic.partitions(0..self.partitions.count(&topic.name));
         topics.push(topic.clone());
+        topics.iter().for_each(|it| self.postpone_expiry(it));
         self.policies.apply(&topics)
     }
 

@@ -181,6 +181,7 @@ impl Worker {
     /// Creates a topic with the partition count of its namespace or else `count`, unless it exists or
     /// cannot have that many partitions.
     pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Result<u32, Refusal> {
+        self.check_namespace(topic.namespace())?;
         let policy = self.policies.auto_creation(topic);
         let count = policy.map_or(count, |it| it.partitions());
         // A consumer may open a dead-letter topic before the policy that feeds it is set.
@@ -192,6 +193,7 @@ impl Worker {
 
     /// Checks that a client may attach to `topic`, which exists or may be created if `exists` is set.
     pub(super) fn admit_client(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+        self.check_namespace(topic.namespace())?;
         self.admit(topic, exists)?;
         let policy = self.policies.auto_creation(topic);
         if policy.is_some_and(|it| !it.is_allowed()) && !self.shards.exists(topic)? {
@@ -430,7 +432,7 @@ impl Worker {
     }
 }
 
-fn no_topic(topic: &TopicPath) -> Refusal {
+pub(super) fn no_topic(topic: &TopicPath) -> Refusal {
     Refusal::new(
         ServerError::TopicNotFound,
         format!("no topic {:?}", topic.name),

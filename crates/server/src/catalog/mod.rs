@@ -1,11 +1,14 @@
-//! Server metadata: tenants, namespaces, partition counts, schemas, policies and permissions.
+//! Server metadata: tenants, namespaces, partition counts, schemas, policies, permissions and
+//! properties.
 //!
 //! One thread, the [`Worker`], owns the metadata, so changes are serialized and no shard waits for the
 //! disk. Other threads reach it through the [`Catalog`] handle.
 
 mod auto_creation;
 mod evolution;
+mod expiry;
 mod handle;
+mod inactivity;
 mod intents;
 mod library;
 mod lifecycle;
@@ -14,39 +17,49 @@ mod namespaces;
 mod partitions;
 mod policies;
 mod policy_fields;
+mod producers;
+mod properties;
 mod quotas;
 mod rights;
 mod schemas;
 mod shards;
 mod skip;
 mod store;
+mod throttle;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use crossbeam_channel::{Receiver, never, select, tick};
-use pelton_shard::Runtime;
+use crossbeam_channel::{Receiver, after, never, select, tick};
 use pelton_shard::broker::storage::Durability;
+use pelton_shard::{Runtime, log};
 
 pub(crate) use evolution::STRATEGY_POLICY;
 pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use link::{Link, LinkClaim};
-pub(crate) use namespaces::TenantChange;
+pub(crate) use namespaces::{TenantChange, check_deletable};
 pub use partitions::PARTITIONS_MAX;
 pub(crate) use policies::Settings;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
+pub(crate) use producers::ProducerPermit;
+pub(crate) use properties::Properties;
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
 pub(crate) use rights::Tenant;
 pub(crate) use schemas::{StoredSchema, VersionedSchema};
 
 use crate::error::Refusal;
+use crate::registry::Registry;
+use expiry::Expiry;
 use intents::Intents;
 use partitions::Partitions;
 use policies::Policies;
+use producers::ProducerLimits;
+use properties::TopicProperties;
 use rights::Rights;
 use schemas::Schemas;
 use shards::Shards;
@@ -56,6 +69,14 @@ use store::Store;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 type Job = Box<dyn FnOnce(&mut Worker) + Send>;
+
+/// The server's settings and state that the catalog needs.
+pub(crate) struct CatalogOptions {
+    /// The durability of new persistent topics.
+    pub(crate) durability: Durability,
+    pub(crate) require_namespaces: bool,
+    pub(crate) registry: Arc<Registry>,
+}
 
 /// State that only the worker writes, and that connections read without a round trip.
 #[derive(Debug)]
@@ -71,8 +92,14 @@ struct Worker {
     intents: Intents,
     partitions: Partitions,
     policies: Policies,
+    properties: TopicProperties,
     schemas: Schemas,
+    producers: ProducerLimits,
+    expiry: Expiry,
+    /// If namespaces must be created, those that existed at startup or that the library has used.
+    adopted_namespaces: Option<BTreeSet<String>>,
     shards: Shards,
+    registry: Arc<Registry>,
     /// The durability of new persistent topics.
     durability: Durability,
     published: Arc<Published>,
@@ -80,7 +107,7 @@ struct Worker {
 
 impl Worker {
     /// Loads the store and completes the changes that a previous run left unfinished.
-    fn recover(store: Store, runtime: &Runtime, durability: Durability) -> io::Result<Worker> {
+    fn recover(store: Store, runtime: &Runtime, options: CatalogOptions) -> io::Result<Worker> {
         let failed = |refusal: Refusal| io::Error::other(refusal.text);
         let snapshot = store.snapshot()?;
         let policies = Policies::load(&snapshot, Shards::new(runtime))?;
@@ -98,12 +125,28 @@ impl Worker {
             partitions: Partitions::load(&snapshot)?,
             policies,
             schemas: Schemas::load(&snapshot)?,
+            properties: TopicProperties::load(&snapshot)?,
+            producers: ProducerLimits::default(),
+            expiry: Expiry::default(),
+            adopted_namespaces: None,
             shards,
-            durability,
+            registry: options.registry,
+            durability: options.durability,
         };
+        if options.require_namespaces {
+            worker.adopt_namespaces(&topics);
+        }
         worker.count_all_partitions(&topics).map_err(failed)?;
         worker.retry();
         worker.repair_all();
+        // On a full disk, the server must still start.
+        if let Err(Refusal { text, .. }) = worker.remove_orphaned_properties() {
+            log!(
+                WARN,
+                "operation_unfinished",
+                "cannot remove the properties of deleted topics: {text}"
+            );
+        }
         worker.update_admission();
         Ok(worker)
     }
@@ -112,20 +155,24 @@ impl Worker {
         let (retries, idle) = (tick(RETRY_INTERVAL), never());
         loop {
             let has_work = !self.intents.is_empty() || self.policies.has_pending();
+            let expiry = self.expiry_delay().map_or_else(never, after);
             select! {
                 recv(jobs) -> job => match job {
                     Ok(job) => job(&mut self),
                     Err(_) => return,
                 },
                 recv(if has_work { &retries } else { &idle }) -> _ => self.retry(),
+                recv(expiry) -> _ => self.expire_next(),
             }
             self.update_admission();
         }
     }
 
     fn update_admission(&self) {
-        let is_needed =
-            self.partitions.any() || !self.intents.is_empty() || self.policies.any_auto_creation();
+        let is_needed = self.partitions.any()
+            || !self.intents.is_empty()
+            || self.policies.any_auto_creation()
+            || self.adopted_namespaces.is_some();
         self.published
             .any_partitioned
             .store(is_needed, Ordering::Release);
@@ -141,17 +188,20 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether a namespace or topic has policies or permissions of its own.
+    /// Returns whether a namespace or topic has policies, permissions or properties of its own.
     fn has_scope(&self, scope: &str) -> bool {
-        self.policies.has(scope) || self.published.rights.load().has_grants(scope)
+        self.policies.has(scope)
+            || self.properties.has(scope)
+            || self.published.rights.load().has_grants(scope)
     }
 
-    /// Removes the policies and permissions of a deleted namespace or topic, so that a new one of that
-    /// name does not get them.
+    /// Removes the records of a deleted namespace or topic, so that a new one of that name
+    /// does not get them.
     fn remove_scope(&mut self, scope: &str) -> Result<(), Refusal> {
         if self.published.rights.load().has_grants(scope) {
             self.change_rights(|rights, store| rights.put(store, scope, Default::default()))?;
         }
+        self.properties.put(&self.store, scope, Properties::new())?;
         self.policies.remove(&self.store, scope)
     }
 

@@ -1,7 +1,8 @@
 //! Creates and deletes tenants and namespaces.
 //!
-//! Clients may use any name without creating it. So a namespace exists if it has a topic, a permission
-//! or a record of policies, which creation stores. A tenant exists if it has a record or a namespace.
+//! By default, clients may use any name without creating it. So a namespace exists if it has a topic, a
+//! permission or a record of policies, which creation stores. A tenant exists if it has a record or a
+//! namespace.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ use super::lifecycle::Outcome;
 use super::policies::Settings;
 use super::rights::Tenant;
 use crate::error::Refusal;
-use crate::topic::{namespace_of, tenant_of};
+use crate::topic::{TopicPath, namespace_of, tenant_of};
 
 /// A change to a tenant.
 #[derive(Debug)]
@@ -27,8 +28,30 @@ impl Worker {
     pub(super) fn stored_namespaces(&self) -> BTreeSet<String> {
         let rights = self.published.rights.load();
         let scopes = self.policies.scopes().chain(rights.scopes());
+        let scopes = scopes.chain(self.adopted_namespaces.iter().flatten());
         let namespaces = scopes.filter(|scope| !scope.contains("://")).cloned();
         namespaces.chain([Namespace::DEFAULT.to_string()]).collect()
+    }
+
+    /// Makes [`Self::check_namespace`] refuse every namespace that does not exist now and is not
+    /// created later.
+    pub(super) fn adopt_namespaces(&mut self, topics: &[TopicPath]) {
+        let mut names = self.stored_namespaces();
+        names.extend(topics.iter().map(|it| it.namespace().to_owned()));
+        let partitioned = self.partitions.topics();
+        names.extend(partitioned.map(|it| namespace_of(it).to_owned()));
+        self.adopted_namespaces = Some(names);
+    }
+
+    /// Fails if namespaces must be created, and this one has not been.
+    pub(super) fn check_namespace(&self, name: &str) -> Result<(), Refusal> {
+        match &self.adopted_namespaces {
+            Some(adopted) if !adopted.contains(name) && !self.policies.has(name) => {
+                let text = format!("no namespace {name:?}; this server requires creating it first");
+                Err(Refusal::new(ServerError::TopicNotFound, text))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn change_tenant(
@@ -70,6 +93,7 @@ impl Worker {
             self.announce_policies();
         }
         let created = self.policies.create(&self.store, name, settings);
+        self.producers.apply_rates(&self.policies);
         self.update_admission();
         created.map(|()| Outcome::Done)
     }
@@ -77,11 +101,7 @@ impl Worker {
     /// Deletes a namespace without topics. Its own record goes last, so that a deletion that a crash
     /// has interrupted can be repeated.
     pub(super) fn delete_namespace(&mut self, name: &str) -> Result<Outcome, Refusal> {
-        if name == Namespace::DEFAULT.to_string() {
-            return Err(Refusal::not_allowed(format!(
-                "namespace {name:?} holds the topics with short names and cannot be deleted"
-            )));
-        }
+        check_deletable(name)?;
         let is_inside = |topic: &String| namespace_of(topic) == name;
         let topics = self.shards.topics()?.into_iter().map(|it| it.name);
         let partitioned = self.partitions.topics().cloned();
@@ -100,7 +120,11 @@ impl Worker {
             self.schemas.purge(&self.store, &topic)?;
             self.remove_scope(&topic)?;
         }
-        self.remove_scope(name).map(|()| Outcome::Done)
+        self.remove_scope(name)?;
+        if let Some(adopted) = &mut self.adopted_namespaces {
+            adopted.remove(name);
+        }
+        Ok(Outcome::Done)
     }
 
     fn has_tenant_record(&self, name: &str) -> bool {
@@ -113,6 +137,16 @@ impl Worker {
         names.extend(topics.iter().map(|it| it.namespace().to_owned()));
         names.retain(|name| tenant_of(name) == tenant);
         Ok(names)
+    }
+}
+
+/// Refuses the one namespace that always exists.
+pub(crate) fn check_deletable(namespace: &str) -> Result<(), Refusal> {
+    match namespace == Namespace::DEFAULT.to_string() {
+        true => Err(Refusal::not_allowed(format!(
+            "namespace {namespace:?} holds the topics with short names and cannot be deleted"
+        ))),
+        false => Ok(()),
     }
 }
 

@@ -16,6 +16,9 @@ use serde_json::{Value, json};
 
 use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
 use super::evolution::{STRATEGY_POLICY, Strategy};
+use super::inactivity::{
+    INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
+};
 use super::policy_fields::{DEAD_LETTER_POLICY, POLICY_FIELDS, PolicyField};
 use super::quotas::{QUOTA_POLICY, QuotaType, Quotas};
 use super::shards::Shards;
@@ -63,6 +66,8 @@ pub(super) struct Policies {
     scopes: BTreeMap<String, Values>,
     /// Whether any namespace has ever set how topics are created.
     any_auto_creation: bool,
+    /// The scopes that set a policy on deleting unused topics or subscriptions.
+    expiring: BTreeSet<String>,
     /// The server-wide limit, in messages.
     unacked_limit: Option<u64>,
     /// Scopes with a stored change that has not reached all of their topics, and the changed fields.
@@ -73,7 +78,9 @@ pub(super) struct Policies {
 impl Policies {
     pub(super) fn load(snapshot: &Snapshot, shards: Shards) -> io::Result<Policies> {
         let scopes: BTreeMap<String, Values> = snapshot.table(TABLE)?;
+        let expiring = scopes.iter().filter(|(_, values)| sets_expiry(values));
         Ok(Policies {
+            expiring: expiring.map(|(scope, _)| scope.clone()).collect(),
             any_auto_creation: scopes
                 .values()
                 .any(|it| it.contains_key(AUTO_CREATION_POLICY)),
@@ -104,6 +111,27 @@ impl Policies {
     pub(super) fn schema_strategy(&self, topic: &TopicPath) -> Strategy {
         let strategy = self.nearest(&[&topic.parent, topic.namespace()], STRATEGY_POLICY);
         strategy.unwrap_or_default()
+    }
+
+    pub(super) fn any_expiry(&self) -> bool {
+        !self.expiring.is_empty()
+    }
+
+    pub(super) fn expiry(&self, topic: &TopicPath) -> (InactiveTopicPolicy, SubscriptionExpiry) {
+        let inactive = self.of_topic(topic, INACTIVE_TOPIC_POLICY);
+        let expiry = self.of_topic(topic, SUBSCRIPTION_EXPIRY_POLICY);
+        (inactive.unwrap_or_default(), expiry.unwrap_or_default())
+    }
+
+    /// Returns whether the topic or its subscriptions are deleted when they are unused.
+    pub(super) fn expires(&self, topic: &TopicPath) -> bool {
+        let (inactive, expiry) = self.expiry(topic);
+        inactive.is_enabled() || expiry.is_enabled()
+    }
+
+    /// Returns the effective value of a policy that the catalog enforces.
+    pub(super) fn of_topic<T: DeserializeOwned>(&self, topic: &TopicPath, name: &str) -> Option<T> {
+        self.nearest(&scopes_of(topic), name)
     }
 
     fn nearest<T: DeserializeOwned>(&self, scopes: &[&str], name: &str) -> Option<T> {
@@ -227,6 +255,10 @@ impl Policies {
     fn store_scope(&mut self, store: &Store, scope: &str, values: Values) -> Result<(), Refusal> {
         store.put(TABLE, scope, &values)?;
         self.any_auto_creation |= values.contains_key(AUTO_CREATION_POLICY);
+        match sets_expiry(&values) {
+            true => self.expiring.insert(scope.to_owned()),
+            false => self.expiring.remove(scope),
+        };
         self.scopes.insert(scope.to_owned(), values);
         Ok(())
     }
@@ -283,6 +315,7 @@ impl Policies {
         if self.scopes.contains_key(scope) {
             store.remove(TABLE, [scope])?;
             self.scopes.remove(scope);
+            self.expiring.remove(scope);
         }
         Ok(())
     }
@@ -348,6 +381,11 @@ impl Policies {
         }
         Ok(policy)
     }
+}
+
+fn sets_expiry(values: &Values) -> bool {
+    let names = [INACTIVE_TOPIC_POLICY, SUBSCRIPTION_EXPIRY_POLICY];
+    (names.into_iter()).any(|name| matches!(values.get(name), Some(Some(_))))
 }
 
 /// Returns a topic's scopes, nearest first.

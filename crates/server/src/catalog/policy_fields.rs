@@ -10,7 +10,12 @@ use serde_json::{Value, json};
 
 use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
 use super::evolution::{STRATEGY_POLICY, Strategy};
+use super::inactivity::{
+    INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
+};
+use super::producers::{MAX_PRODUCERS_POLICY, normalize_max_producers};
 use super::quotas::{QUOTA_MAP, QUOTA_POLICY};
+use super::throttle::{PUBLISH_RATE_POLICY, PublishRate};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -103,6 +108,10 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery, normalize: None },
     catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize),
     catalog_field(AUTO_CREATION_POLICY, |_| Value::Null, AutoCreation::normalize),
+    catalog_field(PUBLISH_RATE_POLICY, |_| json!(PublishRate::default()), PublishRate::normalize),
+    PolicyField { aliases: &["maxProducers"], ..catalog_field(MAX_PRODUCERS_POLICY, |_| json!(0), normalize_max_producers) },
+    catalog_field(INACTIVE_TOPIC_POLICY, |_| json!(InactiveTopicPolicy::default()), InactiveTopicPolicy::normalize),
+    catalog_field(SUBSCRIPTION_EXPIRY_POLICY, |_| json!(0), SubscriptionExpiry::normalize),
 ];
 
 fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {

@@ -17,7 +17,7 @@ const TENANT_TABLE: &str = "tenant";
 pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 
 /// The record of a tenant, in Pulsar's JSON form.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Tenant {
     /// These roles have every right in the tenant's namespaces.

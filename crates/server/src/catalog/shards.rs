@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError};
+use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError, TopicStats};
 use pelton_shard::{
     Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle, block_on,
 };
@@ -25,6 +25,10 @@ impl Shards {
             router: runtime.router(),
             clock: runtime.clock(),
         }
+    }
+
+    pub(super) fn now_ns(&self) -> u64 {
+        self.clock.now_ns()
     }
 
     /// Sends a request to every shard in turn.
@@ -95,6 +99,21 @@ impl Shards {
 
     pub(super) fn exists(&self, topic: &TopicPath) -> Result<bool, Refusal> {
         Ok(!self.find(std::slice::from_ref(topic))?.is_empty())
+    }
+
+    /// Returns `None` if the topic does not exist.
+    pub(super) fn stats(
+        &self,
+        topic: &TopicPath,
+    ) -> Result<Option<(FoundTopic, TopicStats)>, Refusal> {
+        let Some((_, found)) = self.find(std::slice::from_ref(topic))?.pop() else {
+            return Ok(None);
+        };
+        let request = Request::TopicStats { topic: found.id };
+        match wait(self.owner(topic).send_request(request, Ports::None))? {
+            Some(Reply::TopicStats { stats, .. }) => Ok(Some((*found, *stats))),
+            _ => Ok(None),
+        }
     }
 
     /// Creates a durable subscription on each topic that lacks it.

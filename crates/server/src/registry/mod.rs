@@ -13,6 +13,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton_shard::{ReplyFrom, ReplyTo, reply};
 
 use crate::error::Refusal;
+use crate::topic::namespace_of;
 pub(crate) use claims::{Attached, Claim, Claims, Registration};
 pub(crate) use ids::{ConnectionId, ConnectionKey, ConsumerKey, Endpoint, Owner, ProducerKey};
 
@@ -83,7 +84,7 @@ impl Registry {
         owner: Owner,
     ) -> Result<Claimed, Refusal> {
         let claimed = self.producers.claim(topic, name, Some(owner));
-        self.check_fence(topic, WHOLE_TOPIC)?;
+        self.check_fences(topic, None)?;
         Ok(claimed)
     }
 
@@ -94,8 +95,7 @@ impl Registry {
         owner: Owner,
     ) -> Result<Claimed, Refusal> {
         let claimed = self.consumers.claim(topic, subscription, Some(owner));
-        self.check_fence(topic, subscription)?;
-        self.check_fence(topic, WHOLE_TOPIC)?;
+        self.check_fences(topic, Some(subscription))?;
         Ok(claimed)
     }
 
@@ -103,6 +103,16 @@ impl Registry {
     pub(crate) fn fence(&self, topic: &str, subscription: Option<&str>) -> Claim {
         let name = subscription.unwrap_or(WHOLE_TOPIC);
         self.fences.claim(topic, name, None).0
+    }
+
+    /// Refuses new claims on all topics of a namespace until the guard is dropped.
+    pub(crate) fn fence_namespace(&self, namespace: &str) -> Claim {
+        self.fences.claim(namespace, WHOLE_TOPIC, None).0
+    }
+
+    /// Returns whether a producer or consumer is attached to a topic, or about to be.
+    pub(crate) fn has_clients(&self, topic: &str) -> bool {
+        !self.producers.of_topic(topic).is_empty() || !self.consumers.of_topic(topic).is_empty()
     }
 
     /// Returns the channel on which a shard receives calls. Each call wakes `waker`.
@@ -134,8 +144,12 @@ impl Registry {
         receiver
     }
 
-    fn check_fence(&self, topic: &str, name: &str) -> Result<(), Refusal> {
-        if self.fences.of(topic, name).is_empty() {
+    fn check_fences(&self, topic: &str, subscription: Option<&str>) -> Result<(), Refusal> {
+        let is_open = |scope, name| self.fences.of(scope, name).is_empty();
+        if is_open(namespace_of(topic), WHOLE_TOPIC)
+            && is_open(topic, WHOLE_TOPIC)
+            && subscription.is_none_or(|name| is_open(topic, name))
+        {
             return Ok(());
         }
         // Clients match on "is being unloaded" to keep their connection open.

@@ -19,7 +19,7 @@ pub use options::{ServerOptions, ShardPorts};
 use crate::admin::{self, AdminHandle, MetricsDetail};
 use crate::advertised::{Advertised, Urls};
 use crate::auth::{ConfigError, Security};
-use crate::catalog::{Catalog, LinkClaim};
+use crate::catalog::{Catalog, CatalogOptions, LinkClaim};
 use crate::pulsar;
 use crate::registry::Registry;
 use crate::state::{Counters, Shared};
@@ -157,8 +157,14 @@ impl BoundServer {
     pub fn start(self, runtime: &Runtime) -> Result<Server, StartError> {
         self.warn_of_insecure_ports();
         let (options, is_embedded) = (self.options, self.claim.is_some());
+        let registry = Arc::new(Registry::new(self.plain.len()));
+        let catalog_options = CatalogOptions {
+            durability: options.durability,
+            require_namespaces: options.require_namespaces,
+            registry: Arc::clone(&registry),
+        };
         let (catalog, stopped) =
-            Catalog::start(runtime, options.durability, self.claim).map_err(StartError::Catalog)?;
+            Catalog::start(runtime, catalog_options, self.claim).map_err(StartError::Catalog)?;
         let shared = Arc::new(Shared {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
@@ -169,7 +175,9 @@ impl BoundServer {
             durability: options.durability,
             limits: options.limits,
             catalog,
-            registry: Registry::new(self.plain.len()),
+            registry,
+            cluster: options.cluster_name,
+            require_namespaces: options.require_namespaces,
             default_partitions: options.default_partitions,
             counters: Counters::default(),
             draining: AtomicBool::new(false),

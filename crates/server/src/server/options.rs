@@ -6,6 +6,7 @@ use pelton_shard::broker::storage::Durability;
 
 use crate::advertised::AdvertisedOptions;
 use crate::auth::SecurityOptions;
+use crate::cluster::ClusterName;
 use crate::state::Limits;
 
 /// The configuration of a server.
@@ -27,6 +28,10 @@ pub struct ServerOptions {
     pub limits: Limits,
     /// The partition count of automatically created topics; 0 leaves them unpartitioned.
     pub default_partitions: u32,
+    /// The name of the cluster in the admin API and in metrics.
+    pub cluster_name: ClusterName,
+    /// Whether a namespace must be created before clients use it.
+    pub require_namespaces: bool,
 }
 
 impl ServerOptions {

@@ -97,7 +97,8 @@ fn unsupported_parameters_are_refused_by_name() {
             r#"PUT t/subscription/u {"ledgerId":-1,"entryId":-1,"properties":{"a":"b"}}"#,
             "properties",
         ),
-        (r#"PUT u {"a":"b"}"#, "properties"),
+        (r#"PUT u {"a":1}"#, "properties"),
+        ("DELETE t/properties", "key"),
         (
             "GET /lookup/v2/topic/persistent/a/b/t?listenerName=x",
             "listenerName",

@@ -16,19 +16,26 @@ pub(super) struct Fixture {
 
 impl Fixture {
     pub(super) fn start() -> Fixture {
-        Fixture::open(tempfile::tempdir().unwrap())
+        Fixture::open(tempfile::tempdir().unwrap(), &[])
     }
 
-    fn open(dir: TempDir) -> Fixture {
+    fn open(dir: TempDir, flags: &[&str]) -> Fixture {
         let data = dir.path().to_str().unwrap();
-        let server = Server::start(&[
+        let own = [
             "--shards=2",
             "--balance=false",
             "--durability=synced",
             "--data",
             data,
-        ]);
+        ];
+        let server = Server::start(&[&own, flags].concat());
         Fixture { server, dir }
+    }
+
+    /// Kills the server, and starts it again with more flags.
+    pub(super) fn restart_with(self, flags: &[&str]) -> Fixture {
+        drop(self.server);
+        Fixture::open(self.dir, flags)
     }
 
     /// Kills the server, adds `records` to its store, and starts it again.
@@ -43,7 +50,7 @@ impl Fixture {
                 }])
                 .unwrap();
         }
-        Fixture::open(self.dir)
+        Fixture::open(self.dir, &[])
     }
 
     /// Sends `"METHOD path body"`. A relative path starts with a topic of the default namespace.

@@ -31,7 +31,7 @@ fn names_in_use_exist_without_being_created() {
     assert_eq!(it.get(&format!("{ACME}/b"))["message_ttl_in_seconds"], 5);
     let auth = it.get(&format!("{ACME}/c"))["auth_policies"].take();
     assert_eq!(auth["namespace_auth"], json!({ "r": ["consume"] }));
-    it.expect(409, &format!("DELETE {ACME}/a?force=true"));
+    it.expect(409, &format!("DELETE {ACME}/a"));
     it.expect(412, &format!("DELETE {NAMESPACE}"));
 }
 
@@ -58,6 +58,33 @@ fn a_deleted_namespace_leaves_nothing() {
 }
 
 #[test]
+fn forced_deletion_closes_clients_and_spares_other_namespaces() {
+    let it = Fixture::start();
+    for topic in ["t", "acme/ab/t", "acme/c/t", "public/other/t"] {
+        it.subscribe(topic);
+    }
+    it.run("PUT /admin/v2/persistent/acme/a/p/partitions 2");
+    it.run("PUT /admin/v2/non-persistent/acme/a/n");
+    it.run(&format!("POST {ACME}/a/messageTTL 5"));
+    let mut client = it.consumer("acme/a/t");
+    client.produce("acme/a/p-partition-1", 1, "p").unwrap();
+    it.run(&format!("DELETE {ACME}/a?force=true"));
+    assert_eq!(it.get(ACME), json!(["acme/ab", "acme/c"]));
+    it.expect(404, &format!("DELETE {ACME}/a?force=true"));
+
+    it.expect(412, &format!("DELETE {NAMESPACE}?force=true"));
+    it.expect(412, "DELETE /admin/v2/tenants/public?force=true");
+    it.expect(409, &format!("DELETE {TENANT}"));
+    it.run(&format!("DELETE {TENANT}?force=true"));
+    let it = it.restart(&[]);
+    assert_eq!(it.get("/admin/v2/tenants"), json!(["public"]));
+    for namespace in ["default", "other"] {
+        let path = format!("/admin/v2/persistent/public/{namespace}/t/subscriptions");
+        assert_eq!(it.get(&path), json!(["s"]));
+    }
+}
+
+#[test]
 fn what_would_not_be_enforced_is_refused() {
     let it = Fixture::start();
     it.run("PUT t/partitions 1");
@@ -68,8 +95,8 @@ fn what_would_not_be_enforced_is_refused() {
             "encryption_required",
         ),
         (
-            &format!(r#"{create} {{"max_producers_per_topic":1}}"#),
-            "max_producers_per_topic",
+            &format!(r#"{create} {{"max_consumers_per_topic":1}}"#),
+            "max_consumers_per_topic",
         ),
         (
             &format!(r#"{create} {{"is_allow_auto_update_schema":false}}"#),
@@ -110,6 +137,17 @@ fn what_would_not_be_enforced_is_refused() {
                 r#"POST {NAMESPACE}/autoTopicCreation {{"allowAutoTopicCreation":true,"topicType":"partitioned"}}"#
             ),
             "defaultNumPartitions",
+        ),
+        ("POST t/maxProducers -1", "0 (no limit)"),
+        ("POST t/subscriptionExpirationTime -1", "0 (never)"),
+        (r#"POST t/publishRate {"messages":1}"#, "messages"),
+        (
+            r#"POST t/inactiveTopicPolicies {"deleteWhileInactive":true}"#,
+            "maxInactiveDurationSeconds",
+        ),
+        (
+            r#"POST t/inactiveTopicPolicies {"deleteWhileInactive":true,"maxInactiveDurationSeconds":-1}"#,
+            "negative",
         ),
         (r#"POST t/permissions/r ["admin"]"#, "only on a namespace"),
     ] {
@@ -259,6 +297,23 @@ fn admin_roles_have_every_right_in_their_tenant_only() {
     assert_eq!(it.access("boss", "acme2/a/t"), [false, false]);
     it.expect("root", 204, &format!("POST {TENANT} {{}}"));
     assert_eq!(it.access("boss", "acme/a/t"), [false, false]);
+}
+
+#[test]
+fn the_rights_for_functions_are_stored_and_allow_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let it = Secured::start(dir.path());
+    let rights = r#"["functions","sources","sinks","packages"]"#;
+    it.expect(
+        "root",
+        204,
+        &format!("POST {NAMESPACE}/permissions/user {rights}"),
+    );
+    let stored = it.expect("root", 200, &format!("GET {NAMESPACE}/permissions"));
+    assert_eq!(stored, format!(r#"{{"user":{rights}}}"#));
+    assert_eq!(it.access("user", "t"), [false, false]);
+    it.expect("user", 403, &format!("GET {NAMESPACE}/topics"));
+    it.expect("user", 403, "GET /admin/v2/broker-stats/topics");
 }
 
 #[test]

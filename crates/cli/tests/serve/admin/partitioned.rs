@@ -42,7 +42,7 @@ fn pauses_rates_and_unloads_cover_all_partitions() {
     );
     assert_eq!(it.get("t/s/dispatchRate")["dispatchThrottlingRateInMsg"], 7);
     it.expect(404, "POST t/subscription/missing/pause");
-    it.expect(404, "POST t/subscription/s/skip/1");
+    it.expect(405, "POST t/subscription/s/skip/1");
 
     let before = each(&it, "stats", "/pelton/shard");
     it.run("PUT t/unload");

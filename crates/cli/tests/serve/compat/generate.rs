@@ -84,6 +84,14 @@ fn freeze_the_shared_catalog() {
     });
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_admin_records() {
+    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
+    fs::create_dir_all(&out).unwrap();
+    pack(&out.join("admin.tar.gz"), super::admin_data::write);
+}
+
 fn pack(archive: &Path, write: fn(&Path)) {
     let data = tempfile::tempdir().unwrap();
     write(data.path());

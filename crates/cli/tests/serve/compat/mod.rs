@@ -1,5 +1,6 @@
 //! Compatibility with release 19aa724: its data directories and the interface of its binary.
 
+mod admin_data;
 mod api;
 mod generate;
 mod interface;

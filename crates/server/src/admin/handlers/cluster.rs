@@ -8,26 +8,26 @@ use crate::admin::context::{Context, receive};
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 
-/// The name of the only cluster.
-pub(in crate::admin) const CLUSTER: &str = "pelton";
-
-/// What scripts for a single Pulsar broker call its cluster.
-pub(in crate::admin) const CLUSTER_ALIAS: &str = "standalone";
-
 /// The only dynamic setting.
 const UNACKED_LIMIT: &str = "maxUnackedMessagesPerBroker";
 
-pub(in crate::admin) async fn list(_: &Context) -> Result {
-    Ok(response::json([CLUSTER]))
+pub(in crate::admin) async fn list(cx: &Context) -> Result {
+    Ok(response::json([&cx.shared().cluster]))
 }
 
-pub(in crate::admin) async fn get(cx: &Context) -> Result {
+pub(in crate::admin) async fn get(cx: &Context, name: &str) -> Result {
+    existing(cx, name)?;
     let url = cx.shared().urls.first();
     Ok(response::json(json!({ "brokerServiceUrl": url })))
 }
 
 pub(in crate::admin) async fn brokers(cx: &Context) -> Result {
     Ok(response::json(broker_id(cx).as_slice()))
+}
+
+pub(in crate::admin) async fn brokers_of(cx: &Context, name: &str) -> Result {
+    existing(cx, name)?;
+    brokers(cx).await
 }
 
 pub(in crate::admin) async fn leader(cx: &Context) -> Result {
@@ -42,13 +42,19 @@ pub(in crate::admin) async fn version(_: &Context) -> Result {
 }
 
 /// Refuses the name of any other cluster.
-pub(super) fn check_name(name: &str) -> Result<()> {
-    match name {
-        CLUSTER | CLUSTER_ALIAS => Ok(()),
-        _ => Err(HttpError::invalid(format!(
-            "no cluster {name:?}: there is no geo-replication, and this cluster is {CLUSTER:?}"
-        ))),
-    }
+pub(super) fn check_name(cx: &Context, name: &str) -> Result<()> {
+    mismatch(cx, name).map_or(Ok(()), |reason| Err(HttpError::invalid(reason)))
+}
+
+fn existing(cx: &Context, name: &str) -> Result<()> {
+    mismatch(cx, name).map_or(Ok(()), |reason| Err(HttpError::not_found(reason)))
+}
+
+fn mismatch(cx: &Context, name: &str) -> Option<String> {
+    let own = &cx.shared().cluster;
+    (!own.matches(name)).then(|| {
+        format!("no cluster {name:?}: there is no geo-replication, and this cluster is \"{own}\"")
+    })
 }
 
 fn broker_id(cx: &Context) -> Option<&str> {

@@ -77,6 +77,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let consumers = |topic: &str| cx.shared().registry.consumers().of(topic, &sub.name);
     refuse_library_users(cx, &topics, Some(&sub.name)).await?;
     let fences = exclude_clients(cx, &topics, Some(&sub.name), force, consumers).await?;
+    cx.catalog().reset_expiry(topics, sub.name.clone());
     if partitions > 0 {
         let operation = Operation::Unsubscribe {
             partitions,
@@ -94,7 +95,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
 
 /// Fails if the program that embeds the server has a producer or consumer attached. Those cannot be
 /// closed from here, so the deletion would be committed but could not finish.
-async fn refuse_library_users(
+pub(super) async fn refuse_library_users(
     cx: &Context,
     topics: &[TopicPath],
     subscription: Option<&str>,

@@ -17,14 +17,10 @@ use crate::admin::target::{Subscription, Topic};
 const PLACE_MAX: u64 = 1_000;
 
 pub(in crate::admin) async fn last_id(topic: Topic<'_>) -> Result {
-    last_id_of(&topic).await.map(response::json)
-}
-
-pub(super) async fn last_id_of(topic: &Topic<'_>) -> Result<Value> {
-    let reader = Reader::open(topic, InitialPosition::Latest).await?;
+    let reader = Reader::open(&topic, InitialPosition::Latest).await?;
     let (last, messages) = reader.last().await?.unzip();
     let batch_index = messages.filter(|&n| n > 1).map(|n| n - 1);
-    Ok(message_id(topic, last, batch_index))
+    Ok(response::json(message_id(&topic, last, batch_index)))
 }
 
 /// Responds with the id of the first entry that was stored at a time or later.
@@ -150,8 +146,12 @@ fn parse_place(text: &str) -> Result<usize> {
     }
 }
 
-/// What is absent is -1.
-fn message_id(topic: &Topic<'_>, position: Option<Position>, batch_index: Option<u32>) -> Value {
+/// An absent part of the id is -1.
+pub(super) fn message_id(
+    topic: &Topic<'_>,
+    position: Option<Position>,
+    batch_index: Option<u32>,
+) -> Value {
     json!({
         "ledgerId": position.map_or(-1, |it| it.ledger.cast_signed()),
         "entryId": position.map_or(-1, |it| it.entry.cast_signed()),

@@ -16,8 +16,9 @@ use crate::admin::detail::MetricsDetail;
 use crate::admin::measured::Measured;
 use crate::admin::response::Result;
 use crate::admin::stream;
+use crate::cluster::ClusterName;
 
-const CLUSTER: (&str, &str) = ("cluster", super::cluster::CLUSTER);
+type Label<'a> = (&'a str, &'a str);
 
 pub(in crate::admin) async fn page(cx: &Context) -> Result {
     let mut detail = cx.metrics_detail().or_requested(cx.request())?;
@@ -26,7 +27,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         true => cx.stats().await.ok(),
         false => None,
     };
-    let mut page = Page::new();
+    let (mut page, cluster) = (Page::new(), cx.shared().cluster.clone());
     let health = cx.shared().handles.iter().map(|shard| shard.health());
     exposition::health(&mut page, &Vec::from_iter(health));
     connections(&mut page, cx);
@@ -40,7 +41,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
             all.iter().map(|it| (it.shard, &*it.metrics)),
         ));
         exposition::lanes(&mut page, &all);
-        shard_gauges(&mut page, &all, &measured);
+        shard_gauges(&mut page, cluster_label(&cluster), &all, &measured);
         exposition::tokens(&mut page, &all);
         let (mut storage, mut memory) = (Vec::new(), Vec::new());
         for shard in &cx.shared().handles {
@@ -55,7 +56,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         exposition::storage(&mut page, &storage);
         exposition::memory(&mut page, &memory);
         topics = Topics::new(measured);
-        topics.count(&mut page);
+        topics.count(&mut page, cluster_label(&cluster));
     } else {
         detail = MetricsDetail::Server;
     }
@@ -63,19 +64,26 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
     let (response, mut body) = stream::response(exposition::CONTENT_TYPE, cx.request());
     tokio::task::spawn_local(async move {
         body.write(head).await?;
-        topics.write(detail, &mut body).await?;
+        topics
+            .write(cluster_label(&cluster), detail, &mut body)
+            .await?;
         body.finish().await
     });
     Ok(response)
 }
 
+fn cluster_label(name: &ClusterName) -> Label<'_> {
+    ("cluster", name.as_str())
+}
+
 fn connections(page: &mut Page, cx: &Context) {
+    let cluster = cluster_label(&cx.shared().cluster);
     page.family(
         "pulsar_version_info",
         Kind::Gauge,
         "Always 1; the version is a label.",
     );
-    page.number(&[CLUSTER, ("version", env!("CARGO_PKG_VERSION"))], 1);
+    page.number(&[cluster, ("version", env!("CARGO_PKG_VERSION"))], 1);
     let [(_, open), events @ ..] = cx.shared().counters.all();
     page.family("pelton_connections", Kind::Gauge, "Open connections.");
     page.number(&[], open);
@@ -101,15 +109,15 @@ fn connections(page: &mut Page, cx: &Context) {
     }
     let help = "Bytes queued for writing to sockets.";
     page.family("pulsar_broker_pending_bytes_to_dispatch", Kind::Gauge, help);
-    page.number(&[CLUSTER], counters.queued_bytes.load(Ordering::Relaxed));
+    page.number(&[cluster], counters.queued_bytes.load(Ordering::Relaxed));
 }
 
 /// Writes the gauges for read buffers and damaged entries.
-fn shard_gauges(page: &mut Page, all: &[ShardStats], topics: &[Measured]) {
+fn shard_gauges(page: &mut Page, cluster: Label<'_>, all: &[ShardStats], topics: &[Measured]) {
     let brokers = || all.iter().map(|shard| &shard.broker);
     let help = "Bytes of the read buffers in use.";
     page.family("pulsar_ml_reads_inflight_bytes", Kind::Gauge, help);
-    page.number(&[CLUSTER], brokers().map(|broker| broker.read_bytes).sum());
+    page.number(&[cluster], brokers().map(|broker| broker.read_bytes).sum());
     let help = "Bytes of read buffers that are free.";
     page.family(
         "pulsar_ml_reads_available_inflight_bytes",
@@ -117,7 +125,7 @@ fn shard_gauges(page: &mut Page, all: &[ShardStats], topics: &[Measured]) {
         help,
     );
     let free = brokers().map(|broker| broker.read_bytes_max.saturating_sub(broker.read_bytes));
-    page.number(&[CLUSTER], free.sum());
+    page.number(&[cluster], free.sum());
     let help = "Unacked entries that subscriptions skipped as damaged.";
     page.family("pelton_damaged_entries", Kind::Gauge, help);
     for shard in all {

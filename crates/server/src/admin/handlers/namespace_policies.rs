@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::cluster::{self, CLUSTER};
+use super::cluster;
 use crate::admin::context::{Context, receive};
 use crate::admin::response::{HttpError, Result};
 use crate::auth::Right;
@@ -10,15 +10,17 @@ use crate::catalog::{PolicyField, QUOTA_POLICY, Quotas, STRATEGY_POLICY, Setting
 use crate::topic::namespace_of;
 
 /// The keys of the document, and the policies that they stand for.
-const KEYS: [(&str, &str); 12] = [
+const KEYS: [(&str, &str); 16] = [
     ("autoTopicCreationOverride", "autoTopicCreation"),
     ("backlog_quota_map", QUOTA_POLICY),
     ("deduplicationEnabled", "deduplicationEnabled"),
     ("delayed_delivery_policies", "delayedDelivery"),
+    ("inactive_topic_policies", "inactiveTopicPolicies"),
     (
         "max_consumers_per_subscription",
         "maxConsumersPerSubscription",
     ),
+    ("max_producers_per_topic", "maxProducersPerTopic"),
     (
         "max_unacked_messages_per_consumer",
         "maxUnackedMessagesOnConsumer",
@@ -28,9 +30,14 @@ const KEYS: [(&str, &str); 12] = [
         "maxUnackedMessagesOnSubscription",
     ),
     ("message_ttl_in_seconds", "messageTTL"),
+    ("publishMaxMessageRate", "publishRate"),
     ("retention_policies", "retention"),
     ("schema_compatibility_strategy", STRATEGY_POLICY),
     ("subscriptionDispatchRate", "subscriptionDispatchRate"),
+    (
+        "subscription_expiration_time_minutes",
+        "subscriptionExpirationTime",
+    ),
     ("topicDispatchRate", "dispatchRate"),
 ];
 
@@ -38,9 +45,10 @@ const KEYS: [(&str, &str); 12] = [
 const OLD_STRATEGY: &str = "schema_auto_update_compatibility_strategy";
 
 pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
+    let cluster = cx.shared().cluster.as_str();
     let mut document = json!({
         "auth_policies": permissions(cx, namespace),
-        "replication_clusters": [CLUSTER],
+        "replication_clusters": [cluster],
         "bundles": { "boundaries": ["0x00000000", "0xffffffff"], "numBundles": 1 },
     });
     for (key, name) in KEYS {
@@ -48,7 +56,7 @@ pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
         document[key] = match receive(stored).await?? {
             None => continue,
             value if name == QUOTA_POLICY => json!(Quotas::stored(value)?.for_display()),
-            Some(value) if is_by_cluster(key) => json!({ CLUSTER: value }),
+            Some(value) if is_by_cluster(key) => json!({ cluster: value }),
             Some(value) => value,
         };
     }
@@ -56,8 +64,8 @@ pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
 }
 
 /// Clients send every key that they know. One without a counterpart here is refused unless it is unset.
-pub(super) fn parse(body: &[u8], namespace: &str) -> Result<Settings> {
-    let mut document: Map<String, Value> = match body.trim_ascii() {
+pub(super) fn parse(cx: &Context, namespace: &str) -> Result<Settings> {
+    let mut document: Map<String, Value> = match cx.request().body().trim_ascii() {
         b"" | b"null" => Map::new(),
         body => serde_json::from_slice(body)
             .map_err(|error| HttpError::invalid(format!("invalid namespace policies: {error}")))?,
@@ -72,23 +80,23 @@ pub(super) fn parse(body: &[u8], namespace: &str) -> Result<Settings> {
             (Some(_), value) if value == "" || value == json!({}) => {}
             (Some((_, name)), Value::Object(clusters)) if is_by_cluster(&key) => {
                 for (cluster, value) in clusters {
-                    cluster::check_name(&cluster)?;
+                    cluster::check_name(cx, &cluster)?;
                     settings.set(namespace, field(name), value)?;
                 }
             }
             (Some((_, name)), value) => settings.set(namespace, field(name), value)?,
-            (None, value) => check_other(&key, &value)?,
+            (None, value) => check_other(cx, &key, &value)?,
         }
     }
     Ok(settings)
 }
 
-fn check_other(key: &str, value: &Value) -> Result<()> {
+fn check_other(cx: &Context, key: &str, value: &Value) -> Result<()> {
     let refuse = |reason| Err(HttpError::invalid(format!("{key} {reason}")));
     match (key, value) {
         ("replication_clusters" | "allowed_clusters", Value::Array(names)) => names
             .iter()
-            .try_for_each(|name| cluster::check_name(name.as_str().unwrap_or_default())),
+            .try_for_each(|name| cluster::check_name(cx, name.as_str().unwrap_or_default())),
         // Bundles are a hint for balancing, which is done by topic here.
         ("bundles", _) | ("is_allow_auto_update_schema", Value::Bool(true)) => Ok(()),
         ("is_allow_auto_update_schema", _) => refuse("cannot be false; use ALWAYS_INCOMPATIBLE"),
@@ -138,7 +146,7 @@ fn permissions(cx: &Context, namespace: &str) -> Value {
 }
 
 fn is_by_cluster(key: &str) -> bool {
-    key.ends_with("DispatchRate")
+    key.ends_with("Rate")
 }
 
 fn field(name: &str) -> &'static PolicyField {

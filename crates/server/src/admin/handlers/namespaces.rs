@@ -9,6 +9,8 @@ use super::{delete, namespace_policies, subscriptions, topics};
 use crate::admin::context::{Context, receive};
 use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::{Namespace, Subscription, Topic};
+use crate::catalog::check_deletable;
+use crate::registry::Claim;
 use crate::topic::{TopicPath, namespace_of};
 
 pub(in crate::admin) async fn get(cx: &Context, ns: Namespace<'_>) -> Result {
@@ -20,14 +22,57 @@ pub(in crate::admin) async fn get(cx: &Context, ns: Namespace<'_>) -> Result {
 
 pub(in crate::admin) async fn create(cx: &Context, ns: Namespace<'_>) -> Result {
     let name = ns.validated()?;
-    let settings = namespace_policies::parse(cx.request().body(), &name)?;
+    let settings = namespace_policies::parse(cx, &name)?;
     let outcome = receive(cx.catalog().create_namespace(name, settings)).await??;
     response::outcome(outcome, &format!("namespace \"{ns}\""))
 }
 
 pub(in crate::admin) async fn delete(cx: &Context, ns: Namespace<'_>) -> Result {
-    let outcome = receive(cx.catalog().delete_namespace(ns.validated()?)).await??;
-    response::outcome(outcome, &format!("namespace \"{ns}\""))
+    if !cx.request().flag("force", false)? {
+        return delete_empty(cx, &ns.validated()?).await;
+    }
+    delete_with_topics(cx, &[existing(cx, ns).await?].into()).await?;
+    Ok(response::no_content())
+}
+
+/// Deletes namespaces and their topics, for a request with `force=true`. Returns the fences that keep
+/// the clients that it closes from creating the topics again.
+pub(super) async fn delete_with_topics(
+    cx: &Context,
+    names: &BTreeSet<String>,
+) -> Result<Vec<Claim>> {
+    names.iter().try_for_each(|name| check_deletable(name))?;
+    let fence = |name: &String| cx.shared().registry.fence_namespace(name);
+    let fences = names.iter().map(fence).collect();
+    let inside = |mut topics: Vec<String>| {
+        topics.retain(|it| names.contains(namespace_of(it)));
+        let parse = |it: &String| Ok(TopicPath::parse(it)?);
+        topics.iter().map(parse).collect::<Result<Vec<_>>>()
+    };
+    delete::refuse_library_users(cx, &inside(cx.topic_names().await?)?, None).await?;
+    for path in inside(receive(cx.catalog().partitioned_topics()).await??)? {
+        unless_gone(delete::partitions(Topic { cx, path }).await)?;
+    }
+    for path in inside(cx.topic_names().await?)? {
+        unless_gone(delete::topic(Topic { cx, path }, 0).await)?;
+    }
+    for name in names {
+        // It may have existed only through its topics.
+        unless_gone(delete_empty(cx, name).await)?;
+    }
+    Ok(fences)
+}
+
+async fn delete_empty(cx: &Context, name: &str) -> Result {
+    let outcome = receive(cx.catalog().delete_namespace(name.to_owned())).await??;
+    response::outcome(outcome, &format!("namespace {name:?}"))
+}
+
+fn unless_gone(result: Result) -> Result<()> {
+    match result {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Clears the backlog of every durable subscription, or of those with one name.
@@ -66,10 +111,7 @@ async fn for_each_topic<'a>(
     let names = cx.topic_names().await?;
     for name in names.iter().filter(|it| namespace_of(it) == namespace) {
         let path = TopicPath::parse(name)?;
-        match operation(Topic { cx, path }).await {
-            Err(error) if !error.is_not_found() => return Err(error),
-            _ => {}
-        }
+        unless_gone(operation(Topic { cx, path }).await)?;
     }
     Ok(response::no_content())
 }

@@ -2,12 +2,11 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{messages, topics};
+use super::{properties, topics};
 use crate::admin::context::receive;
-use crate::admin::request::refuse_properties;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
-use crate::catalog::Operation;
+use crate::catalog::{Operation, Properties};
 
 pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
     let may_create = topic.cx.request().flag("checkAllowAutoCreation", false)?;
@@ -16,11 +15,15 @@ pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
         0 => topic.find().await.map(|_| 0)?,
         count => count,
     };
-    Ok(response::json(json!({ "partitions": count })))
+    let (mut metadata, properties) = (json!({ "partitions": count }), topic.properties().await?);
+    if !properties.is_empty() {
+        metadata["properties"] = json!(properties);
+    }
+    Ok(response::json(metadata))
 }
 
 pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
-    let count = parse_count(topic.cx.request().body())?;
+    let (count, properties) = parse_metadata(topic.cx.request().body())?;
     let (registry, name) = (&topic.cx.shared().registry, &topic.path.name);
     // A producer that is attaching would create a plain topic of this name, which no subscriber of the
     // partitions reads. It registers before it checks for a fence, so one side always sees the other.
@@ -28,12 +31,19 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     if !registry.producers().of_topic(name).is_empty() {
         return Err(HttpError::conflict(format!("topic {name:?} exists")));
     }
-    topic.operate(Operation::CreatePartitioned(count)).await
+    topic
+        .create(Operation::CreatePartitioned(count), properties)
+        .await
 }
 
 pub(in crate::admin) async fn grow(topic: Topic<'_>) -> Result {
     topic.require_partitions().await?;
-    let count = parse_count(topic.cx.request().body())?;
+    let (count, properties) = parse_metadata(topic.cx.request().body())?;
+    if !properties.is_empty() {
+        return Err(HttpError::invalid(
+            "change the topic's properties at its /properties path",
+        ));
+    }
     topic.operate(Operation::Grow(count)).await
 }
 
@@ -49,12 +59,7 @@ pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
     let (cx, mut ids) = (topic.cx, Map::new());
     let paths = topic.path.partitions(0..topic.require_partitions().await?);
     for (index, path) in paths.into_iter().enumerate() {
-        topics::terminate(Topic {
-            cx,
-            path: path.clone(),
-        })
-        .await?;
-        let id = messages::last_id_of(&Topic { cx, path }).await?;
+        let id = topics::terminate_at(&Topic { cx, path }).await?;
         ids.insert(index.to_string(), id);
     }
     Ok(response::json(ids))
@@ -79,14 +84,14 @@ pub(super) async fn auto_create(Topic { cx, path }: &Topic<'_>) -> Result<u32> {
 }
 
 /// Clients send `3`, `"3"` or `{"partitions": 3, "properties": null}`.
-fn parse_count(body: &[u8]) -> Result<u32> {
-    let mut text = String::from_utf8_lossy(body);
-    if let Ok(metadata @ Value::Object(_)) = serde_json::from_slice(body) {
-        refuse_properties(&metadata["properties"])?;
+fn parse_metadata(body: &[u8]) -> Result<(u32, Properties)> {
+    let (mut text, mut properties) = (String::from_utf8_lossy(body), Properties::new());
+    if let Ok(mut metadata @ Value::Object(_)) = serde_json::from_slice(body) {
+        properties = properties::parse(metadata["properties"].take())?;
         text = metadata["partitions"].to_string().into();
     }
     let count = text.trim().trim_matches('"').parse();
-    count.map_err(|_| {
+    count.map(|count| (count, properties)).map_err(|_| {
         HttpError::invalid(format!(
             "invalid partition count {text:?}: expected a number such as 3"
         ))

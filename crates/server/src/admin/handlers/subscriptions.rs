@@ -108,7 +108,11 @@ pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {
     skip_to(sub, SkipTo::End).await
 }
 
+/// As in Pulsar, a partitioned topic is refused, because its messages have no common order.
 pub(in crate::admin) async fn skip(sub: Subscription<'_>, messages: &str) -> Result {
+    if let Some(hint) = sub.topic.partition_hint().await? {
+        return Err(HttpError::not_allowed(hint, ""));
+    }
     skip_to(sub, SkipTo::Messages(number(messages)?)).await
 }
 

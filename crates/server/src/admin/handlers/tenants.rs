@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use super::cluster::{self, CLUSTER};
+use super::cluster;
 use super::namespaces;
 use crate::admin::context::{Context, receive};
 use crate::admin::response::{self, HttpError, Result};
@@ -19,16 +19,6 @@ struct Body {
     allowed_clusters: Option<BTreeSet<String>>,
 }
 
-impl From<Body> for Tenant {
-    fn from(body: Body) -> Tenant {
-        let clusters = body.allowed_clusters.filter(|it| !it.is_empty());
-        Tenant {
-            admin_roles: body.admin_roles.unwrap_or_default(),
-            allowed_clusters: clusters.unwrap_or_else(|| [CLUSTER.to_owned()].into()),
-        }
-    }
-}
-
 pub(in crate::admin) async fn list(cx: &Context) -> Result {
     let namespaces = namespaces::visible(cx).await?;
     let rights = cx.catalog().rights();
@@ -41,9 +31,7 @@ pub(in crate::admin) async fn list(cx: &Context) -> Result {
 pub(in crate::admin) async fn get(cx: &Context, name: &str) -> Result {
     namespaces_of(cx, name).await?;
     let tenant = cx.catalog().rights().tenant(name).cloned();
-    Ok(response::json(
-        tenant.unwrap_or_else(|| Body::default().into()),
-    ))
+    Ok(response::json(in_cluster(cx, tenant.unwrap_or_default())))
 }
 
 pub(in crate::admin) async fn namespaces(cx: &Context, name: &str) -> Result {
@@ -59,7 +47,26 @@ pub(in crate::admin) async fn update(cx: &Context, name: &str) -> Result {
 }
 
 pub(in crate::admin) async fn delete(cx: &Context, name: &str) -> Result {
-    change(cx, name, TenantChange::Delete).await
+    if !cx.request().flag("force", false)? {
+        return change(cx, name, TenantChange::Delete).await;
+    }
+    let all = namespaces_of(cx, name).await?;
+    let _fences = namespaces::delete_with_topics(cx, &all).await?;
+    match change(cx, name, TenantChange::Delete).await {
+        // It existed only through its namespaces.
+        Err(error) if error.is_not_found() => Ok(response::no_content()),
+        result => result,
+    }
+}
+
+/// Names the cluster in a tenant that names none, or one from before the cluster was renamed.
+fn in_cluster(cx: &Context, mut tenant: Tenant) -> Tenant {
+    let (own, clusters) = (&cx.shared().cluster, &mut tenant.allowed_clusters);
+    clusters.retain(|name| own.matches(name));
+    if clusters.is_empty() {
+        clusters.insert(own.to_string());
+    }
+    tenant
 }
 
 async fn change(cx: &Context, tenant: &str, change: TenantChange) -> Result {
@@ -84,14 +91,17 @@ fn parse(cx: &Context) -> Result<Tenant> {
         body => serde_json::from_slice(body)
             .map_err(|error| HttpError::invalid(format!("invalid tenant: {error}")))?,
     };
-    let tenant = Tenant::from(body);
+    let tenant = Tenant {
+        admin_roles: body.admin_roles.unwrap_or_default(),
+        allowed_clusters: body.allowed_clusters.unwrap_or_default(),
+    };
     for name in &tenant.allowed_clusters {
-        cluster::check_name(name)?;
+        cluster::check_name(cx, name)?;
     }
     if tenant.admin_roles.contains("") {
         return Err(HttpError::invalid("a role in adminRoles is empty"));
     }
-    Ok(tenant)
+    Ok(in_cluster(cx, tenant))
 }
 
 /// Fails with 404 if the tenant does not exist, or the caller may not see it.

@@ -2,11 +2,11 @@
 
 use pelton_shard::broker::Request;
 use pelton_shard::{Control, MoveTopic, reply};
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::{messages, properties};
 use crate::admin::context::{push, receive};
 use crate::admin::path::Dialect;
-use crate::admin::request::refuse_properties;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
 use crate::catalog::Operation;
@@ -36,21 +36,29 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
     if let Some(hint) = topic.partition_hint().await? {
         return Err(HttpError::conflict(hint));
     }
-    refuse_properties(&serde_json::from_slice(topic.cx.request().body()).unwrap_or_default())?;
-    topic.operate(Operation::Create).await
+    // Any other body has always been ignored.
+    let body = serde_json::from_slice(topic.cx.request().body()).ok();
+    let properties = properties::parse(body.filter(Value::is_object).unwrap_or_default())?;
+    topic.create(Operation::Create, properties).await
 }
 
 /// Returns the id of the last message to Pulsar's admin clients. Other programs may rely on 204.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
-    let done = topic.call(|topic| Request::Terminate { topic }).await?;
-    if topic.cx.request().dialect() == Dialect::Standard {
-        return Ok(done);
-    }
-    let last = topic.find().await?.1.last;
-    let [ledger, entry] = last.map_or([-1; 2], |at| [at.ledger, at.entry].map(u64::cast_signed));
-    Ok(response::json(json!({
-        "ledgerId": ledger, "entryId": entry, "partitionIndex": topic.path.partition.unwrap_or(-1),
-    })))
+    let last = terminate_at(&topic).await?;
+    Ok(match topic.cx.request().dialect() {
+        Dialect::Standard => response::no_content(),
+        _ => response::json(last),
+    })
+}
+
+/// Terminates a topic, and returns the id of its last entry.
+pub(super) async fn terminate_at(topic: &Topic<'_>) -> Result<Value> {
+    topic.call(|topic| Request::Terminate { topic }).await?;
+    Ok(messages::message_id(
+        topic,
+        topic.find().await?.1.last,
+        None,
+    ))
 }
 
 /// Moves a topic to the next shard. With a single shard, its clients only reconnect.

@@ -214,6 +214,8 @@ impl Connection {
                 frames += 1;
                 consumed += bytes;
                 continue;
+            } else if let Some(until_ns) = self.producers.take_throttle() {
+                Pause::Quota { until_ns }
             } else if self.producers.may_send(self.has_consumers()) {
                 Pause::Wake
             } else {

@@ -13,7 +13,7 @@ pub(super) enum Pause {
     Wake,
     /// Its outstanding receipts, requests and responses to fall to half of their limits.
     Backlog,
-    /// Its request quota.
+    /// Its request quota, or the publish rate of a producer's topic.
     Quota { until_ns: u64 },
 }
 

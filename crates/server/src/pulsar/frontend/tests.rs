@@ -35,6 +35,8 @@ fn a_panic_closes_only_its_connection() {
         durability: Durability::Memory,
         limits: Limits::default(),
         default_partitions: 0,
+        cluster_name: crate::ClusterName::default(),
+        require_namespaces: false,
     };
     let server = Server::start(&runtime, &serving).unwrap();
     let connect = || {

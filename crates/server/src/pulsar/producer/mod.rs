@@ -21,13 +21,15 @@ use pelton_wire::commands::{self, CloseProducer, Command, Send};
 use super::close::CloseReason;
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
-use super::tasks::{Pass, Tasks, call, call_with};
+use super::tasks::{Pass, Tasks, call, call_with, recv};
 use super::topic::{OpenOptions, Topic, declared_schema};
 use super::transport::Outbox;
 use crate::auth::Right;
+use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
 use crate::registry::{Claim, ProducerKey};
-use crate::topic::create_subscription;
+use crate::state::Shared;
+use crate::topic::{TopicPath, create_subscription};
 use open::{OpenResponse, Opening};
 use overflow::Overflow;
 use publisher::{Publisher, parse};
@@ -55,6 +57,8 @@ pub(crate) struct Producers {
     /// Producers that the server closed. SENDs that crossed the close are dropped.
     closed: Recent<ProducerKey, ()>,
     was_used: bool,
+    /// When to retry the last SEND, if a publish rate has held it back.
+    throttled_until_ns: Option<u64>,
 }
 
 struct Producer {
@@ -63,21 +67,28 @@ struct Producer {
     closing: Option<Closing>,
     topic: Topic,
     claim: Claim,
+    permit: ProducerPermit,
     access: ProducerAccess,
     /// Kept for a repeated PRODUCER command.
     response: OpenResponse,
 }
 
-struct Attaching {
-    opening: Opening,
+/// A topic that has accepted a producer's schema, and has room for the producer.
+struct Admitted {
     topic: Topic,
     schema_version: Option<u64>,
+    permit: ProducerPermit,
+}
+
+struct Attaching {
+    opening: Opening,
+    admitted: Admitted,
     handle: UnattachedProducer,
 }
 
 enum Event {
     Probed(Probed),
-    TopicOpened(Opening, Result<(Topic, Option<u64>), Refusal>),
+    TopicOpened(Opening, Result<Admitted, Refusal>),
     SubscriptionCreated,
     Attached(Box<Attaching>, Result<OpenedProducer, Refusal>),
     Detached(Detach),
@@ -94,6 +105,7 @@ impl Producers {
             queued: BTreeMap::new(),
             closed: Recent::new(),
             was_used: false,
+            throttled_until_ns: None,
         }
     }
 
@@ -129,6 +141,11 @@ impl Producers {
     pub(crate) fn may_send(&self, expects_acks: bool) -> bool {
         self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
             && (expects_acks || self.in_flight < IN_FLIGHT_MAX)
+    }
+
+    /// Returns when to retry a SEND that [`Producers::send`] has just held back for a publish rate.
+    pub(crate) fn take_throttle(&mut self) -> Option<u64> {
+        self.throttled_until_ns.take()
     }
 
     pub(crate) fn waker(&self) -> &Waker {
@@ -167,6 +184,14 @@ impl Producers {
         if producer.closing.is_some() {
             return Ok(true); // The client resends messages that have no receipt.
         }
+        let messages = || match parse(send, content) {
+            Ok(Ok(entry)) => entry.metadata.message_count(),
+            _ => 1,
+        };
+        if let Some(until_ns) = producer.permit.delay(messages, content.len(), now_ns) {
+            self.throttled_until_ns = Some(until_ns);
+            return Ok(false);
+        }
         let is_full =
             !producer.overflow.is_empty() || !producer.publisher.poll_room(self.tasks.waker());
         if !may_send || (is_full && !expects_acks) {
@@ -187,6 +212,7 @@ impl Producers {
             return Ok(false);
         }
         let entry = parse(send, content)?;
+        producer.permit.on_sent();
         self.in_flight += 1;
         self.in_flight_bytes += content.len();
         if is_full {
@@ -294,9 +320,8 @@ impl Producers {
             may_register_schema: true,
         };
         let shared = Arc::clone(&cx.shared);
-        self.tasks.start(async move {
-            Event::TopicOpened(opening, Topic::open(&shared, &path, options).await)
-        });
+        self.tasks
+            .start(async move { Event::TopicOpened(opening, admit(&shared, path, options).await) });
         Ok(())
     }
 
@@ -307,8 +332,8 @@ impl Producers {
             count += 1;
             match event {
                 Event::Probed(probed) => self.on_probed(&probed, session, cx),
-                Event::TopicOpened(opening, Ok((topic, version))) => {
-                    self.attach(opening, topic, version, session, cx)
+                Event::TopicOpened(opening, Ok(admitted)) => {
+                    self.attach(opening, admitted, session, cx)
                 }
                 Event::TopicOpened(opening, Err(refusal)) => {
                     session.refuse_open(opening.key, opening.request_id, &refusal)
@@ -338,11 +363,11 @@ impl Producers {
     fn attach(
         &mut self,
         mut opening: Opening,
-        topic: Topic,
-        schema_version: Option<u64>,
+        admitted: Admitted,
         session: &mut Session,
         cx: &Context,
     ) {
+        let topic = &admitted.topic;
         if let Some(name) = opening.initial_subscription.take() {
             self.create_subscription(topic.clone(), name, cx);
         }
@@ -356,8 +381,7 @@ impl Producers {
         let reply = call_with(topic.shard(), opening.attach_request(topic.id()), ports);
         let attaching = Box::new(Attaching {
             opening,
-            topic,
-            schema_version,
+            admitted,
             handle,
         });
         self.tasks.push(async {
@@ -391,7 +415,7 @@ impl Producers {
         session: &mut Session,
         cx: &Context,
     ) {
-        let (opening, mut topic) = (attaching.opening, attaching.topic);
+        let (opening, mut topic) = (attaching.opening, attaching.admitted.topic);
         let (key, request_id) = (opening.key, opening.request_id);
         self.queued.remove(&key);
         let opened = match result {
@@ -407,10 +431,11 @@ impl Producers {
             closing: None,
             topic,
             claim: opening.claim,
+            permit: attaching.admitted.permit,
             access: opening.access,
             response: OpenResponse {
                 is_ready: true,
-                schema_version: attaching.schema_version,
+                schema_version: attaching.admitted.schema_version,
                 topic_epoch: opened.topic_epoch,
                 last_sequence: opened.last_sequence,
             },
@@ -504,7 +529,7 @@ impl Producers {
                     let close = Request::CloseProducer {
                         producer: opened.id,
                     };
-                    let _ = call(shared.owner(attaching.topic.name()), close).await;
+                    let _ = call(shared.owner(attaching.admitted.topic.name()), close).await;
                 }
             });
         }
@@ -530,6 +555,23 @@ impl Producer {
         let detached = session.detach(detach, self.publisher.handle().close_request());
         async { Event::Detached(detached.await) }
     }
+}
+
+async fn admit(
+    shared: &Shared,
+    path: TopicPath,
+    options: OpenOptions,
+) -> Result<Admitted, Refusal> {
+    let (topic, schema_version) = Topic::open(shared, &path, options).await?;
+    let (permit, verdict) = shared.catalog.admit_producer(path);
+    if let Some(verdict) = verdict {
+        recv(verdict).await??;
+    }
+    Ok(Admitted {
+        topic,
+        schema_version,
+        permit,
+    })
 }
 
 /// Removes a producer from the queue for exclusive access, which fails its attach request.

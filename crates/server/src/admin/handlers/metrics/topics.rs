@@ -9,7 +9,7 @@ use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
 
-use super::CLUSTER;
+use super::Label;
 use crate::admin::detail::MetricsDetail;
 use crate::admin::handlers::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES};
 use crate::admin::measured::Measured;
@@ -89,7 +89,7 @@ impl Topics {
     }
 
     /// Writes server-wide counts, which exist even without topics.
-    pub(super) fn count(&self, page: &mut Page) {
+    pub(super) fn count(&self, page: &mut Page, cluster: Label<'_>) {
         let total = |of: fn(&TopicStats) -> usize| {
             self.0
                 .iter()
@@ -104,22 +104,24 @@ impl Topics {
                 .sum()
         };
         page.family("pulsar_topics_count", Kind::Gauge, "Topics.");
-        page.number(&[CLUSTER], self.0.len() as u64);
+        page.number(&[cluster], self.0.len() as u64);
         page.family("pulsar_subscriptions_count", Kind::Gauge, "Subscriptions.");
-        page.number(&[CLUSTER], total(|topic| topic.subscriptions.len()));
+        page.number(&[cluster], total(|topic| topic.subscriptions.len()));
         page.family("pulsar_producers_count", Kind::Gauge, "Producers attached.");
-        page.number(&[CLUSTER], total(|topic| topic.producers));
+        page.number(&[cluster], total(|topic| topic.producers));
         page.family("pulsar_consumers_count", Kind::Gauge, "Consumers attached.");
-        page.number(&[CLUSTER], total(consumers));
+        page.number(&[cluster], total(consumers));
     }
 
     /// Sends the series down to the level `detail`.
     pub(super) async fn write(
         &self,
+        cluster: Label<'_>,
         detail: MetricsDetail,
         body: &mut BodyWriter,
     ) -> io::Result<()> {
         let mut writer = Writer {
+            cluster,
             topics: &self.0,
             page: Page::new(),
             body,
@@ -138,6 +140,7 @@ impl Topics {
 }
 
 struct Writer<'a> {
+    cluster: Label<'a>,
     topics: &'a [(String, Measured)],
     page: Page,
     body: &'a mut BodyWriter,
@@ -216,7 +219,7 @@ impl Writer<'_> {
         self.page.family(name, kind, help);
         for (namespace, topic) in self.topics {
             let name = &topic.stats().name;
-            let labels = [CLUSTER, ("namespace", namespace), ("topic", name)];
+            let labels = [self.cluster, ("namespace", namespace), ("topic", name)];
             series(&mut self.page, &labels, topic);
             self.send_part().await?;
         }
@@ -232,7 +235,7 @@ impl Writer<'_> {
         for (namespace, topic) in self.topics {
             for sub in &topic.stats().subscriptions {
                 let labels = [
-                    CLUSTER,
+                    self.cluster,
                     ("namespace", namespace),
                     ("topic", &topic.stats().name),
                     ("subscription", &sub.name),

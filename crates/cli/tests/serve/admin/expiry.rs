@@ -1,0 +1,145 @@
+//! The deletion of inactive topics and unused subscriptions.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use super::fixture::{Fixture, NAMESPACE};
+use crate::server::TIMEOUT;
+
+const NO_SUBSCRIPTIONS: &str = "delete_when_no_subscriptions";
+const CAUGHT_UP: &str = "delete_when_subscriptions_caught_up";
+
+fn policy(mode: &str, seconds: u32, is_on: bool) -> Value {
+    json!({
+        "inactiveTopicDeleteMode": mode,
+        "maxInactiveDurationSeconds": seconds,
+        "deleteWhileInactive": is_on,
+    })
+}
+
+fn set(it: &Fixture, scope: &str, policy: &Value) {
+    it.run(&format!("POST {scope}/inactiveTopicPolicies {policy}"));
+}
+
+fn topics(it: &Fixture) -> Vec<String> {
+    let names: Vec<String> = serde_json::from_value(it.get("")).unwrap();
+    let local = |name: &String| name.rsplit('/').next().unwrap().to_owned();
+    names.iter().map(local).collect()
+}
+
+/// Waits until a topic that is created now has expired. A whole sweep has then seen the others as
+/// they are for longer than a timeout of 0.
+fn await_sweeps(it: &Fixture) {
+    set(
+        it,
+        "/admin/v2/namespaces/zz/last",
+        &policy(NO_SUBSCRIPTIONS, 1, true),
+    );
+    it.run("PUT /admin/v2/persistent/zz/last/t");
+    it.server.expect_log(&["inactive topic", "zz/last/t"]);
+}
+
+#[test]
+fn each_mode_deletes_only_the_topics_that_nobody_needs() {
+    let it = Fixture::start();
+    for topic in ["backlog", "caught-up", "exempt"] {
+        it.subscribe(topic);
+    }
+    for topic in ["backlog", "retained", "unread"] {
+        it.publish(topic, 1);
+    }
+    it.run(r#"POST retained/retention {"retentionTimeInMinutes":60,"retentionSizeInMB":-1}"#);
+    set(&it, "exempt", &policy(CAUGHT_UP, 0, false));
+    it.run(r#"PUT unread/properties {"a":"b"}"#);
+    let (_consumer, mut producer) = (it.consumer("consumer"), it.client());
+    producer.produce("producer", 1, "p").unwrap();
+    await_sweeps(&it);
+    assert_eq!(it.topic_count(), 7);
+
+    set(&it, NAMESPACE, &policy(NO_SUBSCRIPTIONS, 0, true));
+    await_sweeps(&it);
+    let mut left = vec![
+        "backlog",
+        "caught-up",
+        "consumer",
+        "exempt",
+        "producer",
+        "retained",
+    ];
+    assert_eq!(topics(&it), left);
+    set(&it, NAMESPACE, &policy(CAUGHT_UP, 0, true));
+    await_sweeps(&it);
+    left.remove(1);
+    assert_eq!(topics(&it), left);
+    it.run("PUT unread");
+    assert_eq!(it.get("unread/properties"), json!({}));
+}
+
+#[test]
+fn a_partitioned_topic_expires_as_a_whole() {
+    let it = Fixture::start();
+    it.run("PUT p/partitions 2");
+    it.subscribe("p-partition-1");
+    set(&it, "p", &policy(NO_SUBSCRIPTIONS, 0, true));
+    await_sweeps(&it);
+    assert_eq!(topics(&it), ["p-partition-0", "p-partition-1"]);
+    it.run("DELETE p/subscription/s");
+    it.server.expect_log(&["inactive topic", "default/p\""]);
+    assert_eq!((it.topic_count(), it.get("partitioned")), (0, json!([])));
+}
+
+#[test]
+fn clients_that_come_and_go_between_checks_postpone_expiry() {
+    let it = Fixture::start();
+    for topic in ["opened", "read", "zz"] {
+        it.subscribe(topic);
+    }
+    it.publish("read", 1);
+    set(&it, NAMESPACE, &policy(CAUGHT_UP, 3, true));
+    it.run("POST read/subscriptionExpirationTime 0.05");
+    let start = Instant::now();
+    while !it.server.poll_log(&["inactive topic", "default/zz"]) {
+        assert!(start.elapsed() < TIMEOUT);
+        it.publish("opened", 0);
+        it.subscribe("read");
+    }
+    // Either would be missing from a topic or subscription that was created again.
+    assert_eq!([it.backlog("opened"), it.backlog("read")], [0, 1]);
+}
+
+#[test]
+fn only_subscriptions_without_consumers_expire() {
+    let it = Fixture::start();
+    let _consumer = it.consumer("t");
+    it.subscribe("exempt");
+    it.run("PUT t/subscription/unused");
+    it.publish("t", 2);
+    it.run("POST exempt/subscriptionExpirationTime?subscriptionExpirationTime=0");
+    it.run(&format!("POST {NAMESPACE}/subscriptionExpirationTime 0.01"));
+    it.server.expect_log(&["unused subscription \"unused\""]);
+    await_sweeps(&it);
+    for topic in ["t", "exempt"] {
+        assert_eq!(it.get(&format!("{topic}/subscriptions")), json!(["s"]));
+    }
+    assert_eq!(it.backlog("t"), 2);
+}
+
+#[test]
+fn the_time_starts_again_after_a_restart() {
+    let it = Fixture::start();
+    it.run("PUT topic");
+    it.subscribe("subscribed");
+    set(&it, "topic", &policy(NO_SUBSCRIPTIONS, 6, true));
+    it.run("POST subscribed/subscriptionExpirationTime 0.1");
+    await_sweeps(&it);
+    let start = Instant::now();
+    let it = it.restart(&[]);
+    it.run("PUT subscribed/unload");
+    for _ in 0..2 {
+        it.server.expect_log(&["deleted the"]);
+        assert!(start.elapsed() >= Duration::from_secs(6));
+    }
+    assert_eq!(topics(&it), ["subscribed"]);
+    assert_eq!(it.get("subscribed/subscriptions"), json!([]));
+}

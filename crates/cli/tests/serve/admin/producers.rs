@@ -1,0 +1,134 @@
+//! Publish rates and producer limits.
+
+use std::time::{Duration, Instant};
+
+use pelton_wire::MessageMetadata;
+use pelton_wire::commands::{CloseProducer, Command};
+use serde_json::json;
+
+use super::fixture::{Fixture, NAMESPACE, wait_until};
+use crate::client::{Client, send_frame, send_frame_with};
+
+fn rate(messages: i64, bytes: i64) -> serde_json::Value {
+    json!({ "publishThrottlingRateInMsg": messages, "publishThrottlingRateInByte": bytes })
+}
+
+/// Connects to the topic's shard, so that the producer is not redirected.
+fn producer(it: &Fixture, topic: &str, name: &str) -> Client {
+    let mut client = Client::at(&it.server.owner_of(topic), None);
+    client.connect();
+    client.produce(topic, 1, name).unwrap();
+    client
+}
+
+fn send(client: &mut Client, count: u8) {
+    client.write(&Vec::from_iter(
+        (0..count).flat_map(|n| send_frame(1, n.into(), &[n])),
+    ));
+}
+
+fn refusal(it: &Fixture, topic: &str) -> String {
+    it.client().produce(topic, 1, "extra").unwrap_err()
+}
+
+#[test]
+fn producers_share_a_rate_and_lose_nothing_after_a_restart_and_a_move() {
+    let it = Fixture::start();
+    it.subscribe("t");
+    it.run(&format!("POST {NAMESPACE}/publishRate {}", rate(20, -1)));
+    let it = it.restart(&[]);
+    it.run("PUT t/unload");
+    assert_eq!(it.get("t/publishRate?applied=true"), rate(20, -1));
+    let mut clients = ["a", "b"].map(|name| producer(&it, "t", name));
+    let start = Instant::now();
+    clients.iter_mut().for_each(|client| send(client, 20));
+    for client in &mut clients {
+        (0..20).for_each(|n| client.receipt(n));
+    }
+    // Half of the messages are the burst.
+    assert!(start.elapsed() >= Duration::from_millis(950));
+    assert_eq!(it.backlog("t"), 40);
+}
+
+#[test]
+fn a_new_rate_holds_and_releases_an_attached_producer() {
+    let it = Fixture::start();
+    it.subscribe("t");
+    let mut client = producer(&it, "t", "p");
+    it.run(&format!("POST t/publishRate {}", rate(-1, 1)));
+    client.publish(1, 0, &[0; 10_000]);
+    client.publish(1, 1, b"held");
+    client.receipt(0);
+    it.publish("other", 5);
+    assert_eq!(it.backlog("t"), 1);
+    it.run("DELETE t/publishRate");
+    client.receipt(1);
+    assert_eq!(it.backlog("t"), 2);
+}
+
+#[test]
+fn a_batch_counts_its_messages_and_reopening_forgives_no_debt() {
+    let it = Fixture::start();
+    it.subscribe("t");
+    it.run(&format!("POST t/publishRate {}", rate(1, 0)));
+    let mut first = producer(&it, "t", "a");
+    let batch = MessageMetadata {
+        num_messages_in_batch: Some(1_000),
+        ..MessageMetadata::default()
+    };
+    first.write(&send_frame_with(1, batch, &[0; 8_000]));
+    first.receipt(0);
+    drop(first);
+    let mut second = producer(&it, "t", "b");
+    send(&mut second, 1);
+    assert_eq!(it.backlog("t"), 1_000);
+    // A waiting SEND does not keep the server from closing its producer.
+    it.run("DELETE t?force=true");
+    second.expect("CLOSE_PRODUCER", |command| match command {
+        Command::SendReceipt(_) => panic!("the SEND was not held"),
+        command => matches!(command, Command::CloseProducer(_)).then_some(()),
+    });
+}
+
+#[test]
+fn the_producer_limit_counts_earlier_producers_and_frees_closed_ones() {
+    let it = Fixture::start();
+    let mut first = producer(&it, "t", "a");
+    it.run(&format!("POST {NAMESPACE}/maxProducersPerTopic 1"));
+    assert!(refusal(&it, "t").starts_with("ProducerBusy: Topic reached max producers limit"));
+    first.send(CloseProducer {
+        producer_id: 1,
+        ..CloseProducer::default()
+    });
+    first.response(0).unwrap();
+    let second = producer(&it, "t", "b");
+    drop(second);
+    wait_until(|| it.client().produce("t", 1, "c").is_ok());
+
+    it.run("PUT p/partitions 2");
+    it.run("POST p/maxProducers 2");
+    let it = it.restart(&[]);
+    it.run("PUT p/unload");
+    assert_eq!(it.get("p/maxProducers"), 2);
+    for topic in ["p-partition-0", "p-partition-1"] {
+        let _attached = ["a", "b"].map(|name| producer(&it, topic, name));
+        assert!(refusal(&it, topic).contains("allows 2"));
+        it.run(&format!("POST {topic}/maxProducers 0"));
+        producer(&it, topic, "c");
+    }
+}
+
+#[test]
+fn simultaneous_producers_fill_the_limit_exactly() {
+    let it = Fixture::start();
+    it.run(&format!("POST {NAMESPACE}/maxProducersPerTopic 3"));
+    let mut clients = Vec::from_iter((0..8).map(|_| it.client()));
+    for client in &mut clients {
+        client.send(pelton_wire::commands::Producer {
+            topic: "t",
+            ..Default::default()
+        });
+    }
+    let admitted = clients.iter_mut().flat_map(|client| client.response(0));
+    assert_eq!(admitted.count(), 3);
+}

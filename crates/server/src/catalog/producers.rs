@@ -1,0 +1,145 @@
+//! Limits on the number of a topic's Pulsar producers, and on their publish rate.
+//!
+//! The limits are kept by topic name and outside the shards, so a move does not affect them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+
+use pelton_wire::ServerError;
+use serde_json::Value;
+
+use super::policies::Policies;
+use super::throttle::{PUBLISH_RATE_POLICY, PublishRate, Reservation, Throttle};
+use crate::error::Refusal;
+use crate::topic::TopicPath;
+
+pub(super) const MAX_PRODUCERS_POLICY: &str = "maxProducersPerTopic";
+
+/// How often a waiting producer checks whether the rate has changed.
+const RECHECK_NS: u64 = 100_000_000;
+
+/// Entries without producers are not removed while there are fewer topics than this.
+const PRUNE_FROM_TOPICS: usize = 64;
+
+/// Empty until the topic has a rate, so that other topics pay one load for each SEND.
+pub(super) type ThrottleSlot = OnceLock<Arc<Throttle>>;
+
+/// Counts as one producer of a topic until it is dropped, and paces that producer.
+#[derive(Debug, Default)]
+pub(crate) struct ProducerPermit {
+    throttle: Arc<ThrottleSlot>,
+    /// The tokens of the SEND that is waiting.
+    reservation: Option<Reservation>,
+}
+
+impl ProducerPermit {
+    pub(super) fn downgrade(&self) -> Weak<ThrottleSlot> {
+        Arc::downgrade(&self.throttle)
+    }
+
+    /// Returns when to ask again if the next SEND must wait. The SEND is charged once, however
+    /// often it is retried before [`Self::on_sent`].
+    #[inline]
+    pub(crate) fn delay(
+        &mut self,
+        messages: impl FnOnce() -> u32,
+        bytes: usize,
+        now_ns: u64,
+    ) -> Option<u64> {
+        let throttle = self.throttle.get()?;
+        self.reservation.take_if(|it| !throttle.is_current(it));
+        let reserve = || throttle.reserve(messages(), bytes as u64, now_ns);
+        let due_ns = self.reservation.get_or_insert_with(reserve).due_ns;
+        (due_ns > now_ns).then(|| due_ns.min(now_ns + RECHECK_NS))
+    }
+
+    #[inline]
+    pub(crate) fn on_sent(&mut self) {
+        self.reservation = None;
+    }
+}
+
+/// The permits of all topics.
+#[derive(Debug, Default)]
+pub(super) struct ProducerLimits {
+    topics: BTreeMap<String, TopicLimits>,
+    /// The number of topics after the last pruning.
+    pruned_len: usize,
+}
+
+#[derive(Debug)]
+struct TopicLimits {
+    path: TopicPath,
+    permits: Vec<Weak<ThrottleSlot>>,
+    throttle: Arc<Throttle>,
+}
+
+impl ProducerLimits {
+    /// Adds a producer. With `may_refuse`, fails instead if the topic has its maximum.
+    pub(super) fn admit(
+        &mut self,
+        policies: &Policies,
+        path: TopicPath,
+        permit: Weak<ThrottleSlot>,
+        may_refuse: bool,
+        now_ns: u64,
+    ) -> Result<(), Refusal> {
+        self.prune(now_ns);
+        let max: usize = policies.of_topic(&path, MAX_PRODUCERS_POLICY).unwrap_or(0);
+        let topic = self.topics.entry(path.name.clone());
+        let topic = topic.or_insert_with(|| TopicLimits {
+            path,
+            permits: Vec::new(),
+            throttle: Arc::default(),
+        });
+        topic.permits.retain(|it| it.strong_count() > 0);
+        if may_refuse && max > 0 && topic.permits.len() >= max {
+            // Clients match on the start of this text.
+            let text = format!(
+                "Topic reached max producers limit: {} allows {max}",
+                topic.path.name
+            );
+            return Err(Refusal::new(ServerError::ProducerBusy, text));
+        }
+        topic.permits.push(permit);
+        topic.apply_rate(policies);
+        Ok(())
+    }
+
+    /// Applies the stored rates to the producers that are attached.
+    pub(super) fn apply_rates(&self, policies: &Policies) {
+        self.topics.values().for_each(|it| it.apply_rate(policies));
+    }
+
+    /// Keeps a topic that is in debt, or a client could evade the rate by reopening its producer.
+    fn prune(&mut self, now_ns: u64) {
+        if self.topics.len() >= PRUNE_FROM_TOPICS.max(2 * self.pruned_len) {
+            self.topics.retain(|_, topic| {
+                topic.permits.iter().any(|it| it.strong_count() > 0)
+                    || !topic.throttle.is_full(now_ns)
+            });
+            self.pruned_len = self.topics.len();
+        }
+    }
+}
+
+impl TopicLimits {
+    fn apply_rate(&self, policies: &Policies) {
+        let rate = policies.of_topic(&self.path, PUBLISH_RATE_POLICY);
+        let rate: PublishRate = rate.unwrap_or_default();
+        self.throttle.set(rate);
+        if rate.is_limited() {
+            for slot in self.permits.iter().filter_map(Weak::upgrade) {
+                slot.get_or_init(|| Arc::clone(&self.throttle));
+            }
+        }
+    }
+}
+
+/// Clients read the limit as a 32-bit integer.
+pub(super) fn normalize_max_producers(value: Value) -> Result<Value, String> {
+    match value.as_u64().map(i32::try_from) {
+        Some(Ok(_)) => Ok(value),
+        _ => Err(format!("expected 0 (no limit) to {}", i32::MAX)),
+    }
+}

@@ -77,6 +77,16 @@ func refused(t *testing.T, status int, err error) {
 	}
 }
 
+// eventually polls until a condition holds.
+func eventually(t *testing.T, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(timeout); !condition(); time.Sleep(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("timed out")
+		}
+	}
+}
+
 func sorted(names []string) []string { return slices.Sorted(slices.Values(names)) }
 
 // namespace creates a namespace of the test's own, so that tests can run in parallel.

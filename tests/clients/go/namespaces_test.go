@@ -1,10 +1,14 @@
 package clients
 
 import (
+	"context"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/log"
 	"github.com/apache/pulsar-client-go/pulsaradmin/pkg/utils"
 )
 
@@ -52,9 +56,11 @@ func TestNamespaceIsCreatedWithPolicies(t *testing.T) {
 	t.Parallel()
 	name, one := "public/"+t.Name(), 1
 	policies := utils.NewDefaultPolicies()
-	policies.MaxProducersPerTopic = &one
+	policies.MaxConsumersPerTopic = &one
 	refused(t, 412, admin.Namespaces().CreateNsWithPolices(name, *policies))
-	policies.MaxProducersPerTopic, policies.MaxConsumersPerSubscription = nil, &one
+	policies.MaxConsumersPerTopic, policies.MaxConsumersPerSubscription = nil, &one
+	policies.MaxProducersPerTopic = &one
+	policies.PublishMaxMessageRate["pelton"] = utils.PublishRate{PublishThrottlingRateInMsg: 800}
 	policies.RetentionPolicies = &utils.RetentionPolicies{RetentionTimeInMinutes: 5, RetentionSizeInMB: 7}
 	policies.BacklogQuotaMap[utils.MessageAge] = utils.NewBacklogQuota(-1, 600, utils.ProducerException)
 	policies.TopicDispatchRate["pelton"] = utils.DispatchRate{DispatchThrottlingRateInMsg: 900, RatePeriodInSecond: 1}
@@ -64,6 +70,8 @@ func TestNamespaceIsCreatedWithPolicies(t *testing.T) {
 	equal(t, stored.RetentionPolicies, policies.RetentionPolicies)
 	equal(t, stored.BacklogQuotaMap, policies.BacklogQuotaMap)
 	equal(t, stored.TopicDispatchRate, policies.TopicDispatchRate)
+	equal(t, stored.PublishMaxMessageRate, policies.PublishMaxMessageRate)
+	equal(t, stored.MaxProducersPerTopic, &one)
 	equal(t, stored.SchemaCompatibilityStrategy, utils.SchemaCompatibilityStrategyFull)
 	options := pulsar.ConsumerOptions{Topic: name + "/t", SubscriptionName: "s", Type: pulsar.Shared}
 	newConsumer(t, options)
@@ -87,7 +95,11 @@ func TestPoliciesAreReadBack(t *testing.T) {
 	equal(t, must(namespaces.GetBacklogQuotaMap(name))(t), quotas)
 	ok(t, namespaces.SetDeduplicationStatus(name, true))
 	equal(t, *must(namespaces.GetPolicies(name))(t).DeduplicationEnabled, true)
-	refused(t, 404, namespaces.SetPublishRate(ns, utils.PublishRate{PublishThrottlingRateInMsg: 1}))
+	equal(t, must(namespaces.GetSubscriptionExpirationTime(ns))(t), -1)
+	ok(t, namespaces.SetSubscriptionExpirationTime(ns, 30))
+	equal(t, must(namespaces.GetSubscriptionExpirationTime(ns))(t), 30)
+	ok(t, namespaces.RemoveSubscriptionExpirationTime(ns))
+	equal(t, must(namespaces.GetSubscriptionExpirationTime(ns))(t), -1)
 
 	ok(t, topics.Create(topic, 2))
 	equal(t, must(topics.GetBacklogQuotaMap(topic, true))(t), quotas)
@@ -99,10 +111,79 @@ func TestPoliciesAreReadBack(t *testing.T) {
 	equal(t, must(topics.GetDelayedDelivery(topic))(t).Active, true)
 }
 
+// The client is the test's own, because a throttled producer pauses its connection.
+func TestPublishRate(t *testing.T) {
+	ns := namespace(t)
+	topic, rate := topicIn(t, ns, "t"), utils.PublishRate{PublishThrottlingRateInMsg: 10, PublishThrottlingRateInByte: -1}
+	equal(t, must(admin.Namespaces().GetPublishRate(ns))(t), utils.PublishRate{})
+	ok(t, admin.Namespaces().SetPublishRate(ns, rate))
+	equal(t, must(admin.Namespaces().GetPublishRate(ns))(t), rate)
+	ok(t, admin.Subscriptions().Create(topic, "s", utils.Earliest))
+	own := must(pulsar.NewClient(pulsar.ClientOptions{URL: *serviceURL, Logger: log.DefaultNopLogger()}))(t)
+	defer own.Close()
+	producer := must(own.CreateProducer(pulsar.ProducerOptions{Topic: topic.String()}))(t)
+	takesASecond := func(count int) {
+		t.Helper()
+		start := time.Now()
+		for range count {
+			must(producer.Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte("x")}))(t)
+		}
+		equal(t, time.Since(start) > 900*time.Millisecond, true)
+	}
+	takesASecond(20)
+	slower := utils.PublishRateData{PublishThrottlingRateInMsg: 2, PublishThrottlingRateInByte: -1}
+	ok(t, admin.Topics().SetPublishRate(topic, slower))
+	equal(t, must(admin.Topics().GetPublishRate(topic))(t), &slower)
+	takesASecond(4)
+	ok(t, admin.Topics().RemovePublishRate(topic))
+	equal(t, backlog(t, topic, "s"), 24)
+}
+
+func isFull(t *testing.T, topic utils.TopicName) {
+	t.Helper()
+	err := failure(client.CreateProducer(pulsar.ProducerOptions{Topic: topic.String()}))
+	if err == nil || !strings.Contains(err.Error(), "max producers limit") {
+		t.Fatalf("got %v, want the producer limit", err)
+	}
+}
+
+func TestMaxProducers(t *testing.T) {
+	ns := namespace(t)
+	topic := topicIn(t, ns, "t")
+	ok(t, admin.Namespaces().SetMaxProducersPerTopic(ns, 1))
+	equal(t, must(admin.Namespaces().GetMaxProducersPerTopic(ns))(t), 1)
+	producer := newProducer(t, pulsar.ProducerOptions{Topic: topic.String()})
+	isFull(t, topic)
+	// The producer regains its own place.
+	ok(t, admin.Namespaces().Unload(ns.String()))
+	must(producer.Send(context.Background(), &pulsar.ProducerMessage{Payload: []byte("x")}))(t)
+	ok(t, admin.Topics().SetMaxProducers(topic, 2))
+	equal(t, must(admin.Topics().GetMaxProducers(topic))(t), 2)
+	publish(t, topic, 1)
+}
+
+func TestInactiveTopics(t *testing.T) {
+	ns := namespace(t)
+	topics, kept, unused := admin.Topics(), topicIn(t, ns, "kept"), topicIn(t, ns, "unused")
+	mode := utils.DeleteWhenSubscriptionsCaughtUp
+	off, on := utils.NewInactiveTopicPolicies(&mode, 1, false), utils.NewInactiveTopicPolicies(&mode, 1, true)
+	ok(t, topics.Create(kept, 0))
+	ok(t, topics.SetInactiveTopicPolicies(kept, off))
+	ok(t, admin.Subscriptions().Create(unused, "s", utils.Earliest))
+	ok(t, admin.Namespaces().SetInactiveTopicPolicies(ns, on))
+	equal(t, must(admin.Namespaces().GetInactiveTopicPolicies(ns))(t), on)
+	equal(t, must(topics.GetInactiveTopicPolicies(kept, true))(t), off)
+	left := func() []string { return must(admin.Namespaces().GetTopics(ns.String()))(t) }
+	eventually(t, func() bool { return len(left()) < 2 })
+	equal(t, left(), []string{kept.String()})
+	ok(t, topics.RemoveInactiveTopicPolicies(kept))
+	eventually(t, func() bool { return len(left()) == 0 })
+}
+
 func TestPermissions(t *testing.T) {
 	ns := namespace(t)
 	type grants = map[string][]utils.AuthAction
-	topic, produce, consume := topicIn(t, ns, "t"), []utils.AuthAction{"produce"}, []utils.AuthAction{"consume"}
+	topic, produce, consume := topicIn(t, ns, "t"), []utils.AuthAction{"produce", "functions"}, []utils.AuthAction{"consume"}
 	ok(t, admin.Topics().Create(topic, 0))
 	ok(t, admin.Namespaces().GrantNamespacePermission(ns, "a+b", produce))
 	ok(t, admin.Topics().GrantPermission(topic, "c d", consume))
@@ -168,6 +249,8 @@ func TestRestart(t *testing.T) {
 		ok(t, admin.Topics().GrantPermission(topic, "reader", consume))
 		ok(t, admin.Schemas().CreateSchemaByPayload(topic.String(), avro(fieldA)))
 		ok(t, admin.Namespaces().SetTopicAutoCreation(ns, utils.TopicAutoCreationConfig{}))
+		ok(t, admin.Topics().SetMaxProducers(topic, 1))
+		ok(t, admin.Topics().UpdateProperties(topic, map[string]string{"a": "b"}))
 		publish(t, topic, 3)
 	case "after":
 		equal(t, must(admin.Tenants().Get("kept"))(t).AdminRoles, []string{"boss"})
@@ -176,5 +259,8 @@ func TestRestart(t *testing.T) {
 		refused(t, 409, admin.Schemas().CreateSchemaByPayload(topic.String(), avro(fieldA, requiredB)))
 		refused(t, 404, admin.Subscriptions().Create(topicIn(t, ns, "u"), "s", utils.Earliest))
 		equal(t, backlog(t, topic, "s"), 3)
+		equal(t, must(admin.Topics().GetProperties(topic))(t), map[string]string{"a": "b"})
+		newProducer(t, pulsar.ProducerOptions{Topic: topic.String()})
+		isFull(t, topic)
 	}
 }

@@ -2,6 +2,7 @@ package clients
 
 import (
 	"context"
+	"encoding/json"
 	"strconv"
 	"testing"
 	"time"
@@ -28,6 +29,32 @@ func TestTopicsAreCreatedListedAndDeleted(t *testing.T) {
 	ok(t, topics.Delete(plain, false, true))
 	ok(t, topics.Delete(parted, false, false))
 	equal(t, must(admin.Namespaces().GetTopics(ns.String()))(t), []string{})
+}
+
+func TestTopicProperties(t *testing.T) {
+	ns := namespace(t)
+	for _, partitions := range []int{0, 2} {
+		topics, topic := admin.Topics(), topicIn(t, ns, strconv.Itoa(partitions))
+		ok(t, topics.CreateWithProperties(topic, partitions, map[string]string{"a b+c": "1", "d": "2"}))
+		ok(t, topics.UpdateProperties(topic, map[string]string{"e": "ü"}))
+		ok(t, topics.RemoveProperty(topic, "a b+c"))
+		equal(t, must(topics.GetProperties(topic))(t), map[string]string{"d": "2", "e": "ü"})
+	}
+}
+
+func TestReportsOnATerminatedTopic(t *testing.T) {
+	ns := namespace(t)
+	topic := topicIn(t, ns, "t")
+	ok(t, admin.Subscriptions().Create(topic, "s", utils.Earliest))
+	ids := publish(t, topic, 3)
+	ok(t, admin.Subscriptions().SkipMessages(topic, "s", 1))
+	equal(t, must(admin.Topics().Terminate(topic))(t), adminID(ids[2]))
+	info := must(admin.Topics().GetInternalInfo(topic))(t)
+	equal(t, info.Cursors["s"].MarkDelete, utils.PositionInfo{LedgerID: ids[0].LedgerID(), EntryID: ids[0].EntryID()})
+	equal(t, info.TerminatedPosition.EntryID, ids[2].EntryID())
+	var all map[string]map[string]map[string]map[string]utils.TopicStats
+	ok(t, json.Unmarshal([]byte(must(admin.BrokerStats().GetTopics())(t)), &all))
+	equal(t, all[ns.String()]["0x00000000_0xffffffff"]["persistent"][topic.String()].Subscriptions["s"].MsgBacklog, 2)
 }
 
 func TestSubscriptionNamesMatchThoseOfConsumers(t *testing.T) {
@@ -71,6 +98,8 @@ func TestCursorOperations(t *testing.T) {
 			leaves(4, subscriptions.SkipMessages(topic, "s", 2))
 			leaves(5, subscriptions.ResetCursorToMessageID(topic, "s", adminID(ids[1])))
 		} else {
+			refused(t, 405, subscriptions.SkipMessages(topic, "s", 2))
+			leaves(6, admin.Topics().Unload(topic))
 			refused(t, 412, subscriptions.ResetCursorToMessageID(topic, "s", adminID(ids[1])))
 		}
 		leaves(0, subscriptions.ExpireMessages(topic, "s", 0))

@@ -10,8 +10,12 @@ import org.apache.pulsar.client.api.Message;
 import org.apache.pulsar.client.api.MessageId;
 import org.apache.pulsar.client.api.MessageIdAdv;
 import org.apache.pulsar.client.api.PulsarClient;
+import org.apache.pulsar.client.api.PulsarClientException;
 import org.apache.pulsar.common.policies.data.AuthAction;
 import org.apache.pulsar.common.policies.data.BacklogQuota;
+import org.apache.pulsar.common.policies.data.InactiveTopicDeleteMode;
+import org.apache.pulsar.common.policies.data.InactiveTopicPolicies;
+import org.apache.pulsar.common.policies.data.PublishRate;
 import org.apache.pulsar.common.policies.data.RetentionPolicies;
 import org.apache.pulsar.common.policies.data.SchemaCompatibilityStrategy;
 import org.apache.pulsar.common.policies.data.TenantInfo;
@@ -34,14 +38,18 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
             it.partitions("persistent://" + NAMESPACE + "/p");
             it.schemas("persistent://" + NAMESPACE + "/s");
             it.policies();
+            it.producerLimits("persistent://" + NAMESPACE + "/l");
+            it.expiry("persistent://" + NAMESPACE + "/e");
             admin.namespaces().deleteNamespace(NAMESPACE);
             admin.tenants().deleteTenant("acme");
             equal(false, admin.tenants().getTenants().contains("acme"));
+            it.forcedDeletion("persistent://" + NAMESPACE + "/f");
         }
     }
 
     void createNamespace() throws Exception {
         equal(false, admin.brokers().getVersion().isEmpty() || admin.brokers().getActiveBrokers().isEmpty());
+        equal(admin.brokers().getActiveBrokers(), admin.brokers().getActiveBrokers("standalone"));
         var clusters = Set.copyOf(admin.clusters().getClusters());
         admin.tenants().createTenant("acme", TenantInfo.builder().adminRoles(Set.of("boss")).allowedClusters(clusters).build());
         equal(Set.of("boss"), admin.tenants().getTenantInfo("acme").getAdminRoles());
@@ -52,7 +60,8 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
 
     void messages(String topic) throws Exception {
         var topics = admin.topics();
-        topics.createNonPartitionedTopic(topic);
+        topics.createNonPartitionedTopic(topic, Map.of("a b+", "1"));
+        properties(topic);
         topics.createSubscription(topic, SUBSCRIPTION, MessageId.earliest);
         equal(List.of(SUBSCRIPTION), topics.getSubscriptions(topic));
         List<MessageId> ids = send(topic, 5);
@@ -74,13 +83,17 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
         topics.grantPermission(topic, "clerk", Set.of(AuthAction.consume));
         equal(Set.of(AuthAction.consume), topics.getPermissions(topic).get("clerk"));
         equal(place(ids.get(4)), place(topics.terminateTopic(topic)));
+        equal(true, topics.getInternalInfo(topic).contains("terminatedPosition"));
+        equal(true, admin.brokerStats().getTopics().contains(topic));
         topics.delete(topic, true);
         equal(List.of(), topics.getList(NAMESPACE));
     }
 
     void partitions(String topic) throws Exception {
         var topics = admin.topics();
-        topics.createPartitionedTopic(topic, 2);
+        topics.createPartitionedTopic(topic, 2, Map.of("a b+", "1"));
+        properties(topic);
+        equal(Map.of("c", "2"), topics.getPartitionedTopicMetadata(topic).properties);
         fails(409, () -> topics.createPartitionedTopic(topic, 2));
         topics.updatePartitionedTopic(topic, 3);
         equal(3, topics.getPartitionedTopicMetadata(topic).partitions);
@@ -88,6 +101,7 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
         topics.createSubscription(topic, SUBSCRIPTION, MessageId.latest);
         send(topic, 6);
         equal(6L, backlog(topic));
+        fails(405, () -> topics.skipMessages(topic, SUBSCRIPTION, 1));
         topics.skipAllMessages(topic, SUBSCRIPTION);
         equal(0L, backlog(topic));
         topics.resetCursor(topic, SUBSCRIPTION, 0);
@@ -95,6 +109,10 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
         equal(3, topics.getPartitionedInternalStats(topic).partitions.size());
         topics.deleteSubscription(topic, SUBSCRIPTION);
         equal(List.of(), topics.getSubscriptions(topic));
+        topics.createMissedPartitions(topic);
+        equal(3, topics.getList(NAMESPACE).size());
+        topics.createSubscription(topic + "-partition-2", "one", MessageId.earliest);
+        equal(List.of("one"), topics.getSubscriptions(topic));
         equal(Set.of(0, 1, 2), topics.terminatePartitionedTopic(topic).keySet());
         topics.deletePartitionedTopic(topic, true);
         equal(List.of(), topics.getPartitionedTopicList(NAMESPACE));
@@ -121,6 +139,73 @@ record Admin(PulsarAdmin admin, PulsarClient client) {
         namespaces.setNamespaceMessageTTL(NAMESPACE, 60);
         var all = namespaces.getPolicies(NAMESPACE);
         equal(List.of(new RetentionPolicies(10, 20), 60), List.of(all.retention_policies, all.message_ttl_in_seconds));
+    }
+
+    void producerLimits(String topic) throws Exception {
+        var namespaces = admin.namespaces();
+        var policies = admin.topicPolicies();
+        namespaces.setMaxProducersPerTopic(NAMESPACE, 1);
+        namespaces.setPublishRate(NAMESPACE, new PublishRate(1000, 1 << 20));
+        equal(1, namespaces.getMaxProducersPerTopic(NAMESPACE));
+        equal(new PublishRate(1000, 1 << 20), namespaces.getPublishRate(NAMESPACE));
+        admin.topics().createSubscription(topic, SUBSCRIPTION, MessageId.earliest);
+        try (var first = client.newProducer().topic(topic).create()) {
+            try {
+                send(topic, 1);
+                throw new AssertionError("a second producer was accepted");
+            } catch (PulsarClientException.ProducerBusyException expected) {
+                policies.setMaxProducers(topic, 2);
+            }
+            policies.setPublishRate(topic, new PublishRate(5, -1));
+            equal(List.of(2, new PublishRate(5, -1)), List.of(policies.getMaxProducers(topic), policies.getPublishRate(topic)));
+            long start = System.nanoTime();
+            send(topic, 9);
+            first.send(new byte[1]);
+            equal(true, System.nanoTime() - start > 900_000_000L);
+        }
+        equal(10L, backlog(topic));
+        policies.removeMaxProducers(topic);
+        equal(1, policies.getMaxProducers(topic, true));
+        namespaces.removePublishRate(NAMESPACE);
+        equal(null, namespaces.getPublishRate(NAMESPACE));
+        admin.topics().delete(topic);
+    }
+
+    void expiry(String topic) throws Exception {
+        var namespaces = admin.namespaces();
+        var slow = new InactiveTopicPolicies(InactiveTopicDeleteMode.delete_when_no_subscriptions, 3600, true);
+        namespaces.setInactiveTopicPolicies(NAMESPACE, slow);
+        namespaces.setSubscriptionExpirationTime(NAMESPACE, 30);
+        var all = namespaces.getPolicies(NAMESPACE);
+        equal(List.of(slow, 30), List.of(all.inactive_topic_policies, all.subscription_expiration_time_minutes));
+        admin.topics().createSubscription(topic, SUBSCRIPTION, MessageId.earliest);
+        var policies = admin.topicPolicies();
+        equal(slow, policies.getInactiveTopicPolicies(topic, true));
+        policies.setSubscriptionExpirationTime(topic, 5);
+        equal(5, policies.getSubscriptionExpirationTime(topic));
+        var mode = InactiveTopicDeleteMode.delete_when_subscriptions_caught_up;
+        policies.setInactiveTopicPolicies(topic, new InactiveTopicPolicies(mode, 1, true));
+        while (!admin.topics().getList(NAMESPACE).isEmpty()) {
+            Thread.sleep(20);
+        }
+    }
+
+    void forcedDeletion(String topic) throws Exception {
+        createNamespace();
+        admin.topics().createPartitionedTopic(topic, 2);
+        fails(409, () -> admin.namespaces().deleteNamespace(NAMESPACE));
+        admin.namespaces().deleteNamespace(NAMESPACE, true);
+        equal(List.of(), admin.namespaces().getNamespaces("acme"));
+        send(topic, 1);
+        admin.tenants().deleteTenant("acme", true);
+        equal(List.of("public"), admin.tenants().getTenants());
+    }
+
+    private void properties(String topic) throws Exception {
+        admin.topics().updateProperties(topic, Map.of("c", "2"));
+        equal(Map.of("a b+", "1", "c", "2"), admin.topics().getProperties(topic));
+        admin.topics().removeProperties(topic, "a b+");
+        equal(Map.of("c", "2"), admin.topics().getProperties(topic));
     }
 
     private List<MessageId> send(String topic, int count) throws Exception {

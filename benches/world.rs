@@ -67,6 +67,8 @@ impl World {
                 durable: true,
                 key_shared: KeyShared::default(),
                 delays: Default::default(),
+                read_compacted: false,
+                properties: Default::default(),
             })));
             assert!(matches!(reply, Reply::Consumer(_)), "{reply:?}");
         }

@@ -12,7 +12,7 @@ use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
     CopyHead, Effect, InitialPosition, Letter, MetaOp, OpenProducer, Options, Policy, Request,
-    RequestId, RestoreError, Subscribe, TOPIC_PREFIX, TopicId, TopicRecord,
+    RequestId, RestoreError, Subscribe, SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
 
@@ -44,6 +44,7 @@ pub(crate) enum Change {
     Policy(TopicId, Arc<Policy>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
+    Properties(SubId, SubscriptionProperties),
     DispatchRate(DispatchRate),
     /// Opens a copy of another shard's topic under this key.
     BeginImport(TopicKey, Box<CopyHead>),

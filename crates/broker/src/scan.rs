@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Fetch, Log, Place};
+use pelton_storage::{Fetch, Log, Place, Position};
 
 use crate::api::{
     EntryFormat, InitialPosition, Request, RequestError, RequestId, Resource, SeekTo, SkipTo,
@@ -47,6 +47,8 @@ enum Goal {
     PublishedSince(u64),
     /// Loads the index pages that the request refers to.
     LoadPages,
+    /// Loads the entry that the scan starts at.
+    LoadEntry,
 }
 
 enum Progress {
@@ -132,6 +134,9 @@ impl Scans {
         {
             return Some((Goal::PublishedSince(ms), 0));
         }
+        if let Request::ReadCompacted { from, .. } = *request {
+            return Some((Goal::LoadEntry, topic.view(subs)?.next_kept(from, log)));
+        }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
     }
 
@@ -210,6 +215,7 @@ impl Scan {
         let slot = topic.info().slot;
         let since_ms = match self.goal {
             Goal::PublishedSince(since_ms) => since_ms,
+            Goal::LoadEntry => return load_entry(topic, self.next, log),
             Goal::LoadPages => {
                 return match missing_page(&self.request, topic, subs, log) {
                     None => Ok(Progress::Done),
@@ -277,6 +283,21 @@ impl Scan {
     }
 }
 
+fn load_entry(topic: &Topic, ordinal: u64, log: &mut Log) -> Result<Progress, RequestError> {
+    let slot = topic.info().slot;
+    if ordinal >= log.ready_end(slot) {
+        return Ok(Progress::Done);
+    }
+    match log.locate(slot, ordinal) {
+        Place::Memory(..) | Place::Damaged | Place::Absent => Ok(Progress::Done),
+        Place::OnDisk | Place::Reading => {
+            log.fetch(slot, ordinal, 1, READ_AHEAD_BYTES);
+            Ok(Progress::Blocked)
+        }
+        Place::Backoff => Err(read_failed(topic, ordinal, log)),
+    }
+}
+
 fn read_failed(topic: &Topic, ordinal: u64, log: &Log) -> RequestError {
     let failure = log.read_failure(topic.info().slot, ordinal);
     RequestError::ReadFailed {
@@ -303,6 +324,11 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         };
         missing(subs[topic.find_sub(name, subs)?].skip_start(after, log)).or_else(end)
     };
+    // A whole entry can be acked without its page.
+    let ack = |entries: &[(Position, Box<[u64]>)]| {
+        let mut parts = (entries.iter()).filter(|(_, unacked)| unacked.iter().any(|&it| it != 0));
+        parts.find_map(|(position, _)| missing(log.ordinal(slot, *position)?))
+    };
     match request {
         Request::Subscribe(it) if it.initial == InitialPosition::Earliest => None,
         Request::Subscribe(it) if topic.find_sub(&it.subscription, subs).is_none() => {
@@ -326,15 +352,14 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
             after,
             ..
         } => skip(subscription, *to, *after),
-        Request::LastPosition { .. } => missing(log.live_before(slot, log.ready_end(slot))?),
-        Request::Ack(acks) => {
-            // A whole entry can be acked without its page.
-            let mut parts = acks
-                .entries
-                .iter()
-                .filter(|(_, unacked)| unacked.iter().any(|&it| it != 0));
-            parts.find_map(|(position, _)| missing(log.ordinal(slot, *position)?))
-        }
+        Request::LastPosition { subscription, .. } => missing(
+            match topic.view_of(topic.find_sub(subscription, subs)?, subs) {
+                Some(view) => view.last_kept(log.ready_end(slot))?,
+                None => log.live_before(slot, log.ready_end(slot))?,
+            },
+        ),
+        Request::Ack(acks) => ack(&acks.entries),
+        Request::Compact { entries, .. } => ack(entries),
         _ => None,
     }
 }

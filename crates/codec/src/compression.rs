@@ -26,7 +26,10 @@ pub(crate) fn check(metadata: &MessageMetadata<'_>) -> Result<Compression, Decod
 }
 
 /// Decompresses a payload. It never produces more than the size that `metadata` declares.
-pub(crate) fn decompress<'a>(
+///
+/// # Errors
+/// If the payload is encrypted, too large or corrupt, or its codec is unknown.
+pub fn decompress<'a>(
     metadata: &MessageMetadata<'_>,
     payload: &'a [u8],
 ) -> Result<Cow<'a, [u8]>, DecodeError> {

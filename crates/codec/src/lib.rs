@@ -17,6 +17,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use compression::decompress;
 pub use decode::{Decoded, Decoder};
 pub use encode::{Content, to_pulsar};
 pub use error::{DECODED_BYTES_MAX, DecodeError};

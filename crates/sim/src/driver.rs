@@ -212,6 +212,8 @@ impl Driver {
                 consumer: subscribe_options.name,
                 priority_level: subscribe_options.priority,
                 delays: Default::default(),
+                read_compacted: false,
+                properties: Default::default(),
                 key_shared: subscribe_options.keys,
                 account,
                 slot,

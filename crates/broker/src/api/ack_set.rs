@@ -74,6 +74,13 @@ impl AckSet {
         word.is_some_and(|word| word >> (index % WORD_BITS) & 1 == 1)
     }
 
+    /// Returns one past the index of the last unacked message in a set's wire form.
+    #[must_use]
+    pub fn end_of(words: &[u64]) -> u32 {
+        let last = words.iter().rposition(|&word| word != 0);
+        last.map_or(0, |at| at as u32 * WORD_BITS + words[at].ilog2() + 1)
+    }
+
     /// Returns the wire form.
     #[must_use]
     pub fn words(&self) -> &[u64] {
@@ -125,6 +132,10 @@ mod tests {
         assert_eq!((set.merge(&[ALL - 1, ALL, 0x3]), set.left()), (1, 63));
         let left: Vec<u32> = (0..200).filter(|&index| set.contains(index)).collect();
         assert!(left.into_iter().eq(1..64));
+        assert_eq!(
+            [set.words(), &[1, 2], &[0]].map(AckSet::end_of),
+            [64, 66, 0]
+        );
         assert_eq!(set.words(), [ALL - 1, 0, 0]);
         assert_eq!(
             set.merge(&[ALL - 1, ALL, 0x3]),

@@ -6,7 +6,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
-use super::Policy;
+use super::{Policy, SubscriptionProperties};
 
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
@@ -67,6 +67,9 @@ pub struct SubscriptionRecord {
     /// Whether an operator has paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// The users' properties.
+    #[serde(default, skip_serializing_if = "SubscriptionProperties::is_empty")]
+    pub properties: SubscriptionProperties,
 }
 
 impl SubscriptionRecord {
@@ -77,6 +80,7 @@ impl SubscriptionRecord {
             starts_after: None,
             dispatch_rate: None,
             paused: false,
+            properties: SubscriptionProperties::new(),
         }
     }
 }

@@ -1,16 +1,23 @@
 //! Control requests, replies and errors.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_flow::{Account, DispatchRate};
 use pelton_storage::{Durability, Encoding, Position};
 
 use super::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, ConsumerId, ConsumerStats, CopyEnd,
-    CopyHead, CopyId, Explanation, Letter, Paged, Policy, ProducerId, StorageStats, TopicId,
+    CopyHead, CopyId, Explanation, Letter, Paged, Policy, ProducerId, Run, StorageStats, TopicId,
     TopicStats, TopicSummary,
 };
 use crate::keys::{AssignError, KeyRange};
+
+/// The durable subscription whose unacked messages are a topic's compacted view. It has no
+/// consumers, and backlog quotas ignore it.
+pub const COMPACTION_SUBSCRIPTION: &str = "__compaction";
+
+/// Text that users attach to a subscription. The engine only stores it.
+pub type SubscriptionProperties = BTreeMap<String, String>;
 
 /// A control request to a shard.
 #[derive(Debug)]
@@ -154,6 +161,39 @@ pub enum Request {
         /// Subscription name.
         subscription: String,
     },
+    /// Returns the next few entries of the compacted view, without delivering them.
+    ReadCompacted {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// From [`Reply::Entries`]; `None` for the start.
+        from: Option<Position>,
+    },
+    /// Removes messages from the compacted view. Replies once that is as durable as the topic.
+    Compact {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Each entry with the messages that stay, as in [`crate::Event::AckBatch`].
+        entries: Vec<(Position, Box<[u64]>)>,
+        /// If true, those stay too that a consumer of the view has yet to receive: it may hold the
+        /// values that they delete.
+        are_tombstones: bool,
+    },
+    /// Returns the size of a topic's entries after a position.
+    BytesAfter {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// `None` counts all entries.
+        after: Option<Position>,
+    },
+    /// Replaces the properties of a subscription.
+    SetProperties {
+        /// From [`Reply::Topic`].
+        topic: TopicId,
+        /// Subscription name.
+        subscription: String,
+        /// All of its properties.
+        properties: SubscriptionProperties,
+    },
     /// Terminates a topic: publishes are refused, and the backlog is still delivered.
     Terminate {
         /// From [`Reply::Topic`].
@@ -277,6 +317,10 @@ impl Request {
             | Request::PlanSkip { topic, .. }
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
+            | Request::ReadCompacted { topic, .. }
+            | Request::Compact { topic, .. }
+            | Request::BytesAfter { topic, .. }
+            | Request::SetProperties { topic, .. }
             | Request::ApplyPolicy { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
@@ -324,6 +368,10 @@ impl Request {
             | Request::PlanSkip { topic, .. }
             | Request::FlushSubscription { topic, .. }
             | Request::LastPosition { topic, .. }
+            | Request::ReadCompacted { topic, .. }
+            | Request::Compact { topic, .. }
+            | Request::BytesAfter { topic, .. }
+            | Request::SetProperties { topic, .. }
             | Request::ApplyPolicy { topic, .. }
             | Request::Terminate { topic }
             | Request::TopicStats { topic }
@@ -459,6 +507,11 @@ pub struct Subscribe {
     pub key_shared: KeyShared,
     /// How it delays entries.
     pub delays: Delays,
+    /// Whether the subscription skips what compaction has removed, when its first consumer attaches
+    /// and after each seek. Must match the attached consumers.
+    pub read_compacted: bool,
+    /// The properties of a new subscription. An existing one keeps its own.
+    pub properties: SubscriptionProperties,
     /// The shard's side of its permits.
     pub account: Account,
     /// The port slot assigned by the shard.
@@ -505,6 +558,15 @@ pub enum Reply {
         /// What remains to be planned after `last`: messages are counted in parts.
         rest: Option<SkipTo>,
     },
+    /// Some entries of the compacted view, in order. Damaged ones are left out.
+    Entries {
+        /// May be empty even if more follow.
+        runs: Vec<Run>,
+        /// Where to continue, unless the end was reached.
+        next: Option<Position>,
+    },
+    /// A size.
+    Bytes(u64),
     /// The producer is attached.
     Producer(OpenedProducer),
     /// The consumer is attached.
@@ -832,6 +894,8 @@ pub struct FoundTopic {
     pub age_quota: Option<BacklogQuota>,
     /// Names of its durable subscriptions.
     pub subscriptions: Vec<String>,
+    /// The properties of the subscriptions that have any, by name.
+    pub properties: BTreeMap<String, SubscriptionProperties>,
     /// The last entry that was appended, whether it still exists or not.
     pub last: Option<Position>,
 }

@@ -128,7 +128,7 @@ impl Broker {
         let now = self.cx.now;
         let mut explanations = Vec::new();
         for topic in topics {
-            for sub in topic.subs_in(&self.subs) {
+            for sub in topic.subs_in(&self.subs).filter(|it| !it.is_compaction()) {
                 let rate_limits = self.rate_limits.reasons(sub, now);
                 let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
                 reasons.extend(topic.hot_reason(now));

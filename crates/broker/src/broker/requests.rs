@@ -5,8 +5,8 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId, Resource,
-    Response, StorageStats, TopicId, TopicRecord,
+    COMPACTION_SUBSCRIPTION, CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError,
+    RequestId, Resource, Response, StorageStats, TopicId, TopicRecord,
 };
 use crate::ids::Port;
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
@@ -159,7 +159,39 @@ impl Broker {
             } => {
                 let sub = self.find_sub(topic, &subscription)?;
                 self.subs.collect_all_acks(sub, &mut self.cx);
-                Ok(Some(self.subs[sub].last_position(&self.cx)))
+                let view = self.topics[topic].view_of(sub, &self.subs);
+                Ok(Some(self.subs[sub].last_position(view, &self.cx)))
+            }
+            Request::ReadCompacted { topic, from } => {
+                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
+                Ok(Some(self.subs[view].read_kept(from, &mut self.cx.log)))
+            }
+            Request::Compact {
+                topic,
+                entries,
+                are_tombstones,
+            } => {
+                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
+                let end = match are_tombstones {
+                    true => self.topics[topic].received_end(&self.subs),
+                    false => u64::MAX,
+                };
+                self.subs[view].compact(&entries, end, &mut self.cx)?;
+                self.flush_acks(id, view)
+            }
+            Request::BytesAfter { topic, after } => {
+                let slot = self.topics.find(topic)?.info().slot;
+                let from = after.map_or(0, |after| cx.log.ordinal_after(slot, after));
+                Ok(Some(Reply::Bytes(cx.log.bytes_from(slot, from))))
+            }
+            Request::SetProperties {
+                topic,
+                subscription,
+                properties,
+            } => {
+                let sub = self.find_sub(topic, &subscription)?;
+                let change = Change::Properties(sub, properties.clone());
+                self.change_sub(id, sub, change, |it| it.properties = properties)
             }
             Request::SetSubscriptionRate {
                 topic,
@@ -306,7 +338,7 @@ impl Broker {
                 self.rate_limits.detach(&topics[topic], subs, cx);
                 topics.delete(topic, subs, cx);
             }
-            Change::NewSubscription(key, request) => {
+            Change::NewSubscription(key, mut request) => {
                 let new = NewSub {
                     name: &request.subscription,
                     key,
@@ -314,6 +346,7 @@ impl Broker {
                     durable: request.durable,
                 };
                 let sub = self.create_subscription(request.topic, &new);
+                self.subs[sub].set_properties(std::mem::take(&mut request.properties));
                 return self.attach_consumer(sub, *request);
             }
             Change::CreateSubscription {
@@ -344,6 +377,7 @@ impl Broker {
                 }
             }
             Change::Paused(sub, paused) => subs[sub].set_paused(paused, cx),
+            Change::Properties(sub, properties) => subs[sub].set_properties(properties),
             Change::DispatchRate(rate) => {
                 self.set_engine_rate(rate);
                 for to in (1..self.options.shards).filter(|&to| to != self.options.shard) {
@@ -402,6 +436,8 @@ fn depends_on<'a>(request: &'a Request, topics: &'a Topics) -> Option<&'a str> {
         | Request::FindTopic { name }
         | Request::DeleteTopic { name } => Some(name),
         Request::Explain { .. } | Request::TopicStats { .. } | Request::Ack(_) => None,
+        // What their scans have loaded could be evicted during a wait.
+        Request::ReadCompacted { .. } | Request::Compact { .. } => None,
         Request::DeadLetter(letter) => Some(&letter.topic),
         Request::SetDispatchRate { .. } => Some(ENGINE_NAME),
         _ => Some(&topics.find(request.topic()?).ok()?.info().name),

@@ -36,7 +36,10 @@ impl Broker {
         selector.assign_keys(&request, &topic.info().name)?;
         let is_stored = topic.is_stored() && request.durable;
         let (topic, key) = (request.topic, SubKey(self.metadata.new_key()));
-        let stored = self.new_sub_record(topic, &request.subscription, key, request.initial);
+        let stored = SubscriptionRecord {
+            properties: request.properties.clone(),
+            ..self.new_sub_record(topic, &request.subscription, key, request.initial)
+        };
         let change = Change::NewSubscription(key, request);
         self.change(id, topic, is_stored, change, |record| {
             record.subscriptions.push(stored)
@@ -91,10 +94,13 @@ impl Broker {
         id
     }
 
-    pub(super) fn attach_consumer(&mut self, sub: SubId, request: Subscribe) -> Response {
-        let sub = &mut self.subs[sub];
-        let consumer = sub.attach(request, self.serials.issue(), &mut self.cx)?;
-        self.topics[sub.info().topic.id].notify_if_ended(sub, &mut self.cx);
+    pub(super) fn attach_consumer(&mut self, id: SubId, request: Subscribe) -> Response {
+        let (topic, subs, cx) = (&self.topics[request.topic], &mut self.subs, &mut self.cx);
+        let consumer = subs[id].attach(request, self.serials.issue(), cx)?;
+        if subs[id].ports().len() == 1 {
+            topic.skip_compacted(id, subs, cx);
+        }
+        topic.notify_if_ended(&subs[id], cx);
         Ok(Some(Reply::Consumer(consumer)))
     }
 

@@ -91,7 +91,7 @@ impl Subscription {
     }
 
     #[inline(always)]
-    fn after_acks(&mut self, cx: &mut Ctx) {
+    pub(super) fn after_acks(&mut self, cx: &mut Ctx) {
         cx.scheduler
             .acked
             .push(self.info.id, &mut self.wakeup.acks_queued);
@@ -166,7 +166,7 @@ impl Subscription {
     }
 
     /// Records that `acked` more messages of a batch are acked, and that those in `set` are not.
-    fn ack_part(&mut self, ordinal: u64, set: AckSet, acked: u32, cx: &mut Ctx) {
+    pub(super) fn ack_part(&mut self, ordinal: u64, set: AckSet, acked: u32, cx: &mut Ctx) {
         let left = set.left();
         self.cursor.ack_partially(ordinal, set);
         match self.cursor.state(ordinal) {
@@ -323,7 +323,7 @@ impl Subscription {
         self.arm_timer(cx);
     }
 
-    fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
+    pub(super) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
         if self.info.topic.durability == Durability::NonPersistent {
             return Err(self.not_possible("is on a non-persistent topic: it has no backlog"));
         }

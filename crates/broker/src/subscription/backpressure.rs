@@ -223,8 +223,9 @@ impl Subscription {
     pub(crate) fn check_ack_ranges(&mut self, cx: &mut Ctx) {
         let limit = self.policy.managed_ledger_max_unacked_ranges_to_persist;
         // Unread holes are delivered first, since nothing else would fill them.
-        let full =
-            limit > 0 && self.cursor.ack_ranges() >= limit && !self.cursor.has_unread_holes();
+        let full = limit > 0
+            && self.cursor.ack_ranges() >= limit.saturating_add(self.compacted_ranges())
+            && !self.cursor.has_unread_holes();
         if full != self.backpressure.has_too_many_ranges() {
             let since_ns = full.then_some(cx.now.mono_ns);
             self.backpressure

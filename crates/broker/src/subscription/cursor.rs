@@ -137,6 +137,19 @@ impl Cursor {
         self.partial.get(&ordinal)
     }
 
+    /// Returns the partially acked batches from `ordinal` on.
+    pub(super) fn partials_from(&self, ordinal: u64) -> impl Iterator<Item = (u64, &AckSet)> {
+        self.partial.range(ordinal..).map(|(&at, set)| (at, set))
+    }
+
+    /// Forgets the messages that are not in `kept` of an unacked batch that no consumer holds,
+    /// without recording acks. Returns how many remain; if none, the entry must be forgotten.
+    pub(super) fn narrow(&mut self, ordinal: u64, kept: &AckSet) -> u32 {
+        let set = self.partial.entry(ordinal).or_insert_with(|| kept.clone());
+        set.merge(kept.words());
+        set.left()
+    }
+
     /// Returns the number of acked ranges and partially acked batches. Each needs a stored record.
     pub(super) fn ack_ranges(&self) -> u64 {
         self.window.acked_ranges() + self.partial.len() as u64

@@ -109,6 +109,10 @@ impl Subscription {
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
+            // No consumer has missed it, so it is no dead letter.
+            Undeliverable::Late if self.is_compaction() => {
+                self.discard(ordinal..ordinal + 1, Removal::Late, cx)
+            }
             Undeliverable::Late => {
                 self.count_late(ordinal, cx);
                 match self.policy.deadline_action {

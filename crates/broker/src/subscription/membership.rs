@@ -1,5 +1,6 @@
 //! Attaches and detaches consumers, and applies Failover elections.
 
+use super::compaction::Compacted;
 use super::redelivery::Return;
 use super::{Reorders, Subscription};
 use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
@@ -42,6 +43,10 @@ impl Subscription {
             Err(self.not_possible(
                 "has consumers that differ in delayed_delivery or redelivery_backoff: use each on all of them or on none",
             ))
+        } else if consumers > 0 && request.read_compacted != self.reads_compacted() {
+            Err(self.not_possible(
+                "has consumers that differ in read_compacted: use it on all of them or on none",
+            ))
         } else {
             self.check_durable(request.durable)
         }
@@ -67,6 +72,7 @@ impl Subscription {
             self.retry_unreadable(&cx.log);
             self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
             self.dispatcher.kind = request.kind;
+            self.compacted = request.read_compacted.then(Compacted::default);
             self.dispatcher.reorders = Reorders::of(&request);
             if !self.dispatcher.reorders.nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.

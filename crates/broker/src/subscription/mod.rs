@@ -9,6 +9,7 @@
 mod acks;
 mod backpressure;
 mod chunks;
+mod compaction;
 mod cursor;
 mod dead_letter;
 mod delayed;
@@ -41,6 +42,7 @@ use pelton_storage::{CursorState, Durability, Log, Position, SubKey, TopicSlot};
 
 use self::backpressure::Backpressure;
 use self::chunks::Chunks;
+use self::compaction::Compacted;
 use self::cursor::Cursor;
 use self::delayed::DelayedIndex;
 use self::pages::Estimates;
@@ -52,7 +54,8 @@ use self::stats::Stats;
 use self::throttle::RateState;
 use self::warnings::Warnings;
 use crate::api::{
-    Policy, Subscribe, SubscriptionKind, SubscriptionRecord, TopicId, TopicSummary, Wait,
+    Policy, Subscribe, SubscriptionKind, SubscriptionProperties, SubscriptionRecord, TopicId,
+    TopicSummary, Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -124,6 +127,9 @@ pub(crate) struct Subscription {
     wakeup: Wakeup,
     stats: Stats,
     warnings: Warnings,
+    /// Present while its consumers read the compacted view.
+    compacted: Option<Compacted>,
+    properties: SubscriptionProperties,
 }
 
 /// The attached consumers and how entries are routed to them.
@@ -201,6 +207,8 @@ impl Subscription {
             wakeup: Wakeup::default(),
             stats: Stats::new(floor, now_ns),
             warnings: Warnings::default(),
+            compacted: None,
+            properties: SubscriptionProperties::new(),
         }
     }
 
@@ -236,6 +244,7 @@ impl Subscription {
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
         self.on_placed(appended, &mut cx.log);
         self.set_own_rate(record.dispatch_rate);
+        self.set_properties(record.properties.clone());
         self.set_paused(record.paused, cx);
     }
 
@@ -244,12 +253,21 @@ impl Subscription {
             dispatch_rate: self.own_rate(),
             paused: self.backpressure.is_paused_by_operator(),
             starts_after: self.cursor.starts_after(),
+            properties: self.properties.clone(),
             ..SubscriptionRecord::new(&self.info.name, self.info.key)
         }
     }
 
     pub(crate) fn info(&self) -> &SubInfo {
         &self.info
+    }
+
+    pub(crate) fn properties(&self) -> &SubscriptionProperties {
+        &self.properties
+    }
+
+    pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties) {
+        self.properties = properties;
     }
 
     pub(crate) fn policy(&self) -> &Policy {

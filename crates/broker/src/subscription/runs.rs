@@ -22,6 +22,13 @@ impl Runs {
         runs.map(move |(&end, &(start, word))| (start.max(ordinal)..end, word))
     }
 
+    /// Returns the highest ordinal below `end`.
+    pub(super) fn last_before(&self, end: u64) -> Option<u64> {
+        let last = end.checked_sub(1)?;
+        let earlier = || Some(self.by_end.range(..end).next_back()?.0 - 1);
+        self.get(last).map(|_| last).or_else(earlier)
+    }
+
     /// Adds ordinals that are not in the map.
     pub(super) fn insert(&mut self, Range { mut start, end }: Range<u64>, word: u64) {
         if let Some(&(earlier, _)) = self.by_end.get(&start).filter(|it| it.1 == word) {

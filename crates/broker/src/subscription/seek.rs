@@ -159,6 +159,11 @@ impl Subscription {
                 self.not_possible("is on a non-persistent topic: it has no position to seek")
             );
         }
+        if self.is_compaction() {
+            return Err(self.not_possible(
+                "holds the compacted view, and a seek could bring back deleted keys",
+            ));
+        }
         if self.is_stored() {
             cx.check_log()?;
         }
@@ -240,16 +245,20 @@ impl Subscription {
     }
 
     /// Returns the last entry that dispatch would not discard, with its message count.
-    fn last_deliverable(&self, cx: &Ctx) -> Option<(Position, u32)> {
+    fn last_deliverable(&self, view: Option<&Self>, cx: &Ctx) -> Option<(Position, u32)> {
         let (slot, policy) = (self.slot(), &self.policy);
         let mut ordinal = cx.log.ready_end(slot);
         for passed in 0.. {
-            ordinal = cx.log.live_before(slot, ordinal)?;
+            ordinal = match view {
+                Some(view) => view.last_kept(ordinal)?,
+                None => cx.log.live_before(slot, ordinal)?,
+            };
             let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
             let is_discarded = is_expired || self.reads.damaged().contains(&ordinal);
             if !is_discarded || passed >= LOOK_BACK_ENTRIES_MAX {
                 // The request has loaded only the last page.
-                let messages = cx.log.messages(slot, ordinal).unwrap_or(1);
+                let messages = view.and_then(|it| it.kept_end(ordinal));
+                let messages = messages.or(cx.log.messages(slot, ordinal)).unwrap_or(1);
                 return Some((cx.log.position(slot, ordinal)?, messages));
             }
             // If the policy alone expires it, all earlier entries have expired too.
@@ -262,13 +271,21 @@ impl Subscription {
         None
     }
 
-    pub(crate) fn last_position(&self, cx: &Ctx) -> Reply {
+    /// With a compacted `view`, the topic ends at the last message of that.
+    pub(crate) fn last_position(&self, view: Option<&Self>, cx: &Ctx) -> Reply {
         let ready_end = cx.log.ready_end(self.slot());
-        let last_ordinal = ready_end.checked_sub(1);
+        let last_deliverable = self.last_deliverable(view, cx);
+        let (last, last_messages) = match view {
+            Some(_) => last_deliverable.unzip(),
+            None => (
+                cx.log.position_before(self.slot(), ready_end),
+                (ready_end.checked_sub(1)).and_then(|last| cx.log.messages(self.slot(), last)),
+            ),
+        };
         Reply::LastPosition {
-            last_deliverable: self.last_deliverable(cx),
-            last_messages: last_ordinal.and_then(|last| cx.log.messages(self.slot(), last)),
-            last: cx.log.position_before(self.slot(), ready_end),
+            last_deliverable,
+            last_messages,
+            last,
             mark_delete: cx.log.position_before(self.slot(), self.floor()),
         }
     }

@@ -48,6 +48,13 @@ impl Subscriptions {
         self.0.get_mut(id.0 as usize)
     }
 
+    /// See [`Subscription::skip_compacted`].
+    pub(crate) fn skip_compacted(&mut self, id: SubId, view: SubId, appended: u64, cx: &mut Ctx) {
+        if let Some((sub, view)) = self.0.get2_mut(id.0 as usize, view.0 as usize) {
+            sub.skip_compacted(view, appended, cx);
+        }
+    }
+
     /// Returns one past the highest id in use.
     pub(crate) fn id_bound(&self) -> u32 {
         let last = self.0.iter().next_back();

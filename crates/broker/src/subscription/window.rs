@@ -157,6 +157,12 @@ impl Window {
         found.expect("all entries after the end are unread")
     }
 
+    /// Returns the last unacked ordinal before `end`.
+    pub(crate) fn last_unacked(&self, end: u64) -> Option<u64> {
+        let recent = (self.base..end).rfind(|&at| self.get(at) != State::Acked);
+        recent.or_else(|| self.old.last_before(end))
+    }
+
     /// Returns the unacked entries before `end`, as ranges that may touch.
     pub(crate) fn unacked(&self, end: u64) -> impl Iterator<Item = Range<u64>> {
         let recent = (self.base..self.end()).filter(|&at| self.get(at) != State::Acked);
@@ -500,6 +506,8 @@ mod tests {
                 for ordinal in 0..41 {
                     let expected = model.get(&ordinal).copied().unwrap_or(State::Unread);
                     prop_assert_eq!(window.get(ordinal), expected);
+                    let last = (0..ordinal).rfind(|&at| window.get(at) != State::Acked);
+                    prop_assert_eq!(window.last_unacked(ordinal), last);
                     let pending = (ordinal..30).find(|&at| window.get(at).is_pending());
                     prop_assert_eq!(window.find(ordinal..30, State::is_pending), pending);
                 }

@@ -40,6 +40,8 @@ fn subscribe(world: &World, name: &str, slot: u32) -> Request {
         consumer: format!("c{slot}"),
         priority_level: 0,
         delays: Default::default(),
+        read_compacted: false,
+        properties: Default::default(),
         key_shared: crate::KeyShared::default(),
         account,
         slot,

@@ -73,6 +73,8 @@ fn subscribe(broker: &mut Broker, topic: TopicId, slot: u32) {
         consumer: format!("c{slot}"),
         priority_level: 0,
         delays: Default::default(),
+        read_compacted: false,
+        properties: Default::default(),
         key_shared: KeyShared::default(),
         account: Granter::pair().1,
         slot,

@@ -369,6 +369,8 @@ impl World {
             durable: true,
             key_shared: self.config.key_shared.clone(),
             delays: Default::default(),
+            read_compacted: false,
+            properties: Default::default(),
             account,
             slot,
         };

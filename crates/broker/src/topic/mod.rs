@@ -3,6 +3,7 @@
 //! Each file defines a part together with the `Topic` methods that drive it.
 
 mod access;
+mod compaction;
 mod expiry;
 mod export;
 mod load;
@@ -298,6 +299,7 @@ impl Topic {
         cx: &mut Ctx,
     ) {
         subs[id].move_cursor(start, self.messages(), cx);
+        self.skip_compacted(id, subs, cx);
         self.on_cursor_placed(subs, cx);
         self.schedule_trim(cx);
         self.notify_if_ended(&subs[id], cx);
@@ -397,6 +399,10 @@ impl Topic {
             pinned: self.pinned.clone(),
             age_quota: self.quota.age_override(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
+            properties: (self.subs_in(subs))
+                .filter(|sub| !sub.properties().is_empty())
+                .map(|sub| (sub.info().name.to_string(), sub.properties().clone()))
+                .collect(),
             last: cx
                 .log
                 .position_before(self.info.slot, cx.log.end(self.info.slot)),

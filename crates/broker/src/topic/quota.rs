@@ -115,7 +115,7 @@ impl Topic {
             return None;
         }
         let end = cx.log.end(self.info.slot);
-        let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
+        let durable = self.subs_in(subs).filter(|sub| has_backlog(sub));
         let floor = durable.map(Subscription::floor).min().unwrap_or(end);
         let oldest_ms = cx
             .log
@@ -188,7 +188,7 @@ impl Topic {
         let (mut bytes, mut old_at_ms, mut again) = (0, u64::MAX, false);
         for &id in &self.subs {
             let sub = &mut subs[id];
-            if sub.info().durable {
+            if has_backlog(sub) {
                 let evicted = evict_from(sub, self.evicting_limits(), cx);
                 bytes = evicted.bytes.max(bytes);
                 old_at_ms = old_at_ms.min(evicted.old_at_ms);
@@ -205,6 +205,11 @@ impl Topic {
             self.schedule_eviction(cx);
         }
     }
+}
+
+/// The compacted view is never consumed, so it would exceed any quota for good.
+fn has_backlog(sub: &Subscription) -> bool {
+    sub.info().durable && !sub.is_compaction()
 }
 
 /// Discards the oldest entries of a subscription until its backlog is within `quota`.

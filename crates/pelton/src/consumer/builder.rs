@@ -327,6 +327,8 @@ impl SubscribeBuilder {
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
             delays: self.delays,
+            read_compacted: false,
+            properties: Default::default(),
         }));
         Arc::clone(&self.topic).request(request, ports, |result| match result {
             Ok(Reply::Consumer(id)) => Ok(attach(self, id)),

@@ -352,6 +352,8 @@ pub(super) fn subscribe(
         durable: true,
         key_shared: KeyShared::default(),
         delays: Default::default(),
+        read_compacted: false,
+        properties: Default::default(),
     }))
 }
 

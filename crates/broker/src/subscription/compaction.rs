@@ -1,0 +1,185 @@
+//! The compacted view of a topic, and the subscriptions that read it.
+//!
+//! The view is the unacked messages of [`COMPACTION_SUBSCRIPTION`]. Its cursor is stored, moved and
+//! collected like any other. A subscription that reads the view copies that cursor's acks when it is
+//! placed, so dispatch knows nothing of compaction.
+
+use std::ops::Range;
+
+use pelton_storage::{Log, Place, Position};
+
+use super::Subscription;
+use super::window::State;
+use crate::api::{AckSet, COMPACTION_SUBSCRIPTION, Reply, RequestError, Run};
+use crate::context::Ctx;
+
+/// One read of the view ends after this many entries, or with the run that reaches this many bytes.
+const READ_ENTRIES_MAX: u32 = 1_024;
+const READ_BYTES_MAX: u64 = 1 << 20;
+
+/// The state of a subscription that reads the view.
+#[derive(Debug, Default)]
+pub(super) struct Compacted {
+    /// The view's ack ranges when they were copied. They are not the consumer's doing.
+    ranges: u64,
+}
+
+/// The subscription that holds the view.
+impl Subscription {
+    pub(crate) fn is_compaction(&self) -> bool {
+        self.info.durable && &*self.info.name == COMPACTION_SUBSCRIPTION
+    }
+
+    /// Returns the first ordinal of the view from a position on, which may not exist yet.
+    pub(crate) fn next_kept(&self, from: Option<Position>, log: &Log) -> u64 {
+        let from = from.map_or(0, |from| log.ordinal_at_or_after(self.slot(), from));
+        self.cursor.window().next_unacked(from)
+    }
+
+    /// Returns the last ordinal of the view before `end`.
+    pub(crate) fn last_kept(&self, end: u64) -> Option<u64> {
+        self.cursor.window().last_unacked(end)
+    }
+
+    /// Returns one past the index of a batch's last message in the view, if it has lost any.
+    pub(super) fn kept_end(&self, ordinal: u64) -> Option<u32> {
+        Some(AckSet::end_of(self.cursor.partial(ordinal)?.words()))
+    }
+
+    /// Returns entries of the view, up to the first that is not in memory.
+    pub(crate) fn read_kept(&self, from: Option<Position>, log: &mut Log) -> Reply {
+        let (slot, window) = (self.slot(), self.cursor.window());
+        let (mut ordinal, end) = (self.next_kept(from, log), log.ready_end(slot));
+        let (mut runs, mut entries, mut bytes) = (Vec::new(), 0, 0);
+        while ordinal < end && entries < READ_ENTRIES_MAX && bytes < READ_BYTES_MAX {
+            let count = match self.kept_run(ordinal, READ_ENTRIES_MAX - entries, log) {
+                Some(run) => {
+                    let slots = run.first_slot..run.first_slot + run.count;
+                    bytes += slots.map(|it| run.block.body(it).len() as u64).sum::<u64>();
+                    let count = run.count;
+                    runs.push(run);
+                    count
+                }
+                None if matches!(log.locate(slot, ordinal), Place::Damaged | Place::Absent) => 1,
+                None => break,
+            };
+            entries += count;
+            ordinal = window.next_unacked(ordinal + u64::from(count));
+        }
+        let next = log.position(slot, ordinal).filter(|_| ordinal < end);
+        Reply::Entries { runs, next }
+    }
+
+    /// Returns whole entries from `ordinal` on, or the rest of one batch.
+    fn kept_run(&self, ordinal: u64, most: u32, log: &mut Log) -> Option<Run> {
+        let (block, first_slot, found) = log.run(self.slot(), ordinal, most)?;
+        let part = self.cursor.partial(ordinal);
+        let is_whole =
+            |at| self.cursor.state(at) != State::Acked && self.cursor.partial(at).is_none();
+        let rest = (ordinal + 1..ordinal + u64::from(found)).take_while(|&at| is_whole(at));
+        let count = 1 + part.map_or_else(|| rest.count() as u32, |_| 0);
+        let whole = (first_slot..first_slot + count).map(|it| block.meta(it).messages);
+        Some(Run {
+            messages: part.map_or_else(|| whole.sum(), AckSet::left),
+            still: part.map(|set| set.words().into()),
+            block,
+            first_slot,
+            first_ordinal: ordinal,
+            count,
+            redeliveries: 0,
+        })
+    }
+
+    /// Removes the messages that are not listed with their entry, if that is before `end`.
+    pub(crate) fn compact(
+        &mut self,
+        entries: &[(Position, Box<[u64]>)],
+        end: u64,
+        cx: &mut Ctx,
+    ) -> Result<(), RequestError> {
+        self.check_skippable(cx)?;
+        for (position, kept) in entries {
+            let ordinal = cx.log.ordinal(self.slot(), *position);
+            let is_kept = |&at: &u64| self.cursor.state(at) != State::Acked;
+            let Some(ordinal) = ordinal.filter(|&at| at < end).filter(is_kept) else {
+                continue;
+            };
+            if AckSet::end_of(kept) == 0 {
+                self.ack(ordinal..ordinal + 1, cx);
+                continue;
+            }
+            // Not `ack_batch`, which may ignore a part: its tombstone would then go before a value.
+            let messages = cx.log.messages(self.slot(), ordinal);
+            let messages =
+                messages.ok_or_else(|| self.not_possible("has an unreadable index page"))?;
+            let set = self.cursor.partial(ordinal).cloned();
+            let mut set = set.unwrap_or_else(|| AckSet::full(messages));
+            match (set.merge(kept), set.left()) {
+                (_, 0) => self.ack(ordinal..ordinal + 1, cx),
+                (0, _) => {}
+                (removed, _) => self.ack_part(ordinal, set, removed, cx),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A subscription that reads the view.
+impl Subscription {
+    pub(crate) fn reads_compacted(&self) -> bool {
+        self.compacted.is_some()
+    }
+
+    pub(super) fn compacted_ranges(&self) -> u64 {
+        self.compacted.as_ref().map_or(0, |it| it.ranges)
+    }
+
+    pub(crate) fn first_undelivered(&self) -> u64 {
+        let replay = self.replay.first().map_or(u64::MAX, |(first, _)| first);
+        self.cursor.first_unread().min(replay)
+    }
+
+    /// Skips the messages that `view` lacks, on a topic that has had `appended` messages. No consumer
+    /// may hold any. It takes time for each gap in the view, but not for the entries in a gap.
+    ///
+    /// Only the floor is recorded, since the next consumer of the view skips the rest again.
+    pub(super) fn skip_compacted(&mut self, view: &Self, appended: u64, cx: &mut Ctx) {
+        let end = cx.log.end(self.slot());
+        let mut next = self.floor();
+        for kept in view
+            .cursor
+            .window()
+            .unacked(end)
+            .chain(std::iter::once(end..end))
+        {
+            if next < kept.start {
+                self.forget_unheld(next..kept.start, &cx.log);
+            }
+            if next < kept.end {
+                next = self.cursor.window().next_unacked(kept.end);
+            }
+        }
+        for (ordinal, kept) in view.cursor.partials_from(self.floor()) {
+            if self.cursor.state(ordinal) != State::Acked && self.cursor.narrow(ordinal, kept) == 0
+            {
+                self.forget_unheld(ordinal..ordinal + 1, &cx.log);
+            }
+        }
+        let ranges = view.cursor.ack_ranges();
+        self.compacted = Some(Compacted { ranges });
+        self.on_placed(appended, &mut cx.log);
+        self.check_ack_ranges(cx);
+        self.after_acks(cx);
+    }
+
+    fn forget_unheld(&mut self, ordinals: Range<u64>, log: &Log) {
+        let mut rest = ordinals.clone();
+        while let Some(ordinal) = self.cursor.first_pending(rest.clone()) {
+            self.unlist(log, ordinal, self.cursor.state(ordinal));
+            self.redeliveries.forget(ordinal);
+            rest.start = ordinal + 1;
+        }
+        self.stats.samples.remove(&ordinals);
+        self.cursor.forget(ordinals);
+    }
+}

@@ -1,0 +1,38 @@
+//! Connects a topic's compacted view with the subscriptions that read it.
+
+use super::Topic;
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::subscription::{Subscription, Subscriptions};
+
+impl Topic {
+    /// Returns the subscription that holds the compacted view, if the topic was ever compacted.
+    pub(crate) fn view<'a>(&self, subs: &'a Subscriptions) -> Option<&'a Subscription> {
+        self.subs_in(subs).find(|sub| sub.is_compaction())
+    }
+
+    /// Returns the view if the subscription reads it.
+    pub(crate) fn view_of<'a>(
+        &self,
+        id: SubId,
+        subs: &'a Subscriptions,
+    ) -> Option<&'a Subscription> {
+        let reads_view = subs[id].reads_compacted() && !subs[id].is_compaction();
+        reads_view.then(|| self.view(subs))?
+    }
+
+    /// Applies the view to a subscription whose consumers hold nothing, if they read it.
+    pub(crate) fn skip_compacted(&self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if let Some(view) = self.view_of(id, subs) {
+            subs.skip_compacted(id, view.info().id, self.messages(), cx);
+        }
+    }
+
+    /// Returns the first ordinal that an attached consumer of the view has yet to receive.
+    pub(crate) fn received_end(&self, subs: &Subscriptions) -> u64 {
+        let readers =
+            (self.subs_in(subs)).filter(|it| it.reads_compacted() && !it.ports().is_empty());
+        let ends = readers.map(Subscription::first_undelivered);
+        ends.min().unwrap_or(u64::MAX)
+    }
+}

@@ -5,11 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    DeadlineAction, InitialPosition, KeyShared, Reply, Request, Run, Subscribe, SubscriptionKind,
-    TopicId,
+    DeadlineAction, InitialPosition, Reply, Request, Run, Subscribe, SubscriptionKind,
 };
 use pelton_shard::{ConsumerHandle, Popped, Ports, UnattachedConsumer};
 use tokio::time;
@@ -17,6 +15,7 @@ use tokio::time;
 use super::context::{call, unexpected};
 use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
+use crate::topic::subscribe;
 
 /// How long a read waits for its entry, which a dispatch rate can hold back.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +47,11 @@ impl<'a> Reader<'a> {
             READERS.fetch_add(1, Ordering::Relaxed)
         );
         let (unattached, account, ports) = UnattachedConsumer::new(2, 0);
-        let request = subscribe(found.id, &name, initial, account);
+        let request = Request::Subscribe(Box::new(Subscribe {
+            kind: SubscriptionKind::Exclusive,
+            durable: false,
+            ..subscribe(found.id, name.clone(), initial, account)
+        }));
         match call(shard, request, ports).await? {
             Reply::Consumer(id) => Ok(Reader {
                 // The topic may have moved meanwhile.
@@ -110,20 +113,4 @@ impl Drop for Reader<'_> {
         let request = self.handle.close_request();
         drop(self.handle.shard().send_request(request, Ports::None));
     }
-}
-
-fn subscribe(topic: TopicId, name: &str, initial: InitialPosition, account: Account) -> Request {
-    Request::Subscribe(Box::new(Subscribe {
-        topic,
-        subscription: name.to_owned(),
-        kind: SubscriptionKind::Exclusive,
-        initial,
-        durable: false,
-        consumer: String::new(),
-        priority_level: 0,
-        delays: Default::default(),
-        key_shared: KeyShared::default(),
-        account,
-        slot: 0,
-    }))
 }

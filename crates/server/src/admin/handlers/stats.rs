@@ -6,7 +6,8 @@ use std::sync::Arc;
 use pelton_shard::broker::keys::Draining;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    ConsumerStats, Explanation, Reason, SubscriptionStats, Timestamps, TopicStats,
+    COMPACTION_SUBSCRIPTION, ConsumerStats, Explanation, Reason, SubscriptionStats, Timestamps,
+    TopicStats,
 };
 use serde_json::{Map, Value, json};
 
@@ -90,14 +91,17 @@ pub(in crate::admin) async fn partitioned(target: Topic<'_>) -> Result {
 /// omitted.
 fn add(name: &str, total: &mut Value, part: &Value) {
     match (total, part) {
+        // These are users' properties, whose names mean nothing here.
+        (total, Value::Object(fields)) if fields.values().all(Value::is_string) => {
+            let mut all = fields.clone();
+            all.extend(total.as_object().cloned().unwrap_or_default());
+            *total = all.into();
+        }
         (total, Value::Object(fields)) => {
             for (name, field) in fields {
                 if field.is_object() || !(name.ends_with("Position") || name == "shard") {
                     add(name, &mut total[name], field);
                 }
-            }
-            if total.is_null() {
-                *total = json!({});
             }
         }
         (total @ Value::Null, part) => *total = part.clone(),
@@ -161,6 +165,8 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(&explanations, name, &sub.name);
         let mut value = subscription(measured, sub, reasons);
+        let properties = found.properties.get(&sub.name);
+        value["subscriptionProperties"] = properties.map_or_else(|| json!({}), |it| json!(it));
         let details = by_consumer(sub, reasons, &consumers);
         let to_json = |it: &ConsumerStats| consumer(measured, sub, it, &details[&it.id.slot]);
         value["consumers"] = sub.consumers.iter().map(to_json).collect();
@@ -173,6 +179,7 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let publishers = producers
         .iter()
         .map(|client| with_client(json!({ "producerName": client.name() }), Some(client)));
+    let backlogs = (topic.subscriptions.iter()).filter(|sub| sub.name != COMPACTION_SUBSCRIPTION);
     Ok(json!({
         "msgRateIn": measured.rate_in(),
         "msgRateOut": measured.rate_out(),
@@ -183,7 +190,7 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
         "bytesInCounter": topic.published_bytes,
         "bytesOutCounter": sum(topic, |sub| sub.delivered_bytes),
         "storageSize": topic.bytes,
-        "backlogSize": topic.subscriptions.iter().map(|sub| sub.backlog_bytes).max().unwrap_or(0),
+        "backlogSize": backlogs.map(|sub| sub.backlog_bytes).max().unwrap_or(0),
         "publishers": publishers.collect::<Vec<_>>(),
         "subscriptions": subscriptions.collect::<Map<_, _>>(),
         "replication": {},
@@ -351,6 +358,8 @@ fn with_drains_and_times(
 }
 
 fn with_client(mut value: Value, client: Option<&Registration>) -> Value {
+    let properties = client.and_then(Registration::properties);
+    value["metadata"] = properties.map_or_else(|| json!({}), |it| json!(it));
     if let Some(client) = client.and_then(|client| client.client()) {
         value["address"] = format!("/{}", client.peer).into();
         value["clientVersion"] = client.version.as_str().into();

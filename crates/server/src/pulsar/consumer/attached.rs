@@ -6,7 +6,7 @@ use std::task::Waker;
 use pelton_codec::DecodeError;
 use pelton_shard::broker::storage::{EntryMeta, Position};
 use pelton_shard::broker::{
-    ConsumerId, ConsumerStats, InitialPosition, Reply, Request, Run, SubscriptionKind,
+    AckSet, ConsumerId, ConsumerStats, InitialPosition, Reply, Request, Run, SubscriptionKind,
 };
 use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, log};
 use pelton_wire::Values;
@@ -180,7 +180,11 @@ impl Consumer {
         self.last_delivered = Some((last.position, last.messages));
         let consumer_epoch = self.epoch.advance(self.delivered);
         let ack_set: Vec<i64> = match &run.still {
-            Some(words) => words.iter().map(|word| word.cast_signed()).collect(),
+            Some(words) => {
+                // The client drops the messages after this one, so a reader must not wait for them.
+                self.last_delivered = Some((last.position, AckSet::end_of(words)));
+                words.iter().map(|word| word.cast_signed()).collect()
+            }
             None => Vec::new(),
         };
         // Exclusive and Failover subscriptions redeliver by rewinding, which Pulsar does not count.

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::keys::KeyRange;
 use pelton_shard::broker::{
-    self, InitialPosition, KeyShared, Request, Resource, SubscriptionKind, TopicId, check_name,
+    self, COMPACTION_SUBSCRIPTION, InitialPosition, KeyShared, Request, Resource, SubscriptionKind,
+    TopicId, check_name,
 };
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
 
 use super::position::start_at;
 use crate::error::Refusal;
+use crate::properties::{self, Properties};
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
 use crate::pulsar::topic::Topic;
@@ -47,6 +49,8 @@ pub(super) struct Opening {
     initial: InitialPosition,
     priority_level: i32,
     key_shared: KeyShared,
+    read_compacted: bool,
+    properties: Properties,
 }
 
 impl Opening {
@@ -70,9 +74,15 @@ impl Opening {
                 "read_compacted requires a persistent topic and an Exclusive or Failover consumer",
             ));
         }
+        if command.subscription == COMPACTION_SUBSCRIPTION {
+            return Err(Refusal::not_allowed(format!(
+                "the subscription {COMPACTION_SUBSCRIPTION} belongs to compaction: use another name, with read_compacted"
+            )));
+        }
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
         let (claim, other) =
             registry.claim_consumer(&path.name, command.subscription, session.owner(key))?;
+        claim.set_properties(properties::decode("consumer", command.metadata)?);
         let opening = Opening {
             request_id: command.request_id,
             key,
@@ -85,6 +95,8 @@ impl Opening {
             initial: initial_position(command, cx.now.wall_ms),
             priority_level: command.priority_level(),
             key_shared: key_shared(command)?,
+            read_compacted: command.read_compacted(),
+            properties: properties::decode("subscription", command.subscription_properties)?,
         };
         Ok((opening, other))
     }
@@ -99,6 +111,8 @@ impl Opening {
             consumer: self.name.clone(),
             priority_level: self.priority_level,
             delays: Default::default(),
+            read_compacted: self.read_compacted,
+            properties: std::mem::take(&mut self.properties),
             key_shared: std::mem::take(&mut self.key_shared),
             account,
             slot: 0,

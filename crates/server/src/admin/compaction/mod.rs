@@ -1,0 +1,223 @@
+//! Key compaction: starts jobs on request or at a topic's threshold, and knows how they ended.
+//!
+//! Jobs run on the admin thread, one at a time, so a shard only reads entries and records acks. The
+//! outcome of the last job is stored in the properties of [`COMPACTION_SUBSCRIPTION`].
+
+mod job;
+mod table;
+mod updates;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Reply, Request};
+use pelton_shard::{Clock, log};
+use tokio::sync::Mutex;
+use tokio::{task, time};
+
+use super::context::{receive, unexpected};
+use super::response::{HttpError, Result};
+use crate::state::Shared;
+use job::Target;
+
+/// The property with the last entry that a finished job covered, as `ledger:entry`.
+const HORIZON: &str = "compactedThrough";
+
+/// The property with the reason why the last job has not finished. It is set at the start, since a job
+/// that is killed cannot set it.
+const ERROR: &str = "lastError";
+const INTERRUPTED: &str = "the compaction was interrupted; start it again";
+
+/// The shortest pause between checks of the thresholds, and that after a failure.
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+
+/// The state of a topic's last job. That of several topics is the greatest.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Status {
+    Success,
+    NotRun,
+    Error(String),
+    Running,
+}
+
+/// The compaction jobs of a server.
+pub(super) struct Compactor {
+    shared: Arc<Shared>,
+    /// The topics whose job is running or waits for its turn.
+    running: RefCell<BTreeSet<String>>,
+    /// Held by the job that has a key table.
+    turn: Mutex<()>,
+}
+
+/// Lists a topic as running until it is dropped.
+struct Job {
+    compactor: Rc<Compactor>,
+    topic: String,
+}
+
+impl Compactor {
+    pub(super) fn new(shared: Arc<Shared>) -> Rc<Compactor> {
+        Rc::new(Compactor {
+            shared,
+            running: RefCell::default(),
+            turn: Mutex::new(()),
+        })
+    }
+
+    pub(super) async fn status(&self, topic: &str) -> Result<Status> {
+        let was_running = self.is_running(topic);
+        let found = self.target(topic).find().await?;
+        Ok(match (property(&found, ERROR), property(&found, HORIZON)) {
+            _ if was_running || self.is_running(topic) => Status::Running,
+            (Some(reason), _) => Status::Error(reason.to_owned()),
+            (None, Some(_)) => Status::Success,
+            (None, None) => Status::NotRun,
+        })
+    }
+
+    /// Starts a job for each topic, or for none if one of them has a job.
+    pub(super) async fn start(self: &Rc<Self>, topics: Vec<String>) -> Result<()> {
+        let jobs = topics.into_iter().map(|topic| self.claim(topic));
+        for job in jobs.collect::<Result<Vec<_>>>()? {
+            job.prepare().await?;
+            task::spawn_local(job.run());
+        }
+        Ok(())
+    }
+
+    /// Compacts the topics that have grown by their threshold. Never returns.
+    pub(super) async fn enforce_thresholds(self: Rc<Self>, clock: Clock) {
+        let mut pause = CHECK_PAUSE;
+        loop {
+            time::sleep(pause).await;
+            let began_ns = clock.now_ns();
+            let due = self.due_topics().await.unwrap_or_default();
+            // However many topics there are, checking them takes 1% of the time.
+            pause = CHECK_PAUSE.max(100 * Duration::from_nanos(clock.now_ns() - began_ns));
+            pause = pause.min(FAILURE_PAUSE);
+            for job in due.into_iter().filter_map(|it| self.claim(it).ok()) {
+                if job.prepare().await.is_err() || !job.run().await {
+                    pause = FAILURE_PAUSE;
+                }
+            }
+        }
+    }
+
+    async fn due_topics(&self) -> Result<Vec<String>> {
+        let mut due = Vec::new();
+        if self.shared.catalog.any_policies() {
+            for (topic, threshold) in receive(self.shared.catalog.compaction_thresholds()).await?? {
+                // A topic that was deleted meanwhile must not hold up the others.
+                if self.new_bytes(&topic).await.is_ok_and(|it| it > threshold) {
+                    due.push(topic);
+                }
+            }
+        }
+        Ok(due)
+    }
+
+    /// Returns the size of the entries that no finished job has covered.
+    async fn new_bytes(&self, topic: &str) -> Result<u64> {
+        let target = self.target(topic);
+        let after = property(&target.find().await?, HORIZON).and_then(parse_position);
+        let request = |topic| Request::BytesAfter { topic, after };
+        match target.call(request).await? {
+            Reply::Bytes(bytes) => Ok(bytes),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn claim(self: &Rc<Self>, topic: String) -> Result<Job> {
+        if !self.running.borrow_mut().insert(topic.clone()) {
+            let reason = format!("topic {topic:?} is being compacted already");
+            return Err(HttpError::conflict(reason));
+        }
+        let compactor = Rc::clone(self);
+        Ok(Job { compactor, topic })
+    }
+
+    fn is_running(&self, topic: &str) -> bool {
+        self.running.borrow().contains(topic)
+    }
+
+    fn target<'a>(&'a self, name: &'a str) -> Target<'a> {
+        let shared = &self.shared;
+        Target { shared, name }
+    }
+}
+
+impl Job {
+    fn target(&self) -> Target<'_> {
+        self.compactor.target(&self.topic)
+    }
+
+    /// From here on, the topic keeps its messages for the job.
+    async fn prepare(&self) -> Result<()> {
+        let create = |topic| Request::CreateSubscription {
+            topic,
+            subscription: COMPACTION_SUBSCRIPTION.to_owned(),
+            initial: InitialPosition::Earliest,
+        };
+        self.target().call(create).await?;
+        self.record(ERROR, INTERRUPTED.to_owned()).await
+    }
+
+    /// Returns whether it succeeded.
+    async fn run(self) -> bool {
+        let Err(error) = self.compact().await else {
+            return true;
+        };
+        let (topic, reason) = (&self.topic, error.into_reason());
+        log!(
+            WARN,
+            "compaction_failed",
+            "compacting {topic:?} failed: {reason}"
+        );
+        // If this fails too, the job counts as interrupted.
+        let _ = self.record(ERROR, reason).await;
+        false
+    }
+
+    async fn compact(&self) -> Result<()> {
+        let _turn = self.compactor.turn.lock().await;
+        let Some(horizon) = self.target().find().await?.last else {
+            return self.record(HORIZON, "-1:-1".to_owned()).await;
+        };
+        job::compact(self.target(), horizon).await?;
+        let Position { ledger, entry } = horizon;
+        self.record(HORIZON, format!("{ledger}:{entry}")).await
+    }
+
+    /// Replaces the properties by this one.
+    async fn record(&self, name: &str, value: String) -> Result<()> {
+        let request = |topic| Request::SetProperties {
+            topic,
+            subscription: COMPACTION_SUBSCRIPTION.to_owned(),
+            properties: [(name.to_owned(), value)].into(),
+        };
+        self.target().call(request).await.map(drop)
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        self.compactor.running.borrow_mut().remove(&self.topic);
+    }
+}
+
+fn property<'a>(topic: &'a FoundTopic, name: &str) -> Option<&'a str> {
+    Some(topic.properties.get(COMPACTION_SUBSCRIPTION)?.get(name)?)
+}
+
+fn parse_position(text: &str) -> Option<Position> {
+    let (ledger, entry) = text.split_once(':')?;
+    Some(Position {
+        ledger: ledger.parse().ok()?,
+        entry: entry.parse().ok()?,
+    })
+}

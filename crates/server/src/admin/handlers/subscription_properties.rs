@@ -1,0 +1,54 @@
+//! The properties of subscriptions.
+
+use pelton_shard::broker::Request;
+use serde_json::Value;
+
+use super::subscriptions;
+use crate::admin::response::{self, HttpError, Result};
+use crate::admin::target::Subscription;
+use crate::properties::{self, Properties};
+
+/// On a partitioned topic, responds with the properties of all partitions together.
+pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
+    let mut all = Properties::new();
+    for member in sub.members().await? {
+        let (_, mut found) = member.topic.find().await?;
+        all.extend(found.properties.remove(&member.name).unwrap_or_default());
+    }
+    Ok(response::json(all))
+}
+
+pub(in crate::admin) async fn replace(sub: Subscription<'_>) -> Result {
+    let properties = parse(serde_json::from_slice(sub.topic.cx.request().body()))?;
+    set(sub, properties).await
+}
+
+/// Creates a subscription, with the properties that accompany its position in the body.
+pub(in crate::admin) async fn create_subscription(sub: Subscription<'_>) -> Result {
+    let body: Value = serde_json::from_slice(sub.topic.cx.request().body()).unwrap_or_default();
+    let properties = parse(serde_json::from_value(body["properties"].clone()))?;
+    let response = subscriptions::create(sub.clone()).await?;
+    match properties.is_empty() {
+        true => Ok(response),
+        false => set(sub, properties).await,
+    }
+}
+
+async fn set(sub: Subscription<'_>, properties: Properties) -> Result {
+    sub.call_each(|topic, subscription| Request::SetProperties {
+        topic,
+        subscription,
+        properties: properties.clone(),
+    })
+    .await
+}
+
+fn parse(parsed: serde_json::Result<Option<Properties>>) -> Result<Properties> {
+    let parsed = parsed.map_err(|error| {
+        HttpError::invalid(format!("properties must be an object of strings: {error}"))
+    })?;
+    Ok(properties::collect(
+        "subscription",
+        parsed.unwrap_or_default(),
+    )?)
+}

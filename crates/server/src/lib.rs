@@ -14,7 +14,7 @@
 //! | `catalog` | partitions, schemas, policies and permissions |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
-//! | `advertised`, `cluster`, `topic`, `error` | the URLs that lookups return, cluster and topic names, and request errors |
+//! | `advertised`, `cluster`, `topic`, `properties`, `error` | the URLs that lookups return, cluster and topic names, users' properties and request errors |
 #![forbid(unsafe_code)]
 
 mod admin;
@@ -23,6 +23,7 @@ mod auth;
 mod catalog;
 mod cluster;
 mod error;
+mod properties;
 mod pulsar;
 mod registry;
 mod server;

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::{
     InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId,
 };
@@ -84,7 +85,18 @@ pub(crate) fn create_subscription(
     initial: InitialPosition,
 ) -> (Request, Ports) {
     let (_unused, account, ports) = UnattachedConsumer::new(2, 0);
-    let request = Request::Subscribe(Box::new(Subscribe {
+    let request = subscribe(topic, subscription, initial, account);
+    (Request::Subscribe(Box::new(request)), ports)
+}
+
+/// Describes a consumer of the server's own, on a durable Shared subscription.
+pub(crate) fn subscribe(
+    topic: TopicId,
+    subscription: String,
+    initial: InitialPosition,
+    account: Account,
+) -> Subscribe {
+    Subscribe {
         topic,
         subscription,
         kind: SubscriptionKind::Shared,
@@ -93,11 +105,12 @@ pub(crate) fn create_subscription(
         consumer: String::new(),
         priority_level: 0,
         delays: Default::default(),
+        read_compacted: false,
+        properties: Default::default(),
         key_shared: KeyShared::default(),
         account,
         slot: 0,
-    }));
-    (request, ports)
+    }
 }
 
 /// How long a topic listing waits for moves to finish.

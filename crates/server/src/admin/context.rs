@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use tokio::time;
 
 use super::collector::{Activity, Collector, Snapshots};
+use super::compaction::Compactor;
 use super::detail::MetricsDetail;
 use super::measured::{Measured, RATE_NS_MIN};
 use super::request::Request;
@@ -36,15 +37,21 @@ pub(super) struct Admin {
     /// Held during a walk over all topics, so that the pages of concurrent requests do not add up
     /// to a long turn.
     walk: Mutex<()>,
+    compactor: Rc<Compactor>,
     metrics_detail: MetricsDetail,
 }
 
 impl Admin {
-    pub(super) fn new(shards: usize, metrics_detail: MetricsDetail) -> Admin {
+    pub(super) fn new(
+        shards: usize,
+        metrics_detail: MetricsDetail,
+        compactor: Rc<Compactor>,
+    ) -> Admin {
         Admin {
             collector: RefCell::new(Collector::new(shards)),
             snapshots: RefCell::default(),
             walk: Mutex::new(()),
+            compactor,
             metrics_detail,
         }
     }
@@ -96,6 +103,10 @@ impl Context {
 
     pub(super) fn shared(&self) -> &Shared {
         &self.shared
+    }
+
+    pub(super) fn compactor(&self) -> &Rc<Compactor> {
+        &self.admin.compactor
     }
 
     pub(super) fn catalog(&self) -> &Catalog {

@@ -25,6 +25,7 @@ use tokio::time;
 use tokio_rustls::TlsAcceptor;
 
 use super::access::{self, Peer};
+use super::compaction::Compactor;
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
 use super::hosts::HostPolicy;
@@ -80,14 +81,17 @@ pub(crate) fn start(
             Err(error) => return start.send(Err(error)),
         };
         start.send(Ok(()));
+        let compactor = Compactor::new(Arc::clone(&shared));
+        let thresholds = Rc::clone(&compactor).enforce_thresholds(clock.clone());
         let service = Rc::new(Service {
-            admin: Rc::new(Admin::new(shared.handles.len(), metrics_detail)),
+            admin: Rc::new(Admin::new(shared.handles.len(), metrics_detail, compactor)),
             quotas: RefCell::default(),
             shared,
             clock,
             hosts,
         });
         let tasks = LocalSet::new();
+        tasks.spawn_local(thresholds);
         tasks.spawn_local(async {
             let Err(error) = service.accept(listener).await;
             pelton_shard::log!(ERROR, "admin_failed", "the admin API stopped: {error}");

@@ -6,6 +6,7 @@
 
 mod access;
 mod collector;
+mod compaction;
 mod context;
 mod detail;
 mod handlers;

@@ -123,12 +123,12 @@ pub(super) fn number(text: &str) -> Result<u64> {
         .map_err(|_| HttpError::invalid(format!("{text:?} is not a non-negative integer")))
 }
 
-/// Refuses a non-empty map of topic or subscription properties, which would otherwise be dropped.
+/// Refuses a non-empty map of topic properties, which would otherwise be dropped.
 pub(super) fn refuse_properties(properties: &Value) -> Result<()> {
     match properties.as_object() {
-        Some(map) if !map.is_empty() => Err(HttpError::invalid(
-            "properties of topics and subscriptions are not supported",
-        )),
+        Some(map) if !map.is_empty() => {
+            Err(HttpError::invalid("properties of topics are not supported"))
+        }
         _ => Ok(()),
     }
 }

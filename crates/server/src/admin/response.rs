@@ -108,6 +108,10 @@ impl HttpError {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
+    pub(super) fn into_reason(self) -> String {
+        self.reason
+    }
+
     pub(super) fn into_response(self) -> Response {
         let mut response = json(serde_json::json!({ "reason": self.reason }));
         *response.status_mut() = self.status;

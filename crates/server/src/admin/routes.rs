@@ -9,9 +9,9 @@ use super::access::Access;
 use super::context::Context;
 use super::handlers::policies::Scope;
 use super::handlers::{
-    backup, cluster, delete, explain, health, messages, metrics, namespaces, overview, partitions,
-    permissions, policies, properties, rates, reports, schemas, stats, subscriptions, tenants,
-    topics, trace,
+    backup, cluster, compaction, delete, explain, health, messages, metrics, namespaces, overview,
+    partitions, permissions, policies, properties, rates, reports, schemas, stats,
+    subscription_properties, subscriptions, tenants, topics, trace,
 };
 use super::response::HttpError;
 use super::route::{Handler, Route, Unsupported, on};
@@ -210,6 +210,9 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
         ["createMissedPartitions"] => route.post(on(any, partitions::create_missed)),
         ["terminate", "partitions"] => route.post(on(any, partitions::terminate)).untimed(),
         ["truncate"] => route.delete(on(any, subscriptions::truncate)),
+        ["compaction"] => route
+            .get(on(any, compaction::status))
+            .put(on(any, compaction::start)),
         ["lastMessageId"] => route.get(on(single, messages::last_id)),
         ["messageid", time] => route.get(on(single, move |it| messages::id_at(it, time))),
         ["examinemessage"] => route.get(on(single, messages::examine)),
@@ -233,7 +236,7 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
         ["subscription", name] => {
             let sub = move |cx| async move { Subscription::resolve(any(cx).await?, name).await };
             route
-                .put(on(sub, subscriptions::create))
+                .put(on(sub, subscription_properties::create_subscription))
                 .delete(on(sub, delete::subscription))
                 .refuse(REPLICATED)
         }
@@ -271,6 +274,9 @@ fn subscription<'a>(
             .post_or_put(on(sub, rates::set_subscription))
             .delete(on(sub, rates::unset_subscription))
             .refuse(IS_GLOBAL),
+        ["properties"] => route
+            .get(on(sub, subscription_properties::get))
+            .put(on(sub, subscription_properties::replace)),
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),

@@ -35,6 +35,7 @@ impl fmt::Display for Namespace<'_> {
 }
 
 /// A request that addresses a topic.
+#[derive(Clone)]
 pub(super) struct Topic<'a> {
     pub(super) cx: &'a Context,
     pub(super) path: TopicPath,
@@ -193,6 +194,7 @@ impl<'a> Topic<'a> {
 }
 
 /// A request that addresses a subscription.
+#[derive(Clone)]
 pub(super) struct Subscription<'a> {
     pub(super) topic: Topic<'a>,
     pub(super) name: String,

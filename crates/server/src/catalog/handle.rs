@@ -190,6 +190,11 @@ impl Catalog {
         self.call(move |worker| worker.auto_partition(&topic, count))
     }
 
+    /// Returns the topics that have a compaction threshold, with that in bytes.
+    pub(crate) fn compaction_thresholds(&self) -> Pending<Vec<(String, u64)>> {
+        self.call(|worker| worker.policies.compaction_thresholds())
+    }
+
     pub(crate) fn partitioned_topics(&self) -> Pending<Vec<String>> {
         self.call(|worker| Ok(worker.partitions.topics().cloned().collect()))
     }

@@ -5,6 +5,7 @@
 //! disk. Other threads reach it through the [`Catalog`] handle.
 
 mod auto_creation;
+mod compaction;
 mod evolution;
 mod expiry;
 mod handle;

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
+use super::compaction::{self, THRESHOLD_POLICY};
 use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::inactivity::{
     INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
@@ -132,6 +133,22 @@ impl Policies {
     /// Returns the effective value of a policy that the catalog enforces.
     pub(super) fn of_topic<T: DeserializeOwned>(&self, topic: &TopicPath, name: &str) -> Option<T> {
         self.nearest(&scopes_of(topic), name)
+    }
+
+    /// Returns the topics that have a compaction threshold, with that.
+    pub(super) fn compaction_thresholds(&self) -> Result<Vec<(String, u64)>, Refusal> {
+        let is_set = |values: &Values| matches!(values.get(THRESHOLD_POLICY), Some(Some(_)));
+        if !self.scopes.values().any(is_set) {
+            return Ok(Vec::new());
+        }
+        let topics = self.shards.topics()?.into_iter();
+        let with_threshold = |it| self.compaction_threshold(&it).map(|bytes| (it.name, bytes));
+        Ok(topics.filter_map(with_threshold).collect())
+    }
+
+    fn compaction_threshold(&self, topic: &TopicPath) -> Option<u64> {
+        let bytes = self.of_topic(topic, THRESHOLD_POLICY);
+        bytes.filter(|&bytes| bytes > 0 && topic.persistent)
     }
 
     fn nearest<T: DeserializeOwned>(&self, scopes: &[&str], name: &str) -> Option<T> {
@@ -325,6 +342,9 @@ impl Policies {
         let mut changes = Vec::new();
         for (path, mut found) in self.shards.find(topics)? {
             let topic = found.id;
+            if self.compaction_threshold(path).is_some() {
+                changes.extend(compaction::keep_messages(&found).map(|it| (path, it)));
+            }
             let unpin =
                 BTreeSet::from_iter(found.pinned.extract_if(.., |key| self.unpins(path, key)));
             let mut policy = Box::new(self.effective_policy(path, &found)?);

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
+use super::compaction::{self, THRESHOLD_POLICY};
 use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::inactivity::{
     INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
@@ -106,6 +107,7 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
     field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
     PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery, normalize: None },
+    catalog_field(THRESHOLD_POLICY, |_| json!(0), compaction::normalize),
     catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize),
     catalog_field(AUTO_CREATION_POLICY, |_| Value::Null, AutoCreation::normalize),
     catalog_field(PUBLISH_RATE_POLICY, |_| json!(PublishRate::default()), PublishRate::normalize),

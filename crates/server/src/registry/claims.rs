@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use pelton_shard::broker::producer_number;
 
 use super::ids::Owner;
+use crate::properties::Properties;
 
 /// Every change copies one bucket.
 const BUCKETS: usize = 1_024;
@@ -25,6 +26,7 @@ pub(crate) struct Registration {
     name: String,
     owner: Option<Owner>,
     client: OnceLock<Attached>,
+    properties: OnceLock<Properties>,
     is_released: AtomicBool,
 }
 
@@ -63,6 +65,7 @@ impl Claims {
             name: name.to_owned(),
             owner,
             client: OnceLock::new(),
+            properties: OnceLock::new(),
             is_released: AtomicBool::new(false),
         });
         let bucket = Arc::clone(self.bucket(topic, name));
@@ -119,6 +122,10 @@ impl Registration {
         self.client.get()
     }
 
+    pub(crate) fn properties(&self) -> Option<&Properties> {
+        self.properties.get()
+    }
+
     pub(crate) fn is_released(&self) -> bool {
         self.is_released.load(Ordering::Acquire)
     }
@@ -136,6 +143,10 @@ impl Registration {
 impl Claim {
     pub(crate) fn name(&self) -> &str {
         self.registration.name()
+    }
+
+    pub(crate) fn set_properties(&self, properties: Properties) {
+        self.registration.properties.get_or_init(|| properties);
     }
 
     pub(crate) fn set_client(&self, client: Attached) {

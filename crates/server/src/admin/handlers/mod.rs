@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod cluster;
+pub(super) mod compaction;
 pub(super) mod delete;
 mod entry;
 pub(super) mod explain;
@@ -20,6 +21,7 @@ pub(super) mod rates;
 pub(super) mod reports;
 pub(super) mod schemas;
 pub(super) mod stats;
+pub(super) mod subscription_properties;
 pub(super) mod subscriptions;
 pub(super) mod tenants;
 pub(super) mod topics;

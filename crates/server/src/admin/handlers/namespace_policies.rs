@@ -10,9 +10,10 @@ use crate::catalog::{PolicyField, QUOTA_POLICY, Quotas, STRATEGY_POLICY, Setting
 use crate::topic::namespace_of;
 
 /// The keys of the document, and the policies that they stand for.
-const KEYS: [(&str, &str); 16] = [
+const KEYS: [(&str, &str); 17] = [
     ("autoTopicCreationOverride", "autoTopicCreation"),
     ("backlog_quota_map", QUOTA_POLICY),
+    ("compaction_threshold", "compactionThreshold"),
     ("deduplicationEnabled", "deduplicationEnabled"),
     ("delayed_delivery_policies", "delayedDelivery"),
     ("inactive_topic_policies", "inactiveTopicPolicies"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pelton_shard::broker::SkipTo;
+use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SkipTo};
 use pelton_wire::{Domain, TopicName};
 
 use super::{delete, namespace_policies, subscriptions, topics};
@@ -84,6 +84,7 @@ pub(in crate::admin) async fn clear_backlog(
     for_each_topic(cx, ns, async |topic| {
         let mut names = topic.find().await?.1.subscriptions;
         names.retain(|name| topic.path.persistent && only.is_none_or(|only| only == name));
+        names.retain(|name| name != COMPACTION_SUBSCRIPTION);
         subscriptions::skip_each(&topic, names, SkipTo::End).await
     })
     .await

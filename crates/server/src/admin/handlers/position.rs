@@ -3,9 +3,7 @@
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, SeekTo};
 use serde::Deserialize;
-use serde_json::Value;
 
-use crate::admin::request::refuse_properties;
 use crate::admin::response::{HttpError, Result};
 use crate::topic::TopicPath;
 
@@ -20,8 +18,6 @@ struct MessageId {
     batch_index: Option<i32>,
     #[serde(alias = "isExcluded")]
     excluded: Option<bool>,
-    #[serde(default)]
-    properties: Value,
 }
 
 /// Parses the message id of the last entry to expire.
@@ -56,7 +52,6 @@ pub(super) fn parse(body: &[u8], topic: &TopicPath) -> Result<SeekTo> {
             r#"expected "earliest", "latest" or {{"ledgerId":..,"entryId":..}}: {error}"#
         ))
     })?;
-    refuse_properties(&id.properties)?;
     let position = match (id.ledger_id, id.entry_id) {
         (-1, -1) => return Ok(InitialPosition::Earliest.into()),
         (i64::MAX, i64::MAX) => return Ok(InitialPosition::Latest.into()),

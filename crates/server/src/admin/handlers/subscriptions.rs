@@ -1,7 +1,9 @@
 //! Creates and pauses subscriptions, and moves their cursors.
 
 use pelton_shard::Ports;
-use pelton_shard::broker::{InitialPosition, Reply, Request, Resource, SeekTo, SkipTo, check_name};
+use pelton_shard::broker::{
+    COMPACTION_SUBSCRIPTION, InitialPosition, Reply, Request, Resource, SeekTo, SkipTo, check_name,
+};
 
 use super::{partitions, position};
 use crate::admin::context::{Context, call, receive, unexpected};
@@ -135,7 +137,9 @@ pub(in crate::admin) async fn expire_through(sub: Subscription<'_>) -> Result {
 
 pub(in crate::admin) async fn expire_all(topic: Topic<'_>, seconds: &str) -> Result {
     let to = older_than(topic.cx, seconds)?;
-    skip_each(&topic, topic.subscription_names().await?, to).await
+    let mut names = topic.subscription_names().await?;
+    names.remove(COMPACTION_SUBSCRIPTION);
+    skip_each(&topic, names, to).await
 }
 
 /// Clears every backlog. Refuses if a new subscription could still read messages afterwards, because

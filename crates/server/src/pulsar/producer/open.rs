@@ -10,6 +10,7 @@ use pelton_wire::commands::{self, AccessMode, ProducerSuccess};
 
 use super::send_error::ClientKind;
 use crate::error::Refusal;
+use crate::properties;
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
 use crate::registry::{Claim, ProducerKey, Registration};
@@ -44,6 +45,7 @@ impl Opening {
             cx.shared
                 .registry
                 .claim_producer(topic, &name, session.owner(key))?;
+        claim.set_properties(properties::decode("producer", command.metadata)?);
         let opening = Opening {
             request_id: command.request_id,
             key,

@@ -31,6 +31,7 @@ for shards in 1 2; do
   timeout 300 "$PYTHON" basics.py "$url"
   timeout 300 "$PYTHON" seeks.py "$url"
   timeout 300 "$PYTHON" admin.py "$url" "$admin"
+  timeout 300 "$PYTHON" compaction.py "$url" "$admin"
   "$PYTHON" restart.py "$url" before
   "$PYTHON" sequences.py "$url" "$admin" before
   ended

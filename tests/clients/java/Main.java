@@ -19,6 +19,8 @@ final class Main {
         scenarios.putAll(Messages.ALL);
         scenarios.putAll(Topics.ALL);
         scenarios.putAll(Network.ALL);
+        scenarios.putAll(Compaction.ALL);
+        scenarios.putAll(Labels.ALL);
         List<String> names = args.length > 3 ? List.of(args).subList(3, args.length) : List.copyOf(scenarios.keySet());
         // It needs a server with other flags, so it runs only if it is named.
         scenarios.put("named_listener", Network::namedListener);

@@ -13,6 +13,7 @@ mod producers;
 mod properties;
 mod quotas;
 mod schemas;
+mod subscription_properties;
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};

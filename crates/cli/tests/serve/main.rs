@@ -13,6 +13,7 @@ mod cases;
 mod chunks;
 mod client;
 mod commands;
+mod compaction;
 mod compat;
 mod conversion;
 mod cpus;

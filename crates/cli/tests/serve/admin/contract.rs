@@ -94,7 +94,7 @@ fn unsupported_parameters_are_refused_by_name() {
             "batchIndex",
         ),
         (
-            r#"PUT t/subscription/u {"ledgerId":-1,"entryId":-1,"properties":{"a":"b"}}"#,
+            r#"PUT t/subscription/u {"ledgerId":-1,"entryId":-1,"properties":{"a":1}}"#,
             "properties",
         ),
         (r#"PUT u {"a":1}"#, "properties"),

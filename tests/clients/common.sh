@@ -46,17 +46,19 @@ ended() { # it drained, and says that all it took is as durable as promised
 # A client sends 50,000 messages, and says so for each 1,000 receipts; after 5, 15, 25 and 35 of these lines the
 # server is killed and started again. The client then reads all, and fails if any is lost, doubled or out of
 # order: the topic knows what is sent again by its sequence.
-survive() { # COMMAND...: gets a URL, a topic and the number of messages
+survive() { # COMMAND...: gets a URL, a topic and the number of messages; `killed_shards` sets the shards
+  local shards=${killed_shards:-2}
   local topic=killed client said=$work/said port=$((20000 + RANDOM % 10000)) lines
   # Below the ports that the kernel hands out: nobody is given it while the server is dead.
   while (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do port=$((port + 1)); done
   local listen=127.0.0.1:$port
-  start 2 "$work/killed-data"
+  start "$shards" "$work/killed-data-$shards"
   local path=$admin/admin/v2/persistent/public/default/$topic
   curl -sSf -X PUT "$path"
   curl -sSf -X POST "$path/deduplicationEnabled" -d true
   # It reads once its input has ended: a kill while it reads would have messages come again.
-  touch "$said" "$work/killing"
+  : >"$said"
+  touch "$work/killing"
   while [[ -e $work/killing ]]; do sleep 0.1; done | "$@" "$url" "$topic" 50000 >"$said" &
   client=$!
   for lines in 5 15 25 35; do
@@ -66,7 +68,7 @@ survive() { # COMMAND...: gets a URL, a topic and the number of messages
     done
     kill -KILL "$server"
     wait "$server" 2>/dev/null || true
-    start 2 "$work/killed-data"
+    start "$shards" "$work/killed-data-$shards"
   done
   rm "$work/killing"
   wait "$client" || { tail -3 "$said"; exit 1; }

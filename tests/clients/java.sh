@@ -17,11 +17,14 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -su
   -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout "$work/key.pem" -out "$work/cert.pem" 2>"$work/openssl" ||
   { cat "$work/openssl" >&2; exit 1; }
 
-scenarios() { # SHARDS [SCENARIO...]
+client() { # [OPTION...] CLASS [ARGUMENT...]
   # The runs are too short for the optimizing compiler to pay off.
   timeout 300 java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp "$work/classes:$classpath" \
-    -Dorg.slf4j.simpleLogger.logFile="$work/client" -Dorg.slf4j.simpleLogger.defaultLogLevel=warn \
-    -Durls="$(sed -n 's/^ready: //p' "$work/out")" -Dcertificate="$work/cert.pem" -DouterPort="${port:-}" \
+    -Dorg.slf4j.simpleLogger.logFile="$work/client" -Dorg.slf4j.simpleLogger.defaultLogLevel=warn "$@"
+}
+
+scenarios() { # SHARDS [SCENARIO...]
+  client -Durls="$(sed -n 's/^ready: //p' "$work/out")" -Dcertificate="$work/cert.pem" -DouterPort="${port:-}" \
     Main "$url" "$admin" "$@" || { tail -n 60 "$work/client" "$work/err"; exit 1; }
 }
 
@@ -31,6 +34,8 @@ for shards in 1 2; do
     --listen-tls 127.0.0.1:0 --tls-cert "$work/cert.pem" --tls-key "$work/key.pem"
   scenarios "$shards"
   ended
+  echo "--- $shards shard(s), killed under load"
+  killed_shards=$shards survive client Survives
 done
 
 echo "--- a named listener, as an anonymous client"

@@ -7,7 +7,6 @@ use hyper::body::Bytes;
 use hyper::header::ACCEPT_ENCODING;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
 
 use super::path::Dialect;
 use super::response::{HttpError, Result};
@@ -121,16 +120,6 @@ fn decode(text: &str) -> Cow<'_, str> {
 pub(super) fn number(text: &str) -> Result<u64> {
     text.parse()
         .map_err(|_| HttpError::invalid(format!("{text:?} is not a non-negative integer")))
-}
-
-/// Refuses a non-empty map of topic properties, which would otherwise be dropped.
-pub(super) fn refuse_properties(properties: &Value) -> Result<()> {
-    match properties.as_object() {
-        Some(map) if !map.is_empty() => {
-            Err(HttpError::invalid("properties of topics are not supported"))
-        }
-        _ => Ok(()),
-    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use pelton_shard::broker::{FoundTopic, SubscriptionStats, Timestamps, TopicId, TopicStats};
+use pelton_shard::broker::{
+    COMPACTION_SUBSCRIPTION, FoundTopic, SubscriptionStats, Timestamps, TopicId, TopicStats,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -83,7 +85,9 @@ impl SubscriptionExpiry {
     }
 
     fn timeout_ns(&self, sub: &SubscriptionStats) -> Option<u64> {
-        (self.is_enabled() && is_unused(sub)).then_some((self.0 * 60e9) as u64)
+        // The compacted view never has a consumer.
+        let expires = is_unused(sub) && sub.name != COMPACTION_SUBSCRIPTION;
+        (self.is_enabled() && expires).then_some((self.0 * 60e9) as u64)
     }
 }
 

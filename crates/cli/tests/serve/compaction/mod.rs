@@ -292,6 +292,17 @@ fn truncation_and_deadlines_empty_the_view_without_dead_letters() {
 }
 
 #[test]
+fn the_view_does_not_expire_as_an_unused_subscription() {
+    let it = Fixture::start();
+    it.writer("t").send("a=1 a=2");
+    it.compact("t");
+    it.update("PUT", "t/subscription/unused", "");
+    it.update("POST", "t/subscriptionExpirationTime", "0.001");
+    wait_until(|| it.get("t/subscriptions") == json!(["__compaction"]));
+    assert_eq!(it.view("t"), ["a=2"]);
+}
+
+#[test]
 fn messages_of_the_library_are_compacted() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::builder(dir.path()).shards(2).open().unwrap();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pelton_shard::log;
 use pelton_wire::KeyValue;
 
 use crate::error::Refusal;
@@ -30,14 +31,13 @@ pub(crate) fn collect(
     Ok(all)
 }
 
-/// Like [`collect`], from a command. Bytes that are not UTF-8 are replaced.
-pub(crate) fn decode<'a>(
-    owner: &str,
-    pairs: impl IntoIterator<Item = KeyValue<'a>>,
-) -> Result<Properties, Refusal> {
+/// Like [`collect`], from a command. Bytes that are not UTF-8 are replaced. Properties that exceed a limit
+/// are ignored, so that the client is served as it is by releases without properties.
+pub(crate) fn decode<'a>(owner: &str, pairs: impl IntoIterator<Item = KeyValue<'a>>) -> Properties {
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
-    collect(
-        owner,
-        pairs.into_iter().map(|it| (text(it.key), text(it.value))),
-    )
+    let pairs = pairs.into_iter().map(|it| (text(it.key), text(it.value)));
+    collect(owner, pairs).unwrap_or_else(|Refusal { text, .. }| {
+        log!(WARN, "properties_ignored", "{text}; this one's are ignored");
+        Properties::new()
+    })
 }

@@ -80,20 +80,20 @@ fn statistics_show_the_properties_of_clients() {
 }
 
 #[test]
+fn a_client_with_too_many_properties_is_served_without_them() {
+    let (it, too_large) = (Fixture::start(), "x".repeat(16 << 10));
+    let _client = subscribe(&it, &pair("k", &too_large), &pair("k", &too_large)).unwrap();
+    assert_eq!(it.get("t/subscription/s/properties"), json!({}));
+    let stats = it.get("t/stats");
+    assert_eq!(
+        stats["subscriptions"]["s"]["consumers"][0]["metadata"],
+        json!({})
+    );
+}
+
+#[test]
 fn invalid_properties_are_refused_and_change_nothing() {
-    let it = Fixture::start();
-    let (largest, too_large) = ("x".repeat((16 << 10) - 1), "x".repeat(16 << 10));
-    let large = pair("k", &too_large);
-    for (own, shared, owner) in [
-        (&large[..], &[][..], "consumer"),
-        (&[], &large, "subscription"),
-    ] {
-        let why = subscribe(&it, own, shared).err().unwrap();
-        assert!(
-            why.contains(&format!("a {owner} can have at most")),
-            "{why}"
-        );
-    }
+    let (it, largest) = (Fixture::start(), "x".repeat((16 << 10) - 1));
     subscribe(&it, &[], &pair("k", &largest)).unwrap();
     let many = serde_json::Map::from_iter((0..129).map(|n| (n.to_string(), json!(""))));
     for body in [json!({ "a": 1 }), json!([]), json!(many)] {

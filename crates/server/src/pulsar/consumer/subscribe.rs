@@ -82,7 +82,7 @@ impl Opening {
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
         let (claim, other) =
             registry.claim_consumer(&path.name, command.subscription, session.owner(key))?;
-        claim.set_properties(properties::decode("consumer", command.metadata)?);
+        claim.set_properties(properties::decode("consumer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,
             key,
@@ -96,7 +96,7 @@ impl Opening {
             priority_level: command.priority_level(),
             key_shared: key_shared(command)?,
             read_compacted: command.read_compacted(),
-            properties: properties::decode("subscription", command.subscription_properties)?,
+            properties: properties::decode("subscription", command.subscription_properties),
         };
         Ok((opening, other))
     }

@@ -45,7 +45,7 @@ impl Opening {
             cx.shared
                 .registry
                 .claim_producer(topic, &name, session.owner(key))?;
-        claim.set_properties(properties::decode("producer", command.metadata)?);
+        claim.set_properties(properties::decode("producer", command.metadata));
         let opening = Opening {
             request_id: command.request_id,
             key,

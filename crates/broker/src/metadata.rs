@@ -11,13 +11,12 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    CopyHead, Effect, InitialPosition, Letter, MetaOp, OpenProducer, Options, Policy, Request,
-    RequestId, RestoreError, Subscribe, SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
+    CopyHead, Effect, InitialPosition, Letter, MetaOp, NEXT_KEY_PREFIX, OpenProducer, Options,
+    Policy, Request, RequestId, RestoreError, Subscribe, SubscriptionProperties, TOPIC_PREFIX,
+    TopicId, TopicRecord,
 };
 use crate::ids::SubId;
 
-/// The prefix of the records that hold each shard's next durable key.
-pub(crate) const NEXT_KEY_PREFIX: &str = "next-key/";
 pub(crate) const DISPATCH_RATE_KEY: &str = "dispatch-rate";
 /// Stands in for the topic name in changes to the engine itself.
 pub(crate) const ENGINE_NAME: &str = "";

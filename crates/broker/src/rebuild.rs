@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, FoundTopic, KeptTopic, SubKey, TopicKey};
 
-use crate::api::{SubscriptionRecord, TOPIC_PREFIX, TopicRecord};
-use crate::metadata::{DISPATCH_RATE_KEY, KEY_BITS, KEY_MASK, NEXT_KEY_PREFIX};
+use crate::api::{NEXT_KEY_PREFIX, SubscriptionRecord, TOPIC_PREFIX, TopicRecord};
+use crate::metadata::{DISPATCH_RATE_KEY, KEY_BITS, KEY_MASK};
 
 /// Keys to skip, because some may have been issued that no log shows.
 const KEY_MARGIN: u64 = 1 << 20;

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`repair`] | replaces the damaged files of a data directory |
 //! | [`inspect`], [`limits`] | read-only verification of a data directory; machine baselines |
+//! | [`cluster`] | the interface between a cluster and the programs on its nodes |
 //! | [`exposition`] | the Prometheus series that the library and the server share |
 //! | `lifecycle` | opens an engine, runs its shards and shuts them down |
 //! | `backup` | copies the directory of a running engine |
@@ -24,6 +25,7 @@
 //! | [`port`], [`names`], `error` | types shared with other threads; the spellings of topic names |
 #![forbid(unsafe_code)]
 
+pub mod cluster;
 pub mod exposition;
 pub mod inspect;
 pub mod limits;
@@ -50,6 +52,7 @@ mod tests;
 pub use backend::layout::{SERVER_FILE, SERVER_MARK};
 pub use backend::simulated::World;
 pub use backup::{BackupError, BackupReport, Backups};
+pub use cluster::host_name;
 pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
@@ -58,6 +61,7 @@ pub use lifecycle::driver::Driver;
 pub use lifecycle::options::{EngineOptions, auto_shards, default_shards};
 pub use lifecycle::runtime::{DROP_DEADLINE, Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
+pub use lifecycle::split::Split;
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
 pub use port::*;

@@ -144,7 +144,7 @@ impl Shard {
         }
     }
 
-    /// Runs one turn. Never blocks.
+    /// Runs one turn. Blocks only in a cluster, while the shard has no lease.
     pub(crate) fn turn(&mut self) -> Work {
         let now = self.begin_turn();
         let credit = self.inbox.credit();

@@ -11,6 +11,9 @@ use super::{Policy, SubscriptionProperties};
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
 
+/// Prefix of the keys that hold each shard's next durable key in decimal; its index follows.
+pub const NEXT_KEY_PREFIX: &str = "next-key/";
+
 /// The JSON names of the policy's fields that can remove unacked entries.
 const DISCARDING_FIELDS: [&str; 4] = [
     "messageTTL",
@@ -144,7 +147,9 @@ impl TopicRecord {
         !self.name.contains("://")
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// Encodes the record.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("a record of strings and numbers is always JSON")
     }
 

@@ -11,6 +11,10 @@ use crate::backend::layout::Records;
 /// Followed by the index of the shard; the value is the sequence as decimal text.
 const PREFIX: &str = "reached/";
 
+pub(crate) fn is_mark(key: &str) -> bool {
+    key.starts_with(PREFIX)
+}
+
 /// Returns each shard's mark, or 0 if none is stored.
 pub(crate) fn load(records: &Records, shards: usize) -> Vec<u64> {
     let mut marks = vec![0; shards];

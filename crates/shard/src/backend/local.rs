@@ -626,7 +626,7 @@ mod tests {
         }
         let mut done = Vec::from_iter(done.into_iter().map(|done| match done {
             BackendDone::Disk(done) => done,
-            BackendDone::Meta(done) => panic!("{done:?}"),
+            other => panic!("{other:?}"),
         }));
         done.sort_by_key(|done| done.id);
         done

@@ -7,6 +7,7 @@ pub(crate) mod layout;
 pub(crate) mod local;
 mod open_packs;
 pub(crate) mod recovery;
+pub(crate) mod replicated;
 pub(crate) mod simulated;
 
 use std::collections::VecDeque;
@@ -14,12 +15,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pelton_broker::storage::{DiskDone, DiskOp, SegmentId};
-use pelton_broker::{MetaDone, MetaOp};
+use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counters, ShardMetrics};
 use pelton_sys::{Disk, Kv};
 
 use crate::backend::gate::{Gate, Held};
 use crate::backend::local::LocalDisk;
+use crate::backend::replicated::ReplicatedDisk;
 use crate::backend::simulated::World;
 use crate::port::{BackupStep, Overwritten};
 
@@ -36,6 +38,7 @@ pub(crate) enum Device {
     /// No disk. Metadata writes succeed immediately and store nothing.
     Memory,
     Local(Box<LocalDisk>),
+    Replicated(Box<ReplicatedDisk>),
     Simulated(World),
 }
 
@@ -44,6 +47,11 @@ pub(crate) enum Device {
 pub(crate) enum BackendDone {
     Disk(DiskDone),
     Meta(MetaDone),
+    /// Another engine has answered [`Backend::send_letter`].
+    Letter {
+        token: u64,
+        stored: Result<(), String>,
+    },
 }
 
 /// The kinds of operations in flight, for the idle strategy.
@@ -72,6 +80,7 @@ impl Backend {
         };
         let done = match &mut self.device {
             Device::Local(disk) => disk.submit(op, now_ns, &mut metrics.counters),
+            Device::Replicated(disk) => return disk.submit(op, now_ns, metrics),
             Device::Simulated(world) => world.submit(op),
             Device::Memory => {
                 debug_assert!(false, "disk operation from an in-memory log: {op:?}");
@@ -90,6 +99,7 @@ impl Backend {
         };
         match &mut self.device {
             Device::Local(disk) => disk.submit_meta(op, now_ns),
+            Device::Replicated(disk) => disk.submit_meta(op, now_ns),
             Device::Simulated(world) => world.begin_meta(op),
             Device::Memory => self.completions.push_back(BackendDone::Meta(MetaDone {
                 token: op.token,
@@ -98,11 +108,21 @@ impl Backend {
         }
     }
 
+    /// Sends a dead letter to the engine that has its topic, or returns it if that is this one.
+    #[cold]
+    pub(crate) fn send_letter(&mut self, token: u64, letter: Box<Letter>) -> Option<Box<Letter>> {
+        match &mut self.device {
+            Device::Replicated(disk) => disk.send_letter(token, letter),
+            _ => Some(letter),
+        }
+    }
+
     /// Collects finished operations for [`Backend::next_completion`].
     #[inline]
     pub(crate) fn reap(&mut self, now_ns: u64, metrics: &mut ShardMetrics) {
         match &mut self.device {
             Device::Local(disk) => disk.reap(now_ns, metrics, &mut self.completions),
+            Device::Replicated(disk) => disk.reap(now_ns, metrics, &mut self.completions),
             Device::Simulated(world) => world.reap(&mut self.completions),
             Device::Memory => {}
         }
@@ -127,6 +147,7 @@ impl Backend {
         match &completion {
             BackendDone::Disk(done) => self.gate.complete(done.id),
             BackendDone::Meta(_) => self.gate.complete_meta(),
+            BackendDone::Letter { .. } => {}
         }
         Some(completion)
     }
@@ -179,6 +200,7 @@ impl Backend {
         !self.completions.is_empty()
             || match &mut self.device {
                 Device::Local(disk) => disk.has_work(),
+                Device::Replicated(disk) => disk.has_work(),
                 Device::Simulated(world) => world.is_due(),
                 Device::Memory => false,
             }
@@ -256,6 +278,9 @@ impl Backend {
     ) -> usize {
         match &mut self.device {
             Device::Local(disk) => disk.shutdown(grace, now_ns, metrics, &mut self.completions),
+            Device::Replicated(disk) => {
+                disk.shutdown(grace, now_ns, metrics, &mut self.completions)
+            }
             Device::Simulated(world) => {
                 world.finish(&mut self.completions);
                 0

@@ -7,4 +7,5 @@ pub(crate) mod plan;
 pub(crate) mod runtime;
 mod shrink;
 pub(crate) mod spawn;
+pub(crate) mod split;
 pub(crate) mod start;

@@ -13,6 +13,7 @@ use crate::backend::layout::count_shards;
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
 use crate::lifecycle::budget::{MemoryOptions, Sizing};
+use crate::port::Replica;
 use crate::port::memory::Budget;
 use crate::trace::StallTraces;
 
@@ -21,6 +22,8 @@ use crate::trace::StallTraces;
 pub struct EngineOptions {
     /// The data directory; `None` for an in-memory engine.
     pub dir: Option<PathBuf>,
+    /// Replicated storage in place of `dir`, for one shard. See [`Self::check_replicated`].
+    pub replica: Option<Replica>,
     /// Number of shards, 1 to [`SHARDS_MAX`].
     pub shards: usize,
     /// The disk driver.
@@ -61,6 +64,7 @@ impl Default for EngineOptions {
     fn default() -> EngineOptions {
         EngineOptions {
             dir: None,
+            replica: None,
             shards: 1,
             disk: DiskChoice::Auto,
             idle: Idle::default(),
@@ -98,19 +102,45 @@ pub fn default_shards(dir: Option<&Path>) -> usize {
 }
 
 impl EngineOptions {
+    pub(super) fn is_durable(&self) -> bool {
+        self.dir.is_some() || self.replica.is_some()
+    }
+
+    /// Checks the options of an engine that will be opened once it has a replica.
+    ///
+    /// # Errors
+    /// Those that opening would return for them.
+    pub fn check_replicated(&self) -> Result<(), OpenError> {
+        if self.shards != 1 || self.dir.is_some() {
+            let text = "a replicated engine has 1 shard and no data directory";
+            return Err(OpenError::Options(text.to_owned()));
+        }
+        self.validate()?;
+        self.size_memory(true, memory_limit()).map(drop)
+    }
+
     /// Fits `log` to the memory limit, and returns the budget of each shard. The options must be
     /// valid. A simulation does not depend on the host's cgroup.
     pub(super) fn apply_memory_limit(&mut self, is_simulated: bool) -> Result<Budget, OpenError> {
+        let cgroup_limit = memory_limit().filter(|_| !is_simulated);
+        let (budget, log) = self.size_memory(is_simulated || self.is_durable(), cgroup_limit)?;
+        self.log = log;
+        Ok(budget)
+    }
+
+    fn size_memory(
+        &self,
+        has_disk: bool,
+        cgroup_limit: Option<u64>,
+    ) -> Result<(Budget, LogOptions), OpenError> {
         let sizing = Sizing {
             memory: self.memory,
             log: &self.log,
             shards: self.shards as u64,
-            has_disk: is_simulated || self.dir.is_some(),
-            cgroup_limit: memory_limit().filter(|_| !is_simulated),
+            has_disk,
+            cgroup_limit,
         };
-        let (budget, log) = sizing.resolve().map_err(OpenError::Options)?;
-        self.log = log;
-        Ok(budget)
+        sizing.resolve().map_err(OpenError::Options)
     }
 
     pub(super) fn validate(&self) -> Result<(), OpenError> {

@@ -23,7 +23,7 @@ use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::mesh::connect;
 use crate::placement::routes::Routes;
 use crate::port::memory::Budget;
-use crate::port::{FailureKind, ShardHandle, Shared};
+use crate::port::{FailureKind, ShardHandle, Shared, Table};
 use crate::trace::StallWriter;
 use crate::turn::Links;
 
@@ -85,12 +85,13 @@ impl Plan {
             .as_ref()
             .map(start_writer)
             .transpose()?;
-        let (resources, all_records) = match &options.dir {
-            None => (
+        let (resources, all_records) = match (&options.dir, &options.replica) {
+            (None, Some(replica)) => (Resources::default(), replica.volume.records(Table::Engine)),
+            (None, None) => (
                 Resources::default(),
                 world.map_or_else(Vec::new, World::records),
             ),
-            Some(dir) => Resources::open(dir, &options)?,
+            (Some(dir), _) => Resources::open(dir, &options)?,
         };
         let high_water = high_water::load(&all_records, options.shards);
         let (routes, records) = partition_records(all_records, options.shards)?;
@@ -171,7 +172,7 @@ impl Plan {
 
     pub(crate) fn into_runtime(self, exits: Vec<ExitWatch>, executor: Executor) -> Runtime {
         let info = EngineInfo {
-            durable: self.is_simulated || self.options.dir.is_some(),
+            durable: self.is_simulated || self.options.is_durable(),
             dir: self.options.dir,
             disk: self.resources.disk_plan().map(|plan| plan.report().clone()),
             cpus: self.resources.cpus().to_vec(),

@@ -65,7 +65,13 @@ pub(super) fn shrink(
         drop(resources);
         let (runtime, mut driver) = open(wide.clone())?;
         has_opened = true;
-        let (moved, failure) = move_all(&surplus, asked, &runtime, &mut driver);
+        // The shard that would own the topic if it were new.
+        let routes = Routes::new(asked as u32, BTreeMap::new());
+        let (home, reason) = (
+            |topic: &str| routes.shard_of(topic),
+            "its shard is being removed",
+        );
+        let (moved, failure) = move_all(&surplus, home, reason, &runtime, &mut driver);
         match &mut driver {
             Some(driver) => drop(driver.shutdown(SHUTDOWN_WAIT)),
             None => drop(runtime.shutdown(SHUTDOWN_WAIT, false)),
@@ -90,21 +96,20 @@ fn topics_beyond(records: &Records, shards: usize) -> Result<Vec<String>, OpenEr
     Ok(names)
 }
 
-/// Moves each topic to the shard that would own it if it were new. Returns how many moved, and why
-/// the first of the others did not.
-fn move_all(
+/// Moves each topic to its `home`. Returns how many moved, and why the first of the others did not.
+pub(super) fn move_all(
     topics: &[String],
-    shards: usize,
+    home: impl Fn(&str) -> u32,
+    reason: &str,
     runtime: &Runtime,
     driver: &mut Option<Driver>,
 ) -> (usize, Option<String>) {
-    let routes = Routes::new(shards as u32, BTreeMap::new());
     for (moved, topic) in topics.iter().enumerate() {
         let (to, from) = reply();
         let request = Control::Move(MoveTopic {
             topic: topic.clone(),
-            to: routes.shard_of(topic),
-            reason: "its shard is being removed".to_owned(),
+            to: home(topic),
+            reason: reason.to_owned(),
             reply: to,
         });
         // A request that is not accepted is dropped, which ends the wait.

@@ -18,6 +18,7 @@ use crate::backend::layout::{
 };
 use crate::backend::local::LocalDisk;
 use crate::backend::recovery::{open_segments, recover, report_recovery};
+use crate::backend::replicated::{self, ReplicatedDisk};
 use crate::backend::simulated::World;
 use crate::backend::{Backend, Device, high_water};
 use crate::error::OpenError;
@@ -178,6 +179,14 @@ impl ShardConfig {
         self.pin_thread();
         let poller = self.create_poller()?;
         let log_options = self.options.log.clone();
+        if let Some(replica) = self.options.replica.take() {
+            let recovered = replicated::recover(&replica, log_options)?;
+            self.report(Path::new(""), &recovered.report);
+            let broker = self.restore_broker(recovered)?;
+            let monitor = Arc::clone(&self.links.shared.monitor);
+            let disk = ReplicatedDisk::new(replica, monitor, poller.notifier());
+            return Ok(self.assemble(poller, broker, Device::Replicated(Box::new(disk))));
+        }
         let Some(data) = &resources.data_dir else {
             let broker = self.create_broker(Log::in_memory(log_options), false);
             return Ok(self.assemble(poller, broker, Device::Memory));

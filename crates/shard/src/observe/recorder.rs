@@ -239,6 +239,7 @@ impl FlightRecorder {
         let id = match done {
             BackendDone::Disk(done) => OperationId::Disk(done.id),
             BackendDone::Meta(done) => OperationId::Meta(done.token),
+            BackendDone::Letter { .. } => return,
         };
         let index = self.in_flight.iter().position(|it| it.id == id);
         let Some(operation) = index.and_then(|index| self.in_flight.remove(index)) else {

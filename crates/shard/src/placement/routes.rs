@@ -228,8 +228,9 @@ impl MovedTopics {
     }
 }
 
-/// FNV-1a with a final mix, because its low bits correlate with the last byte.
-fn hash(name: &str) -> u64 {
+/// FNV-1a with a final mix, because its low bits correlate with the last byte. A cluster
+/// finds its topics by this hash, so it must never change.
+pub(crate) fn hash(name: &str) -> u64 {
     let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });

@@ -149,6 +149,11 @@ impl ProducerSignal {
         self.progress.ring();
     }
 
+    /// Makes every send fail from now on.
+    pub fn close(&self) {
+        self.set(ProducerState::Closed, None);
+    }
+
     /// Sets the state and wakes waiters. From `Terminated` on, the state only advances.
     pub(crate) fn set(&self, state: ProducerState, reason: Option<&str>) {
         if let Some(text) = reason {

@@ -184,8 +184,10 @@ impl Shard {
                 self.backend.submit_meta(op, now.mono_ns);
             }
             Effect::DeadLetter { token, letter } => {
-                let owner = self.routes.shard_of(&letter.topic);
-                self.outbox.send_dead_letter(owner, token, letter);
+                if let Some(letter) = self.backend.send_letter(token, letter) {
+                    let owner = self.routes.shard_of(&letter.topic);
+                    self.outbox.send_dead_letter(owner, token, letter);
+                }
             }
             Effect::Limit { to, message } => self.outbox.send(to, PeerMessage::Limit(message)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),

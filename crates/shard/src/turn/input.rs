@@ -80,6 +80,9 @@ impl Shard {
                 Event::Disk(done)
             }
             BackendDone::Meta(done) => Event::Meta(done),
+            BackendDone::Letter { token, stored } => {
+                return self.on_letter_reply(token, stored, now);
+            }
         };
         let _ = self.broker.handle(event, now);
         while let Some((topic, segment, offset)) = self.broker.poll_damage() {
@@ -231,16 +234,22 @@ impl Shard {
                 let _ = self.broker.handle(Event::Limit { from, message }, now);
             }
             PeerMessage::DeadLetterReply { token, stored } => {
-                if let Err(error) = &stored {
-                    self.shared.monitor.report(
-                        FailureKind::DeadLetterFailed,
-                        format_args!("failed to store a dead letter: {error}"),
-                    );
-                }
-                let event = Event::DeadLettered { token, stored };
-                let _ = self.broker.handle(event, now);
+                self.on_letter_reply(token, stored, now)
             }
         }
+    }
+
+    #[cold]
+    fn on_letter_reply(&mut self, token: u64, stored: Result<(), String>, now: Now) {
+        if let Err(error) = &stored {
+            self.shared.monitor.report(
+                FailureKind::DeadLetterFailed,
+                format_args!("failed to store a dead letter: {error}"),
+            );
+        }
+        let _ = self
+            .broker
+            .handle(Event::DeadLettered { token, stored }, now);
     }
 
     /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.

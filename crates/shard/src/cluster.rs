@@ -1,0 +1,182 @@
+//! The interface between a cluster and the program on each of its nodes.
+//!
+//! It is declared here so that the server and the library need not depend on the crate that
+//! implements it, with its NATS and S3 clients.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use pelton_sys::KvWrite;
+use serde::{Deserialize, Serialize};
+
+use crate::names;
+use crate::placement::routes::hash;
+use crate::port::{Done, ReplyFrom, ShardLoad, Volume, partition};
+
+/// Returns the logical shard of a topic. The partitions of a topic share it, so that an operation on
+/// all of them is one owner's.
+#[must_use]
+pub fn logical_shard(topic: &str, shards: u32) -> u32 {
+    let mut parent = names::short(topic);
+    while let Some((outer, _)) = partition::parse(parent) {
+        parent = outer;
+    }
+    (hash(parent) % u64::from(shards)) as u32
+}
+
+/// Returns the name of this machine.
+#[must_use]
+pub fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    match name.trim() {
+        "" => "localhost".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// The records that all nodes share, each with its revision. A removed record is empty.
+pub type SharedRecords = BTreeMap<String, (Vec<u8>, u64)>;
+
+/// A node's view of its cluster. No method blocks.
+pub trait Cluster: Debug + Send + Sync {
+    /// Returns the number of logical shards, which never changes.
+    fn shards(&self) -> u32;
+
+    /// Returns the state of all nodes and logical shards.
+    fn status(&self) -> Status;
+
+    /// Returns the state of one logical shard.
+    fn shard_status(&self, shard: u32) -> ShardStatus;
+
+    /// Passes a request to [`Host::answer`] on the owner of a logical shard.
+    fn call(&self, shard: u32, request: Vec<u8>, done: Done<Result<Vec<u8>, String>>);
+
+    /// Returns this node's copy of the shared records.
+    fn records(&self) -> SharedRecords;
+
+    /// Brings that copy up to date.
+    fn refresh_records(&self) -> ReplyFrom<Result<(), String>>;
+
+    /// Changes a record if it still has `revision`, which is 0 for a new one. Returns the new revision
+    /// once this node's copy has it.
+    fn write_record(&self, write: KvWrite, revision: u64) -> ReplyFrom<Result<u64, String>>;
+}
+
+/// Runs the logical shards that a node owns.
+pub trait Host: Debug + Send + Sync {
+    /// Opens an engine on the volume. Blocks.
+    ///
+    /// # Errors
+    /// Describes why it does not run.
+    fn start(&self, shard: u32, volume: Arc<dyn Volume>) -> Result<Endpoints, String>;
+
+    /// Drops the shard's clients at once, because it has another owner. [`Host::stop`] follows.
+    fn abort(&self, shard: u32);
+
+    /// Stores what the shard has accepted and closes it. Blocks.
+    fn stop(&self, shard: u32);
+
+    /// Returns false if the engine has stopped by itself. The shard is then given up.
+    fn is_running(&self, shard: u32) -> bool;
+
+    /// Samples the shard's load since the previous call.
+    fn load(&self, shard: u32) -> Option<ReplyFrom<ShardLoad>>;
+
+    /// Answers [`Cluster::call`].
+    fn answer(&self, shard: u32, request: Vec<u8>) -> ReplyFrom<Vec<u8>>;
+
+    /// Called after [`Cluster::records`] has changed.
+    fn on_records_changed(&self);
+}
+
+/// The addresses of a node or of a logical shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoints {
+    /// For Pulsar clients.
+    pub url: Option<String>,
+    /// The same with TLS.
+    pub tls_url: Option<String>,
+    /// The node's admin API.
+    pub admin_url: Option<String>,
+}
+
+/// A cluster as one of its nodes sees it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Status {
+    /// The name of the cluster.
+    pub name: String,
+    /// The node that reports.
+    pub node: String,
+    /// False while that node cannot renew its lease. Its shards are then paused, and its view is old.
+    pub has_lease: bool,
+    /// Oldest first.
+    pub nodes: Vec<NodeStatus>,
+    /// By number.
+    pub shards: Vec<ShardStatus>,
+}
+
+/// One node of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeStatus {
+    /// Its name.
+    pub name: String,
+    /// Its addresses.
+    #[serde(flatten)]
+    pub endpoints: Endpoints,
+    /// Whether it renews its lease.
+    pub is_live: bool,
+    /// Whether it is handing its shards over.
+    pub is_draining: bool,
+    /// The load of its shards, in percent of one CPU.
+    pub load: f64,
+}
+
+/// One logical shard of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShardStatus {
+    /// Its number.
+    pub shard: u32,
+    /// The name of the node that it is assigned to.
+    pub owner: Option<String>,
+    /// Whether that is the node that reports.
+    pub is_local: bool,
+    /// Whether the owner is live and has recovered the shard.
+    pub is_serving: bool,
+    /// Its addresses while it is serving.
+    #[serde(flatten)]
+    pub endpoints: Endpoints,
+    /// The number of times that a node has taken it.
+    pub epoch: u64,
+    /// The last sequence of its log that the owner has reported.
+    pub sequence: u64,
+    /// The age of the write that is waiting for a quorum, or 0.
+    pub replication_lag_ms: u64,
+    /// Why its last start failed, or its last owner gave it up.
+    pub error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_spellings_and_partitions_of_a_topic_have_one_logical_shard() {
+        for name in [
+            "public/default/orders",
+            "persistent://public/default/orders",
+            "orders-partition-7",
+            "persistent://public/default/orders-partition-0",
+        ] {
+            assert_eq!(logical_shard(name, 1_000), logical_shard("orders", 1_000));
+        }
+    }
+
+    /// Existing clusters would lose their topics if these changed.
+    #[test]
+    fn the_placement_of_topics_is_fixed() {
+        let shards =
+            ["orders", "a/b/c", "non-persistent://a/b/c"].map(|it| logical_shard(it, 1_000));
+        assert_eq!(shards, [888, 651, 626]);
+    }
+}

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 17] = [
+const ALLOWED: [(&str, &[&str]); 18] = [
     (
         "pelton-cli",
         &[
@@ -17,6 +17,7 @@ const ALLOWED: [(&str, &[&str]); 17] = [
             "pelton-shard",
             "pelton-load",
             "pelton-client",
+            "pelton-cluster",
             "pelton-codec",
             "pelton-balance",
             "pelton-wire",
@@ -33,7 +34,16 @@ const ALLOWED: [(&str, &[&str]); 17] = [
         ],
     ),
     ("pelton-client", &["pelton-sys", "pelton-wire"]),
-    ("pelton", &["pelton-server", "pelton-shard", "pelton-codec"]),
+    (
+        "pelton",
+        &[
+            "pelton-server",
+            "pelton-cluster",
+            "pelton-shard",
+            "pelton-codec",
+        ],
+    ),
+    ("pelton-cluster", &["pelton-shard"]),
     (
         "pelton-server",
         &[

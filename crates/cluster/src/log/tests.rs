@@ -1,0 +1,274 @@
+//! Rival owners of one log, and the stored format.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join;
+use tokio::time;
+
+use super::simulated::SimulatedStream;
+use super::{Log, Part, Record};
+use crate::error::{Error, Result};
+
+const SEEDS: u64 = 2_000;
+/// Entries in a segment. Two segments are kept.
+const SEGMENT_ENTRIES: u64 = 4;
+
+fn run<T>(future: impl Future<Output = T>) -> T {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap()
+        .block_on(future)
+}
+
+/// An owner that appends numbered entries, each to a segment and to a table.
+struct Owner {
+    log: Log<SimulatedStream>,
+    epoch: u64,
+    /// The epoch that wrote each entry, as the table has it.
+    entries: Vec<u64>,
+}
+
+impl Owner {
+    /// Also checks that the writes of the kept segments agree with the table.
+    async fn open(stream: &SimulatedStream, epoch: u64) -> Result<Owner> {
+        let mut written = BTreeMap::new();
+        let replay = |record: &Record| {
+            if let Record::Write { offset, data, .. } = record {
+                written.insert(*offset, data.clone());
+            }
+            Ok(())
+        };
+        let log = Log::open(stream.clone(), epoch, 0, replay).await?;
+        let manifest = log.manifest().borrow().clone();
+        let table = manifest.tables.get(&0).cloned().unwrap_or_default();
+        for (number, value) in (0..).zip(table.values()) {
+            if manifest.segments.contains_key(&(number / SEGMENT_ENTRIES))
+                && written.get(&number) != Some(value)
+            {
+                return Err(Error::Damaged(format!(
+                    "entry {number} is not in its segment"
+                )));
+            }
+        }
+        let entries = table.values().map(|it| it[0].into()).collect();
+        Ok(Owner {
+            log,
+            epoch,
+            entries,
+        })
+    }
+
+    async fn append(&mut self, bytes: usize) -> Result<()> {
+        let number = self.entries.len() as u64;
+        let (file, data) = (
+            number / SEGMENT_ENTRIES,
+            Bytes::from(vec![self.epoch as u8; bytes]),
+        );
+        let mut records = Vec::new();
+        if number.is_multiple_of(SEGMENT_ENTRIES) {
+            records.push(Record::Create {
+                file,
+                bytes: 0,
+                header: Bytes::new(),
+            });
+            records.extend(file.checked_sub(2).map(|file| Record::Remove { file }));
+        }
+        let writes = vec![(format!("{number:04}"), Some(data.clone()))];
+        records.push(Record::Write {
+            file,
+            offset: number,
+            bytes: 0,
+            data,
+        });
+        records.push(Record::Table { table: 0, writes });
+        self.log.append(&records).await?;
+        self.entries.push(self.epoch);
+        Ok(())
+    }
+}
+
+/// What a run has exercised.
+#[derive(Debug, Default)]
+struct Coverage {
+    acknowledged: usize,
+    fenced: usize,
+    trimmed: usize,
+}
+
+/// Two nodes take the log from each other without regard for leases, and crash at any point. Every entry
+/// that an owner has seen, by an acknowledgement or by its replay, must be in the final log.
+async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<(), String> {
+    let stream = SimulatedStream::new(seed);
+    stream.with(|state| {
+        (state.fault_rate, state.message_bytes_max) = (0.01 * (1 + seed % 8) as f64, 128);
+        state.is_fenced = is_fenced;
+    });
+    let (epochs, seen, errors) = (
+        Cell::new(0),
+        RefCell::new(Vec::new()),
+        RefCell::new(Vec::new()),
+    );
+    let node = async |index: u64| {
+        let mut rng = fastrand::Rng::with_seed(2 * seed + index);
+        for _ in 0..4 {
+            time::sleep(Duration::from_millis(rng.u64(..300))).await;
+            epochs.set(epochs.get() + 1);
+            let (epoch, life) = (epochs.get(), Duration::from_millis(rng.u64(..1_500)));
+            // The lease may be old by the time the fence is sent.
+            time::sleep(Duration::from_millis(rng.u64(..100))).await;
+            let own = async {
+                let mut owner = Owner::open(&stream, epoch).await?;
+                for _ in 0..10 {
+                    seen.borrow_mut().push(owner.entries.clone());
+                    owner.log.trim().await?;
+                    owner.append(rng.usize(1..80)).await?;
+                }
+                seen.borrow_mut().push(owner.entries);
+                Ok::<_, Error>(())
+            };
+            if let Ok(Err(error)) = time::timeout(life, own).await {
+                errors.borrow_mut().push(error);
+            }
+        }
+    };
+    join(node(0), node(1)).await;
+    stream.with(|state| state.fault_rate = 0.0);
+    // Lets the requests that are still under way arrive.
+    time::sleep(Duration::from_secs(5)).await;
+    let last = Owner::open(&stream, epochs.get() + 1)
+        .await
+        .map_err(|it| it.to_string())?;
+    let errors = errors.into_inner();
+    if let Some(error) = errors
+        .iter()
+        .find(|it| !matches!(it, Error::Fenced | Error::Nats(_)))
+    {
+        return Err(error.to_string());
+    }
+    if let Some(entries) = seen
+        .borrow()
+        .iter()
+        .find(|it| !last.entries.starts_with(it))
+    {
+        return Err(format!(
+            "an owner saw {entries:?}, but the log has {:?}",
+            last.entries
+        ));
+    }
+    coverage.acknowledged += last.entries.len();
+    coverage.fenced += errors.iter().filter(|it| **it == Error::Fenced).count();
+    coverage.trimmed += usize::from(stream.with(|state| !state.messages.contains_key(&1)));
+    Ok(())
+}
+
+#[test]
+fn rival_owners_lose_nothing_that_was_acknowledged() {
+    let mut coverage = Coverage::default();
+    for seed in 0..SEEDS {
+        assert_eq!(
+            run(contend(seed, true, &mut coverage)),
+            Ok(()),
+            "seed {seed}"
+        );
+    }
+    let Coverage {
+        acknowledged,
+        fenced,
+        trimmed,
+    } = coverage;
+    let seeds = SEEDS as usize;
+    assert!(
+        acknowledged > 5 * seeds && fenced > seeds && trimmed > seeds / 4,
+        "{coverage:?}"
+    );
+}
+
+#[test]
+fn without_the_fence_the_check_fails() {
+    let fails = |&seed: &u64| run(contend(seed, false, &mut Coverage::default())).is_err();
+    assert!((0..50).filter(fails).count() > 25);
+}
+
+#[test]
+fn a_log_that_has_lost_either_end_is_refused() {
+    run(async {
+        let stream = SimulatedStream::new(0);
+        let mut owner = Owner::open(&stream, 1).await.unwrap();
+        owner.append(1).await.unwrap();
+        let open = async |epoch, reached| {
+            Log::open(stream.clone(), epoch, reached, |_| Ok(()))
+                .await
+                .map(drop)
+        };
+        let short = Err(Error::Damaged("it ends at 2 but had reached 3".into()));
+        // A fence would lengthen the log, and hide the loss from the next attempt.
+        assert_eq!((open(2, 3).await, open(3, 3).await), (short.clone(), short));
+        stream.with(|state| state.messages.remove(&1));
+        let headless = Error::Damaged("its messages before 2 were removed".into());
+        assert_eq!(open(4, 2).await, Err(headless));
+    });
+}
+
+/// The messages that format 1 has for the records below.
+const FORMAT_1: &str = include_str!("../../tests/format-1.hex");
+
+#[test]
+fn format_1_is_read_and_written() {
+    let part = Part {
+        epoch: 300,
+        file: 1 << 63 | 5,
+        offset: 4_096,
+        bytes: 8_192,
+    };
+    let writes = vec![("kept".into(), Some("1".into())), ("gone".into(), None)];
+    let records = [
+        Record::Create {
+            file: 1,
+            bytes: 65_536,
+            header: "one".into(),
+        },
+        Record::Create {
+            file: 2,
+            bytes: 65_536,
+            header: "two".into(),
+        },
+        Record::Write {
+            file: 2,
+            offset: 4_096,
+            bytes: 4_096,
+            data: "block".into(),
+        },
+        Record::Part(part),
+        Record::Table { table: 1, writes },
+        Record::Remove { file: 1 },
+    ];
+    assert_eq!(part.object(), "300-8000000000000005-4096");
+    run(async {
+        let stream = SimulatedStream::new(0);
+        stream.with(|state| state.message_bytes_max = 64);
+        let mut log = Log::open(stream.clone(), 300, 0, |_| Ok(())).await.unwrap();
+        log.append(&records).await.unwrap();
+        log.trim().await.unwrap();
+        let hex = |message: &Bytes| {
+            String::from_iter(message.iter().map(|it| format!("{it:02x}"))) + "\n"
+        };
+        assert_eq!(
+            stream.with(|it| String::from_iter(it.messages.values().map(hex))),
+            FORMAT_1
+        );
+        let mut replayed = Vec::new();
+        let each = |record: &Record| {
+            replayed.push(record.clone());
+            Ok(())
+        };
+        let next = Log::open(stream, 301, 0, each).await.unwrap();
+        assert_eq!(replayed[..records.len()], records);
+        assert_eq!(*next.manifest().borrow(), *log.manifest().borrow());
+    });
+}

@@ -1,0 +1,226 @@
+//! Connects to NATS, and refuses servers and streams that could lose acknowledged writes.
+
+use std::time::Duration;
+
+use async_nats::jetstream::stream::{Config, PersistenceMode, RetentionPolicy, StorageType};
+use async_nats::jetstream::{Context, ContextBuilder};
+use async_nats::{Client, ConnectOptions, Event, ServerAddr};
+use pelton_shard::log;
+use tokio::time::{self, Instant};
+
+use crate::error::{Error, Result};
+use crate::options::Options;
+
+/// The replicas of every stream.
+pub(crate) const REPLICAS: usize = 3;
+
+/// Earlier servers have known faults in recovery and elections.
+const VERSION_MIN: [u32; 2] = [2, 15];
+
+/// The time after which a request is repeated. A request to a leader that has died gets no answer.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The time for a request that waits for an election, such as creating a stream.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause before a failed request is repeated.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// A connection, which is reopened whenever it breaks.
+#[derive(Clone, Debug)]
+pub(crate) struct Nats {
+    pub(crate) client: Client,
+    pub(crate) jetstream: Context,
+    /// The same with a longer timeout.
+    pub(crate) setup: Context,
+}
+
+impl Nats {
+    pub(crate) async fn connect(options: &Options) -> Result<Nats> {
+        let servers = options.servers.iter().enumerate().map(|(index, url)| {
+            // The URL is not quoted, because it can hold a password.
+            url.parse::<ServerAddr>().map_err(|_| {
+                Error::Options(format!(
+                    "NATS URL {} is not of the form nats://HOST:PORT or tls://HOST:PORT",
+                    index + 1
+                ))
+            })
+        });
+        let servers = servers.collect::<Result<Vec<_>>>()?;
+        let mut connect = ConnectOptions::new()
+            .name(format!("pelton {}", options.node))
+            // Membership must be fixed, and an operator may have put proxies in between.
+            .ignore_discovered_servers()
+            .ping_interval(ATTEMPT_TIMEOUT)
+            .connection_timeout(2 * ATTEMPT_TIMEOUT)
+            .reconnect_delay_callback(|attempts| {
+                RETRY_DELAY * attempts.saturating_sub(1).min(5) as u32
+            })
+            .request_timeout(None)
+            .event_callback(|event| async move {
+                if let Event::Disconnected | Event::ServerError(_) = event {
+                    log!(WARN, "nats_connection", "NATS: {event}");
+                }
+            });
+        if let Some((user, server)) = servers.iter().find_map(|it| Some((it.username()?, it))) {
+            let decode = |text| {
+                percent_encoding::percent_decode_str(text)
+                    .decode_utf8_lossy()
+                    .into_owned()
+            };
+            connect = match server.password() {
+                Some(password) => connect.user_and_password(decode(user), decode(password)),
+                None => connect.token(decode(user)),
+            };
+        }
+        if let Some(path) = &options.credentials {
+            let failed = |error| Error::Options(format!("cannot use {}: {error}", path.display()));
+            connect = connect.credentials_file(path).await.map_err(failed)?;
+        }
+        if let Some(path) = options.tls_ca.clone() {
+            connect = connect.add_root_certificates(path).require_tls(true);
+        }
+        if let Some((chain, key)) = options.tls_identity.clone() {
+            connect = connect.add_client_certificate(chain, key).require_tls(true);
+        }
+        let hosts = Vec::from_iter(
+            servers
+                .iter()
+                .map(|it| format!("{}:{}", it.host(), it.port())),
+        );
+        let client = connect.connect(servers).await;
+        let client = client
+            .map_err(|it| Error::nats(format_args!("connect to {}", hosts.join(", ")), it))?;
+        let context = |timeout| ContextBuilder::new().timeout(timeout).build(client.clone());
+        let nats = Nats {
+            jetstream: context(ATTEMPT_TIMEOUT),
+            setup: context(SETUP_TIMEOUT),
+            client,
+        };
+        nats.check_server().map(|()| nats)
+    }
+
+    /// Checks the server that is connected now. The others do not show their versions.
+    pub(crate) fn check_server(&self) -> Result<()> {
+        let info = self.client.server_info();
+        check_version(&info.server_name, &info.version)?;
+        match info.jetstream && info.cluster.is_some() {
+            true => Ok(()),
+            false => Err(Error::Unsafe(format!(
+                "server {:?} is not one of a cluster of at least {REPLICAS} with JetStream",
+                info.server_name
+            ))),
+        }
+    }
+
+    /// Returns the largest payload that leaves room for headers.
+    pub(crate) fn payload_bytes_max(&self) -> usize {
+        self.client
+            .server_info()
+            .max_payload
+            .clamp(2 << 10, 1 << 20)
+            - (1 << 10)
+    }
+}
+
+/// Repeats a step that NATS has failed, for as long as an election can take.
+pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
+    mut attempt: impl FnMut() -> F,
+) -> Result<T> {
+    let deadline = Instant::now() + 2 * SETUP_TIMEOUT;
+    loop {
+        match attempt().await {
+            Err(Error::Nats(_)) if Instant::now() < deadline => time::sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+}
+
+fn check_version(server: &str, version: &str) -> Result<()> {
+    let mut numbers = version.split(['.', '-']).map(|it| it.parse().unwrap_or(0));
+    let [major, minor] = VERSION_MIN;
+    match [(); 2].map(|()| numbers.next().unwrap_or(0)) >= VERSION_MIN {
+        true => Ok(()),
+        false => Err(Error::Unsafe(format!(
+            "server {server:?} has version {version:?}; upgrade all servers to {major}.{minor} or later"
+        ))),
+    }
+}
+
+/// Checks a stream that an operator may have created or changed. A bucket keeps only the last message
+/// of each subject.
+pub(crate) fn check_stream(config: &Config, is_bucket: bool) -> Result<()> {
+    let remedies = [
+        (config.num_replicas < REPLICAS, "at least 3 replicas"),
+        (config.storage != StorageType::File, "file storage"),
+        (
+            config.persist_mode == Some(PersistenceMode::Async),
+            "the default persist mode",
+        ),
+        (
+            config.retention != RetentionPolicy::Limits,
+            "the retention policy `limits`",
+        ),
+        (!config.max_age.is_zero(), "no maximum age"),
+        (config.max_bytes > 0, "no maximum size"),
+        (config.max_messages > 0, "no maximum number of messages"),
+        (
+            !is_bucket && config.max_messages_per_subject > 0,
+            "no limit per subject",
+        ),
+    ];
+    match remedies.iter().find(|(is_wrong, _)| *is_wrong) {
+        Some((_, remedy)) => Err(Error::Unsafe(format!(
+            "stream {} must have {remedy}",
+            config.name
+        ))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_servers_are_refused() {
+        for version in ["2.15.0", "2.15.3-RC.1", "2.100.0", "3.0.0"] {
+            assert_eq!(check_version("a", version), Ok(()));
+        }
+        for version in ["2.12.1", "2.9.25", "1.99.0", ""] {
+            let error = check_version("a", version).unwrap_err().to_string();
+            assert!(
+                error.ends_with("upgrade all servers to 2.15 or later"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn streams_that_drop_messages_are_refused() {
+        let good = Config {
+            name: "s".into(),
+            num_replicas: 3,
+            ..Config::default()
+        };
+        assert_eq!(check_stream(&good, false), Ok(()));
+        let changes: [fn(&mut Config); 8] = [
+            |it| it.num_replicas = 1,
+            |it| it.storage = StorageType::Memory,
+            |it| it.persist_mode = Some(PersistenceMode::Async),
+            |it| it.retention = RetentionPolicy::WorkQueue,
+            |it| it.max_age = Duration::from_secs(1),
+            |it| it.max_bytes = 1,
+            |it| it.max_messages = 1,
+            |it| it.max_messages_per_subject = 1,
+        ];
+        for change in changes {
+            let mut config = good.clone();
+            change(&mut config);
+            assert!(
+                matches!(check_stream(&config, false), Err(Error::Unsafe(_))),
+                "{config:?}"
+            );
+        }
+    }
+}

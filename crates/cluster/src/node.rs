@@ -1,0 +1,281 @@
+//! A member of a cluster.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use pelton_shard::cluster::{Cluster, Endpoints, Host, ShardStatus, SharedRecords, Status};
+use pelton_shard::{Done, KvWrite, ReplyFrom, log, reply};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{self, MissedTickBehavior};
+
+use crate::calls;
+use crate::error::{Error, Result};
+use crate::nats::RETRY_DELAY;
+use crate::options::Options;
+use crate::owner::{ROUND, own};
+use crate::placement::{Balancer, Change, assign};
+use crate::session::{Session, Threads, to_json};
+use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase};
+
+/// The time for all shards to stop and be released.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A connection to a cluster. It owns shards between [`Node::join`] and [`Node::leave`].
+///
+/// Dropping it without leaving is like a crash: its shards are taken once its lease has ended.
+#[derive(Debug)]
+pub struct Node {
+    session: Arc<Session>,
+    /// The supervisor of the shards, and the heartbeat.
+    tasks: Option<[JoinHandle<()>; 2]>,
+    threads: Threads,
+}
+
+impl Node {
+    /// Connects to a cluster, and creates it if it does not exist.
+    ///
+    /// # Errors
+    /// NATS or the object store is unreachable or unsuitable, or the options do not fit the cluster.
+    pub fn connect(options: Options) -> Result<Node> {
+        let threads = Threads::start()?;
+        let session = threads.run(Session::open(options, false))?;
+        Ok(Node {
+            session,
+            tasks: None,
+            threads,
+        })
+    }
+
+    /// Returns this node's view of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> Arc<dyn Cluster> {
+        Arc::new(Client {
+            session: Arc::clone(&self.session),
+            runtime: self.threads.handle().clone(),
+        })
+    }
+
+    /// Announces the node, and runs the shards that it is given on `host`.
+    pub fn join(&mut self, host: Arc<dyn Host>, endpoints: Endpoints) {
+        let (runtime, session) = (self.threads.handle(), || Arc::clone(&self.session));
+        runtime.spawn(coordinate(session()));
+        let (mut records, notified) = (self.session.records.clone(), Arc::clone(&host));
+        runtime.spawn(async move {
+            while records.changed().await.is_ok() {
+                notified.on_records_changed();
+            }
+        });
+        self.tasks = Some([
+            runtime.spawn(supervise(session(), host)),
+            runtime.spawn(send_heartbeats(session(), endpoints)),
+        ]);
+    }
+
+    /// Stops the node's shards and releases them to the other nodes.
+    ///
+    /// # Errors
+    /// That took too long. The shards are then taken once the node's lease has ended.
+    pub fn leave(mut self) -> Result<()> {
+        let (session, tasks) = (Arc::clone(&self.session), self.tasks.take());
+        self.threads.run(async move {
+            let leave = async {
+                for (phase, task) in [Phase::Draining, Phase::Left]
+                    .into_iter()
+                    .zip(tasks.into_iter().flatten())
+                {
+                    session.phase.send_replace(phase);
+                    let _ = task.await;
+                }
+            };
+            let left = time::timeout(LEAVE_TIMEOUT, leave).await;
+            left.map_err(|_| Error::nats("release all logical shards", "timed out"))
+        })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // An engine without a lease would otherwise wait for ever.
+        for (volume, _) in self.session.running.borrow().values() {
+            volume.close(Error::Closed);
+        }
+    }
+}
+
+/// Sends one every interval and at every change of phase. Ends after announcing that the node has left.
+async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
+    let (key, mut phases) = (Heartbeat::key(&session.id), session.phase.subscribe());
+    let mut interval = time::interval(HEARTBEAT_INTERVAL);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! { _ = interval.tick() => {}, _ = phases.changed() => {} }
+        let phase = *phases.borrow_and_update();
+        let heartbeat = Heartbeat {
+            name: session.options.node.clone(),
+            endpoints: endpoints.clone(),
+            phase,
+            sent: session.started.elapsed(),
+            shards: session.activity(),
+        };
+        if let Err(error) = session.leases.put(&key, to_json(&heartbeat)).await {
+            log!(WARN, "lease_not_renewed", "{error}");
+        }
+        if phase == Phase::Left {
+            return;
+        }
+    }
+}
+
+/// Runs every shard that is assigned to this node. Ends once the node drains and has none.
+async fn supervise(session: Arc<Session>, host: Arc<dyn Host>) {
+    let (mut view, mut phases) = (session.view.clone(), session.phase.subscribe());
+    let (mut tasks, mut shards) = (JoinSet::new(), BTreeMap::new());
+    loop {
+        for shard in view.borrow_and_update().owned() {
+            let spawn = || {
+                tasks
+                    .spawn(own(Arc::clone(&session), Arc::clone(&host), shard))
+                    .id()
+            };
+            shards.entry(shard).or_insert_with(spawn);
+        }
+        if shards.is_empty() && *phases.borrow_and_update() != Phase::Serving {
+            return;
+        }
+        tokio::select! {
+            Some(ended) = tasks.join_next_with_id() => {
+                let id = ended.map_or_else(|error| error.id(), |(id, ())| id);
+                shards.retain(|_, it| *it != id);
+            }
+            Ok(()) = view.changed() => {}
+            _ = phases.changed() => {}
+        }
+    }
+}
+
+/// Assigns and balances the shards, whenever this node is the coordinator.
+async fn coordinate(session: Arc<Session>) {
+    let (mut view, mut balancer, mut rounds) = (
+        session.view.clone(),
+        Balancer::default(),
+        time::interval(ROUND),
+    );
+    rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let is_round =
+            tokio::select! { _ = rounds.tick() => true, Ok(()) = view.changed() => false };
+        let (changes, forgotten) = {
+            let view = &*view.borrow_and_update();
+            if !view.is_coordinator() {
+                continue;
+            }
+            let mut changes = assign(view, session.shards);
+            if is_round && changes.is_empty() {
+                changes = balancer.plan(view, session.shards);
+            }
+            (changes, view.forgotten().to_vec())
+        };
+        let write = async |Change {
+                               shard,
+                               lease,
+                               revision,
+                           }| {
+            session
+                .leases
+                .update(&Lease::key(shard), to_json(&lease), revision)
+                .await
+        };
+        if join_all(changes.into_iter().map(write))
+            .await
+            .iter()
+            .any(Result::is_err)
+        {
+            time::sleep(RETRY_DELAY).await;
+        }
+        for id in forgotten {
+            // A record that stays is forgotten again by the next node that starts.
+            let _ = session.leases.purge(&Heartbeat::key(&id)).await;
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Client {
+    session: Arc<Session>,
+    runtime: Handle,
+}
+
+impl Client {
+    fn spawn<T: Send + 'static, F>(
+        &self,
+        work: impl FnOnce(Arc<Session>) -> F,
+    ) -> ReplyFrom<Result<T, String>>
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let ((to, from), work) = (reply(), work(Arc::clone(&self.session)));
+        self.runtime
+            .spawn(async move { to.send(work.await.map_err(|it| it.to_string())) });
+        from
+    }
+
+    /// A node knows its own shards better than its last stored heartbeat does.
+    fn status_of(&self, shard: u32, local: &BTreeMap<u32, Activity>) -> ShardStatus {
+        let mut status = self.session.view.borrow().shard_status(shard);
+        if let Some(activity) = local.get(&shard).filter(|_| status.is_local) {
+            (status.sequence, status.replication_lag_ms) = (activity.sequence, activity.lag_ms);
+        }
+        status
+    }
+}
+
+impl Cluster for Client {
+    fn shards(&self) -> u32 {
+        self.session.shards
+    }
+
+    fn status(&self) -> Status {
+        let local = self.session.activity();
+        let shards = (0..self.shards())
+            .map(|shard| self.status_of(shard, &local))
+            .collect();
+        let view = self.session.view.borrow();
+        Status {
+            name: self.session.options.name.clone(),
+            node: self.session.options.node.clone(),
+            has_lease: view.has_lease(),
+            nodes: view.nodes(),
+            shards,
+        }
+    }
+
+    fn shard_status(&self, shard: u32) -> ShardStatus {
+        self.status_of(shard, &self.session.activity())
+    }
+
+    fn call(&self, shard: u32, request: Vec<u8>, done: Done<Result<Vec<u8>, String>>) {
+        let session = Arc::clone(&self.session);
+        self.runtime.spawn(async move {
+            done(
+                calls::call(&session, shard, request)
+                    .await
+                    .map_err(|it| it.to_string()),
+            );
+        });
+    }
+
+    fn records(&self) -> SharedRecords {
+        self.session.records.borrow().clone()
+    }
+
+    fn refresh_records(&self) -> ReplyFrom<Result<(), String>> {
+        self.spawn(async |session| session.catalog.refresh().await)
+    }
+
+    fn write_record(&self, write: KvWrite, revision: u64) -> ReplyFrom<Result<u64, String>> {
+        self.spawn(async move |session| session.write_record(write, revision).await)
+    }
+}

@@ -1,0 +1,85 @@
+//! Configuration of a node.
+
+use std::fmt;
+use std::path::PathBuf;
+
+use crate::error::{Error, Result};
+
+/// The number of logical shards of a new cluster. It divides evenly among 2, 3, 4 and 6 nodes.
+pub const SHARDS_DEFAULT: u32 = 12;
+
+/// The largest number of logical shards.
+pub const SHARDS_MAX: u32 = 1_024;
+
+/// The default size of a segment in a cluster. A takeover replays the whole log, so it is kept short.
+pub const SEGMENT_BYTES: u32 = 8 << 20;
+
+/// The default size of a log beyond which entries move to packs.
+pub const LOG_BYTES: u64 = 8 << 20;
+
+/// Where a cluster keeps its data, and how this node reaches it.
+#[derive(Clone, Default)]
+pub struct Options {
+    /// The URLs of the NATS servers. A URL can have a user and password, or a token as its user.
+    pub servers: Vec<String>,
+    /// A NATS credentials file, with a JWT and its key.
+    pub credentials: Option<PathBuf>,
+    /// CA certificates for NATS, PEM. TLS is then required.
+    pub tls_ca: Option<PathBuf>,
+    /// A client certificate chain for NATS and its key, PEM.
+    pub tls_identity: Option<(PathBuf, PathBuf)>,
+    /// `s3://BUCKET/PREFIX`. The `AWS_*` environment variables give the endpoint and credentials.
+    pub object_store: String,
+    /// The name of the cluster, which prefixes its streams and subjects.
+    pub name: String,
+    /// The name of this node in reports.
+    pub node: String,
+    /// The number of logical shards. `None` accepts that of an existing cluster.
+    pub shards: Option<u32>,
+    /// A directory for the copies of recent segments. They have no names, and vanish with the process.
+    pub cache: PathBuf,
+}
+
+/// Omits the URLs, which can hold passwords.
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("name", &self.name)
+            .field("node", &self.node)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Options {
+    pub(crate) fn check(&self) -> Result<()> {
+        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let problem = if !(1..=64).contains(&self.name.len())
+            || !self.name.bytes().all(is_name_byte)
+        {
+            format!(
+                "the name of a cluster is 1 to 64 letters, digits, '-' and '_', not {:?}",
+                self.name
+            )
+        } else if !(1..=255).contains(&self.node.len()) || self.node.contains(char::is_control) {
+            format!(
+                "the name of a node is 1 to 255 printable bytes, not {:?}",
+                self.node
+            )
+        } else if let Some(shards) = self.shards.filter(|it| !(1..=SHARDS_MAX).contains(it)) {
+            format!("a cluster has 1 to {SHARDS_MAX} logical shards, not {shards}")
+        } else if self.servers.is_empty() {
+            "a cluster needs the URL of at least one NATS server".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Error::Options(problem))
+    }
+}
+
+/// Returns whether a test has turned off a safeguard, `lease` or `fence`, to show that its checker
+/// notices. Release builds ignore the variable.
+pub(crate) fn is_disabled(safeguard: &str) -> bool {
+    cfg!(debug_assertions)
+        && std::env::var("PELTON_CLUSTER_DISABLE")
+            .is_ok_and(|list| list.split(',').any(|it| it == safeguard))
+}

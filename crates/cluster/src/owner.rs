@@ -1,0 +1,198 @@
+//! One tenure of a logical shard on this node: take the lease, fence, recover, serve, release.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pelton_shard::cluster::Host;
+use pelton_shard::log;
+use tokio::task::spawn_blocking;
+use tokio::time::{self, Instant};
+
+use crate::calls::{self, receive};
+use crate::error::{Error, Result};
+use crate::nats::patiently;
+use crate::options::is_disabled;
+use crate::session::Session;
+use crate::view::{Lease, Phase};
+use crate::volume::ReplicatedVolume;
+
+/// The interval of load samples and of balancing rounds.
+pub(crate) const ROUND: Duration = Duration::from_secs(2);
+
+/// The pause before a shard that has failed is given up, so that it does not race from node to node.
+const FAILURE_DELAY: Duration = Duration::from_secs(1);
+
+struct Tenure {
+    session: Arc<Session>,
+    host: Arc<dyn Host>,
+    shard: u32,
+    epoch: u64,
+}
+
+/// Runs a shard that is assigned to this node, until it is handed over, lost or has failed.
+pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) {
+    let take = |lease: &mut Lease| {
+        (lease.epoch, lease.endpoints) = (lease.epoch + 1, None);
+        lease.owner.as_ref() == Some(&session.id)
+    };
+    let Some(lease) = session.edit_lease(shard, take).await else {
+        return;
+    };
+    let tenure = Tenure {
+        session,
+        host,
+        shard,
+        epoch: lease.epoch,
+    };
+    let began = Instant::now();
+    let opened = tokio::select! {
+        biased;
+        reason = tenure.wait_for_end(None) => reason.map(|()| None),
+        volume = patiently(|| tenure.session.open_volume(shard, &lease)) => volume.map(Some),
+    };
+    let (result, reached) = match opened {
+        Ok(Some(volume)) => (tenure.run(&volume, began).await, volume.sequence()),
+        other => (other.map(drop), 0),
+    };
+    match &result {
+        Ok(()) => log!(
+            INFO,
+            "shard_released",
+            "logical shard {shard} is handed over"
+        ),
+        Err(Error::Fenced) => log!(
+            WARN,
+            "shard_lost",
+            "logical shard {shard} has a newer owner"
+        ),
+        Err(error) => log!(ERROR, "shard_failed", "logical shard {shard}: {error}"),
+    }
+    let failure = result
+        .err()
+        .map(|it| (tenure.session.id.clone(), it.to_string()));
+    if failure.is_some() {
+        time::sleep(FAILURE_DELAY).await;
+    }
+    let release = |lease: &mut Lease| {
+        (lease.owner, lease.endpoints) = (lease.heir.take(), None);
+        (lease.reached, lease.failure) = (lease.reached.max(reached), failure.clone());
+    };
+    tenure.edit_lease(release).await;
+}
+
+impl Tenure {
+    /// Starts the engine, serves and stops it. The volume is closed afterwards.
+    async fn run(&self, volume: &ReplicatedVolume, began: Instant) -> Result<()> {
+        let (shard, running) = (self.shard, &self.session.running);
+        running.send_modify(|all| drop(all.insert(shard, (volume.clone(), 0.0))));
+        let (host, shared) = (Arc::clone(&self.host), Arc::new(volume.clone()));
+        let mut start = spawn_blocking(move || host.start(shard, shared));
+        let mut has_started = false;
+        let serve = async {
+            let started = (&mut start).await;
+            has_started = true;
+            let endpoints = started
+                .map_err(|it| it.to_string())
+                .flatten()
+                .map_err(Error::Local)?;
+            let calls = calls::subscribe(&self.session, shard, self.epoch).await?;
+            self.edit_lease(|it| (it.endpoints, it.failure) = (Some(endpoints.clone()), None))
+                .await;
+            let (epoch, ms) = (self.epoch, began.elapsed().as_millis());
+            log!(
+                INFO,
+                "shard_taken",
+                "logical shard {shard} is served in epoch {epoch}, after {ms} ms"
+            );
+            tokio::select! {
+                () = calls::answer_all(&self.session, &self.host, shard, calls) => Err(Error::Closed),
+                () = self.sample_load() => Err(Error::Local("its engine has stopped".into())),
+            }
+        };
+        let result = tokio::select! {
+            result = serve => result,
+            result = self.wait_for_end(Some(volume)) => result,
+            reason = volume.closed() => Err(reason),
+        };
+        if let Err(reason) = &result {
+            // First, because closing the volume lets a paused shard run again.
+            self.host.abort(shard);
+            volume.close(reason.clone());
+        }
+        let host = Arc::clone(&self.host);
+        let stop = async {
+            if !has_started {
+                let _ = start.await;
+            }
+            let _ = spawn_blocking(move || host.stop(shard)).await;
+        };
+        // The last writes need a lease too.
+        let renew = async {
+            let reason = self.renew_until(Some(volume), |_| false).await.err();
+            volume.close(reason.unwrap_or(Error::Closed));
+            std::future::pending().await
+        };
+        tokio::select! { () = stop => {}, () = renew => {} }
+        volume.close(Error::Closed);
+        running.send_modify(|all| drop(all.remove(&shard)));
+        result
+    }
+
+    /// Returns when the shard should be handed over. Fails when it has another owner.
+    async fn wait_for_end(&self, volume: Option<&ReplicatedVolume>) -> Result<()> {
+        let mut phase = self.session.phase.subscribe();
+        tokio::select! {
+            result = self.renew_until(volume, |lease| lease.heir.is_some()) => result,
+            _ = async { phase.wait_for(|it| *it != Phase::Serving).await.is_ok() } => Ok(()),
+        }
+    }
+
+    /// Extends the volume's lease with every heartbeat. The bucket's changes arrive in order, so a
+    /// heartbeat that was stored after a takeover extends nothing.
+    async fn renew_until(
+        &self,
+        volume: Option<&ReplicatedVolume>,
+        is_done: impl Fn(&Lease) -> bool,
+    ) -> Result<()> {
+        let (mut view, obeys) = (self.session.view.clone(), !is_disabled("lease"));
+        loop {
+            let (lease, end) = {
+                let view = view.borrow_and_update();
+                (view.lease(self.shard).0, view.lease_end())
+            };
+            if obeys && !self.holds(&lease) {
+                return Err(Error::Fenced);
+            }
+            volume.filter(|_| obeys).inspect(|it| it.set_lease_end(end));
+            if self.holds(&lease) && is_done(&lease) {
+                return Ok(());
+            }
+            view.changed().await.map_err(|_| Error::Closed)?;
+        }
+    }
+
+    /// Returns if the engine stops.
+    async fn sample_load(&self) {
+        while self.host.is_running(self.shard) {
+            time::sleep(ROUND).await;
+            if let Some(sample) = self.host.load(self.shard)
+                && let Some(sample) = receive(sample).await
+            {
+                let score = sample.sample.report().score;
+                self.session.running.send_modify(|all| {
+                    all.entry(self.shard).and_modify(|it| it.1 = score);
+                });
+            }
+        }
+    }
+
+    fn holds(&self, lease: &Lease) -> bool {
+        lease.owner.as_ref() == Some(&self.session.id) && lease.epoch == self.epoch
+    }
+
+    /// Does nothing if the tenure has ended.
+    async fn edit_lease(&self, edit: impl Fn(&mut Lease)) {
+        let edit = |lease: &mut Lease| self.holds(lease).then(|| edit(lease)).is_some();
+        self.session.edit_lease(self.shard, edit).await;
+    }
+}

@@ -1,0 +1,249 @@
+//! The coordinator's decisions: an owner for each shard that has none, and moves that level the load.
+
+use std::collections::BTreeMap;
+
+use pelton_shard::balance::{
+    self, Outcome, PairFillParams, Policy, Report, ShardId, State, Strategy, UnitId, UnitLoad,
+};
+
+use crate::view::{Lease, NodeId, View};
+
+/// The load that every shard counts with besides its work, in percent of one CPU. Without it, an idle
+/// cluster would stay on the node that started first.
+const BASE_LOAD: f64 = 25.0;
+
+/// Loads are scaled to this mean per node, so that the balancer's thresholds are shares of it.
+const MEAN_POINTS: f64 = 50.0;
+
+/// A new lease, and the revision that it replaces.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub(crate) shard: u32,
+    pub(crate) lease: Lease,
+    pub(crate) revision: u64,
+}
+
+/// Gives each shard without a live owner to the node with the least load.
+pub(crate) fn assign(view: &View, shards: u32) -> Vec<Change> {
+    let mut loads = BTreeMap::from_iter(view.candidates().map(|id| (id, 0.0)));
+    let mut orphans = Vec::new();
+    for shard in 0..shards {
+        let (lease, revision) = view.lease(shard);
+        match lease.owner.as_ref().filter(|it| !view.is_dead(it)) {
+            Some(owner) => {
+                let next = lease.heir.as_ref().unwrap_or(owner);
+                loads
+                    .get_mut(next)
+                    .into_iter()
+                    .for_each(|it| *it += weight(view, shard));
+            }
+            None => orphans.push(Change {
+                shard,
+                lease,
+                revision,
+            }),
+        }
+    }
+    orphans.retain_mut(|Change { shard, lease, .. }| {
+        // The cause of a failure may be local, such as a full disk.
+        let has_failed = |id: &NodeId| lease.failure.as_ref().is_some_and(|(on, _)| on == id);
+        let least = loads.iter_mut().min_by(|a, b| {
+            has_failed(a.0)
+                .cmp(&has_failed(b.0))
+                .then(a.1.total_cmp(b.1))
+        });
+        let Some((&owner, load)) = least else {
+            return false;
+        };
+        *load += weight(view, *shard);
+        lease.reached = lease.reached.max(view.activity(*shard).sequence);
+        (lease.owner, lease.endpoints, lease.heir) = (Some(owner.clone()), None, None);
+        true
+    });
+    orphans
+}
+
+fn weight(view: &View, shard: u32) -> f64 {
+    BASE_LOAD + view.activity(shard).load
+}
+
+/// Runs the balancer that also moves topics between the shards of a process.
+#[derive(Debug, Default)]
+pub(crate) struct Balancer {
+    nodes: Vec<NodeId>,
+    /// Whether a node has joined and not yet got its share.
+    has_newcomer: bool,
+    state: State,
+    round: u64,
+}
+
+impl Balancer {
+    /// Plans one round, unless a shard is changing hands.
+    pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
+        let nodes = Vec::from_iter(view.candidates().cloned());
+        if nodes.iter().any(|id| !self.nodes.contains(id)) {
+            // This ends the grace periods, so that the new node can take any shard.
+            (self.has_newcomer, self.state) = (true, State::default());
+        }
+        self.nodes = nodes;
+        let Some(mut reports) = self.reports(view, shards) else {
+            return Vec::new();
+        };
+        // Load must stay uneven for some rounds before anything moves, but an empty node is no noise. The
+        // balancer is then asked again with its own moves applied, because it leaves a unit in place that
+        // is slightly larger than a node's excess.
+        let is_eager = std::mem::take(&mut self.has_newcomer);
+        let params = match is_eager {
+            true => PairFillParams {
+                hits_low: 1,
+                hits_high: 1,
+                ..PairFillParams::default()
+            },
+            false => PairFillParams::default(),
+        };
+        let (policy, mut changes) = (
+            Policy::between_machines(Strategy::PairFill(params)),
+            BTreeMap::new(),
+        );
+        for _ in 0..if is_eager { policy.grace_rounds } else { 1 } {
+            self.round += 1;
+            reports.iter_mut().for_each(|it| it.as_of = self.round);
+            for planned in balance::plan(&reports, self.round, &policy, &mut self.state).moves {
+                self.state.finish(&planned, self.round, Outcome::Done);
+                let [from, to] = [planned.from, planned.to].map(|it| it.0 as usize);
+                reports[from].units.retain(|it| it.unit != planned.unit);
+                reports[from].score -= planned.reason.load;
+                // It is not listed as a unit there, so it moves only once.
+                reports[to].score += planned.reason.load;
+                changes.insert(planned.unit.0 as u32, to);
+            }
+        }
+        let change = |(shard, to): (u32, usize)| {
+            // The eager rounds take no time, so the grace period starts after them.
+            self.state
+                .forbid(UnitId(shard.into()), self.round + 1 + policy.grace_rounds);
+            let (mut lease, revision) = view.lease(shard);
+            lease.heir = Some(self.nodes[to].clone());
+            Change {
+                shard,
+                lease,
+                revision,
+            }
+        };
+        changes.into_iter().map(change).collect()
+    }
+
+    fn reports(&self, view: &View, shards: u32) -> Option<Vec<Report>> {
+        let total: f64 = (0..shards).map(|shard| weight(view, shard)).sum();
+        let points = MEAN_POINTS * self.nodes.len() as f64 / total;
+        let mut reports = Vec::from_iter((0..self.nodes.len() as u32).map(|index| Report {
+            shard: ShardId(index),
+            as_of: self.round,
+            score: 0.0,
+            throughput: None,
+            units: Vec::new(),
+        }));
+        for shard in 0..shards {
+            let lease = view.lease(shard).0;
+            let owner = self
+                .nodes
+                .iter()
+                .position(|id| lease.owner.as_ref() == Some(id));
+            match owner.filter(|_| lease.endpoints.is_some() && lease.heir.is_none()) {
+                Some(index) => {
+                    let (unit, load) = (UnitId(shard.into()), points * weight(view, shard));
+                    reports[index].score += load;
+                    reports[index].units.push(UnitLoad { unit, load });
+                }
+                None if lease.failure.is_some() => {}
+                None => return None,
+            }
+        }
+        Some(reports)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::view::Activity;
+
+    const SHARDS: u32 = 12;
+
+    /// Carries the changes out, and returns how many shards each node then has.
+    fn carry_out(view: &mut View, changes: Vec<Change>) -> Vec<usize> {
+        for Change {
+            shard, mut lease, ..
+        } in changes
+        {
+            lease.owner = lease.heir.take().or(lease.owner);
+            lease.endpoints = Some(Default::default());
+            view.set_lease(shard, lease);
+        }
+        let count = |id: &NodeId| {
+            (0..SHARDS)
+                .filter(|it| view.lease(*it).0.owner.as_ref() == Some(id))
+                .count()
+        };
+        view.candidates().map(count).collect()
+    }
+
+    /// The shards differ by up to `noise`.
+    fn loaded(load: f64, noise: f64, seed: u64) -> BTreeMap<u32, Activity> {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut activity = || Activity {
+            sequence: 7,
+            lag_ms: 0,
+            load: load + noise * rng.f64(),
+        };
+        (0..SHARDS).map(|shard| (shard, activity())).collect()
+    }
+
+    #[test]
+    fn a_new_node_takes_its_share_in_one_round_and_nothing_moves_back() {
+        for (load, noise, seed) in (0..50).flat_map(|seed| [(0.0, 5.0, seed), (70.0, 15.0, seed)]) {
+            let (mut view, mut balancer) =
+                (View::new("a".into(), Instant::now()), Balancer::default());
+            view.beat("a", 0, loaded(load, noise, seed));
+            let changes = assign(&view, SHARDS);
+            assert_eq!(carry_out(&mut view, changes), [12]);
+            for (id, shares) in [("b", &[6, 6][..]), ("c", &[4, 4, 4]), ("d", &[3, 3, 3, 3])] {
+                view.beat(id, 0, loaded(load, noise, seed));
+                let mut rounds = 0;
+                for _ in 0..100 {
+                    let changes = balancer.plan(&view, SHARDS);
+                    if !changes.is_empty() {
+                        rounds += 1;
+                        assert_eq!(changes.len(), shares[0]);
+                        assert_eq!(carry_out(&mut view, changes), shares, "seed {seed}");
+                    }
+                }
+                assert_eq!(rounds, 1, "{id} at {load}, seed {seed}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_shards_of_a_dead_node_are_spread_with_their_high_water_marks() {
+        let mut view = View::new("a".into(), Instant::now());
+        ["a", "b", "c"]
+            .iter()
+            .for_each(|id| view.beat(id, 0, loaded(0.0, 0.0, 0)));
+        let changes = assign(&view, SHARDS);
+        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
+        for ms in (500..=3_000).step_by(500) {
+            assert!(assign(&view, SHARDS).is_empty());
+            ["a", "b"]
+                .iter()
+                .for_each(|id| view.beat(id, ms, loaded(0.0, 0.0, 0)));
+        }
+        let changes = assign(&view, SHARDS);
+        assert_eq!(
+            Vec::from_iter(changes.iter().map(|it| it.lease.reached)),
+            [7; 4]
+        );
+        assert_eq!(carry_out(&mut view, changes), [6, 6]);
+    }
+}

@@ -1,0 +1,360 @@
+//! A node's copy of the bucket of leases and heartbeats.
+//!
+//! No clocks are compared. A node measures another's silence by its own heartbeats as they return from
+//! the bucket, so an outage of NATS, or a pause of its own, makes nobody look dead.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use pelton_shard::cluster::{Endpoints, NodeStatus, ShardStatus};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// A node's shards pause this long after it sent its last heartbeat that was stored.
+const LEASE: Duration = Duration::from_millis(2_500);
+/// The silence after which its shards are taken.
+const DEAD_AFTER: Duration = Duration::from_secs(3);
+/// The silence after which a node without shards is no longer listed.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+
+pub(crate) const SETTINGS_KEY: &str = "cluster";
+
+/// Identifies one run of a node. Ids sort by the time of their start.
+pub(crate) type NodeId = String;
+
+/// What is fixed when a cluster is created.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    pub(crate) format: u8,
+    /// The cluster's folder in the object store.
+    pub(crate) id: String,
+    pub(crate) shards: u32,
+    /// Set until an import has finished.
+    pub(crate) is_importing: bool,
+}
+
+/// The record of a logical shard. It changes only by compare-and-set.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Lease {
+    pub(crate) owner: Option<NodeId>,
+    /// Raised before every fence.
+    pub(crate) epoch: u64,
+    /// Set while the owner serves the shard.
+    pub(crate) endpoints: Option<Endpoints>,
+    /// The node that the owner should hand the shard to.
+    pub(crate) heir: Option<NodeId>,
+    /// A sequence that was acknowledged. A log that ends before it has lost its tail.
+    pub(crate) reached: u64,
+    /// The node on which the shard last failed, and why.
+    pub(crate) failure: Option<(NodeId, String)>,
+}
+
+impl Lease {
+    pub(crate) fn key(shard: u32) -> String {
+        format!("shard.{shard}")
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    #[default]
+    Serving,
+    Draining,
+    Left,
+}
+
+/// The record of a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Heartbeat {
+    pub(crate) name: String,
+    pub(crate) endpoints: Endpoints,
+    pub(crate) phase: Phase,
+    /// The node's age when it sent this.
+    pub(crate) sent: Duration,
+    pub(crate) shards: BTreeMap<u32, Activity>,
+}
+
+impl Heartbeat {
+    pub(crate) fn key(id: &str) -> String {
+        format!("node.{id}")
+    }
+}
+
+/// An owner's report on a logical shard.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Activity {
+    pub(crate) sequence: u64,
+    pub(crate) lag_ms: u64,
+    /// In percent of one CPU.
+    pub(crate) load: f64,
+}
+
+#[derive(Debug)]
+struct Member {
+    heartbeat: Heartbeat,
+    silence: Duration,
+    /// False if the heartbeat is older than this node's first, and so may be that of a dead node.
+    is_confirmed: bool,
+}
+
+impl Member {
+    fn is_dead(&self) -> bool {
+        self.silence >= DEAD_AFTER || self.heartbeat.phase == Phase::Left
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct View {
+    id: NodeId,
+    started: Instant,
+    /// When this node sent its last heartbeat that has returned.
+    renewed: Option<Duration>,
+    settings: Option<(Settings, u64)>,
+    leases: BTreeMap<u32, (Lease, u64)>,
+    members: BTreeMap<NodeId, Member>,
+    /// Nodes that were dropped from `members`, whose records can be removed.
+    forgotten: Vec<NodeId>,
+}
+
+impl View {
+    pub(crate) fn new(id: NodeId, started: Instant) -> View {
+        View {
+            id,
+            started,
+            renewed: None,
+            settings: None,
+            leases: BTreeMap::new(),
+            members: BTreeMap::new(),
+            forgotten: Vec::new(),
+        }
+    }
+
+    /// Applies a change of the bucket.
+    pub(crate) fn apply(
+        &mut self,
+        key: &str,
+        value: &[u8],
+        revision: u64,
+    ) -> serde_json::Result<()> {
+        match key.split_once('.') {
+            Some(("node", id)) => self.on_heartbeat(id, serde_json::from_slice(value)?),
+            Some(("shard", shard)) => {
+                let lease = (serde_json::from_slice(value)?, revision);
+                self.leases.insert(serde_json::from_str(shard)?, lease);
+            }
+            _ if key == SETTINGS_KEY => {
+                self.settings = Some((serde_json::from_slice(value)?, revision))
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_heartbeat(&mut self, id: &str, heartbeat: Heartbeat) {
+        if id == self.id {
+            let previous = self.renewed.unwrap_or(heartbeat.sent);
+            self.renewed = Some(previous.max(heartbeat.sent));
+            let elapsed = heartbeat
+                .sent
+                .saturating_sub(previous)
+                .min(2 * HEARTBEAT_INTERVAL);
+            self.members
+                .values_mut()
+                .for_each(|it| it.silence += elapsed);
+            let owns = |id: &NodeId| {
+                self.leases
+                    .values()
+                    .any(|(it, _)| it.owner.as_ref() == Some(id))
+            };
+            let is_gone = |id: &NodeId, it: &mut Member| it.silence >= FORGOTTEN_AFTER && !owns(id);
+            self.forgotten = self
+                .members
+                .extract_if(.., is_gone)
+                .map(|(id, _)| id)
+                .collect();
+        }
+        let member = Member {
+            heartbeat,
+            silence: Duration::ZERO,
+            is_confirmed: self.renewed.is_some(),
+        };
+        self.members.insert(id.to_owned(), member);
+    }
+
+    /// Returns the settings and their revision.
+    pub(crate) fn settings(&self) -> Option<(Settings, u64)> {
+        self.settings.clone()
+    }
+
+    /// Returns the lease of a logical shard and its revision.
+    pub(crate) fn lease(&self, shard: u32) -> (Lease, u64) {
+        self.leases.get(&shard).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn is_mine(&self, lease: &Lease) -> bool {
+        lease.owner.as_ref() == Some(&self.id)
+    }
+
+    pub(crate) fn owned(&self) -> impl Iterator<Item = u32> {
+        self.leases
+            .iter()
+            .filter(|(_, (it, _))| self.is_mine(it))
+            .map(|(shard, _)| *shard)
+    }
+
+    pub(crate) fn lease_end(&self) -> Instant {
+        self.started + self.renewed.map_or(Duration::ZERO, |sent| sent + LEASE)
+    }
+
+    pub(crate) fn has_lease(&self) -> bool {
+        Instant::now() < self.lease_end()
+    }
+
+    /// A node without a heartbeat is dead too, since it gets no shard before its first.
+    pub(crate) fn is_dead(&self, id: &str) -> bool {
+        self.members.get(id).is_none_or(Member::is_dead)
+    }
+
+    /// Returns the nodes that can take shards, oldest first.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &NodeId> {
+        let can_take =
+            |it: &Member| it.is_confirmed && !it.is_dead() && it.heartbeat.phase == Phase::Serving;
+        self.members
+            .iter()
+            .filter(move |(_, it)| can_take(it))
+            .map(|(id, _)| id)
+    }
+
+    /// The oldest node assigns the shards. If two nodes think that they are it, one of them loses each
+    /// compare-and-set.
+    pub(crate) fn is_coordinator(&self) -> bool {
+        let mut serving = self
+            .members
+            .iter()
+            .filter(|(_, it)| !it.is_dead() && it.heartbeat.phase == Phase::Serving);
+        self.has_lease() && serving.next().is_some_and(|(id, _)| *id == self.id)
+    }
+
+    pub(crate) fn forgotten(&self) -> &[NodeId] {
+        &self.forgotten
+    }
+
+    /// Returns what the shard's owner has last reported.
+    pub(crate) fn activity(&self, shard: u32) -> Activity {
+        let owner = self
+            .leases
+            .get(&shard)
+            .and_then(|(it, _)| self.members.get(it.owner.as_ref()?));
+        owner
+            .and_then(|it| it.heartbeat.shards.get(&shard).copied())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn shard_status(&self, shard: u32) -> ShardStatus {
+        let (lease, activity) = (self.lease(shard).0, self.activity(shard));
+        let owner = lease.owner.as_ref().and_then(|id| self.members.get(id));
+        let is_local = self.is_mine(&lease);
+        let endpoints = lease
+            .endpoints
+            .filter(|_| owner.is_some_and(|it| !it.is_dead()));
+        ShardStatus {
+            shard,
+            owner: owner.map(|it| it.heartbeat.name.clone()),
+            is_local,
+            is_serving: endpoints.is_some() && (!is_local || self.has_lease()),
+            endpoints: endpoints.unwrap_or_default(),
+            epoch: lease.epoch,
+            sequence: activity.sequence.max(lease.reached),
+            replication_lag_ms: activity.lag_ms,
+            error: lease.failure.map(|(_, error)| error),
+        }
+    }
+
+    /// Omits the nodes that have left, or that have started again under the same name.
+    pub(crate) fn nodes(&self) -> Vec<NodeStatus> {
+        let has_live = |name: &str| {
+            self.members
+                .values()
+                .any(|it| !it.is_dead() && it.heartbeat.name == name)
+        };
+        let is_listed = |it: &&Member| {
+            it.heartbeat.phase != Phase::Left && !(it.is_dead() && has_live(&it.heartbeat.name))
+        };
+        let status = |it: &Member| NodeStatus {
+            name: it.heartbeat.name.clone(),
+            endpoints: it.heartbeat.endpoints.clone(),
+            is_live: !it.is_dead(),
+            is_draining: it.heartbeat.phase == Phase::Draining,
+            load: it
+                .heartbeat
+                .shards
+                .values()
+                .fold(0.0, |sum, it| sum + it.load),
+        };
+        self.members
+            .values()
+            .filter(is_listed)
+            .map(status)
+            .collect()
+    }
+}
+
+#[cfg(test)]
+impl View {
+    pub(crate) fn beat(&mut self, id: &str, ms: u64, shards: BTreeMap<u32, Activity>) {
+        let (name, sent) = (id.to_owned(), Duration::from_millis(ms));
+        self.on_heartbeat(
+            id,
+            Heartbeat {
+                name,
+                sent,
+                shards,
+                ..Heartbeat::default()
+            },
+        );
+    }
+
+    pub(crate) fn set_lease(&mut self, shard: u32, lease: Lease) {
+        self.leases.insert(shard, (lease, 1));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair() -> View {
+        let mut view = View::new("b".into(), Instant::now());
+        view.beat("b", 0, BTreeMap::new());
+        view.beat("a", 0, BTreeMap::new());
+        view
+    }
+
+    #[test]
+    fn a_silent_node_is_dead_after_its_lease_has_ended() {
+        let mut view = pair();
+        for ms in (500..=3_000).step_by(500) {
+            assert!(!view.is_dead("a") && !view.is_coordinator(), "{ms}");
+            view.beat("b", ms, BTreeMap::new());
+        }
+        assert!(view.is_dead("a") && view.is_coordinator());
+    }
+
+    #[test]
+    fn an_outage_of_the_bucket_makes_nobody_look_dead() {
+        let mut view = pair();
+        view.beat("b", 60_000, BTreeMap::new());
+        view.beat("b", 60_500, BTreeMap::new());
+        assert!(!view.is_dead("a"));
+    }
+
+    #[test]
+    fn a_heartbeat_from_before_the_start_gets_no_shard() {
+        let mut view = View::new("b".into(), Instant::now());
+        view.beat("a", 0, BTreeMap::new());
+        view.beat("b", 0, BTreeMap::new());
+        assert!(!view.is_dead("a"));
+        assert_eq!(Vec::from_iter(view.candidates()), ["b"]);
+    }
+}

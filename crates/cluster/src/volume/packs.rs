@@ -1,0 +1,143 @@
+//! The contents of packs, in the object store.
+//!
+//! A part is uploaded before the log records it, and deleted after the log has removed it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pelton_shard::log;
+use tokio::sync::watch;
+use tokio::time;
+
+use crate::error::{Error, Result};
+use crate::log::{Manifest, Part};
+use crate::objects::Objects;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The end of a pack that usually has its whole directory.
+const TAIL_BYTES: u64 = 16 << 10;
+const TAILS_IN_FLIGHT: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Packs {
+    objects: Objects,
+    manifest: watch::Receiver<Manifest>,
+    /// The end of each pack and its offset, until recovery is over.
+    tails: watch::Sender<BTreeMap<u64, (u64, Bytes)>>,
+}
+
+impl Packs {
+    /// Fetches the directories of all packs at once, since recovery reads them one by one.
+    pub(super) async fn open(
+        objects: Objects,
+        manifest: watch::Receiver<Manifest>,
+    ) -> Result<Packs> {
+        let last_parts = Vec::from_iter(
+            manifest
+                .borrow()
+                .packs
+                .values()
+                .filter_map(|it| it.last().copied()),
+        );
+        let fetch = |part: Part| {
+            let (objects, start) = (objects.clone(), part.bytes.saturating_sub(TAIL_BYTES));
+            async move {
+                let tail = objects.get_range(&part.object(), start..part.bytes).await?;
+                Ok::<_, Error>((part.file, (part.offset + start, tail)))
+            }
+        };
+        let tails = stream::iter(last_parts)
+            .map(fetch)
+            .buffer_unordered(TAILS_IN_FLIGHT);
+        let tails = watch::Sender::new(tails.try_collect().await?);
+        Ok(Packs {
+            objects,
+            manifest,
+            tails,
+        })
+    }
+
+    pub(super) fn forget_tails(&self) {
+        self.tails
+            .send_if_modified(|tails| !std::mem::take(tails).is_empty());
+    }
+
+    pub(super) fn parts(&self, file: u64) -> Vec<Part> {
+        self.manifest
+            .borrow()
+            .packs
+            .get(&file)
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Reads up to the end of the pack.
+    pub(super) async fn read(&self, file: u64, offset: u64, into: &mut [u8]) -> Result<usize> {
+        let tail = self.tails.borrow().get(&file).cloned();
+        if let Some((start, tail)) = tail
+            && let Some(from) = offset.checked_sub(start)
+            && let Some(bytes) = tail.get(from as usize..from as usize + into.len())
+        {
+            into.copy_from_slice(bytes);
+            return Ok(into.len());
+        }
+        let (parts, mut filled) = (self.parts(file), 0);
+        if parts.is_empty() {
+            return Err(Error::Objects(format!("there is no pack {file:016x}")));
+        }
+        for part in parts {
+            let range = offset + filled as u64..part.end().min(offset + into.len() as u64);
+            if !range.is_empty() {
+                let range = range.start - part.offset..range.end - part.offset;
+                let (object, len) = (part.object(), (range.end - range.start) as usize);
+                let bytes = self.objects.get_range(&object, range).await?;
+                if bytes.len() != len {
+                    return Err(Error::Objects(format!(
+                        "{object} is shorter than when it was uploaded"
+                    )));
+                }
+                into[filled..filled + len].copy_from_slice(&bytes);
+                filled += len;
+            }
+        }
+        Ok(filled)
+    }
+
+    /// Waits for as long as the store is away. The engine then holds sends back, which bounds the log.
+    pub(super) async fn upload(&self, part: Part, bytes: Bytes) {
+        while let Err(error) = self.objects.put(&part.object(), bytes.clone()).await {
+            log!(WARN, "upload_delayed", "{error}; trying again");
+            time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    pub(super) async fn delete(&self, object: &str) {
+        while let Err(error) = self.objects.delete(object).await {
+            log!(WARN, "delete_delayed", "{error}; trying again");
+            time::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Deletes what owners before `epoch` uploaded and did not record, or removed and did not delete.
+    /// No later owner can need those, so this is safe even after a fence.
+    pub(super) async fn sweep(&self, epoch: u64) -> Result<()> {
+        let names = self.objects.names().await?;
+        let recorded = BTreeSet::from_iter(
+            self.manifest
+                .borrow()
+                .packs
+                .values()
+                .flatten()
+                .map(Part::object),
+        );
+        for name in names {
+            if Part::epoch_of(&name).is_some_and(|it| it < epoch) && !recorded.contains(&name) {
+                self.delete(&name).await;
+            }
+        }
+        Ok(())
+    }
+}

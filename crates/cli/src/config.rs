@@ -87,6 +87,14 @@ fn merge(text: &str, flags: Vec<OsString>) -> Result<Serve, String> {
     if !is_given("shards") {
         serve.shards = Shards::Exactly(default_shards(Some(&serve.data)));
     }
+    if !serve.cluster.cluster.is_empty() {
+        if !is_given("segment_bytes") {
+            serve.segment_bytes = pelton_cluster::SEGMENT_BYTES;
+        }
+        if !is_given("log_bytes") {
+            serve.log_bytes = pelton_cluster::LOG_BYTES;
+        }
+    }
     Ok(serve)
 }
 

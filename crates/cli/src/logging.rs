@@ -7,6 +7,8 @@ use clap::ValueEnum;
 use pelton_shard::{log, logging};
 use serde::Serialize;
 use tracing::Level;
+use tracing_subscriber::filter::filter_fn;
+use tracing_subscriber::prelude::*;
 
 /// How long an exit waits for standard error, which may be a full pipe.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
@@ -45,10 +47,17 @@ pub(crate) fn init(level: LogLevel, format: LogFormat) -> FlushGuard {
             LogLevel::Info => Level::INFO,
             LogLevel::Debug => Level::DEBUG,
         });
+    // The NATS and HTTP clients log every connection, without an event name or a rate limit.
+    let own = || filter_fn(|it| it.target().starts_with("pelton"));
     // A subscriber that the caller has already installed stays.
     let _ = match format {
-        LogFormat::Text => builder.try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+        LogFormat::Text => builder.finish().with(own()).try_init(),
+        LogFormat::Json => builder
+            .json()
+            .flatten_event(true)
+            .finish()
+            .with(own())
+            .try_init(),
     };
     // The default hook writes to standard error, which could block a shard.
     std::panic::set_hook(Box::new(|panic| {

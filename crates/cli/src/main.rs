@@ -30,6 +30,7 @@ fn main() -> ExitCode {
         Command::Backup(backup) => commands::backup::run(backup),
         Command::Bench(bench) => commands::bench::run(bench),
         Command::Check(check) => commands::check::run(check),
+        Command::Cluster(cluster) => commands::cluster::run(&cluster.command),
         Command::Completions { shell } => commands::completions::run(*shell),
         Command::Consume(consume) => commands::messages::consume::run(consume),
         Command::Produce(produce) => commands::messages::produce::run(produce),

@@ -12,6 +12,7 @@
 //! | `pulsar` | the binary protocol, served on the shard threads |
 //! | `state` | state shared by the admin API and all connections |
 //! | `catalog` | partitions, schemas, policies and permissions |
+//! | `member` | a server's place in a cluster, and its calls to other nodes |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
 //! | `advertised`, `cluster`, `topic`, `properties`, `error` | the URLs that lookups return, cluster and topic names, users' properties and request errors |
@@ -23,6 +24,7 @@ mod auth;
 mod catalog;
 mod cluster;
 mod error;
+mod member;
 mod properties;
 mod pulsar;
 mod registry;
@@ -33,10 +35,10 @@ mod topic;
 pub use crate::admin::MetricsDetail;
 pub use crate::advertised::{AddressCountError, AdvertisedOptions, ListenerUrl, url_host};
 pub use crate::auth::{ConfigError, FileError, NewToken, SecurityOptions, read_secret};
-pub use crate::catalog::{Link, LinkClaim, PARTITIONS_MAX};
+pub use crate::catalog::{Link, LinkClaim, PARTITIONS_MAX, topic_of_record};
 pub use crate::cluster::ClusterName;
 pub use crate::server::{
-    BoundServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError, engine_options,
-    message_bytes_max,
+    BoundServer, ClusterServer, SegmentTooSmall, Server, ServerOptions, ShardPorts, StartError,
+    engine_options, message_bytes_max,
 };
 pub use crate::state::Limits;

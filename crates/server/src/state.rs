@@ -12,6 +12,7 @@ use crate::auth::{Principal, Right, Security};
 use crate::catalog::Catalog;
 use crate::cluster::ClusterName;
 use crate::error::Refusal;
+use crate::member::Member;
 use crate::registry::Registry;
 use crate::topic::TopicPath;
 
@@ -24,7 +25,7 @@ pub(crate) struct Shared {
     /// The default listener's URLs, starting with shard 0; empty if only the admin API is served.
     pub(crate) urls: Vec<String>,
     pub(crate) advertised: Advertised,
-    pub(crate) security: Security,
+    pub(crate) security: Arc<Security>,
     pub(crate) durability: Durability,
     pub(crate) limits: Limits,
     pub(crate) catalog: Catalog,
@@ -34,7 +35,10 @@ pub(crate) struct Shared {
     pub(crate) require_namespaces: bool,
     /// The partition count of auto-created topics; 0 for none.
     pub(crate) default_partitions: u32,
-    pub(crate) counters: Counters,
+    /// All servers of a node share them.
+    pub(crate) counters: Arc<Counters>,
+    /// Present in a cluster.
+    pub(crate) member: Option<Member>,
     /// Set when shutdown begins.
     pub(crate) draining: AtomicBool,
     /// When the connections that are still draining are dropped, in monotonic nanoseconds.
@@ -132,6 +136,21 @@ impl Shared {
     /// Returns the shard that owns a topic.
     pub(crate) fn owner(&self, topic: &str) -> &ShardHandle {
         &self.handles[self.router.shard_of(topic) as usize]
+    }
+
+    /// Returns the way to the topic's owner, if that is another server.
+    pub(crate) fn remote(&self, topic: &str) -> Option<&Member> {
+        self.member.as_ref().filter(|it| !it.serves(topic))
+    }
+
+    /// Refuses a topic of another server. The client then looks it up again.
+    pub(crate) fn check_served(&self, topic: &str) -> Result<(), Refusal> {
+        match self.remote(topic) {
+            Some(_) => Err(Refusal::not_ready(format!(
+                "topic {topic} is not served here; look it up"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Checks that a principal has one of the rights in a namespace (`tenant/name`) or on a topic.

@@ -146,12 +146,15 @@ fn sum(topic: &TopicStats, get: Get<SubscriptionStats>) -> u64 {
 }
 
 /// Pairs each shard's figures with the value of its label.
-fn labelled<T>(shards: &[T]) -> Vec<(String, &T)> {
-    (0..).map(|it: u32| it.to_string()).zip(shards).collect()
+fn labelled<T>(shards: impl IntoIterator<Item = (u32, T)>) -> Vec<(String, T)> {
+    shards
+        .into_iter()
+        .map(|(shard, it)| (shard.to_string(), it))
+        .collect()
 }
 
 /// Writes the health and the failure counts.
-pub fn health(page: &mut Page, shards: &[ShardHealth]) {
+pub fn health<'a>(page: &mut Page, shards: impl IntoIterator<Item = (u32, &'a ShardHealth)>) {
     let shards = labelled(shards);
     let help = "1 if the shard can store and serve messages.";
     page.family("pelton_shard_healthy", Kind::Gauge, help);
@@ -177,7 +180,7 @@ pub fn health(page: &mut Page, shards: &[ShardHealth]) {
 }
 
 /// Writes disk use and collection work.
-pub fn storage(page: &mut Page, shards: &[StorageStats]) {
+pub fn storage<'a>(page: &mut Page, shards: impl IntoIterator<Item = (u32, &'a StorageStats)>) {
     let shards = labelled(shards);
     for (name, kind, help, get) in STORAGE_FAMILIES {
         page.family(name, kind, help);
@@ -188,7 +191,7 @@ pub fn storage(page: &mut Page, shards: &[StorageStats]) {
 }
 
 /// Writes the memory budget and its use.
-pub fn memory(page: &mut Page, shards: &[MemoryStats]) {
+pub fn memory<'a>(page: &mut Page, shards: impl IntoIterator<Item = (u32, &'a MemoryStats)>) {
     let shards = labelled(shards);
     let help = "The shard's share of the memory limit.";
     page.family("pelton_memory_limit_bytes", Kind::Gauge, help);

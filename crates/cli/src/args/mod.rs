@@ -1,6 +1,7 @@
 //! The command line.
 
 pub(crate) mod bench;
+pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod cpus;
 pub(crate) mod flow;
@@ -58,6 +59,8 @@ pub(crate) enum Command {
     Bench(Box<Bench>),
     /// Checks the host; exits with 1 if a requirement is not met
     Check(Check),
+    /// Shows the state of a cluster, or imports a data directory into a new one
+    Cluster(Box<cluster::Cluster>),
     /// Prints a completion script, e.g. for `source <(pelton completions bash)`
     Completions {
         /// The shell

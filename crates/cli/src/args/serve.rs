@@ -7,6 +7,7 @@ use pelton_load::parse;
 use pelton_server::{ClusterName, ListenerUrl, MetricsDetail, url_host as host};
 use serde::Serialize;
 
+use super::cluster::ClusterFlags;
 use super::values::{at_least_1, partitions, positive_bytes, size, whole_seconds};
 use super::{Cpus, Disk, Durability, Idle, Shards};
 use crate::logging::{LogFormat, LogLevel};
@@ -161,12 +162,13 @@ pub(crate) struct Serve {
     #[serde(skip)]
     pub(crate) is_backlog_given: bool,
 
-    /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half
+    /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half. In a
+    /// cluster the default is 8MiB
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
     pub(crate) segment_bytes: u32,
 
     /// Size of a shard's log beyond which its oldest live entries move to packs, bytes or e.g. 128MiB; at
-    /// least one segment is used
+    /// least one segment is used. In a cluster the default is 8MiB
     #[arg(long, value_name = "BYTES", default_value_t = 128 << 20, value_parser = positive_bytes, allow_negative_numbers = true)]
     pub(crate) log_bytes: u64,
 
@@ -240,6 +242,10 @@ pub(crate) struct Serve {
     /// Comma-separated roles that have every right; * matches any role but --anonymous-role
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
     pub(crate) superuser_roles: Vec<String>,
+
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(crate) cluster: ClusterFlags,
 }
 
 fn allowed_host(text: &str) -> Result<String, String> {
@@ -280,7 +286,7 @@ fn stall_ms(text: &str) -> Result<u64, String> {
     ms.ok_or_else(|| "expected a time from 1ms to a day".into())
 }
 
-fn segment_bytes(text: &str) -> Result<u32, String> {
+pub(super) fn segment_bytes(text: &str) -> Result<u32, String> {
     match size::<u32>(text) {
         Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
         _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB), e.g. 64MiB".into()),

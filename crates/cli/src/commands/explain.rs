@@ -2,6 +2,7 @@
 
 use pelton_client::{Method, path_segment};
 use pelton_load::text::printable;
+use pelton_shard::cluster::ShardStatus;
 use serde::Deserialize;
 
 use crate::args::Explain;
@@ -30,6 +31,8 @@ struct Reason {
 struct Report {
     now_unix_ms: u64,
     waiting: Vec<WaitingSubscription>,
+    #[serde(default)]
+    logical_shards: Vec<ShardStatus>,
 }
 
 pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
@@ -74,6 +77,9 @@ fn render(report: &Report) -> String {
     }
     if text.is_empty() {
         text += "nothing waits\n";
+    }
+    if !report.logical_shards.is_empty() {
+        text += &format!("\n{}", super::cluster::shard_table(&report.logical_shards));
     }
     text
 }

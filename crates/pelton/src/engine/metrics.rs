@@ -98,11 +98,11 @@ impl EngineMetrics {
     #[must_use]
     pub fn to_prometheus(&self) -> String {
         let mut page = Page::new();
-        exposition::health(&mut page, &self.health);
+        exposition::health(&mut page, (0..).zip(&self.health));
         exposition::lanes(&mut page, &self.shards);
         exposition::tokens(&mut page, &self.shards);
-        exposition::storage(&mut page, &self.storage);
-        exposition::memory(&mut page, &self.memory);
+        exposition::storage(&mut page, (0..).zip(&self.storage));
+        exposition::memory(&mut page, (0..).zip(&self.memory));
         for (name, kind, help, get) in TOPIC_FAMILIES {
             page.family(name, kind, help);
             for topic in self.topics() {

@@ -18,9 +18,9 @@ use super::measured::{Measured, Sample};
 const SAMPLE_NS: u64 = 10_000_000_000;
 
 /// The two newest samples of each shard and topic.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Collector {
-    shards: Vec<ShardHistory>,
+    shards: BTreeMap<u32, ShardHistory>,
     topics: BTreeMap<String, History>,
     /// When all topics were last recorded. A topic without a history was created since.
     scanned_ns: Option<u64>,
@@ -44,18 +44,9 @@ struct History {
 }
 
 impl Collector {
-    pub(super) fn new(shards: usize) -> Collector {
-        Collector {
-            shards: (0..shards).map(|_| ShardHistory::default()).collect(),
-            topics: BTreeMap::new(),
-            scanned_ns: None,
-            pruned_ns: 0,
-        }
-    }
-
     /// Keeps a shard's totals as a sample if one is due.
     pub(super) fn record_shard(&mut self, now_ns: u64, stats: &ShardStats) {
-        let shard = &mut self.shards[stats.shard as usize];
+        let shard = self.shards.entry(stats.shard).or_default();
         if shard.newer_ns.is_none_or(|ns| now_ns >= ns + SAMPLE_NS) {
             shard.older = std::mem::replace(&mut shard.newer, (*stats.metrics).clone());
             shard.newer_ns = Some(now_ns);
@@ -100,9 +91,10 @@ impl Collector {
 
     /// Returns the last 10 to 20 s of a shard's totals, provided that it is polled often.
     pub(super) fn recent(&self, stats: &ShardStats) -> ShardMetrics {
-        stats
-            .metrics
-            .since(&self.shards[stats.shard as usize].older)
+        match self.shards.get(&stats.shard) {
+            Some(shard) => stats.metrics.since(&shard.older),
+            None => (*stats.metrics).clone(),
+        }
     }
 
     fn history(&mut self, topic: &str) -> &mut History {
@@ -145,7 +137,7 @@ mod tests {
 
     #[test]
     fn rates_wait_for_a_sample_that_is_neither_stale_nor_too_new() {
-        let mut collector = Collector::new(1);
+        let mut collector = Collector::default();
         let mut wait_ns = |at_ns| collector.record_topic(at_ns, 0, topic("t", 1)).wait_ns();
         assert_eq!(wait_ns(SAMPLE_NS), SECOND / 2);
         assert_eq!(wait_ns(SAMPLE_NS + SECOND), 0);
@@ -155,7 +147,7 @@ mod tests {
 
     #[test]
     fn rates_and_recent_latencies_span_two_samples() {
-        let mut collector = Collector::new(1);
+        let mut collector = Collector::default();
         let (mut metrics, mut recent_turns) = (Box::new(ShardMetrics::new()), Vec::new());
         let mut rate = |at_s: u64, messages| {
             metrics.turn.record(messages);
@@ -182,7 +174,7 @@ mod tests {
 
     #[test]
     fn new_topics_count_from_the_last_scan_and_deleted_ones_are_forgotten() {
-        let mut collector = Collector::new(1);
+        let mut collector = Collector::default();
         collector.record_all(100 * SECOND, [(0, topic("old", 5))].into_iter());
         let new = collector.record_topic(102 * SECOND, 0, topic("new", 50));
         assert_eq!(new.rate_in(), 25.0);

@@ -1,7 +1,7 @@
 //! A handler's view of the server, limited to what the caller may see.
 
 use std::cell::{Ref, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use super::request::Request;
 use super::response::{HttpError, Result};
 use crate::auth::Right;
 use crate::catalog::Catalog;
+use crate::member::Member;
 use crate::registry::{OwnerRequest, Registration};
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
@@ -42,13 +43,9 @@ pub(super) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(
-        shards: usize,
-        metrics_detail: MetricsDetail,
-        compactor: Rc<Compactor>,
-    ) -> Admin {
+    pub(super) fn new(metrics_detail: MetricsDetail, compactor: Rc<Compactor>) -> Admin {
         Admin {
-            collector: RefCell::new(Collector::new(shards)),
+            collector: RefCell::default(),
             snapshots: RefCell::default(),
             walk: Mutex::new(()),
             compactor,
@@ -73,6 +70,8 @@ pub(super) struct Context {
     request: Request,
     /// The role whose permissions limit which topics are visible; `None` sees all.
     restricted_to: Option<String>,
+    /// In a cluster, the logical shards that reports cover in place of the shards of `shared`.
+    logical: Option<BTreeMap<u32, Arc<Shared>>>,
 }
 
 impl Context {
@@ -89,7 +88,39 @@ impl Context {
             admin,
             request,
             restricted_to,
+            logical: None,
         }
+    }
+
+    pub(super) fn with_shards(self, logical: BTreeMap<u32, Arc<Shared>>) -> Context {
+        let logical = Some(logical);
+        Context { logical, ..self }
+    }
+
+    /// Returns the shards that reports cover, with their numbers.
+    pub(super) fn shards(&self) -> Vec<(u32, &ShardHandle)> {
+        match &self.logical {
+            Some(servers) => servers
+                .iter()
+                .map(|(shard, it)| (*shard, &it.handles[0]))
+                .collect(),
+            None => (0..).zip(&self.shared.handles).collect(),
+        }
+    }
+
+    /// Returns the way to all logical shards, if this is the front server of a node.
+    pub(super) fn front(&self) -> Option<&Member> {
+        self.shared.member.as_ref().filter(|it| it.is_front())
+    }
+
+    /// Returns the server that has a topic's clients.
+    pub(super) fn server_of(&self, topic: &str) -> &Shared {
+        let find = || {
+            self.logical
+                .as_ref()?
+                .get(&self.shared.member.as_ref()?.shard_of(topic))
+        };
+        find().unwrap_or(&self.shared)
     }
 
     /// Returns the level of detail of a scrape that asks for none.
@@ -124,7 +155,7 @@ impl Context {
 
     /// Returns the shard that owns a topic, or would own it once created.
     pub(super) fn owner(&self, topic: &str) -> &ShardHandle {
-        &self.shared.handles[self.shared.router.shard_of(topic) as usize]
+        self.server_of(topic).owner(topic)
     }
 
     /// Looks a topic up without creating it. Its id is valid on the returned shard.
@@ -161,7 +192,8 @@ impl Context {
         match ask.await {
             Ok(Reply::TopicStats { shard, mut stats }) => {
                 self.qualify(&mut stats.name);
-                Ok(Some((shard, *stats)))
+                let logical = self.shared.member.as_ref().map(|it| it.shard_of(name));
+                Ok(Some((logical.unwrap_or(shard), *stats)))
             }
             Ok(other) => Err(unexpected(&other)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -213,7 +245,9 @@ impl Context {
     }
 
     async fn unrestricted_stats(&self) -> Result<ServerStats> {
-        let mut shards = self.walk(|shard| self.shard_stats(shard)).await?;
+        let mut shards = self
+            .walk(|number, shard| self.shard_stats(number, shard))
+            .await?;
         let topics = shards.iter_mut().flat_map(|stats| {
             let (shard, topics) = (stats.shard, std::mem::take(&mut stats.broker.topics));
             topics.into_iter().map(move |mut topic| {
@@ -235,27 +269,40 @@ impl Context {
         stats
     }
 
-    async fn shard_stats(&self, shard: &ShardHandle) -> Result<ShardStats> {
-        let stats = shard.totals().await?;
+    async fn shard_stats(&self, number: u32, shard: &ShardHandle) -> Result<ShardStats> {
+        let mut stats = shard.totals().await?;
+        stats.shard = number;
         (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &stats);
         Ok(stats)
     }
 
     /// Returns the full names of all topics that clients can reach.
     pub(super) async fn topic_names(&self) -> Result<Vec<String>> {
-        let shards = self.walk(|shard| async move {
+        let list = |_, shard| async move {
             let mut names = Vec::new();
-            shard.topic_names(|page| names.extend(page)).await?;
+            ShardHandle::topic_names(shard, |page| names.extend(page)).await?;
             Ok(names)
-        });
-        let names = shards.await?.into_iter().flatten();
-        let names = names.filter_map(|name| self.shared.router.full_name(&name));
+        };
+        let names = match self.front() {
+            Some(member) => member.list().await?.topics,
+            None => self.walk(list).await?.concat(),
+        };
+        let names = names
+            .iter()
+            .filter_map(|name| self.shared.router.full_name(name));
         Ok(names.filter(|name| self.is_visible(name)).collect())
+    }
+
+    pub(super) async fn partitioned_topics(&self) -> Result<Vec<String>> {
+        match self.front() {
+            Some(member) => Ok(member.list().await?.partitioned),
+            None => Ok(receive(self.catalog().partitioned_topics()).await??),
+        }
     }
 
     /// Visits every shard. Starts again if a topic moved meanwhile, because that topic could be
     /// missing or listed twice.
-    async fn walk<'a, T, F>(&'a self, visit: impl Fn(&'a ShardHandle) -> F) -> Result<Vec<T>>
+    async fn walk<'a, T, F>(&'a self, visit: impl Fn(u32, &'a ShardHandle) -> F) -> Result<Vec<T>>
     where
         F: Future<Output = Result<T>>,
     {
@@ -264,8 +311,8 @@ impl Context {
         loop {
             let moves = self.shared.router.moves();
             let mut results = Vec::new();
-            for shard in &self.shared.handles {
-                results.push(visit(shard).await?);
+            for (number, shard) in self.shards() {
+                results.push(visit(number, shard).await?);
             }
             if self.shared.router.is_stable_since(moves) || self.clock.now_ns() > deadline_ns {
                 return Ok(results);
@@ -281,7 +328,7 @@ impl Context {
         for _ in 0..=Router::EXPLAIN_RETRIES {
             let moves = self.shared.router.moves();
             all.clear();
-            for shard in &self.shared.handles {
+            for (_, shard) in self.shards() {
                 all.extend(shard.explain_all().await?);
             }
             if self.shared.router.explains_all(moves, &all) {

@@ -29,6 +29,7 @@ use super::compaction::Compactor;
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
 use super::hosts::HostPolicy;
+use super::node::{Node, NodeLink};
 use super::path::segments;
 use super::request::Request;
 use super::response::{HttpError, Result};
@@ -66,6 +67,7 @@ pub(crate) fn start(
     shared: Arc<Shared>,
     clock: Clock,
     metrics_detail: MetricsDetail,
+    node: Option<NodeLink>,
 ) -> io::Result<AdminHandle> {
     let hosts = HostPolicy::new(&listener, &shared);
     listener.set_nonblocking(true)?;
@@ -81,18 +83,20 @@ pub(crate) fn start(
             Err(error) => return start.send(Err(error)),
         };
         start.send(Ok(()));
-        let compactor = Compactor::new(Arc::clone(&shared));
-        let thresholds = Rc::clone(&compactor).enforce_thresholds(clock.clone());
-        let service = Rc::new(Service {
-            admin: Rc::new(Admin::new(shared.handles.len(), metrics_detail, compactor)),
-            quotas: RefCell::default(),
-            shared,
-            clock,
-            hosts,
-        });
         let tasks = LocalSet::new();
-        tasks.spawn_local(thresholds);
-        tasks.spawn_local(async {
+        tasks.spawn_local(async move {
+            let compactor = Compactor::new(Arc::clone(&shared), Rc::default());
+            task::spawn_local(Rc::clone(&compactor).enforce_thresholds(clock.clone()));
+            let start_node =
+                |link| Node::start(link, Arc::clone(&shared), clock.clone(), metrics_detail);
+            let service = Rc::new(Service {
+                admin: Rc::new(Admin::new(metrics_detail, compactor)),
+                node: node.map(start_node),
+                quotas: RefCell::default(),
+                shared,
+                clock,
+                hosts,
+            });
             let Err(error) = service.accept(listener).await;
             pelton_shard::log!(ERROR, "admin_failed", "the admin API stopped: {error}");
         });
@@ -108,6 +112,8 @@ struct Service {
     clock: Clock,
     hosts: HostPolicy,
     admin: Rc<Admin>,
+    /// Present in a cluster.
+    node: Option<Rc<Node>>,
     /// Request quotas by client address, because each request takes time on the shards.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
 }
@@ -200,12 +206,19 @@ impl Service {
         self.admit(peer.address.ip())?;
         access::check_transport(&self.shared.security, peer)?;
         let path = segments(&head)?;
-        let route = routes::find(&Vec::from_iter(path.iter().map(|it| &**it)));
+        let path = Vec::from_iter(path.iter().map(|it| &**it));
+        let route = routes::find(&path);
         let required = route.access(&head.method);
         let restricted_to = access::authorize(&self.shared, required, &head, peer).await?;
         let request = Request::new(&head, read_body(body).await?);
         let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
-        let cx = Context::new(shared, self.clock.clone(), admin, request, restricted_to);
+        let cx = match &self.node {
+            Some(node) => {
+                node.context(&head, &path, request, peer.is_tls, restricted_to)
+                    .await?
+            }
+            None => Context::new(shared, self.clock.clone(), admin, request, restricted_to),
+        };
         is_untimed.set(route.is_untimed());
         route.call(&head.method, &cx).await
     }

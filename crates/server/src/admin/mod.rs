@@ -10,9 +10,11 @@ mod compaction;
 mod context;
 mod detail;
 mod handlers;
+mod hosted;
 mod hosts;
 mod http;
 mod measured;
+mod node;
 mod path;
 mod reader;
 mod request;
@@ -23,4 +25,6 @@ mod stream;
 mod target;
 
 pub use detail::MetricsDetail;
+pub(crate) use hosted::ShardServers;
 pub(crate) use http::{AdminHandle, start};
+pub(crate) use node::{IncomingCall, NodeLink};

@@ -31,6 +31,20 @@ impl Request {
         }
     }
 
+    /// Returns a request that has only the parameters of one that another node has received.
+    pub(super) fn of_query(query: &str) -> Request {
+        Request {
+            uri: format!("/?{query}").parse().unwrap_or_default(),
+            body: Bytes::new(),
+            accepts_gzip: false,
+            dialect: Dialect::Standard,
+        }
+    }
+
+    pub(super) fn raw_query(&self) -> &str {
+        self.uri.query().unwrap_or_default()
+    }
+
     pub(super) fn accepts_gzip(&self) -> bool {
         self.accepts_gzip
     }
@@ -58,7 +72,7 @@ impl Request {
         key: &str,
         decode: impl Fn(&'a str) -> T,
     ) -> Result<Option<T>> {
-        let pairs = self.uri.query().unwrap_or_default().split('&');
+        let pairs = self.raw_query().split('&');
         let mut values = pairs
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
             .filter(|&(name, _)| name == key)

@@ -3,7 +3,9 @@
 use http_body_util::{Channel, Either, Full};
 use hyper::StatusCode;
 use hyper::body::Bytes;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use hyper::header::{
+    ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use pelton_shard::broker::RequestError;
 use pelton_shard::broker::flow::ControlQuota;
 use pelton_shard::{MoveError, NoReply};
@@ -94,6 +96,18 @@ impl HttpError {
 
     pub(super) fn unavailable(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, reason)
+    }
+
+    /// Clients repeat the request at `url`, with its method and body.
+    pub(super) fn redirect(url: &str) -> Self {
+        match HeaderValue::from_str(url) {
+            Ok(location) => Self::new(
+                StatusCode::TEMPORARY_REDIRECT,
+                format!("another node serves this: {url}"),
+            )
+            .with_header(LOCATION, location),
+            Err(_) => Self::internal(format!("the owner's address {url:?} is not valid")),
+        }
     }
 
     pub(super) fn is_not_found(&self) -> bool {

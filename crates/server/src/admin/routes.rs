@@ -10,7 +10,7 @@ use super::context::Context;
 use super::handlers::policies::Scope;
 use super::handlers::{
     backup, cluster, compaction, delete, explain, health, messages, metrics, namespaces, overview,
-    partitions, permissions, policies, properties, rates, reports, schemas, stats,
+    ownership, partitions, permissions, policies, properties, rates, reports, schemas, stats,
     subscription_properties, subscriptions, tenants, topics, trace,
 };
 use super::response::HttpError;
@@ -39,6 +39,7 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
         ["metrics"] => server_wide().get(metrics::page),
         ["pelton", "overview"] => server_wide().get(overview::get),
         ["pelton", "explain"] => server_wide().get(explain::get),
+        ["pelton", "cluster"] => server_wide().get(ownership::get),
         ["pelton", "trace"] => server_wide().get(trace::get),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
 use pelton_shard::broker::{Resource, check_name};
-use pelton_shard::{Kv, ReplyFrom, Runtime, reply, spawn_named};
+use pelton_shard::{Kv, ReplyFrom, Runtime, log, reply, spawn_named};
 use serde_json::Value;
 
 use super::evolution::Strategy;
@@ -20,6 +20,7 @@ use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
 use super::properties::Properties;
 use super::quotas::{QuotaType, Quotas};
+use super::replicated::Replicated;
 use super::rights::Rights;
 use super::schemas::{StoredSchema, VersionedSchema};
 use super::store::Store;
@@ -47,7 +48,10 @@ impl Catalog {
         options: CatalogOptions,
         claim: Option<LinkClaim>,
     ) -> io::Result<(Catalog, ReplyFrom<()>)> {
-        let store = Store::open_for(runtime)?;
+        let store = match options.member.clone() {
+            Some(member) => Store::Cluster(Replicated::new(member)),
+            None => Store::open_for(runtime)?,
+        };
         let (jobs, receiver) = unbounded();
         let jobs = Arc::new(jobs);
         // First, so that a topic is either found by the recovery or reported.
@@ -290,6 +294,16 @@ impl Catalog {
         self.call(move |worker| {
             worker.postpone_expiry(&topic);
             worker.policies.apply(&[topic])
+        })
+    }
+
+    /// Applies the changes that other servers of the cluster have made.
+    pub(crate) fn reload(&self) -> Pending<()> {
+        self.call(|worker| {
+            if let Err(error) = worker.reload() {
+                log!(ERROR, "catalog_not_reloaded", "{error}");
+            }
+            Ok(())
         })
     }
 

@@ -21,6 +21,7 @@ mod policy_fields;
 mod producers;
 mod properties;
 mod quotas;
+mod replicated;
 mod rights;
 mod schemas;
 mod shards;
@@ -50,10 +51,12 @@ pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use producers::ProducerPermit;
 pub(crate) use properties::Properties;
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
+pub use replicated::topic_of_record;
 pub(crate) use rights::Tenant;
 pub(crate) use schemas::{StoredSchema, VersionedSchema};
 
 use crate::error::Refusal;
+use crate::member::Member;
 use crate::registry::Registry;
 use expiry::Expiry;
 use intents::Intents;
@@ -77,6 +80,7 @@ pub(crate) struct CatalogOptions {
     pub(crate) durability: Durability,
     pub(crate) require_namespaces: bool,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) member: Option<Member>,
 }
 
 /// State that only the worker writes, and that connections read without a round trip.
@@ -167,6 +171,28 @@ impl Worker {
             }
             self.update_admission();
         }
+    }
+
+    /// Takes over the changes that other servers of the cluster have made to shared records.
+    fn reload(&mut self) -> io::Result<()> {
+        if !self.store.cluster().is_some_and(|it| it.is_stale()) {
+            return Ok(());
+        }
+        let snapshot = self.store.snapshot()?;
+        self.published
+            .rights
+            .store(Arc::new(Rights::load(&snapshot)?));
+        let removed = self.policies.reload(&snapshot)?;
+        if let Some(adopted) = &mut self.adopted_namespaces {
+            adopted.retain(|it| !removed.contains(it));
+        }
+        if self.policies.any() {
+            self.announce_policies();
+        }
+        self.producers.apply_rates(&self.policies);
+        self.retry();
+        self.update_admission();
+        Ok(())
     }
 
     fn update_admission(&self) {

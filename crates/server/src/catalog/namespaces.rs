@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use pelton_shard::block_on;
 use pelton_wire::{Namespace, ServerError};
 
 use super::Worker;
@@ -103,7 +104,7 @@ impl Worker {
     pub(super) fn delete_namespace(&mut self, name: &str) -> Result<Outcome, Refusal> {
         check_deletable(name)?;
         let is_inside = |topic: &String| namespace_of(topic) == name;
-        let topics = self.shards.topics()?.into_iter().map(|it| it.name);
+        let topics = self.topic_names()?;
         let partitioned = self.partitions.topics().cloned();
         if let Some(topic) =
             (partitioned.chain(self.intents.topics()).chain(topics)).find(is_inside)
@@ -133,10 +134,25 @@ impl Worker {
 
     fn namespaces_of(&self, tenant: &str) -> Result<BTreeSet<String>, Refusal> {
         let mut names = self.stored_namespaces();
-        let topics = self.shards.topics()?;
-        names.extend(topics.iter().map(|it| it.namespace().to_owned()));
+        let topics = self.topic_names()?;
+        names.extend(topics.iter().map(|it| namespace_of(it).to_owned()));
         names.retain(|name| tenant_of(name) == tenant);
         Ok(names)
+    }
+
+    /// In a cluster only the front may call this, because each logical shard's catalog must answer.
+    fn topic_names(&self) -> Result<Vec<String>, Refusal> {
+        match self.store.cluster() {
+            Some(cluster) => {
+                block_on(cluster.member().list()).map(|it| [it.partitioned, it.topics].concat())
+            }
+            None => Ok(self
+                .shards
+                .topics()?
+                .into_iter()
+                .map(|it| it.name)
+                .collect()),
+        }
     }
 }
 

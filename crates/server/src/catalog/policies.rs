@@ -92,6 +92,23 @@ impl Policies {
         })
     }
 
+    /// Replaces all policies, and leaves the changed scopes pending. Returns those that are gone.
+    pub(super) fn reload(&mut self, snapshot: &Snapshot) -> io::Result<Vec<String>> {
+        let new = Policies::load(snapshot, self.shards.clone())?;
+        let mut old = std::mem::replace(self, new);
+        self.pending = old.pending;
+        for (scope, values) in &self.scopes {
+            if old.scopes.remove(scope).as_ref() != Some(values) {
+                self.pending.entry(scope.clone()).or_default();
+            }
+        }
+        if self.unacked_limit != old.unacked_limit {
+            let limited = self.limit_shards(self.unacked_limit.unwrap_or(0));
+            limited.map_err(|it| io::Error::other(it.text))?;
+        }
+        Ok(old.scopes.into_keys().collect())
+    }
+
     pub(super) fn any(&self) -> bool {
         self.scopes.values().any(|values| !values.is_empty())
     }

@@ -15,10 +15,10 @@ use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-const TABLE: &str = "schema";
+pub(super) const TABLE: &str = "schema";
 
 /// A schema and its version.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct VersionedSchema {
     pub(crate) version: u64,
     pub(crate) schema: StoredSchema,
@@ -65,7 +65,7 @@ impl Schemas {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Schemas> {
         let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (key, schema) in snapshot.table(TABLE)? {
-            if let Some((topic, _version)) = key.rsplit_once('\n') {
+            if let Some(topic) = topic_of_key(&key) {
                 topics.entry(topic.to_owned()).or_default().push(schema);
             }
         }
@@ -188,6 +188,10 @@ impl Schemas {
 /// Keys sort by topic, then by version.
 fn key(topic: &str, version: usize) -> String {
     format!("{topic}\n{version:08}")
+}
+
+pub(super) fn topic_of_key(key: &str) -> Option<&str> {
+    key.rsplit_once('\n').map(|(topic, _version)| topic)
 }
 
 #[cfg(test)]

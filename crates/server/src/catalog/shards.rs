@@ -12,6 +12,7 @@ use crate::topic::LISTING_TIMEOUT_NS;
 use crate::topic::{TopicPath, create_subscription};
 
 /// Requests are sent in batches, so that the shards can group their metadata writes.
+#[derive(Clone)]
 pub(super) struct Shards {
     handles: Vec<ShardHandle>,
     router: Router,

@@ -1,4 +1,4 @@
-//! JSON records in `server.redb`.
+//! JSON records in `server.redb`, or in a cluster.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,11 +10,18 @@ use pelton_wire::ServerError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::replicated::Replicated;
 use crate::error::Refusal;
 
-/// The catalog's database. Without a data directory, writes succeed and store nothing.
+/// The catalog's database.
 #[derive(Default)]
-pub(super) struct Store(Option<Arc<Kv>>);
+pub(super) enum Store {
+    /// Writes succeed and store nothing.
+    #[default]
+    Memory,
+    File(Arc<Kv>),
+    Cluster(Replicated),
+}
 
 /// A copy of every record in the store.
 pub(super) struct Snapshot(Vec<(String, Vec<u8>)>);
@@ -50,25 +57,35 @@ impl Store {
 
     /// Returns the database, for a backup.
     pub(super) fn database(&self) -> Option<Kv> {
-        self.0.as_deref().cloned()
+        self.downgrade().upgrade().as_deref().cloned()
     }
 
     /// Returns the database for as long as the store is open.
     pub(super) fn downgrade(&self) -> Weak<Kv> {
-        self.0.as_ref().map(Arc::downgrade).unwrap_or_default()
+        match self {
+            Store::File(kv) => Arc::downgrade(kv),
+            _ => Weak::new(),
+        }
     }
 
     pub(super) fn open(dir: Option<&Path>) -> io::Result<Store> {
-        dir.map(|dir| Kv::open(&dir.join(SERVER_FILE)).map(Arc::new))
-            .transpose()
-            .map(Store)
+        let open = |dir: &Path| Ok(Store::File(Kv::open(&dir.join(SERVER_FILE))?.into()));
+        dir.map_or(Ok(Store::Memory), open)
+    }
+
+    pub(super) fn cluster(&self) -> Option<&Replicated> {
+        match self {
+            Store::Cluster(cluster) => Some(cluster),
+            _ => None,
+        }
     }
 
     pub(super) fn snapshot(&self) -> io::Result<Snapshot> {
-        self.0
-            .as_deref()
-            .map_or(Ok(Vec::new()), Kv::load)
-            .map(Snapshot)
+        Ok(Snapshot(match self {
+            Store::Memory => Vec::new(),
+            Store::File(kv) => kv.load()?,
+            Store::Cluster(cluster) => cluster.load(),
+        }))
     }
 
     pub(super) fn put(
@@ -96,11 +113,16 @@ impl Store {
     }
 
     fn apply(&self, table: &str, writes: &[KvWrite]) -> Result<(), Refusal> {
-        let Some(kv) = &self.0 else { return Ok(()) };
-        kv.apply(writes).map_err(|error| {
-            let text = format!(
-                "cannot store the {table} record: {error}; free disk space, or make the data directory writable"
-            );
+        let (result, remedy) = match self {
+            Store::Memory => return Ok(()),
+            Store::File(kv) => (
+                kv.apply(writes),
+                "free disk space, or make the data directory writable",
+            ),
+            Store::Cluster(cluster) => (cluster.apply(writes), "try again"),
+        };
+        result.map_err(|error| {
+            let text = format!("cannot store the {table} record: {error}; {remedy}");
             Refusal::new(ServerError::Metadata, text)
         })
     }

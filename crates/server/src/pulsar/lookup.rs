@@ -16,9 +16,11 @@ use super::scanner;
 use super::session::Session;
 use super::tasks::{Pass, Tasks, recv};
 use super::topic;
+use crate::advertised::Location;
 use crate::auth::Right;
 use crate::catalog::VersionedSchema;
 use crate::error::Refusal;
+use crate::member::Call;
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
 
@@ -64,20 +66,15 @@ impl Lookups {
             Ok(path) => path,
             Err(refusal) => return send_partitions(request_id, Err(refusal), session),
         };
-        let shared = Arc::clone(&cx.shared);
-        if !command.metadata_auto_creation_enabled() {
-            return self.tasks.start(async move {
-                let count = existing_partition_count(&shared, path).await;
-                (request_id, Event::Partitions(count))
-            });
-        }
-        let may_create = (cx.shared.default_partitions > 0 || cx.shared.catalog.any_partitioned())
-            && !path.name.contains(SYSTEM_NAMESPACE);
-        if path.partition.is_some() || !(may_create || cx.shared.catalog.any_partitioned()) {
+        let (shared, may_create) = (
+            Arc::clone(&cx.shared),
+            command.metadata_auto_creation_enabled(),
+        );
+        if may_create && shared.remote(&path.name).is_none() && is_unpartitioned(&shared, &path) {
             return send_partitions(request_id, Ok(0), session);
         }
         self.tasks.start(async move {
-            let count = partition_count(&shared, path, may_create).await;
+            let count = count_partitions(&shared, path, may_create).await;
             (request_id, Event::Partitions(count))
         });
     }
@@ -109,6 +106,13 @@ impl Lookups {
         let Ok(version) = version.transpose() else {
             return send_schema(request_id, None, session);
         };
+        if let Some(member) = cx.shared.remote(&path.name) {
+            let (shard, topic) = (member.shard_of(&path.name), path.name);
+            let found = member.call(shard, &Call::Schema { topic, version });
+            return self
+                .tasks
+                .push(async move { (request_id, Event::Schema(found.await)) });
+        }
         let reply = cx.shared.catalog.schema(path, version);
         self.tasks.push(async move {
             let found = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
@@ -123,7 +127,8 @@ impl Lookups {
         cx: &Context,
     ) {
         let request_id = command.request_id;
-        let path = match session.authorize_topic(command.topic, &[Right::Produce], cx) {
+        let path = session.authorize_topic(command.topic, &[Right::Produce], cx);
+        let path = match path.and_then(|it| cx.shared.check_served(&it.name).map(|()| it)) {
             Ok(path) => path,
             Err(refusal) => return send_version(request_id, Err(refusal), session),
         };
@@ -173,12 +178,22 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
     let request_id = command.request_id;
     let path = session.authorize_topic(command.topic, Right::ANY, cx);
     let (advertised, name) = (&cx.shared.advertised, command.listener());
+    let mut owner = None;
     let location = path.and_then(|path| {
         let listener = advertised.listener(name).ok_or_else(|| {
             let name = name.unwrap_or_default();
             // Clients match on this text.
             Refusal::not_ready(format!("the broker do not have {name} listener"))
         })?;
+        if let Some(member) = &cx.shared.member {
+            let endpoints = &owner.insert(member.locate(&path.name)?).endpoints;
+            let (url, tls_url) = (endpoints.url.as_deref(), endpoints.tls_url.as_deref());
+            return Ok(Location {
+                url,
+                tls_url,
+                is_proxied: false,
+            });
+        }
         Ok(advertised.lookup(listener, cx.shared.router.shard_of(&path.name)))
     });
     session.send(match &location {
@@ -203,13 +218,36 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
 }
 
 /// Returns a topic's partition count. With `may_create`, a missing topic gets the default count.
-async fn partition_count(
+pub(crate) async fn count_partitions(
     shared: &Shared,
     path: TopicPath,
     may_create: bool,
 ) -> Result<u32, Refusal> {
+    if let Some(member) = shared.remote(&path.name) {
+        let (shard, topic) = (member.shard_of(&path.name), path.name);
+        return member
+            .call(shard, &Call::Partitions { topic, may_create })
+            .await;
+    }
+    match may_create {
+        true if is_unpartitioned(shared, &path) => Ok(0),
+        true => partition_count(shared, path).await,
+        false => existing_partition_count(shared, path).await,
+    }
+}
+
+/// Returns `true` if a topic neither has partitions nor would get any, without asking the catalog.
+fn is_unpartitioned(shared: &Shared, path: &TopicPath) -> bool {
+    path.partition.is_some()
+        || (shared.default_partitions == 0 && !shared.catalog.any_partitioned())
+}
+
+async fn partition_count(shared: &Shared, path: TopicPath) -> Result<u32, Refusal> {
     let count = recv(shared.catalog.partition_count(path.clone())).await??;
-    if count > 0 || !may_create || topic::find(shared, &path).await?.is_some() {
+    if count > 0
+        || path.name.contains(SYSTEM_NAMESPACE)
+        || topic::find(shared, &path).await?.is_some()
+    {
         return Ok(count);
     }
     recv(

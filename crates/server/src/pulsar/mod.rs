@@ -34,3 +34,4 @@ mod transport;
 mod watchers;
 
 pub(crate) use frontend::start;
+pub(crate) use lookup::count_partitions;

@@ -37,6 +37,11 @@ const PAUSE_MAX_NS: u64 = 20_000_000_000;
 /// Calls `each` with the full name of every topic, perhaps twice. Returns `false` if the list may be
 /// incomplete.
 pub(super) async fn list(shared: &Shared, mut each: impl FnMut(String)) -> Result<bool, Refusal> {
+    if let Some(member) = &shared.member {
+        let all = member.list().await?;
+        all.topics.into_iter().chain(all.partitions).for_each(each);
+        return Ok(true);
+    }
     let moves = shared.router.moves();
     for shard in shared.handles.iter().rev() {
         let full = |name: String| shared.router.full_name(&name);

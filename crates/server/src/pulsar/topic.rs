@@ -40,6 +40,7 @@ impl Topic {
         path: &TopicPath,
         options: OpenOptions,
     ) -> Result<(Topic, Option<u64>), Refusal> {
+        shared.check_served(&path.name)?;
         let default = shared.durability_of(path);
         let found = match options.may_create {
             true => Some(default),

@@ -2,6 +2,7 @@
 
 mod engine;
 mod error;
+mod node;
 mod options;
 
 use std::net::SocketAddr;
@@ -14,12 +15,14 @@ use pelton_shard::{Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, 
 
 pub use engine::{engine_options, message_bytes_max};
 pub use error::{SegmentTooSmall, StartError};
+pub use node::ClusterServer;
 pub use options::{ServerOptions, ShardPorts};
 
-use crate::admin::{self, AdminHandle, MetricsDetail};
+use crate::admin::{self, AdminHandle, MetricsDetail, NodeLink};
 use crate::advertised::{Advertised, Urls};
 use crate::auth::{ConfigError, Security};
 use crate::catalog::{Catalog, CatalogOptions, LinkClaim};
+use crate::member::Member;
 use crate::pulsar;
 use crate::registry::Registry;
 use crate::state::{Counters, Shared};
@@ -50,7 +53,8 @@ pub struct Server {
 #[derive(Debug)]
 pub struct BoundServer {
     options: ServerOptions,
-    security: Security,
+    security: Arc<Security>,
+    counters: Arc<Counters>,
     plain: Vec<TcpListener>,
     tls: Vec<TcpListener>,
     urls: Urls,
@@ -58,6 +62,8 @@ pub struct BoundServer {
     admin: Option<std::net::TcpListener>,
     metrics_detail: MetricsDetail,
     claim: Option<LinkClaim>,
+    member: Option<Member>,
+    node: Option<NodeLink>,
 }
 
 impl BoundServer {
@@ -67,6 +73,13 @@ impl BoundServer {
     /// A file is unusable, an address cannot be bound, or the advertised ones do not fit the shards.
     pub fn bind(options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
         let security = Security::start(options.security.clone(), clock)?;
+        BoundServer::bind_with(options, Arc::new(security))
+    }
+
+    fn bind_with(
+        options: ServerOptions,
+        security: Arc<Security>,
+    ) -> Result<BoundServer, StartError> {
         let listen = |scheme, addresses: &[SocketAddr]| -> Result<(Vec<_>, Vec<_>), StartError> {
             let bind = |&address| {
                 let failed = |source| StartError::Listen { address, source };
@@ -93,6 +106,9 @@ impl BoundServer {
             admin: None,
             metrics_detail: MetricsDetail::default(),
             claim: None,
+            member: None,
+            node: None,
+            counters: Arc::default(),
             options,
             security,
         })
@@ -155,13 +171,16 @@ impl BoundServer {
     /// # Errors
     /// The catalog cannot be opened, or a thread or listener cannot be started.
     pub fn start(self, runtime: &Runtime) -> Result<Server, StartError> {
-        self.warn_of_insecure_ports();
+        if self.member.as_ref().is_none_or(Member::is_front) {
+            self.warn_of_insecure_ports();
+        }
         let (options, is_embedded) = (self.options, self.claim.is_some());
         let registry = Arc::new(Registry::new(self.plain.len()));
         let catalog_options = CatalogOptions {
             durability: options.durability,
             require_namespaces: options.require_namespaces,
             registry: Arc::clone(&registry),
+            member: self.member.clone(),
         };
         let (catalog, stopped) =
             Catalog::start(runtime, catalog_options, self.claim).map_err(StartError::Catalog)?;
@@ -179,7 +198,8 @@ impl BoundServer {
             cluster: options.cluster_name,
             require_namespaces: options.require_namespaces,
             default_partitions: options.default_partitions,
-            counters: Counters::default(),
+            counters: self.counters,
+            member: self.member,
             draining: AtomicBool::new(false),
             drop_at_ns: AtomicU64::new(u64::MAX),
             is_embedded,
@@ -193,6 +213,7 @@ impl BoundServer {
                 Arc::clone(&shared),
                 runtime.clock(),
                 self.metrics_detail,
+                self.node,
             )
             .map_err(StartError::Admin)
         };
@@ -273,11 +294,17 @@ impl Server {
     /// Stops the server and leaves the engine running. Connections that have not drained after
     /// `timeout` are dropped. The returned channel closes once the ports and the store are closed.
     pub fn stop(self, timeout: Duration) -> ReplyFrom<()> {
-        let drop_at_ns = self.clock.now_ns().saturating_add(nanos(timeout));
-        self.shared.drop_at_ns.store(drop_at_ns, Ordering::Relaxed);
-        self.drain();
+        self.drop_connections_after(timeout);
         drop(self.admin);
         self.stopped
+    }
+
+    fn drop_connections_after(&self, timeout: Duration) {
+        let drop_at_ns = self.clock.now_ns().saturating_add(nanos(timeout));
+        self.shared
+            .drop_at_ns
+            .fetch_min(drop_at_ns, Ordering::Relaxed);
+        self.drain();
     }
 
     /// Drains the connections and then stops the engine, waiting up to `timeout` for each.

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use pelton_shard::broker::storage::Durability;
+use pelton_shard::host_name;
 
 use crate::advertised::AdvertisedOptions;
 use crate::auth::SecurityOptions;
@@ -71,23 +72,23 @@ impl ShardPorts {
         self.addresses(first, TLS_PORT_OFFSET)
     }
 
-    fn addresses(self, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
-        let port = |shard: usize| match self.base {
+    /// Returns the plain and the TLS port of a logical shard. A node's well-known ports belong to none.
+    pub(super) fn logical(self, shard: u32) -> [u16; 2] {
+        [0, TLS_PORT_OFFSET.max(self.shards as u16)].map(|offset| self.port(shard as usize, offset))
+    }
+
+    fn port(self, shard: usize, offset: u16) -> u16 {
+        match self.base {
             0 => 0,
             base => base.saturating_add(offset).saturating_add(shard as u16),
-        };
+        }
+    }
+
+    fn addresses(self, first: SocketAddr, offset: u16) -> Vec<SocketAddr> {
         let address = |shard: usize| match shard {
             0 => first,
-            _ => SocketAddr::new(first.ip(), port(shard)),
+            _ => SocketAddr::new(first.ip(), self.port(shard, offset)),
         };
         (0..self.shards).map(address).collect()
-    }
-}
-
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    match name.trim() {
-        "" => "localhost".to_owned(),
-        name => name.to_owned(),
     }
 }

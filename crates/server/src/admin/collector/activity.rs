@@ -19,7 +19,7 @@ const STUCK_NS: u64 = 5_000_000_000;
 struct Snapshot {
     at_ns: u64,
     /// By shard.
-    busy_ns: Vec<u64>,
+    busy_ns: BTreeMap<u32, u64>,
     topics: BTreeMap<String, TopicCounts>,
 }
 
@@ -98,7 +98,7 @@ impl Snapshots {
             (counts.subscriptions).sort_unstable_by(|a, b| a.name.cmp(&b.name));
             (topic.name.clone(), counts)
         });
-        let busy_ns = |shard: &ShardStats| shard.metrics.counters.get(Counter::BusyNs);
+        let busy_ns = |it: &ShardStats| (it.shard, it.metrics.counters.get(Counter::BusyNs));
         let now = Rc::new(Snapshot {
             at_ns: now_ns,
             busy_ns: shards.iter().map(busy_ns).collect(),
@@ -138,7 +138,7 @@ pub(in crate::admin) struct Flow {
 impl Activity {
     /// Returns the share of its time that a shard spent in busy turns.
     pub(in crate::admin) fn busy_share(&self, shard: u32) -> f64 {
-        let [before, now] = [&self.before, &self.now].map(|it| it.busy_ns[shard as usize]);
+        let [before, now] = [&self.before, &self.now].map(|it| it.busy_ns[&shard]);
         // A turn is counted when it ends, so it may have begun before the interval.
         (self.rate(before, now) / 1e9).min(1.0)
     }

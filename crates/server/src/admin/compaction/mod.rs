@@ -50,8 +50,8 @@ pub(super) struct Compactor {
     shared: Arc<Shared>,
     /// The topics whose job is running or waits for its turn.
     running: RefCell<BTreeSet<String>>,
-    /// Held by the job that has a key table.
-    turn: Mutex<()>,
+    /// Held by the job that has a key table. The servers of a node share it.
+    turn: Rc<Mutex<()>>,
 }
 
 /// Lists a topic as running until it is dropped.
@@ -61,11 +61,11 @@ struct Job {
 }
 
 impl Compactor {
-    pub(super) fn new(shared: Arc<Shared>) -> Rc<Compactor> {
+    pub(super) fn new(shared: Arc<Shared>, turn: Rc<Mutex<()>>) -> Rc<Compactor> {
         Rc::new(Compactor {
             shared,
             running: RefCell::default(),
-            turn: Mutex::new(()),
+            turn,
         })
     }
 

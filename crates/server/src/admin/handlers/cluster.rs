@@ -1,9 +1,10 @@
-//! The cluster, its single broker and the broker's dynamic configuration.
+//! The cluster, its brokers and their dynamic configuration.
 
 use std::collections::BTreeMap;
 
 use serde_json::json;
 
+use super::ownership;
 use crate::admin::context::{Context, receive};
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
@@ -22,7 +23,9 @@ pub(in crate::admin) async fn get(cx: &Context, name: &str) -> Result {
 }
 
 pub(in crate::admin) async fn brokers(cx: &Context) -> Result {
-    Ok(response::json(broker_id(cx).as_slice()))
+    Ok(response::json(Vec::from_iter(
+        broker_urls(cx).iter().map(|it| broker_id(it)),
+    )))
 }
 
 pub(in crate::admin) async fn brokers_of(cx: &Context, name: &str) -> Result {
@@ -31,9 +34,9 @@ pub(in crate::admin) async fn brokers_of(cx: &Context, name: &str) -> Result {
 }
 
 pub(in crate::admin) async fn leader(cx: &Context) -> Result {
-    let url = cx.shared().urls.first();
+    let url = broker_urls(cx).into_iter().next();
     Ok(response::json(
-        json!({ "brokerId": broker_id(cx), "serviceUrl": url }),
+        json!({ "brokerId": url.as_deref().map(broker_id), "serviceUrl": url }),
     ))
 }
 
@@ -57,9 +60,20 @@ fn mismatch(cx: &Context, name: &str) -> Option<String> {
     })
 }
 
-fn broker_id(cx: &Context) -> Option<&str> {
-    let first = cx.shared().urls.first();
-    first.map(|url| url.trim_start_matches("pulsar://"))
+/// The first one is that of the node that assigns the logical shards.
+fn broker_urls(cx: &Context) -> Vec<String> {
+    let Some(status) = ownership::status(cx) else {
+        return Vec::from_iter(cx.shared().urls.first().cloned());
+    };
+    let serving = status
+        .nodes
+        .into_iter()
+        .filter(|it| it.is_live && !it.is_draining);
+    serving.filter_map(|it| it.endpoints.url).collect()
+}
+
+fn broker_id(url: &str) -> &str {
+    url.trim_start_matches("pulsar://")
 }
 
 pub(in crate::admin) async fn setting_names(_: &Context) -> Result {

@@ -1,9 +1,11 @@
 //! Reports why subscriptions are not receiving messages.
 
 use pelton_shard::broker::Explanation;
+use pelton_shard::cluster::ShardStatus;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+use super::ownership;
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
@@ -13,6 +15,7 @@ use crate::topic::TopicPath;
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let name = cx.request().query("topic")?;
     let path = name.as_deref().map(TopicPath::parse).transpose()?;
+    let logical_shards = ownership::explain(cx, path.as_ref());
     let topic = path.map(|path| Topic { cx, path });
     let mut waiting = match &topic {
         Some(topic) => explain_topic(topic).await?,
@@ -31,6 +34,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     Ok(response::json(Report {
         now_unix_ms,
         waiting,
+        logical_shards,
     }))
 }
 
@@ -40,6 +44,8 @@ struct Report {
     now_unix_ms: u64,
     #[serde(serialize_with = "one_by_one")]
     waiting: Vec<Explanation>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    logical_shards: Option<Vec<ShardStatus>>,
 }
 
 /// A JSON tree of all explanations would be ten times as large as their text.

@@ -10,6 +10,7 @@ use pelton_metrics::{Kind, Page, shard_page};
 use pelton_shard::{ShardStats, exposition};
 
 use self::topics::Topics;
+use super::ownership;
 use super::stats::sum;
 use crate::admin::context::{Context, ServerStats};
 use crate::admin::detail::MetricsDetail;
@@ -23,14 +24,19 @@ type Label<'a> = (&'a str, &'a str);
 pub(in crate::admin) async fn page(cx: &Context) -> Result {
     let mut detail = cx.metrics_detail().or_requested(cx.request())?;
     // A shard that is stuck or dead gives no statistics, and the page must still show that.
-    let stats = match cx.shared().handles.iter().all(|shard| shard.is_alive()) {
+    let shards = cx.shards();
+    let numbers = || shards.iter().map(|(number, _)| *number);
+    let stats = match shards.iter().all(|(_, shard)| shard.is_alive()) {
         true => cx.stats().await.ok(),
         false => None,
     };
     let (mut page, cluster) = (Page::new(), cx.shared().cluster.clone());
-    let health = cx.shared().handles.iter().map(|shard| shard.health());
-    exposition::health(&mut page, &Vec::from_iter(health));
+    let health = Vec::from_iter(shards.iter().map(|(_, shard)| shard.health()));
+    exposition::health(&mut page, numbers().zip(&health));
     connections(&mut page, cx);
+    if let Some(status) = ownership::status(cx) {
+        ownership::metrics(&mut page, &status);
+    }
     let (mut head, mut topics) = (String::new(), Topics::default());
     if let Some(ServerStats {
         shards: all,
@@ -44,7 +50,7 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
         shard_gauges(&mut page, cluster_label(&cluster), &all, &measured);
         exposition::tokens(&mut page, &all);
         let (mut storage, mut memory) = (Vec::new(), Vec::new());
-        for shard in &cx.shared().handles {
+        for (_, shard) in &shards {
             // A shard may have died since. The page then lacks these series from that shard on.
             let (Ok(disk), Ok(ram)) = (shard.storage_stats().await, shard.memory_stats().await)
             else {
@@ -53,8 +59,8 @@ pub(in crate::admin) async fn page(cx: &Context) -> Result {
             storage.push(disk);
             memory.push(ram);
         }
-        exposition::storage(&mut page, &storage);
-        exposition::memory(&mut page, &memory);
+        exposition::storage(&mut page, numbers().zip(&storage));
+        exposition::memory(&mut page, numbers().zip(&memory));
         topics = Topics::new(measured);
         topics.count(&mut page, cluster_label(&cluster));
     } else {

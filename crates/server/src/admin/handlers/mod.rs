@@ -12,6 +12,7 @@ pub(super) mod metrics;
 mod namespace_policies;
 pub(super) mod namespaces;
 pub(super) mod overview;
+pub(super) mod ownership;
 pub(super) mod partitions;
 pub(super) mod permissions;
 pub(super) mod policies;

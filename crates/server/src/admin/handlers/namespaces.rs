@@ -10,6 +10,7 @@ use crate::admin::context::{Context, receive};
 use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::{Namespace, Subscription, Topic};
 use crate::catalog::check_deletable;
+use crate::member::{Call, NamespaceChange};
 use crate::registry::Claim;
 use crate::topic::{TopicPath, namespace_of};
 
@@ -44,17 +45,8 @@ pub(super) async fn delete_with_topics(
     names.iter().try_for_each(|name| check_deletable(name))?;
     let fence = |name: &String| cx.shared().registry.fence_namespace(name);
     let fences = names.iter().map(fence).collect();
-    let inside = |mut topics: Vec<String>| {
-        topics.retain(|it| names.contains(namespace_of(it)));
-        let parse = |it: &String| Ok(TopicPath::parse(it)?);
-        topics.iter().map(parse).collect::<Result<Vec<_>>>()
-    };
-    delete::refuse_library_users(cx, &inside(cx.topic_names().await?)?, None).await?;
-    for path in inside(receive(cx.catalog().partitioned_topics()).await??)? {
-        unless_gone(delete::partitions(Topic { cx, path }).await)?;
-    }
-    for path in inside(cx.topic_names().await?)? {
-        unless_gone(delete::topic(Topic { cx, path }, 0).await)?;
+    for name in names {
+        change_topics(cx, name, NamespaceChange::DeleteTopics).await?;
     }
     for name in names {
         // It may have existed only through its topics.
@@ -81,40 +73,78 @@ pub(in crate::admin) async fn clear_backlog(
     ns: Namespace<'_>,
     only: Option<&str>,
 ) -> Result {
-    for_each_topic(cx, ns, async |topic| {
-        let mut names = topic.find().await?.1.subscriptions;
-        names.retain(|name| topic.path.persistent && only.is_none_or(|only| only == name));
-        names.retain(|name| name != COMPACTION_SUBSCRIPTION);
-        subscriptions::skip_each(&topic, names, SkipTo::End).await
-    })
+    change_existing(
+        cx,
+        ns,
+        NamespaceChange::ClearBacklog(only.map(str::to_owned)),
+    )
     .await
 }
 
 pub(in crate::admin) async fn unsubscribe(cx: &Context, ns: Namespace<'_>, name: &str) -> Result {
-    for_each_topic(cx, ns, async |topic| {
-        let name = name.to_owned();
-        delete::subscription(Subscription { topic, name }).await
-    })
-    .await
+    change_existing(cx, ns, NamespaceChange::Unsubscribe(name.to_owned())).await
 }
 
 pub(in crate::admin) async fn unload(cx: &Context, ns: Namespace<'_>) -> Result {
-    for_each_topic(cx, ns, topics::unload).await
+    change_existing(cx, ns, NamespaceChange::Unload).await
 }
 
-/// Stops at the first failure. A topic that is gone, or lacks the subscription, is none.
-async fn for_each_topic<'a>(
-    cx: &'a Context,
-    ns: Namespace<'_>,
-    operation: impl AsyncFn(Topic<'a>) -> Result,
-) -> Result {
-    let namespace = existing(cx, ns).await?;
-    let names = cx.topic_names().await?;
-    for name in names.iter().filter(|it| namespace_of(it) == namespace) {
-        let path = TopicPath::parse(name)?;
-        unless_gone(operation(Topic { cx, path }).await)?;
-    }
+async fn change_existing(cx: &Context, ns: Namespace<'_>, change: NamespaceChange) -> Result {
+    change_topics(cx, &existing(cx, ns).await?, change).await?;
     Ok(response::no_content())
+}
+
+/// Changes each topic of a namespace, and stops at the first failure. A topic that is gone, or lacks the
+/// subscription, is none.
+pub(in crate::admin) async fn change_topics(
+    cx: &Context,
+    namespace: &str,
+    change: NamespaceChange,
+) -> Result<()> {
+    if let Some(member) = cx.front() {
+        let (name, query) = (namespace.to_owned(), cx.request().raw_query().to_owned());
+        return Ok(member
+            .call_all::<()>(&Call::Namespace {
+                name,
+                change,
+                query,
+            })
+            .await
+            .map(drop)?);
+    }
+    let inside = |mut topics: Vec<String>| {
+        topics.retain(|it| namespace_of(it) == namespace);
+        let parse = |it: &String| Ok(TopicPath::parse(it)?);
+        topics.iter().map(parse).collect::<Result<Vec<_>>>()
+    };
+    let deletes = matches!(change, NamespaceChange::DeleteTopics);
+    // In a cluster, the caller's fence does not reach this server.
+    let _fence = deletes.then(|| cx.shared().registry.fence_namespace(namespace));
+    if deletes {
+        delete::refuse_library_users(cx, &inside(cx.topic_names().await?)?, None).await?;
+        for path in inside(cx.partitioned_topics().await?)? {
+            unless_gone(delete::partitions(Topic { cx, path }).await)?;
+        }
+    }
+    for path in inside(cx.topic_names().await?)? {
+        let topic = Topic { cx, path };
+        unless_gone(match change.clone() {
+            NamespaceChange::ClearBacklog(only) => skip_all(topic, only).await,
+            NamespaceChange::Unsubscribe(name) => {
+                delete::subscription(Subscription { topic, name }).await
+            }
+            NamespaceChange::Unload => topics::unload(topic).await,
+            NamespaceChange::DeleteTopics => delete::topic(topic, 0).await,
+        })?;
+    }
+    Ok(())
+}
+
+async fn skip_all(topic: Topic<'_>, only: Option<String>) -> Result {
+    let mut names = topic.find().await?.1.subscriptions;
+    names.retain(|name| topic.path.persistent && only.as_ref().is_none_or(|only| only == name));
+    names.retain(|name| name != COMPACTION_SUBSCRIPTION);
+    subscriptions::skip_each(&topic, names, SkipTo::End).await
 }
 
 pub(in crate::admin) async fn topics_by_mode(cx: &Context, ns: Namespace<'_>) -> Result {
@@ -144,7 +174,7 @@ pub(in crate::admin) async fn partitioned_topics(
     ns: Namespace<'_>,
     domain: Domain,
 ) -> Result {
-    let names = receive(cx.catalog().partitioned_topics()).await??;
+    let names = cx.partitioned_topics().await?;
     Ok(topic_list(names, ns, Some(domain)))
 }
 

@@ -60,6 +60,10 @@ async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -
 }
 
 async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {
+    if cx.front().is_some() {
+        let reason = "a cluster has no server-wide dispatch rate; limit namespaces or topics";
+        return Err(HttpError::invalid(reason));
+    }
     // The first shard propagates the rate to the others.
     let first = &cx.shared().handles[0];
     call(first, Request::SetDispatchRate { rate }, Ports::None).await?;

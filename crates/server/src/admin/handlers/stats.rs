@@ -160,8 +160,8 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let name = &topic.name;
     let (owner, found) = cx.find(name).await?;
     let (policy, explanations) = (found.policy, cx.explain(owner, found.id).await?);
-    let producers = cx.shared().registry.producers().of_topic(name);
-    let consumers = cx.shared().registry.consumers().of_topic(name);
+    let producers = cx.server_of(name).registry.producers().of_topic(name);
+    let consumers = cx.server_of(name).registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(&explanations, name, &sub.name);
         let mut value = subscription(measured, sub, reasons);
@@ -174,7 +174,7 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     });
     let clients = producers.iter().chain(&consumers);
     let through_mesh = clients
-        .filter(|client| client.shard() != Some(shard))
+        .filter(|client| client.shard() != Some(owner.index()))
         .count();
     let publishers = producers
         .iter()

@@ -1,12 +1,15 @@
 //! `pelton serve`: runs a server until it receives a stop signal.
 
+mod node;
+
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use pelton_server::{
-    AdvertisedOptions, BoundServer, Limits, SecurityOptions, ServerOptions, ShardPorts, StartError,
-    engine_options,
+    AdvertisedOptions, BoundServer, Limits, SecurityOptions, Server, ServerOptions, ShardPorts,
+    StartError, engine_options,
 };
 use pelton_shard::broker::storage::{Options as LogOptions, RecoverError};
 use pelton_shard::{
@@ -29,7 +32,12 @@ pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
         return print(&config::to_toml(serve)?);
     }
     let _flush = logging::init(serve.log_level, serve.log_format);
-    match serve_until_signal(serve) {
+    let signals = Signals::register()?;
+    let served = match serve.cluster.options(&serve.cluster_name, &serve.data)? {
+        Some(cluster) => node::serve_until_signal(serve, cluster, signals),
+        None => serve_until_signal(serve, signals),
+    };
+    match served {
         // A log collector expects nothing but JSON.
         Err(CliError::Failed(line)) if serve.log_format == LogFormat::Json => {
             log!(ERROR, "fatal", "{line}");
@@ -39,14 +47,9 @@ pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
     }
 }
 
-fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
-    let mut signals = Signals::register()?;
+fn serve_until_signal(serve: &Serve, signals: Signals) -> Result<(), CliError> {
     let shards = serve.shards.count(serve.cpus.as_ref(), Some(&serve.data));
-    let options = server_options(serve, shards);
-    let limits = options.limits;
-    let mut bound = BoundServer::bind(options, Clock::new())?;
-    let admin = bound.bind_admin(serve.admin)?;
-    bound.set_metrics_detail(serve.metrics_detail);
+    let (bound, admin, limits) = bind(serve, shards)?;
     let runtime = open_engine(serve, shards, &limits)?;
     let server = bound.start(&runtime)?;
     if runtime.shards() > 1 {
@@ -57,7 +60,7 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
         };
         runtime.balancer().map_err(CliError::failed)?.run(rounds);
     }
-    let urls = [server.urls(), server.tls_urls()].concat().join(" ");
+    let urls = urls_of(&server);
     let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
     let cpus = match runtime.cpus() {
         [] => "not pinned".to_owned(),
@@ -71,7 +74,32 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
     for note in runtime.notes() {
         log!(DEBUG, "engine_note", "{note}");
     }
-    print(&format!("ready: {urls} http://{admin}\n"))?;
+    wait_for_stop(&server, admin, signals)?;
+    let report = server.shutdown(&runtime, SHUTDOWN_TIMEOUT);
+    print(&format!("{report}\n"))?;
+    match report.clean {
+        true => Ok(()),
+        false => Err(CliError::Reported),
+    }
+}
+
+/// Also returns the address of the admin API.
+fn bind(serve: &Serve, shards: usize) -> Result<(BoundServer, SocketAddr, Limits), CliError> {
+    let options = server_options(serve, shards);
+    let limits = options.limits;
+    let mut bound = BoundServer::bind(options, Clock::new())?;
+    let admin = bound.bind_admin(serve.admin)?;
+    bound.set_metrics_detail(serve.metrics_detail);
+    Ok((bound, admin, limits))
+}
+
+fn urls_of(server: &Server) -> String {
+    [server.urls(), server.tls_urls()].concat().join(" ")
+}
+
+/// Announces that the server is ready, and reloads it on request.
+fn wait_for_stop(server: &Server, admin: SocketAddr, mut signals: Signals) -> Result<(), CliError> {
+    print(&format!("ready: {} http://{admin}\n", urls_of(server)))?;
     while signals.wait()? == Signal::Reload {
         match server.reload() {
             Ok(()) => log!(
@@ -83,15 +111,10 @@ fn serve_until_signal(serve: &Serve) -> Result<(), CliError> {
         }
     }
     log!(INFO, "stopping", "shutting down");
-    let report = server.shutdown(&runtime, SHUTDOWN_TIMEOUT);
-    print(&format!("{report}\n"))?;
-    match report.clean {
-        true => Ok(()),
-        false => Err(CliError::Reported),
-    }
+    Ok(())
 }
 
-fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime, CliError> {
+fn engine_of(serve: &Serve, shards: usize, limits: &Limits) -> Result<EngineOptions, CliError> {
     let options = EngineOptions {
         dir: Some(serve.data.clone()),
         shards,
@@ -119,12 +142,16 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
         },
         ..EngineOptions::default()
     };
-    let options = engine_options(options, limits).map_err(|error| {
+    engine_options(options, limits).map_err(|error| {
         CliError::Usage(format!(
             "--segment-bytes must be at least {} for --max-message-bytes {}",
             error.min_bytes, serve.max_message_bytes
         ))
-    })?;
+    })
+}
+
+fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime, CliError> {
+    let options = engine_of(serve, shards, limits)?;
     if options.memory.is_below_default(shards) {
         // Each thread's partly used huge pages would take much of a small limit.
         pelton_shard::disable_huge_pages();

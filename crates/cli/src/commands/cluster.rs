@@ -1,0 +1,157 @@
+//! `pelton cluster`: shows the state of a cluster, or creates one from a data directory.
+
+use std::path::Path;
+
+use pelton_client::Method;
+use pelton_cluster::{Import, LOG_BYTES, SHARDS_DEFAULT};
+use pelton_server::{Limits, engine_options, topic_of_record};
+use pelton_shard::broker::storage::Options as LogOptions;
+use pelton_shard::cluster::{NodeStatus, ShardStatus, Status, logical_shard};
+use pelton_shard::{EngineOptions, Idle, KvWrite, Split};
+
+use crate::args::AdminArgs;
+use crate::args::cluster::{ClusterCommand, Import as ImportArgs};
+use crate::columns::table;
+use crate::outcome::{CliError, json_line, print, warn};
+
+pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
+    match command {
+        ClusterCommand::Status { admin, json } => status(admin, *json),
+        ClusterCommand::Import(args) => import(args),
+    }
+}
+
+fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
+    let client = admin.client()?;
+    let text = client.call(Method::GET, "/pelton/cluster", "")?;
+    let status: Status = client.parse(&text)?;
+    print(&match json {
+        true => json_line(text),
+        false => format!("{}\n{}", node_table(&status), shard_table(&status.shards)),
+    })?;
+    if !status.has_lease {
+        warn("this node cannot renew its lease in NATS, so its view is old");
+    }
+    match status.has_lease && status.shards.iter().all(|it| it.is_serving) {
+        true => Ok(()),
+        false => Err(CliError::Reported),
+    }
+}
+
+fn node_table(status: &Status) -> String {
+    let row = |node: &NodeStatus| {
+        let state = match (node.is_live, node.is_draining) {
+            (false, _) => "dead",
+            (_, true) => "draining",
+            _ => "live",
+        };
+        let owned = status
+            .shards
+            .iter()
+            .filter(|it| it.owner.as_ref() == Some(&node.name));
+        [
+            node.name.clone(),
+            state.to_owned(),
+            owned.count().to_string(),
+            format!("{:.0}%", node.load),
+            node.endpoints.url.clone().unwrap_or_default(),
+            node.endpoints.admin_url.clone().unwrap_or_default(),
+        ]
+    };
+    table(
+        ["node", "state", ">shards", ">load", "url", "admin"],
+        status.nodes.iter().map(row),
+    )
+}
+
+pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
+    let row = |it: &ShardStatus| {
+        let state = match (it.is_serving, &it.error) {
+            (true, _) => "serving".to_owned(),
+            (_, Some(error)) => format!("failed: {error}"),
+            _ => "not served".to_owned(),
+        };
+        [
+            it.shard.to_string(),
+            it.owner.clone().unwrap_or_else(|| "-".to_owned()),
+            it.epoch.to_string(),
+            it.sequence.to_string(),
+            format!("{} ms", it.replication_lag_ms),
+            state,
+        ]
+    };
+    table(
+        [">shard", "owner", ">epoch", ">sequence", ">lag", "state"],
+        shards.iter().map(row),
+    )
+}
+
+fn import(args: &ImportArgs) -> Result<(), CliError> {
+    let beside = args.dir.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = args.scratch.as_deref().or(beside).unwrap_or(Path::new("."));
+    let cluster = args.cluster.options(&args.cluster_name, parent)?;
+    let cluster = cluster.ok_or_else(|| {
+        CliError::Usage("give the new cluster with --cluster and --object-store".into())
+    })?;
+    let scratch = tempfile::tempdir_in(parent).map_err(|error| {
+        CliError::Failed(format!(
+            "cannot create a directory in {}: {error}; set --scratch",
+            parent.display()
+        ))
+    })?;
+    let shards = cluster.shards.unwrap_or(SHARDS_DEFAULT);
+    // First, so that a directory that does not open leaves no cluster behind.
+    let split = Split::new(
+        &args.dir,
+        scratch.path(),
+        shards,
+        &engine(args.segment_bytes)?,
+    );
+    let split = split.map_err(CliError::failed)?;
+    let records_of = |shard: Option<u32>| {
+        let records = split.server_records().iter().cloned();
+        let records = records
+            .filter(|(key, _)| topic_of_record(key).map(|it| logical_shard(it, shards)) == shard);
+        Vec::from_iter(records.map(|(key, value)| KvWrite {
+            key,
+            value: Some(value),
+        }))
+    };
+    let (import, mut topics) = (Import::begin(cluster).map_err(CliError::failed)?, 0);
+    for shard in 0..shards {
+        let copied = import.fill(shard, |volume| {
+            split.copy_to(shard, records_of(Some(shard)), volume)
+        });
+        topics += copied.map_err(CliError::failed)?;
+    }
+    import.finish(records_of(None)).map_err(CliError::failed)?;
+    let name = &args.cluster_name;
+    print(&format!(
+        "imported {topics} topics into the {shards} logical shards of cluster {name}\n"
+    ))
+}
+
+/// Returns options with which opening and moving remove no entry that the server had kept.
+fn engine(segment_bytes: u32) -> Result<EngineOptions, CliError> {
+    let log = LogOptions {
+        segment_bytes: segment_bytes.into(),
+        log_bytes: LOG_BYTES,
+        ..LogOptions::default()
+    };
+    let limits = Limits {
+        message_bytes_max: (segment_bytes / 3 * 2).min(48 << 20),
+        ..Limits::default()
+    };
+    let options = EngineOptions {
+        idle: Idle::Park,
+        acked_tail_entries: u32::MAX.into(),
+        log,
+        ..EngineOptions::default()
+    };
+    engine_options(options, &limits).map_err(|error| {
+        CliError::Usage(format!(
+            "--segment-bytes must be at least {}",
+            error.min_bytes
+        ))
+    })
+}

@@ -1,0 +1,115 @@
+//! `pelton serve --cluster`: runs one node of a cluster.
+
+use std::sync::Arc;
+
+use pelton_cluster::{Node, Options};
+use pelton_server::ClusterServer;
+use pelton_shard::{EngineOptions, Idle, SERVER_FILE, log};
+
+use super::{SHUTDOWN_TIMEOUT, bind, engine_of, urls_of, wait_for_stop};
+use crate::args::{Durability, Serve, Shards};
+use crate::outcome::{CliError, print};
+use crate::signals::Signals;
+
+pub(super) fn serve_until_signal(
+    serve: &Serve,
+    options: Options,
+    signals: Signals,
+) -> Result<(), CliError> {
+    check(serve)?;
+    let mut serve = serve.clone();
+    // Nothing counts as written before a quorum has synced it, and syncing commits in larger groups.
+    if serve.durability == Durability::Written {
+        serve.durability = Durability::Synced;
+    }
+    let (bound, admin, limits) = bind(&serve, 1)?;
+    let mut engine = EngineOptions {
+        dir: None,
+        ..engine_of(&serve, 1, &limits)?
+    };
+    let name = options.node.clone();
+    let mut node = Node::connect(options).map_err(CliError::failed)?;
+    let shards = node.cluster().shards();
+    // The last node that is left owns all logical shards.
+    engine.memory.limit = engine.memory.limit.map(|bytes| bytes / u64::from(shards));
+    engine.check_replicated().map_err(|error| {
+        CliError::Usage(format!(
+            "with {shards} logical shards, each gets that share of --memory-limit: {error}"
+        ))
+    })?;
+    let front = EngineOptions {
+        idle: Idle::Park,
+        ..EngineOptions::default()
+    };
+    let runtime = pelton_shard::open(front).map_err(CliError::failed)?;
+    let (server, host) = ClusterServer::start(
+        bound,
+        &runtime,
+        node.cluster(),
+        engine,
+        serve.shard_port_base,
+    )?;
+    let endpoints = host.endpoints();
+    node.join(Arc::new(host), endpoints);
+    let (version, cluster, urls) = (
+        env!("CARGO_PKG_VERSION"),
+        &serve.cluster_name,
+        urls_of(&server),
+    );
+    log!(
+        INFO,
+        "started",
+        "pelton {version} is node {name} of cluster {cluster} at {urls} (logical shards: {shards})"
+    );
+    wait_for_stop(&server, admin, signals)?;
+    let left = node.leave();
+    server.shutdown(&runtime, SHUTDOWN_TIMEOUT);
+    left.map_err(CliError::failed)?;
+    print("left the cluster\n")
+}
+
+fn check(serve: &Serve) -> Result<(), CliError> {
+    let data = serve.data.display();
+    if serve.data.join(SERVER_FILE).exists() || serve.data.join("shard-0").exists() {
+        return Err(CliError::Usage(format!(
+            "{data} holds a single server's data, which a node would not serve; copy it with `pelton cluster import {data}`, and give --data an empty directory"
+        )));
+    }
+    let unused = [
+        (
+            "--shards",
+            serve.shards != Shards::Exactly(1),
+            "each logical shard has a thread; see --cluster-shards",
+        ),
+        (
+            "--cpus",
+            serve.cpus.is_some(),
+            "the number of a node's shards changes; use --pin",
+        ),
+        (
+            "--advertised-ports",
+            !serve.advertised_ports.is_empty(),
+            "clients connect to each logical shard's own port",
+        ),
+        (
+            "--advertised-tls-ports",
+            !serve.advertised_tls_ports.is_empty(),
+            "clients connect to each logical shard's own port",
+        ),
+        (
+            "--advertised-listeners",
+            !serve.advertised_listeners.is_empty(),
+            "each node has one address, --advertised-host",
+        ),
+    ];
+    if let Some((flag, _, why)) = unused.iter().find(|(_, is_set, _)| *is_set) {
+        return Err(CliError::Usage(format!(
+            "{flag} cannot be used with --cluster: {why}"
+        )));
+    }
+    let usable =
+        std::fs::create_dir_all(&serve.data).and_then(|()| tempfile::tempfile_in(&serve.data));
+    usable.map(drop).map_err(|error| {
+        CliError::Failed(format!("cannot write to {data}: {error}; change --data"))
+    })
+}

@@ -1,0 +1,97 @@
+//! The nodes of a cluster, and the owners of its logical shards.
+
+use pelton_metrics::{Kind, Page};
+use pelton_shard::cluster::{ShardStatus, Status};
+
+use crate::admin::context::Context;
+use crate::admin::response::{self, HttpError, Result};
+use crate::topic::TopicPath;
+
+/// A write that waits this long for a quorum explains why a subscription gets nothing.
+const LAG_MS_MIN: u64 = 500;
+
+/// Responds with the whole cluster, or with the logical shard of `topic`.
+pub(in crate::admin) async fn get(cx: &Context) -> Result {
+    let member = cx.shared().member.as_ref();
+    let member = member.ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
+    Ok(match cx.request().query("topic")? {
+        Some(topic) => response::json(
+            member
+                .cluster
+                .shard_status(member.shard_of(&TopicPath::parse(&topic)?.name)),
+        ),
+        None => response::json(member.cluster.status()),
+    })
+}
+
+pub(super) fn status(cx: &Context) -> Option<Status> {
+    Some(cx.shared().member.as_ref()?.cluster.status())
+}
+
+/// Returns the logical shard of `topic`, or without one those that are not served or that lag.
+pub(super) fn explain(cx: &Context, topic: Option<&TopicPath>) -> Option<Vec<ShardStatus>> {
+    let (member, mut shards) = (cx.shared().member.as_ref()?, status(cx)?.shards);
+    shards.retain(|it| match topic {
+        Some(topic) => it.shard == member.shard_of(&topic.name),
+        None => !it.is_serving || it.replication_lag_ms >= LAG_MS_MIN,
+    });
+    Some(shards)
+}
+
+pub(super) fn metrics(
+    page: &mut Page,
+    Status {
+        has_lease,
+        nodes,
+        shards,
+        ..
+    }: &Status,
+) {
+    let totals = [
+        (
+            "pelton_cluster_has_lease",
+            "1 if this node can renew its lease.",
+            usize::from(*has_lease),
+        ),
+        (
+            "pelton_cluster_live_nodes",
+            "Nodes that renew their leases.",
+            nodes.iter().filter(|it| it.is_live).count(),
+        ),
+        (
+            "pelton_cluster_unserved_shards",
+            "Logical shards that no node serves.",
+            shards.iter().filter(|it| !it.is_serving).count(),
+        ),
+    ];
+    for (name, help, value) in totals {
+        page.family(name, Kind::Gauge, help);
+        page.number(&[], value as u64);
+    }
+    let labelled = || shards.iter().map(|it| (it.shard.to_string(), it));
+    page.family(
+        "pelton_cluster_shard_owned",
+        Kind::Gauge,
+        "1 if this node serves the logical shard.",
+    );
+    for (shard, it) in labelled() {
+        page.number(&[("shard", &shard)], (it.is_local && it.is_serving).into());
+    }
+    let own = || labelled().filter(|(_, it)| it.is_local);
+    page.family(
+        "pelton_cluster_shard_epoch",
+        Kind::Gauge,
+        "Times that a node has taken the logical shard.",
+    );
+    for (shard, it) in own() {
+        page.number(&[("shard", &shard)], it.epoch);
+    }
+    let help = "Age of the write that is waiting for a quorum.";
+    page.family("pelton_cluster_replication_lag_seconds", Kind::Gauge, help);
+    for (shard, it) in own() {
+        page.seconds(
+            &[("shard", &shard)],
+            u128::from(it.replication_lag_ms) * 1_000_000,
+        );
+    }
+}

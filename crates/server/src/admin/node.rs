@@ -1,0 +1,202 @@
+//! The admin thread's part in a cluster: it passes a request about a topic to the server that has the
+//! topic, and answers the calls of other nodes.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Method;
+use hyper::http::request::Parts;
+use pelton_shard::{Clock, Ports, ReplyTo, broker};
+use serde_json::{Value, json};
+use tokio::sync::{mpsc, watch};
+use tokio::{task, time};
+
+use super::context::{Context, call, receive};
+use super::detail::MetricsDetail;
+use super::handlers::namespaces;
+use super::hosted::{Hosted, ShardServers};
+use super::request::Request;
+use super::response::{HttpError, Result};
+use crate::error::Refusal;
+use crate::member::{Answer, Call, Listing, Member};
+use crate::pulsar::count_partitions;
+use crate::state::Shared;
+use crate::topic::TopicPath;
+
+/// A request waits this long for its topic's logical shard to have an owner, which covers a takeover.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
+const OWNER_POLL: Duration = Duration::from_millis(50);
+
+/// A logical shard, an encoded [`Call`] and the way back for its [`Answer`].
+pub(crate) type IncomingCall = (u32, Vec<u8>, ReplyTo<Vec<u8>>);
+
+/// Connects the admin thread to the logical shards of its node.
+#[derive(Debug)]
+pub(crate) struct NodeLink {
+    pub(crate) member: Member,
+    pub(crate) servers: watch::Receiver<ShardServers>,
+    pub(crate) calls: mpsc::UnboundedReceiver<IncomingCall>,
+}
+
+pub(super) struct Node {
+    member: Member,
+    hosted: Rc<Hosted>,
+}
+
+impl Node {
+    /// Starts to answer calls.
+    pub(super) fn start(
+        link: NodeLink,
+        front: Arc<Shared>,
+        clock: Clock,
+        detail: MetricsDetail,
+    ) -> Rc<Node> {
+        let NodeLink {
+            member,
+            servers,
+            mut calls,
+        } = link;
+        let hosted = Hosted::start(front, servers, clock, detail);
+        let node = Rc::new(Node { member, hosted });
+        let answering = Rc::clone(&node);
+        task::spawn_local(async move {
+            while let Some((shard, call, reply)) = calls.recv().await {
+                let node = Rc::clone(&answering);
+                task::spawn_local(async move {
+                    let answer = node.answer(shard, &call).await;
+                    let answer: Answer<_> = answer.map_err(|it| (it.code as i32, it.text));
+                    reply.send(json!(answer).to_string().into_bytes());
+                });
+            }
+        });
+        node
+    }
+
+    /// Returns the context in which an authorized request runs, or redirects it to another node.
+    pub(super) async fn context(
+        &self,
+        head: &Parts,
+        path: &[&str],
+        request: Request,
+        is_tls: bool,
+        restricted_to: Option<String>,
+    ) -> Result<Context> {
+        let cx = match topic_of(&head.method, path, &request)? {
+            Some(topic) => {
+                let shard = self.local_shard(&topic, head, is_tls).await?;
+                let cx = self.hosted.shard_context(shard, request, restricted_to);
+                cx.ok_or_else(|| {
+                    HttpError::unavailable(format!("logical shard {shard} is changing its owner"))
+                })?
+            }
+            None => self
+                .hosted
+                .front_context(&self.member, request, restricted_to),
+        };
+        // A change that another node has acknowledged must be seen here. Probes must not wait for NATS.
+        if matches!(path, ["admin", ..]) && !matches!(path, [_, _, "brokers", "health" | "ready"]) {
+            let _ = receive(self.member.cluster.refresh_records()).await;
+            receive(cx.catalog().reload()).await??;
+        }
+        Ok(cx)
+    }
+
+    /// Fails with a redirect if another node serves the topic.
+    async fn local_shard(&self, topic: &str, head: &Parts, is_tls: bool) -> Result<u32> {
+        let deadline = time::Instant::now() + OWNER_TIMEOUT;
+        loop {
+            let refusal = match self.member.locate(topic) {
+                Ok(owner) if owner.is_local => return Ok(owner.shard),
+                Ok(owner) => {
+                    let admin = owner.endpoints.admin_url.unwrap_or_default();
+                    let admin = admin.replacen("http:", if is_tls { "https:" } else { "http:" }, 1);
+                    let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
+                    return Err(HttpError::redirect(&format!("{admin}{target}")));
+                }
+                Err(refusal) => refusal,
+            };
+            if time::Instant::now() >= deadline {
+                return Err(HttpError::unavailable(refusal.text));
+            }
+            time::sleep(OWNER_POLL).await;
+        }
+    }
+
+    async fn answer(&self, shard: u32, encoded: &[u8]) -> std::result::Result<Value, Refusal> {
+        let invalid = || Refusal::not_ready("the owner does not know this call; upgrade all nodes");
+        let failed = |error: HttpError| Refusal::not_ready(error.into_reason());
+        let decoded = serde_json::from_slice(encoded).map_err(|_| invalid())?;
+        let request = Request::of_query(match &decoded {
+            Call::Namespace { query, .. } => query,
+            _ => "",
+        });
+        let cx = self
+            .hosted
+            .shard_context(shard, request, None)
+            .ok_or_else(Refusal::stopping)?;
+        let (shared, catalog) = (cx.shared(), cx.catalog());
+        Ok(match decoded {
+            Call::Partitions { topic, may_create } => {
+                json!(count_partitions(shared, TopicPath::parse(&topic)?, may_create).await?)
+            }
+            Call::Schema { topic, version } => {
+                json!(
+                    receive(catalog.schema(TopicPath::parse(&topic)?, version))
+                        .await
+                        .map_err(failed)??
+                )
+            }
+            Call::Topics => json!(Listing {
+                topics: cx.topic_names().await.map_err(failed)?,
+                partitioned: receive(catalog.partitioned_topics())
+                    .await
+                    .map_err(failed)??,
+                partitions: receive(catalog.partition_names()).await.map_err(failed)??,
+            }),
+            Call::Letter(letter) => {
+                let request =
+                    broker::Request::DeadLetter(letter.decode().ok_or_else(invalid)?.into());
+                json!(
+                    call(&shared.handles[0], request, Ports::None)
+                        .await
+                        .map(drop)
+                        .map_err(failed)?
+                )
+            }
+            Call::Namespace { name, change, .. } => {
+                json!(
+                    namespaces::change_topics(&cx, &name, change)
+                        .await
+                        .map_err(failed)?
+                )
+            }
+        })
+    }
+}
+
+/// Returns the topic that a request is about, if its owner must handle it.
+fn topic_of(method: &Method, path: &[&str], request: &Request) -> Result<Option<String>> {
+    Ok(match *path {
+        ["admin", "v2", _, _, _, "partitioned"] if [Method::GET, Method::HEAD].contains(method) => {
+            None
+        }
+        [
+            "admin",
+            "v2",
+            domain @ ("persistent" | "non-persistent"),
+            tenant,
+            namespace,
+            local,
+            ..,
+        ]
+        | ["lookup", "v2", "topic", domain, tenant, namespace, local] => {
+            Some(format!("{domain}://{tenant}/{namespace}/{local}"))
+        }
+        ["admin", "v2", "schemas", tenant, namespace, local, ..] => {
+            Some(format!("persistent://{tenant}/{namespace}/{local}"))
+        }
+        ["pelton", "explain"] => request.query("topic")?.map(String::from),
+        _ => None,
+    })
+}

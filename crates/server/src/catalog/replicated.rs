@@ -1,0 +1,119 @@
+//! The catalog's records in a cluster.
+//!
+//! Those of a topic are in its logical shard's volume, where the fence protects them. The others are
+//! shared by all nodes, and change by compare-and-set.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+
+use pelton_shard::{KvWrite, Table, reply};
+
+use super::schemas;
+use crate::member::Member;
+
+/// Every node needs the permissions on a topic, to authorize its lookups.
+const SHARED_TOPIC_TABLE: &str = "permissions";
+
+/// Returns the topic with whose logical shard a record of `server.redb` is stored in a cluster, or `None`
+/// if all nodes share it.
+#[must_use]
+pub fn topic_of_record(key: &str) -> Option<&str> {
+    let (table, name) = key.split_once('/')?;
+    let name = schemas::topic_of_key(name)
+        .filter(|_| table == schemas::TABLE)
+        .unwrap_or(name);
+    (table != SHARED_TOPIC_TABLE && name.contains("://")).then_some(name)
+}
+
+pub(super) struct Replicated {
+    member: Member,
+    /// The revisions of the shared records that the catalog holds in memory.
+    revisions: RefCell<BTreeMap<String, u64>>,
+}
+
+impl Replicated {
+    pub(super) fn new(member: Member) -> Replicated {
+        Replicated {
+            member,
+            revisions: RefCell::default(),
+        }
+    }
+
+    pub(super) fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// Returns whether another server has changed a shared record since the last load.
+    pub(super) fn is_stale(&self) -> bool {
+        let (records, revisions) = (self.member.cluster.records(), self.revisions.borrow());
+        records
+            .iter()
+            .any(|(key, (_, revision))| revisions.get(key) != Some(revision))
+    }
+
+    pub(super) fn load(&self) -> Vec<(String, Vec<u8>)> {
+        let shared = self.member.cluster.records();
+        self.revisions
+            .replace(shared.iter().map(|(key, it)| (key.clone(), it.1)).collect());
+        let shared = shared.into_iter().map(|(key, (value, _))| (key, value));
+        let own = self
+            .member
+            .shard
+            .iter()
+            .flat_map(|(_, volume)| volume.records(Table::Server));
+        shared
+            .filter(|(_, value)| !value.is_empty())
+            .chain(own)
+            .collect()
+    }
+
+    /// The changes to the records of topics are atomic, and those to shared ones are not.
+    pub(super) fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
+        let (own, shared): (Vec<_>, Vec<_>) = writes
+            .iter()
+            .cloned()
+            .partition(|it| topic_of_record(&it.key).is_some());
+        for write in shared {
+            let key = write.key.clone();
+            let revision = self.revisions.borrow().get(&key).copied().unwrap_or(0);
+            let written = self.member.cluster.write_record(write, revision).wait();
+            let revision = written
+                .map_err(io::Error::other)?
+                .map_err(io::Error::other)?;
+            self.revisions.borrow_mut().insert(key, revision);
+        }
+        if !own.is_empty() {
+            let (_, volume) = self
+                .member
+                .shard
+                .as_ref()
+                .ok_or_else(|| io::Error::other("its topic is not served here"))?;
+            let (to, from) = reply();
+            volume.write_records(Table::Server, own, Box::new(|result| to.send(result)));
+            from.wait()
+                .map_err(io::Error::other)?
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_records_of_a_topic_go_with_it_except_its_permissions() {
+        for key in [
+            "partitions/persistent://a/b/t",
+            "schema/persistent://a/b/t\n00000002",
+            "policies/persistent://a/b/t",
+        ] {
+            assert_eq!(topic_of_record(key), Some("persistent://a/b/t"), "{key}");
+        }
+        for key in ["permissions/persistent://a/b/t", "policies/a/b", "tenant/a"] {
+            assert_eq!(topic_of_record(key), None, "{key}");
+        }
+    }
+}

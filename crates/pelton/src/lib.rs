@@ -171,6 +171,7 @@
 //!
 //! - `stream`: implements `futures_core::Stream` for [`Consumer`].
 //! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
+//! - `cluster`: the module `cluster`, which runs two engines as an active/standby pair.
 #![forbid(unsafe_code)]
 
 mod consumer;
@@ -180,6 +181,7 @@ mod engine;
 mod error;
 mod link;
 mod message;
+mod ownership;
 mod pending;
 mod port;
 mod producer;
@@ -187,6 +189,8 @@ mod shards;
 mod topic;
 mod wait;
 
+#[cfg(feature = "cluster")]
+pub mod cluster;
 #[cfg(feature = "server")]
 pub mod server;
 

@@ -1,8 +1,10 @@
 //! Sends requests and acks to shards, and handles full lanes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::Failure;
+use crate::ownership::{Loss, Ownership};
 use crate::pending::{Call, Pending};
 use crate::port::{Control, Data, Owners, Ports, PushError, Reply, Request, Route, ShardHandle};
 use crate::wait::WaitPolicy;
@@ -12,6 +14,7 @@ use crate::wait::WaitPolicy;
 pub(crate) struct Shards {
     owners: Owners,
     wait: WaitPolicy,
+    ownership: Arc<Ownership>,
 }
 
 /// The library's handles follow a migrated topic to its new shard.
@@ -23,8 +26,16 @@ impl Route for Shards {
 }
 
 impl Shards {
-    pub(crate) fn new(owners: Owners, wait: WaitPolicy) -> Shards {
-        Shards { owners, wait }
+    pub(crate) fn new(owners: Owners, wait: WaitPolicy, ownership: Ownership) -> Shards {
+        Shards {
+            owners,
+            wait,
+            ownership: Arc::new(ownership),
+        }
+    }
+
+    pub(crate) fn ownership(&self) -> &Ownership {
+        &self.ownership
     }
 
     #[inline]
@@ -58,13 +69,24 @@ impl Shards {
         ports: Ports,
         finish: impl FnOnce(Result<Reply, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
-        let attaches = !matches!(ports, Ports::None);
-        let mut call = Call::request(shard, request, ports);
+        // A standby opens handles, so that a program gets `NotOwner` where it sends or subscribes.
+        let opens = matches!(
+            request,
+            Request::FindTopic { .. } | Request::CreateTopic { .. } | Request::OpenProducer { .. }
+        );
+        let is_refused = self.ownership.is_standby() && !opens;
+        let (attaches, ownership) = (!matches!(ports, Ports::None), Arc::clone(&self.ownership));
+        let mut call = (!is_refused).then(|| Call::request(shard, request, ports));
         let mut finish = Some(finish);
         let pending = Pending::new(self.wait, move |waker| {
-            let result = match call.poll(waker)? {
-                Ok(result) => result.map_err(Failure::Refused),
-                Err(_) => Err(Failure::EngineClosed),
+            let result = match call.as_mut().map(|it| it.poll(waker)) {
+                Some(reply) => match (reply?, ownership.loss()) {
+                    (Ok(Ok(reply)), _) => Ok(reply),
+                    (_, Some(loss)) => Err(Failure::Lost(loss)),
+                    (Ok(Err(error)), None) => Err(Failure::Refused(error)),
+                    (Err(_), None) => Err(Failure::EngineClosed),
+                },
+                None => Err(Failure::Lost(Loss::NotOwner)),
             };
             finish.take().map(|finish| finish(result))
         });

@@ -7,6 +7,7 @@ use pelton_shard::{EngineOptions, StallTraces, World, auto_shards, default_shard
 
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
+use crate::ownership::Ownership;
 use crate::{Clock, Disk, DispatchRate, Idle, OpenError};
 
 /// Configures and opens an [`Engine`]. Created by [`Engine::builder`] or [`Engine::in_memory`].
@@ -283,7 +284,7 @@ impl Builder {
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
         let runtime = pelton_shard::open(options)?;
-        Ok(Engine::new(runtime, log, waiting))
+        Ok(Engine::new(runtime, log, waiting, Ownership::default()))
     }
 
     /// Opens a single-shard engine that runs on the calling thread.
@@ -307,7 +308,7 @@ impl Builder {
         Ok(Engine::driven(driven, log, Some(Idle::Park)))
     }
 
-    fn resolve(mut self) -> Result<(EngineOptions, Option<Idle>), OpenError> {
+    pub(super) fn resolve(mut self) -> Result<(EngineOptions, Option<Idle>), OpenError> {
         self.options.disk = match self.disk {
             Some(disk) => disk,
             None => Disk::from_env().map_err(|why| {

@@ -7,6 +7,8 @@ mod driver;
 mod listing;
 mod memory;
 mod metrics;
+#[cfg(feature = "cluster")]
+mod replicated;
 mod shutdown;
 mod simulated;
 mod stats;
@@ -24,6 +26,7 @@ use pelton_shard::Runtime;
 use crate::context::EngineContext;
 use crate::error::{DeleteError, Failure, RateError, StatsError};
 use crate::link::{Link, then_report};
+use crate::ownership::Ownership;
 use crate::pending::{Call, Pending};
 use crate::port::{Control, LogOptions, MoveTopic, Request, ShardHandle, reply};
 use crate::shards::Shards;
@@ -85,16 +88,25 @@ impl Engine {
         log: LogOptions,
         waiting: Option<Idle>,
     ) -> (Engine, Driver) {
-        let engine = Engine::new(runtime, log, waiting);
+        let engine = Engine::new(runtime, log, waiting, Ownership::default());
         let driver = Driver::new(inner, &engine.context);
         (engine, driver)
     }
 
-    fn new(runtime: Runtime, mut log: LogOptions, waiting: Option<Idle>) -> Engine {
+    fn new(
+        runtime: Runtime,
+        mut log: LogOptions,
+        waiting: Option<Idle>,
+        ownership: Ownership,
+    ) -> Engine {
         log.memory_backlog_bytes = runtime.handle(0).memory().budget().backlog_bytes;
         let idle = waiting.unwrap_or_else(|| default_waiting(runtime.shards()));
         let context = EngineContext {
-            shards: Shards::new(runtime.owners(), WaitPolicy::for_new_engine(idle)),
+            shards: Shards::new(
+                runtime.owners(),
+                WaitPolicy::for_new_engine(idle),
+                ownership,
+            ),
             clock: runtime.clock(),
             dir: runtime.dir().unwrap_or(Path::new("")).into(),
             log: log.into(),

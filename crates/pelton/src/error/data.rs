@@ -109,13 +109,13 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// Another engine owns the topic. Reserved: an embedded engine never returns this.
+    /// This engine is the standby of a pair, or has handed its topics over.
     #[error("sending to {topic:?} failed: this engine does not own the topic; look it up again")]
     NotOwner {
         /// The topic.
         topic: String,
     },
-    /// A newer owner has fenced this engine. Reserved: an embedded engine never returns this.
+    /// The other engine of a pair has taken the topics.
     #[error(
         "sending to {topic:?} failed: a newer owner has taken the topic; look it up again and \
          resend entries that have no receipt"

@@ -1,5 +1,6 @@
 //! The parts that all errors of broker requests have in common.
 
+use crate::ownership::Loss;
 use crate::port::{Reply, RequestError};
 
 /// The cause of a failed request, before it is converted to the operation's error type.
@@ -8,6 +9,7 @@ pub(crate) enum Failure {
     EngineClosed,
     WouldBlock,
     Refused(RequestError),
+    Lost(Loss),
     UnexpectedReply(Box<Reply>),
 }
 
@@ -26,6 +28,12 @@ impl Failure {
             Failure::EngineClosed => ENGINE_CLOSED.to_owned(),
             Failure::WouldBlock => WOULD_DEADLOCK.to_owned(),
             Failure::Refused(error) => error.to_string(),
+            Failure::Lost(Loss::NotOwner) => {
+                "this engine is not the active one of its pair".to_owned()
+            }
+            Failure::Lost(Loss::Fenced) => {
+                "the other engine of the pair has fenced this one".to_owned()
+            }
             Failure::UnexpectedReply(reply) => format!("unexpected reply {reply:?}"),
         }
     }
@@ -50,7 +58,7 @@ pub(super) fn metadata(error: &str) -> String {
 ///
 /// Adds the variants `EngineClosed`, `WouldBlock` and `Refused`, each with the `subject` fields, and a
 /// constructor `new(subject.., Failure)`. `action` starts their messages. `from` lists the broker errors
-/// that have a variant of their own; the rest become `Refused`.
+/// that have a variant of their own, and `lost` the losses of ownership; the rest become `Refused`.
 macro_rules! request_error {
     (
         $(#[$doc:meta])*
@@ -58,6 +66,7 @@ macro_rules! request_error {
         action $action:literal
         subject { $($(#[$field_doc:meta])* $field:ident: $type:ty,)+ }
         from { $($cause:pat => $variant:expr,)+ }
+        $(lost { $($loss:pat => $lost:expr,)+ })?
     ) => {
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,6 +93,7 @@ macro_rules! request_error {
             pub(crate) fn new($($field: $type,)+ failure: super::Failure) -> Self {
                 match failure {
                     $(super::Failure::Refused($cause) => $variant,)+
+                    $($(super::Failure::Lost($loss) => $lost,)+)?
                     super::Failure::EngineClosed => Self::EngineClosed { $($field,)+ },
                     super::Failure::WouldBlock => Self::WouldBlock { $($field,)+ },
                     other => Self::Refused { $($field,)+ why: other.describe() },

@@ -2,6 +2,7 @@
 
 use super::request::{metadata, poisoned, request_error};
 use crate::SubscriptionKind;
+use crate::ownership::Loss;
 use crate::port::RequestError;
 
 request_error! {
@@ -113,7 +114,7 @@ request_error! {
             /// The first failure.
             error: String,
         },
-        /// Another engine owns the topic. Reserved: an embedded engine never returns this.
+        /// This engine is the standby of a pair, or has handed its topics over.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: this engine does not own the \
              topic; look it up again"
@@ -124,7 +125,7 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// A newer owner has fenced this engine. Reserved: an embedded engine never returns this.
+        /// The other engine of a pair has taken the topics.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: a newer owner has taken the \
              topic; look it up again"
@@ -167,6 +168,10 @@ request_error! {
         RequestError::KeyRanges { why, .. } =>
             Self::KeyRanges { topic, subscription, why: why.to_string() },
         RequestError::KeySharedMode { .. } => Self::KeySharedMode { topic, subscription },
+    }
+    lost {
+        Loss::NotOwner => Self::NotOwner { topic, subscription },
+        Loss::Fenced => Self::Fenced { topic, subscription },
     }
 }
 

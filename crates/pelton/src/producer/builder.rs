@@ -105,16 +105,22 @@ impl ProducerBuilder {
             ..OpenProducer::shared(topic.id, name.clone())
         };
         Arc::clone(&topic).request(request.into(), ports, |result| match result {
-            Ok(Reply::Producer(opened)) => Ok(Producer {
-                handle: unattached.attach(opened.id, topic.shards().clone()),
-                clock: topic.engine.clock.clone(),
-                waiter: Waiter::new(topic.shards().wait_policy()),
-                coop: Coop::new(&topic.engine.clock),
-                batch: Vec::new(),
-                opened,
-                topic,
-                name,
-            }),
+            Ok(Reply::Producer(opened)) => {
+                let handle = unattached.attach(opened.id, topic.shards().clone());
+                if topic.shards().ownership().is_standby() {
+                    handle.signal().close();
+                }
+                Ok(Producer {
+                    handle,
+                    clock: topic.engine.clock.clone(),
+                    waiter: Waiter::new(topic.shards().wait_policy()),
+                    coop: Coop::new(&topic.engine.clock),
+                    batch: Vec::new(),
+                    opened,
+                    topic,
+                    name,
+                })
+            }
             other => Err(ProducerError::new(
                 topic.name.clone(),
                 Failure::from_result(other),

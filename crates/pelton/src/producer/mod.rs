@@ -19,6 +19,7 @@ use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes, key_hash};
+use crate::ownership::Loss;
 use crate::port::{
     BODY_KEPT_MAX, Body, MESSAGES_PER_ENTRY_MAX, OpenedProducer, ProducerHandle, ProducerState,
 };
@@ -462,6 +463,11 @@ impl Producer {
     fn state_error(&self, state: ProducerState) -> SendError {
         self.handle.signal().report_failure(self.handle.sent());
         let topic = self.topic.name.clone();
+        match self.topic.shards().ownership().loss() {
+            Some(Loss::NotOwner) => return SendError::NotOwner { topic },
+            Some(Loss::Fenced) => return SendError::Fenced { topic },
+            None => {}
+        }
         match state {
             ProducerState::DiskFull => SendError::DiskFull {
                 topic,

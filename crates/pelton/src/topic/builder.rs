@@ -34,7 +34,10 @@ impl TopicBuilder {
     /// The default is [`Durability::Synced`], or [`Durability::Memory`] for an in-memory engine. An
     /// existing topic must be opened with the durability it was created with.
     pub fn durability(mut self, durability: Durability) -> TopicBuilder {
-        self.durability = durability;
+        // A standby has no storage, and takes no message.
+        if !self.engine.shards.ownership().is_standby() {
+            self.durability = durability;
+        }
         self
     }
 

@@ -1,0 +1,66 @@
+//! Opens and closes the engines of an active/standby pair.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use pelton_cluster::{LOG_BYTES, SEGMENT_BYTES};
+use pelton_shard::{EngineOptions, Replica, Volume};
+
+use super::{Builder, Engine};
+use crate::ownership::{Loss, Ownership};
+use crate::{Idle, OpenError};
+
+impl Builder {
+    /// Returns a builder with the short log that keeps a takeover quick.
+    pub(crate) fn replicated() -> Builder {
+        Builder::new(None)
+            .segment_bytes(SEGMENT_BYTES.into())
+            .log_bytes(LOG_BYTES)
+    }
+
+    /// Checks the options of the active engine, and opens the standby.
+    pub(crate) fn open_standby(self) -> Result<Engine, OpenError> {
+        let (options, _) = self.resolve()?;
+        options.check_replicated()?;
+        let standby = EngineOptions {
+            idle: Idle::Park,
+            clock: options.clock,
+            ..EngineOptions::default()
+        };
+        let ownership = Ownership::default();
+        ownership.lose(Loss::NotOwner);
+        Ok(Engine::new(
+            pelton_shard::open(standby)?,
+            options.log,
+            Some(Idle::Park),
+            ownership,
+        ))
+    }
+
+    pub(crate) fn open_active(self, volume: Arc<dyn Volume>) -> Result<Engine, OpenError> {
+        let (mut options, waiting) = self.resolve()?;
+        let (log, ownership) = (options.log.clone(), Ownership::of(Arc::clone(&volume)));
+        options.replica = Some(Replica {
+            volume,
+            letters: None,
+        });
+        Ok(Engine::new(
+            pelton_shard::open(options)?,
+            log,
+            waiting,
+            ownership,
+        ))
+    }
+}
+
+impl Engine {
+    /// Makes the engine's handles report `loss`, and starts its shutdown.
+    pub(crate) fn give_up(&self, loss: Loss, wait: Duration) {
+        self.context.shards.ownership().lose(loss);
+        self.runtime.start_shutdown(wait, loss == Loss::Fenced);
+    }
+
+    pub(crate) fn is_owner(&self) -> bool {
+        !self.runtime.is_stopped() && self.context.shards.ownership().loss().is_none()
+    }
+}

@@ -1,0 +1,60 @@
+"""Two programs that embed the library as an active/standby pair."""
+
+import re
+import signal
+
+from node import binary
+from processes import Process
+from waiting import until
+
+
+def pair(cluster):
+    first, second = (Member(cluster, name) for name in ("first", "second"))
+    first.start()
+    first.wait_for("receipt 100\n")
+    second.start()
+    second.wait_for("standby: NotOwner")
+
+    first.signal(signal.SIGSTOP)
+    takes_over(second, first)
+    first.signal(signal.SIGCONT)
+    first.wait_for("deposed: Fenced")
+    assert set(first.receipts()).isdisjoint(second.receipts()), "both have a receipt for one number"
+
+    second.stop_file.touch()
+    assert second.wait() == 0, second.output()[-1500:]
+    assert takes_over(first, second, tenure=2) == max(second.receipts()) + 1
+
+    first.kill()
+    second.stop_file.unlink()
+    second.start()
+    takes_over(second, first)
+
+
+def takes_over(new, old, tenure=1):
+    """Returns the number of messages that `new` has found, which it has checked to be in sequence."""
+
+    def found():
+        new.assert_running()
+        counts = re.findall(r"active with (\d+)\n", new.output())
+        return len(counts) == tenure and counts[-1]
+
+    count = int(until(f"{new.name} is active", found))
+    assert count > max(old.receipts()), f"{new.name} has {count} messages, and {old.name} more receipts"
+    new.wait_for(f"receipt {count + 100}\n")
+    return count
+
+
+class Member(Process):
+    def __init__(self, cluster, name):
+        self.stop_file = cluster.work / f"{name}.stop"
+        where = [cluster.name, cluster.infra.jetstream.urls, cluster.infra.s3.url(cluster.name)]
+        command = [binary().parent / "examples/pair_member", *where, self.stop_file]
+        super().__init__(cluster.work / f"{name}.log", command, cluster.infra.s3.client_env)
+        cluster.adopt(self)
+
+    def wait_for(self, text):
+        until(f"{self.name} prints {text!r}", lambda: self.assert_running() or text in self.output())
+
+    def receipts(self):
+        return [int(number) for number in re.findall(r"receipt (\d+)\n", self.output())]

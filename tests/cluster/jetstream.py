@@ -1,0 +1,103 @@
+"""Three NATS servers with JetStream that sync every write."""
+
+import json
+import socket
+
+from processes import Process, free_port
+from waiting import NotYet, until
+from web import request
+
+CONFIG = """\
+server_name: {name}
+listen: 127.0.0.1:{port}
+http: 127.0.0.1:{monitor}
+jetstream {{ store_dir: "{store}", sync_interval: always }}
+{extra}
+"""
+
+
+class NatsServer(Process):
+    def __init__(self, binary, work, name, extra=""):
+        self.port, self._monitor = free_port(), free_port()
+        self.url = f"nats://127.0.0.1:{self.port}"
+        self.monitor_url = f"http://127.0.0.1:{self._monitor}"
+        config = work / f"{name}.conf"
+        config.write_text(
+            CONFIG.format(name=name, port=self.port, monitor=self._monitor, store=work / name, extra=extra)
+        )
+        super().__init__(work / f"{name}.log", [binary, "--config", config])
+
+    def leads(self, stream):
+        report = request("GET", f"{self.monitor_url}/jsz?streams=true").json()
+        return any(
+            detail["name"] == stream and detail.get("cluster", {}).get("leader") == self.name
+            for account in report.get("account_details", [])
+            for detail in account.get("stream_detail", [])
+        )
+
+    def call(self, operation, body=None):
+        """One request to the JetStream API."""
+        payload = "" if body is None else json.dumps(body)
+        try:
+            with socket.create_connection(("127.0.0.1", self.port), timeout=3) as link, link.makefile("rb") as lines:
+                link.sendall(
+                    'CONNECT {"verbose":false}\r\n'
+                    f"SUB reply.{link.getsockname()[1]} 1\r\n"
+                    f"PUB $JS.API.{operation} reply.{link.getsockname()[1]} {len(payload)}\r\n{payload}\r\n".encode()
+                )
+                for line in lines:
+                    if line.startswith(b"MSG "):
+                        return json.loads(lines.read(int(line.split()[-1])))
+        except OSError as error:
+            raise NotYet(f"{operation}: {error!r}") from error
+        raise NotYet(f"{operation}: {self.name} closed the connection")
+
+
+class JetStream:
+    def __init__(self, binary, work, extra=""):
+        """`extra` is added to each server's configuration."""
+        self.binary, routes = binary, [free_port() for _ in range(3)]
+        peers = ", ".join(f'"nats://127.0.0.1:{port}"' for port in routes)
+        clusters = [f"cluster {{ name: test, listen: 127.0.0.1:{route}, routes: [{peers}] }}\n" for route in routes]
+        self.servers = [NatsServer(binary, work, f"nats{i + 1}", it + extra) for i, it in enumerate(clusters)]
+        self.urls = ",".join(server.url for server in self.servers)
+
+    def wait_healthy(self):
+        for server in self.servers:
+            until(
+                f"{server.name} is healthy",
+                lambda server=server: (
+                    server.assert_running() or request("GET", f"{server.monitor_url}/healthz").status == 200
+                ),
+            )
+
+    def wait_ready(self):
+        """Until a stream with three replicas can be placed."""
+        self.wait_healthy()
+        self.call("STREAM.CREATE.probe", {"name": "probe", "num_replicas": 3})
+        self.delete_streams("probe")
+
+    def leader(self, stream):
+        running = [server for server in self.servers if server.is_started()]
+        return until(
+            f"a leader of {stream}", lambda: next((server for server in running if server.leads(stream)), None)
+        )
+
+    def delete_streams(self, prefix):
+        def none_left():
+            names = self.call("STREAM.NAMES")["streams"] or []
+            names = [name for name in names if name.removeprefix("KV_").startswith(prefix)]
+            for name in names:
+                self.servers[0].call(f"STREAM.DELETE.{name}")
+            return not names
+
+        until(f"the streams {prefix}* are deleted", none_left)
+
+    def call(self, operation, body=None):
+        def accepted():
+            answer = self.servers[0].call(operation, body)
+            if "error" in answer:
+                raise NotYet(answer["error"])
+            return answer
+
+        return until(operation, accepted)

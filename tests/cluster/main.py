@@ -1,0 +1,116 @@
+"""The modes of run.sh."""
+
+import contextlib
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import time
+import traceback
+import unittest
+from pathlib import Path
+
+import faults
+from bench import bench
+from cluster import Cluster, service_url
+from embedded import pair
+from features import features
+from importing import import_directory
+from infra import Infra
+from refusals import refusals, secured
+
+TESTS = {"import": import_directory} | {s.__name__: s for s in (features, pair, refusals, secured, *faults.SCENARIOS)}
+SCENARIOS = TESTS | {"bench": bench}
+
+
+def print_infra(infra):
+    print("export", *(f"{key}={value}" for key, value in infra.s3.client_env.items()))
+    print("flags: --cluster", infra.jetstream.urls, "--object-store", infra.s3.url("pelton"))
+    print("NATS monitoring:", *(server.monitor_url for server in infra.jetstream.servers))
+
+
+def wait_for_ctrl_c(infra):
+    print(f"ready; logs are in {infra.work}; Ctrl-C stops and deletes everything")
+    with contextlib.suppress(KeyboardInterrupt):
+        signal.pause()
+
+
+def up(infra):
+    with contextlib.closing(Cluster(infra, "pelton")) as cluster:
+        cluster.start(sizes=[])
+        print_infra(infra)
+        for node in cluster.nodes:
+            print(f"{node.name}: {node.url} {node.admin_url} (process {node.pid()})")
+        print("service URL:", service_url(cluster.nodes))
+        wait_for_ctrl_c(infra)
+
+
+def run(infra, names, repeat):
+    """Gives each scenario a new cluster. Returns the failures."""
+    failed = []
+    for number, name in enumerate(names * repeat, 1):
+        if number > 1:
+            infra.reset(f"run{number - 1}")
+        print(f"---  {name}")
+        since = time.monotonic()
+        with contextlib.closing(Cluster(infra, f"run{number}")) as cluster:
+            try:
+                SCENARIOS[name](cluster)
+                has_passed = True
+            except Exception:  # noqa: BLE001
+                traceback.print_exc(file=sys.stdout)
+                has_passed = False
+        print(f"{'ok  ' if has_passed else 'FAIL'} {name} ({time.monotonic() - since:.0f} s)")
+        if not has_passed:
+            failed.append(f"{name} ({cluster.work})")
+        elif not os.environ.get("KEEP"):
+            shutil.rmtree(cluster.work)
+    print(f"{len(names) * repeat - len(failed)} passed, {len(failed)} failed", *failed, sep="\n  ")
+    return failed
+
+
+def main(words):
+    if words == ["list"]:
+        print(*SCENARIOS, sep="\n")
+        return 0
+    is_test = words not in (["up"], ["infra"])
+    if is_test and (unknown := [word for word in words if word not in SCENARIOS]):
+        sys.exit(f"no scenario {unknown[0]}; choose from: {' '.join(SCENARIOS)}")
+    if words != ["infra"] and not os.access(os.environ.get("PELTON", ""), os.X_OK):
+        sys.exit("name the binary: PELTON=target/debug/pelton")
+    repeat = os.environ.get("REPEAT", "1")
+    if not repeat.isdecimal() or int(repeat) < 1:
+        sys.exit(f"REPEAT is {repeat!r}, not a positive number")
+    if is_test and not unittest.main("test_checker", argv=["checker", "-q"], exit=False).result.wasSuccessful():
+        return 1
+
+    infra, status = Infra(Path(tempfile.mkdtemp(prefix="pelton-cluster-"))), 1
+    try:
+        infra.start()
+        if words == ["infra"]:
+            print_infra(infra)
+            wait_for_ctrl_c(infra)
+        elif words == ["up"]:
+            up(infra)
+        elif run(infra, words or list(TESTS), int(repeat)):
+            return 1
+        status = 0
+    finally:
+        infra.close()
+        if status or os.environ.get("KEEP"):
+            print("logs and histories are in", infra.work)
+        else:
+            shutil.rmtree(infra.work)
+    return status
+
+
+if __name__ == "__main__":
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
+    try:
+        exit_status = main(sys.argv[1:])
+    except KeyboardInterrupt:
+        exit_status = 130
+    # The client's wheel may abort at the end of the interpreter.
+    os._exit(exit_status)

@@ -1,0 +1,91 @@
+"""TCP proxies: one that can stop forwarding, as a network partition does, and one that adds TLS."""
+
+import asyncio
+import contextlib
+import socket
+import ssl
+import threading
+
+
+class Link:
+    """One proxy for each port. While the link is cut, nothing passes and no connection is closed or refused."""
+
+    def __init__(self, ports):
+        self.has_held = False
+        self._whole = threading.Event()
+        self._whole.set()
+        self._listeners = [socket.create_server(("127.0.0.1", 0)) for _ in ports]
+        self.ports = [listener.getsockname()[1] for listener in self._listeners]
+        for listener, port in zip(self._listeners, ports):
+            _spawn(self._accept, listener, port)
+
+    def cut(self):
+        self._whole.clear()
+
+    def heal(self):
+        """Delivers what was held, even if its sender has since given up on the connection."""
+        self._whole.set()
+
+    def close(self):
+        self.heal()
+        for listener in self._listeners:
+            listener.shutdown(socket.SHUT_RDWR)
+
+    def _hold(self):
+        if not self._whole.is_set():
+            self.has_held = True
+            self._whole.wait()
+
+    def _accept(self, listener, port):
+        with listener, contextlib.suppress(OSError):
+            while True:
+                _spawn(self._serve, listener.accept()[0], port)
+
+    def _serve(self, near, port):
+        self._hold()
+        with near, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as far:
+            for side in (near, far):
+                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            back = _spawn(self._forward, far, near)
+            self._forward(near, far)
+            back.join()
+
+    def _forward(self, source, target):
+        with contextlib.suppress(OSError):
+            while chunk := source.recv(1 << 16):
+                self._hold()
+                # A target that is gone must not stall the source, whose other direction may still have data to deliver.
+                with contextlib.suppress(OSError):
+                    target.sendall(chunk)
+        self._hold()
+        with contextlib.suppress(OSError):
+            target.shutdown(socket.SHUT_WR)
+
+
+class TlsProxy:
+    def __init__(self, port, cert, key):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        context.load_cert_chain(cert, key)
+        self._target, self._loop = port, asyncio.new_event_loop()
+        server = self._loop.run_until_complete(asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=context))
+        self.port = server.sockets[0].getsockname()[1]
+        _spawn(self._loop.run_forever)
+
+    def close(self):
+        self._loop.call_soon_threadsafe(self._loop.stop)
+
+    async def _serve(self, near_in, near_out):
+        far_in, far_out = await asyncio.open_connection("127.0.0.1", self._target)
+        await asyncio.gather(self._forward(near_in, far_out), self._forward(far_in, near_out))
+
+    async def _forward(self, source, target):
+        with contextlib.suppress(OSError), contextlib.closing(target):
+            while chunk := await source.read(1 << 16):
+                target.write(chunk)
+                await target.drain()
+
+
+def _spawn(function, *arguments):
+    thread = threading.Thread(target=function, args=arguments, daemon=True)
+    thread.start()
+    return thread

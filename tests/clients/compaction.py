@@ -8,7 +8,6 @@ import time
 import urllib.request
 
 import pulsar
-
 from scenarios import name, run
 
 URL, ADMIN = sys.argv[1:3]

@@ -1,5 +1,6 @@
 //! Server URLs.
 
+use std::collections::VecDeque;
 use std::fmt;
 
 use hyper::Uri;
@@ -17,15 +18,37 @@ pub struct Address {
     /// An IPv6 address has its brackets.
     host: String,
     port: u16,
+    /// The other servers of a service URL.
+    others: Vec<Address>,
 }
 
 impl Address {
-    /// Parses `pulsar://HOST[:PORT]` or `pulsar+ssl://HOST[:PORT]`.
+    /// Parses `pulsar://HOST[:PORT]` or `pulsar+ssl://HOST[:PORT]`. More hosts can follow after commas.
     ///
     /// # Errors
     /// Returns the expected form.
     pub fn pulsar(url: &str) -> Result<Address, String> {
-        Address::parse(url, PULSAR)
+        let mut hosts = url.split(',');
+        let first = Address::parse(hosts.next().unwrap_or_default(), PULSAR)?;
+        let others =
+            hosts.map(|host| Address::parse(&format!("{}://{host}", first.scheme), PULSAR));
+        let others = others.collect::<Result<_, _>>()?;
+        Ok(Address { others, ..first })
+    }
+
+    fn new(scheme: &'static str, host: String, port: u16) -> Address {
+        Address {
+            scheme,
+            host,
+            port,
+            others: Vec::new(),
+        }
+    }
+
+    /// Returns each server of a service URL.
+    pub(crate) fn servers(mut self) -> VecDeque<Address> {
+        let others = std::mem::take(&mut self.others);
+        std::iter::once(self).chain(others).collect()
     }
 
     /// Parses `http://HOST[:PORT]` or `https://HOST[:PORT]`.
@@ -47,7 +70,7 @@ impl Address {
                 rest => rest.strip_prefix(':')?.parse().ok()?,
             };
             let host = host.to_owned();
-            Some(Address { scheme, host, port })
+            Some(Address::new(scheme, host, port))
         };
         let [(plain, _), (tls, _)] = schemes;
         parse().ok_or_else(|| format!("expected {plain}://HOST:PORT or {tls}://HOST:PORT"))
@@ -64,7 +87,7 @@ impl Address {
         };
         let host = self.host.clone();
         let is_usual = PULSAR.contains(&(self.scheme, self.port));
-        is_usual.then_some(Address { scheme, host, port })
+        is_usual.then(|| Address::new(scheme, host, port))
     }
 
     pub(crate) fn is_tls(&self) -> bool {
@@ -108,9 +131,13 @@ mod tests {
             "pulsar://",
             "pulsar://a:70000",
             "pulsar://u@a",
+            "pulsar://a,",
         ] {
             assert!(Address::pulsar(url).is_err(), "{url}");
         }
+        let servers = Address::pulsar("pulsar+ssl://a,b:7").unwrap().servers();
+        let servers = Vec::from_iter(servers.iter().map(Address::to_string));
+        assert_eq!(servers, ["pulsar+ssl://a:6651", "pulsar+ssl://b:7"]);
     }
 
     #[test]

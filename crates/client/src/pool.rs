@@ -67,7 +67,8 @@ pub(crate) struct ServerInfo {
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    service: Address,
+    /// The servers of the service URL, starting with the one in use.
+    services: VecDeque<Address>,
     security: Security,
     poll: Poll,
     events: Events,
@@ -83,7 +84,7 @@ impl Pool {
     pub(crate) fn connect(service: Address, security: Security) -> Result<Pool, ClientError> {
         let mut pool = Pool {
             poll: Poll::new().map_err(|error| ClientError::connection(&service, error))?,
-            service,
+            services: service.servers(),
             security,
             events: Events::with_capacity(256),
             clock: Clock::new(),
@@ -109,11 +110,11 @@ impl Pool {
     }
 
     pub(crate) fn failed(&self, why: impl ToString) -> ClientError {
-        ClientError::connection(&self.service, why)
+        ClientError::connection(&self.services[0], why)
     }
 
     pub(crate) fn refused(&self, code: ServerError, message: &str) -> ClientError {
-        let (url, message) = (self.service.to_string(), message.to_owned());
+        let (url, message) = (self.services[0].to_string(), message.to_owned());
         ClientError::Refused { url, code, message }
     }
 
@@ -125,17 +126,26 @@ impl Pool {
 
     /// Returns a connection to the service URL.
     pub(crate) fn service_link(&mut self) -> Result<LinkId, ClientError> {
-        self.link(Route {
-            address: self.service.clone(),
-            broker: None,
-            lane: 0,
-        })
+        let mut untried = self.services.len();
+        loop {
+            let address = self.services[0].clone();
+            let linked = self.link(Route {
+                address,
+                broker: None,
+                lane: 0,
+            });
+            untried -= 1;
+            if linked.is_ok() || untried == 0 {
+                return linked;
+            }
+            self.services.rotate_left(1);
+        }
     }
 
     /// Returns connection number `lane` to the broker that owns `topic`.
     pub(crate) fn owner_link(&mut self, topic: &str, lane: usize) -> Result<LinkId, ClientError> {
         let (mut link, mut authoritative) = (self.service_link()?, None);
-        let is_tls = self.service.is_tls();
+        let is_tls = self.services[0].is_tls();
         for _ in 0..REDIRECTS_MAX {
             let lookup = |request_id| Lookup {
                 topic,
@@ -167,7 +177,7 @@ impl Pool {
                 .filter(|it| it.is_tls() == is_tls);
             let owner = owner.ok_or_else(|| self.failed(format!("a lookup returned {url:?}")))?;
             let (address, broker) = match is_proxied {
-                true => (self.service.clone(), Some(owner.authority())),
+                true => (self.services[0].clone(), Some(owner.authority())),
                 false => (owner, None),
             };
             link = self.link(Route {

@@ -29,7 +29,7 @@ DELAY_S = 12
 def features(cluster):
     """Each check is a generator: it prepares until its `yield`, and continues after the takeover."""
     cluster.start(sizes=[])
-    for check in (operator_view, redirects):
+    for check in (operator_view, redirects, deleted_namespace):
         check(cluster)
     shards = cluster.shards()
     # Every check puts its topic on this shard.
@@ -50,6 +50,19 @@ def features(cluster):
         for check in reversed(started):
             next(check, None)
     operator_view(cluster)
+
+
+def deleted_namespace(cluster):
+    """A schema without a topic is in a logical shard, and must go with its namespace."""
+    path, schema_path = "/admin/v2/namespaces/public/gone", "/admin/v2/schemas/public/gone/t/schema"
+    first, second, _ = cluster.nodes
+    first.call("PUT", path)
+    second.call("POST", schema_path, {"type": "STRING", "schema": "", "properties": {}})
+    first.call("PUT", "/admin/v2/persistent/public/gone/other")
+    same(second.ask("DELETE", path).status, 409)
+    same(first.get(schema_path)["type"], "STRING")
+    second.call("DELETE", f"{path}?force=true")
+    same(first.ask("GET", schema_path).status, 404)
 
 
 def everywhere(cluster, path, holds):

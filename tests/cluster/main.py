@@ -18,9 +18,11 @@ from embedded import pair
 from features import features
 from importing import import_directory
 from infra import Infra
-from refusals import refusals, secured
+from refusals import isolated_nats, refusals, secured
 
-TESTS = {"import": import_directory} | {s.__name__: s for s in (features, pair, refusals, secured, *faults.SCENARIOS)}
+TESTS = {"import": import_directory} | {
+    s.__name__: s for s in (features, pair, refusals, isolated_nats, secured, *faults.SCENARIOS)
+}
 SCENARIOS = TESTS | {"bench": bench}
 
 

@@ -18,6 +18,8 @@ const ROUND_TRIPS: usize = 500;
 const PHASE_NS: u64 = 5_000_000_000;
 /// Each side gets the number of messages in flight that suits it best.
 const WINDOWS: [usize; 3] = [256, 4_000, 16_000];
+/// About the largest message that NATS takes by default.
+const BULK_BYTES: usize = 1_000_000;
 
 fn main() -> Result<()> {
     let args = Vec::from_iter(std::env::args().skip(1));
@@ -63,7 +65,7 @@ async fn compare(nats_url: &str, client: &mut Client, producers: &[ProducerId]) 
         .take(ROUND_TRIPS * producers.len())
     {
         let start_ns = clock.now_ns();
-        publish(&context, subject, 1, |sent| sent < 1).await?;
+        publish(&context, subject, PAYLOAD, 1, |sent| sent < 1).await?;
         let between_ns = clock.now_ns();
         send(client, producer, PAYLOAD, 1, |sent| sent < 1)?;
         bare_ns.push(between_ns - start_ns);
@@ -78,12 +80,13 @@ async fn compare(nats_url: &str, client: &mut Client, producers: &[ProducerId]) 
         pelton / bare
     );
 
+    let bare_ms = bare;
     let (mut bare, mut pelton) = (0.0_f64, 0.0_f64);
     for window in WINDOWS {
         let rate =
             |count: u64, start_ns: u64| count as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
         let start_ns = clock.now_ns();
-        let count = publish(&context, &subjects[0], window, |_| {
+        let count = publish(&context, &subjects[0], PAYLOAD, window, |_| {
             clock.now_ns() < start_ns + PHASE_NS
         })
         .await?;
@@ -99,6 +102,22 @@ async fn compare(nats_url: &str, client: &mut Client, producers: &[ProducerId]) 
         "256 B throughput: {pelton:.0} msg/s, JetStream {bare:.0} msg/s: {:.1}x (target: at least 10x)",
         pelton / bare
     );
+    // Whatever a cluster stores passes through JetStream, so its bandwidth bounds the ratio.
+    let (bulk, start_ns) = (vec![7; BULK_BYTES].leak(), clock.now_ns());
+    let count = publish(&context, &subjects[0], bulk, 4, |_| {
+        clock.now_ns() < start_ns + PHASE_NS
+    })
+    .await?;
+    let bytes_per_s = (count * BULK_BYTES as u64) as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
+    let bound = bytes_per_s / PAYLOAD.len() as f64 / bare;
+    println!(
+        "  JetStream takes {:.0} MB/s in messages of 1 MB, which allows {bound:.1}x",
+        bytes_per_s / 1e6
+    );
+    println!(
+        "  against one publish at a time: {:.0}x",
+        pelton * bare_ms / 1e3
+    );
     for subject in subjects {
         context.delete_stream(subject).await?;
     }
@@ -109,13 +128,14 @@ async fn compare(nats_url: &str, client: &mut Client, producers: &[ProducerId]) 
 async fn publish(
     context: &Context,
     subject: &str,
+    payload: &'static [u8],
     window: usize,
     goes_on: impl Fn(u64) -> bool,
 ) -> Result<u64> {
     let (mut acks, mut sent) = (VecDeque::new(), 0);
     loop {
         while acks.len() < window && goes_on(sent) {
-            acks.push_back(context.publish(subject.to_owned(), PAYLOAD.into()).await?);
+            acks.push_back(context.publish(subject.to_owned(), payload.into()).await?);
             sent += 1;
         }
         match acks.pop_front() {

@@ -8,8 +8,9 @@ from clients import connect, numbers, read, same, send, subscribe
 from jetstream import JetStream, NatsServer
 from node import Node, pelton
 from processes import free_port, kill_all
-from proxy import TlsProxy
+from proxy import Link, TlsProxy
 from waiting import until
+from web import request
 
 TOPIC = "persistent://public/default/secret"
 PASSWORD = "p@ss/word"
@@ -36,6 +37,15 @@ def refusals(cluster):
     refused(cluster, "403", env={"AWS_SECRET_ACCESS_KEY": "wrong"})
     refused(cluster, "cannot connect to 127.0.0.1", "--cluster", f"nats://127.0.0.1:{free_port()}")
     refused(cluster, "--shards cannot be used", "--shards", "2")
+    refused(cluster, "expected https://", env={"AWS_ENDPOINT": "127.0.0.1:1"})
+    refused(cluster, "AWS_ALLOW_HTTP=true", env={"AWS_ALLOW_HTTP": "false"})
+    refused(cluster, "cannot listen on", "--shard-port-base", node.address.split(":")[1])
+    # The second would be refused for its number of shards if the first had created the cluster.
+    new = ["--cluster-name", f"{cluster.name}-new", "--memory-limit", "100MiB"]
+    refused(cluster, "for 6 shard(s)", *new)
+    refused(cluster, "for 5 shard(s)", *new, "--cluster-shards", "5")
+    printed = pelton("serve", "--cluster", "nats://user:hunter2@a:1", "--print-config").stdout
+    assert '"nats://REDACTED@a:1"' in printed, printed
     (cluster.work / "old/shard-0").mkdir(parents=True)
     refused(cluster, "pelton cluster import", "--data", cluster.work / "old")
 
@@ -43,6 +53,15 @@ def refusals(cluster):
     single.start()
     until("a single server is ready", lambda: "Server is ready" in single.output())
     refused(cluster, "is not one of a cluster", "--cluster", single.url)
+
+    secret = cluster.work / "secret"
+    secret.write_bytes(bytes(range(32)))
+    guard = ["--token-secret", secret, "--superuser-roles", "root"]
+    guarded = cluster.adopt(Node(cluster.work, "n2", [*cluster.flags(), *guard], cluster.infra.s3.client_env))
+    guarded.start()
+    until("the second node has joined", lambda: len(cluster.status()["nodes"]) == 2)
+    refused(cluster, "authenticate clients and this one would not")
+    guarded.drain()
 
     # An operator's mistakes: a limit on one log, and another log deleted.
     node.drain()
@@ -56,6 +75,27 @@ def refusals(cluster):
         assert not cluster.shards()[shard]["is_serving"]
     status = pelton("cluster", "status", "--url", node.admin_url)
     assert status.returncode == 1 and "failed: " in status.stdout, status
+
+
+def isolated_nats(cluster):
+    """A node leaves a NATS server that accepts connections but reaches none of its peers."""
+    alone = f'cluster {{ name: test, listen: 127.0.0.1:{free_port()}, routes: ["nats://127.0.0.1:{free_port()}"] }}'
+    isolated = cluster.adopt(NatsServer(cluster.infra.jetstream.binary, cluster.work, "isolated", alone))
+    isolated.start()
+    until("the isolated server is ready", lambda: "Server is ready" in isolated.output())
+    link = cluster.links["n1"] = Link([cluster.infra.jetstream.servers[0].port])
+    link.cut()
+    flags = cluster.flags(f"{isolated.url},nats://127.0.0.1:{link.ports[0]}")
+    node = cluster.adopt(Node(cluster.work, "n1", flags, cluster.infra.s3.client_env))
+    node.start()
+    until(
+        "both connections are on the isolated server",
+        lambda: request("GET", f"{isolated.monitor_url}/connz").json()["num_connections"] == 2,
+    )
+    link.heal()
+    node.wait_ready()
+    cluster.nodes.append(node)
+    cluster.wait_shards("all shards are served", bool)
 
 
 def secured(cluster):

@@ -187,7 +187,7 @@ fn every_package_takes_its_lints_from_the_workspace() {
 }
 
 #[test]
-fn only_the_server_feature_compiles_tokio_hyper_or_rustls() {
+fn only_their_features_compile_the_network_crates() {
     let compiled = |features: &str| {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["tree", "--offline", "--package=pelton", "--edges=no-dev"]);
@@ -195,10 +195,18 @@ fn only_the_server_feature_compiles_tokio_hyper_or_rustls() {
         let output = cargo.current_dir(root()).output().expect("cargo runs");
         assert!(output.status.success(), "{output:?}");
         let tree = String::from_utf8(output.stdout).expect("text");
-        ["tokio ", "hyper ", "rustls "].map(|name| tree.lines().any(|it| it.starts_with(name)))
+        [
+            "tokio ",
+            "hyper ",
+            "rustls ",
+            "async-nats ",
+            "object_store ",
+        ]
+        .map(|name| tree.lines().any(|it| it.starts_with(name)))
     };
-    assert_eq!(compiled("stream"), [false; 3]);
-    assert_eq!(compiled("server"), [true; 3]);
+    assert_eq!(compiled("stream"), [false; 5]);
+    assert_eq!(compiled("server"), [true, true, true, false, false]);
+    assert_eq!(compiled("cluster"), [true; 5]);
 }
 
 #[test]

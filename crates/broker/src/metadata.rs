@@ -11,13 +11,12 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    CopyHead, Effect, InitialPosition, Letter, MetaOp, NEXT_KEY_PREFIX, OpenProducer, Options,
-    Policy, Request, RequestId, RestoreError, Subscribe, SubscriptionProperties, TOPIC_PREFIX,
-    TopicId, TopicRecord,
+    CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, Letter, MetaOp, NEXT_KEY_PREFIX,
+    OpenProducer, Options, Policy, Request, RequestId, RestoreError, Subscribe,
+    SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
 
-pub(crate) const DISPATCH_RATE_KEY: &str = "dispatch-rate";
 /// Stands in for the topic name in changes to the engine itself.
 pub(crate) const ENGINE_NAME: &str = "";
 /// The bits of a durable key below the shard number.

@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, FoundTopic, KeptTopic, SubKey, TopicKey};
 
-use crate::api::{NEXT_KEY_PREFIX, SubscriptionRecord, TOPIC_PREFIX, TopicRecord};
-use crate::metadata::{DISPATCH_RATE_KEY, KEY_BITS, KEY_MASK};
+use crate::api::{
+    DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, SubscriptionRecord, TOPIC_PREFIX, TopicRecord,
+};
+use crate::metadata::{KEY_BITS, KEY_MASK};
 
 /// Keys to skip, because some may have been issued that no log shows.
 const KEY_MARGIN: u64 = 1 << 20;

@@ -15,12 +15,16 @@ use tokio::time::{self, Instant};
 use crate::error::{Error, Result};
 use crate::nats::RETRY_DELAY;
 use crate::objects::Objects;
-use crate::session::{Session, unique_id};
+use crate::session::Session;
+use crate::view::{id_prefix, unique_id};
 
 /// How long a call waits for the shard to have an owner.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below the 30 s after which clients give up.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Also the age at which a payload is no longer needed, with room for clocks that differ.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The last byte of a message says what precedes it.
 const INLINE: u8 = 0;
@@ -32,7 +36,13 @@ fn subject(session: &Session, shard: u32, epoch: u64) -> String {
 }
 
 pub(crate) async fn call(session: &Session, shard: u32, request: Vec<u8>) -> Result<Vec<u8>> {
-    let failed = |cause: &str| Error::Local(format!("logical shard {shard} {cause}; try again"));
+    let failed = |cause: &str| match session.view.borrow().has_lease() {
+        true => Error::Local(format!("logical shard {shard} {cause}; try again")),
+        false => Error::nats(
+            format_args!("call logical shard {shard}"),
+            "JetStream is unavailable",
+        ),
+    };
     let (deadline, mut view) = (Instant::now() + OWNER_TIMEOUT, session.view.clone());
     let request = pack(session, request).await?;
     while Instant::now() < deadline {
@@ -106,8 +116,22 @@ pub(crate) async fn answer_all(
     }
 }
 
-pub(crate) async fn receive<T>(from: ReplyFrom<T>) -> Option<T> {
+async fn receive<T>(from: ReplyFrom<T>) -> Option<T> {
     poll_fn(move |task| from.poll(task.waker())).await.ok()
+}
+
+/// Deletes the payloads of calls that have failed.
+pub(crate) async fn sweep(session: &Session) -> Result<()> {
+    let (objects, expired) = (spilled(session), id_prefix(SWEEP_INTERVAL));
+    for name in objects
+        .names()
+        .await?
+        .into_iter()
+        .filter(|it| *it < expired)
+    {
+        objects.delete(&name).await?;
+    }
+    Ok(())
 }
 
 fn spilled(session: &Session) -> Objects {
@@ -132,7 +156,9 @@ async fn unpack(session: &Session, message: &[u8]) -> Result<Vec<u8>> {
         (_, name) => {
             let (objects, name) = (spilled(session), String::from_utf8_lossy(name));
             let payload = objects.get(&name).await?.ok_or_else(invalid)?;
-            objects.delete(&name).await.map(|()| payload.into())
+            // If this fails, a sweep does it.
+            let _ = objects.delete(&name).await;
+            Ok(payload.into())
         }
     }
 }

@@ -6,8 +6,9 @@ use pelton_shard::{KvWrite, Volume};
 
 use crate::error::{Error, Result};
 use crate::options::Options;
-use crate::session::{Session, Threads, to_json};
-use crate::view::{Lease, SETTINGS_KEY};
+use crate::session::Session;
+use crate::threads::Threads;
+use crate::view::{Lease, SETTINGS_KEY, to_json};
 
 /// A new cluster, which no node can join until [`Import::finish`].
 #[derive(Debug)]
@@ -23,7 +24,9 @@ impl Import {
     /// It exists, or [`Node::connect`](crate::Node::connect) would fail.
     pub fn begin(options: Options) -> Result<Import> {
         let threads = Threads::start()?;
-        let session = threads.run(Session::open(options, true))?;
+        let session = threads.run(Session::open(options, threads.data.clone(), true, |_| {
+            Ok(())
+        }))?;
         Ok(Import { session, threads })
     }
 

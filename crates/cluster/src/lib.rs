@@ -12,18 +12,20 @@
 //! | `owner` | takes, runs and releases one logical shard |
 //! | `calls` | requests to the owner of a logical shard |
 //! | `session` | the connections and mirrors that a node's tasks share |
+//! | `joining` | creates a cluster, and checks that a node fits it |
 //! | `placement` | assigns logical shards to nodes |
 //! | `view` | leases and heartbeats |
 //! | `volume` | the files of a logical shard |
 //! | `log` | the fenced, replicated log of changes to those files |
 //! | `bucket`, `nats`, `objects` | key-value mirrors, the NATS connection and the object store |
-//! | `options`, `error` | configuration and errors |
+//! | `threads`, `options`, `error` | runtimes, configuration and errors |
 #![forbid(unsafe_code)]
 
 mod bucket;
 mod calls;
 mod error;
 mod import;
+mod joining;
 mod log;
 mod nats;
 mod node;
@@ -32,6 +34,7 @@ mod options;
 mod owner;
 mod placement;
 mod session;
+mod threads;
 mod view;
 mod volume;
 

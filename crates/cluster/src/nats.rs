@@ -1,10 +1,13 @@
 //! Connects to NATS, and refuses servers and streams that could lose acknowledged writes.
 
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_nats::jetstream::stream::{Config, PersistenceMode, RetentionPolicy, StorageType};
 use async_nats::jetstream::{Context, ContextBuilder};
-use async_nats::{Client, ConnectOptions, Event, ServerAddr};
+use async_nats::{Client, ConnectOptions, Event, ReconnectToServer, Server, ServerAddr};
 use pelton_shard::log;
 use tokio::time::{self, Instant};
 
@@ -22,6 +25,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time for a request that waits for an election, such as creating a stream.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time without JetStream after which a connection tries another server.
+const USELESS_AFTER: Duration = Duration::from_secs(4);
 
 /// The pause before a failed request is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -47,7 +53,22 @@ impl Nats {
             })
         });
         let servers = servers.collect::<Result<Vec<_>>>()?;
+        let (moves_on, turns) = (
+            Arc::new(AtomicBool::new(false)),
+            AtomicUsize::new(fastrand::usize(..servers.len())),
+        );
+        let asked = Arc::clone(&moves_on);
+        // By itself the client prefers a server that accepts connections, even if that is all it does.
+        let next_server = move |servers: Vec<Server>, _| {
+            let next = || servers.get(turns.fetch_add(1, Ordering::Relaxed) % servers.len().max(1));
+            let next = asked.swap(false, Ordering::Relaxed).then(next).flatten();
+            ready(next.map(|it| ReconnectToServer {
+                addr: it.addr.clone(),
+                delay: None,
+            }))
+        };
         let mut connect = ConnectOptions::new()
+            .reconnect_to_server_callback(next_server)
             .name(format!("pelton {}", options.node))
             // Membership must be fixed, and an operator may have put proxies in between.
             .ignore_discovered_servers()
@@ -97,7 +118,32 @@ impl Nats {
             setup: context(SETUP_TIMEOUT),
             client,
         };
-        nats.check_server().map(|()| nats)
+        nats.check_server()?;
+        tokio::spawn(nats.clone().leave_useless_servers(moves_on));
+        Ok(nats)
+    }
+
+    /// A server that is cut off from its peers still answers pings, so the connection would never break.
+    async fn leave_useless_servers(self, moves_on: Arc<AtomicBool>) {
+        let mut served = Instant::now();
+        loop {
+            time::sleep(ATTEMPT_TIMEOUT).await;
+            // Only a server that reaches the leader of JetStream can answer this.
+            let account = self.jetstream.query_account().await;
+            let checked = account
+                .map_err(|it| Error::nats("reach JetStream", it))
+                .and_then(|_| self.check_server());
+            match checked {
+                Ok(()) => served = Instant::now(),
+                Err(error) if served.elapsed() >= USELESS_AFTER => {
+                    log!(WARN, "nats_connection", "{error}; trying another server");
+                    moves_on.store(true, Ordering::Relaxed);
+                    let _ = self.client.force_reconnect().await;
+                    served = Instant::now();
+                }
+                Err(_) => {}
+            }
+        }
     }
 
     /// Checks the server that is connected now. The others do not show their versions.
@@ -127,7 +173,7 @@ impl Nats {
 pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T> {
-    let deadline = Instant::now() + 2 * SETUP_TIMEOUT;
+    let deadline = Instant::now() + 3 * SETUP_TIMEOUT;
     loop {
         match attempt().await {
             Err(Error::Nats(_)) if Instant::now() < deadline => time::sleep(RETRY_DELAY).await,

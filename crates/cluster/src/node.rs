@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -17,11 +18,15 @@ use crate::nats::RETRY_DELAY;
 use crate::options::Options;
 use crate::owner::{ROUND, own};
 use crate::placement::{Balancer, Change, assign};
-use crate::session::{Session, Threads, to_json};
-use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase};
+use crate::session::Session;
+use crate::threads::Threads;
+use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
 
 /// The time for all shards to stop and be released.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a node on which a shard has failed gets none while there is another node.
+const FAILING_FOR: Duration = Duration::from_secs(600);
 
 /// A connection to a cluster. It owns shards between [`Node::join`] and [`Node::leave`].
 ///
@@ -35,13 +40,17 @@ pub struct Node {
 }
 
 impl Node {
-    /// Connects to a cluster, and creates it if it does not exist.
+    /// Connects to a cluster, and creates it if it does not exist. `check` can refuse its number of
+    /// logical shards before that is fixed.
     ///
     /// # Errors
     /// NATS or the object store is unreachable or unsuitable, or the options do not fit the cluster.
-    pub fn connect(options: Options) -> Result<Node> {
+    pub fn connect(
+        options: Options,
+        check: impl Fn(u32) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Result<Node> {
         let threads = Threads::start()?;
-        let session = threads.run(Session::open(options, false))?;
+        let session = threads.run(Session::open(options, threads.data.clone(), false, check))?;
         Ok(Node {
             session,
             tasks: None,
@@ -54,14 +63,15 @@ impl Node {
     pub fn cluster(&self) -> Arc<dyn Cluster> {
         Arc::new(Client {
             session: Arc::clone(&self.session),
-            runtime: self.threads.handle().clone(),
+            runtime: self.threads.control.clone(),
         })
     }
 
     /// Announces the node, and runs the shards that it is given on `host`.
     pub fn join(&mut self, host: Arc<dyn Host>, endpoints: Endpoints) {
-        let (runtime, session) = (self.threads.handle(), || Arc::clone(&self.session));
+        let (runtime, session) = (&self.threads.control, || Arc::clone(&self.session));
         runtime.spawn(coordinate(session()));
+        runtime.spawn(sweep_calls(session()));
         let (mut records, notified) = (self.session.records.clone(), Arc::clone(&host));
         runtime.spawn(async move {
             while records.changed().await.is_ok() {
@@ -77,7 +87,8 @@ impl Node {
     /// Stops the node's shards and releases them to the other nodes.
     ///
     /// # Errors
-    /// That took too long. The shards are then taken once the node's lease has ended.
+    /// That took too long. The shards are then taken once the node's lease has ended. Or a shard has
+    /// stopped without storing all that it had accepted.
     pub fn leave(mut self) -> Result<()> {
         let (session, tasks) = (Arc::clone(&self.session), self.tasks.take());
         self.threads.run(async move {
@@ -91,7 +102,11 @@ impl Node {
                 }
             };
             let left = time::timeout(LEAVE_TIMEOUT, leave).await;
-            left.map_err(|_| Error::nats("release all logical shards", "timed out"))
+            left.map_err(|_| Error::nats("release all logical shards", "timed out"))?;
+            match session.has_unclean_stop.load(Ordering::Relaxed) {
+                true => Err(Error::nats("store the last acks and sends", "timed out")),
+                false => Ok(()),
+            }
         })
     }
 }
@@ -113,7 +128,14 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
     loop {
         tokio::select! { _ = interval.tick() => {}, _ = phases.changed() => {} }
         let phase = *phases.borrow_and_update();
+        let failure = session
+            .failure
+            .borrow()
+            .clone()
+            .filter(|(at, _)| at.elapsed() < FAILING_FOR);
         let heartbeat = Heartbeat {
+            authenticates: session.options.authenticates,
+            failure: failure.map(|(_, error)| error),
             name: session.options.node.clone(),
             endpoints: endpoints.clone(),
             phase,
@@ -178,14 +200,10 @@ async fn coordinate(session: Arc<Session>) {
             }
             (changes, view.forgotten().to_vec())
         };
-        let write = async |Change {
-                               shard,
-                               lease,
-                               revision,
-                           }| {
+        let write = async |it: Change| {
             session
                 .leases
-                .update(&Lease::key(shard), to_json(&lease), revision)
+                .update(&Lease::key(it.shard), to_json(&it.lease), it.revision)
                 .await
         };
         if join_all(changes.into_iter().map(write))
@@ -198,6 +216,16 @@ async fn coordinate(session: Arc<Session>) {
         for id in forgotten {
             // A record that stays is forgotten again by the next node that starts.
             let _ = session.leases.purge(&Heartbeat::key(&id)).await;
+        }
+    }
+}
+
+async fn sweep_calls(session: Arc<Session>) {
+    loop {
+        time::sleep(calls::SWEEP_INTERVAL).await;
+        let is_coordinator = session.view.borrow().is_coordinator();
+        if is_coordinator && let Err(error) = calls::sweep(&session).await {
+            log!(WARN, "sweep_failed", "{error}");
         }
     }
 }
@@ -235,6 +263,10 @@ impl Client {
 impl Cluster for Client {
     fn shards(&self) -> u32 {
         self.session.shards
+    }
+
+    fn has_lease(&self) -> bool {
+        self.session.view.borrow().has_lease()
     }
 
     fn status(&self) -> Status {

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
 
 use crate::error::{Error, Result};
 
@@ -49,6 +49,7 @@ impl Objects {
             ..RetryConfig::default()
         };
         let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+        check_endpoint(&builder)?;
         let store = Arc::new(builder.with_retry(retry).build().map_err(failed)?);
         Ok(Objects { store, prefix })
     }
@@ -82,9 +83,12 @@ impl Objects {
         }
     }
 
-    pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        let range = self.store.get_range(&self.path(name), range).await;
-        range.map_err(failed)
+    /// Returns `None` if there is no such object.
+    pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
+        match self.store.get_range(&self.path(name), range).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            result => result.map(Some).map_err(failed),
+        }
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
@@ -103,6 +107,29 @@ impl Objects {
     fn path(&self, name: &str) -> Path {
         Path::from_iter(self.prefix.parts().chain([name.into()]))
     }
+}
+
+/// The client panics on an endpoint without a scheme, and names no variable when it refuses HTTP.
+fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
+    let allows_http =
+        builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
+    let allows_http = allows_http
+        .is_some_and(|it| ["1", "true", "on", "yes", "y"].contains(&&*it.to_lowercase()));
+    let Some(endpoint) = builder.get_config_value(&AmazonS3ConfigKey::Endpoint) else {
+        return Ok(());
+    };
+    let url = reqwest::Url::parse(&endpoint)
+        .ok()
+        .filter(|_| !endpoint.contains(char::is_whitespace));
+    let remedy = match url.as_ref().map(reqwest::Url::scheme) {
+        Some("https") => return Ok(()),
+        Some("http") if allows_http => return Ok(()),
+        Some("http") => "use https://, or set AWS_ALLOW_HTTP=true",
+        _ => "expected https://HOST[:PORT]",
+    };
+    Err(Error::Options(format!(
+        "AWS_ENDPOINT is {endpoint:?}: {remedy}"
+    )))
 }
 
 /// The message of a failed request names its cause only in its sources.

@@ -1,14 +1,15 @@
 //! One tenure of a logical shard on this node: take the lease, fence, recover, serve, release.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pelton_shard::cluster::Host;
-use pelton_shard::log;
+use pelton_shard::{ReplyFrom, log};
 use tokio::task::spawn_blocking;
 use tokio::time::{self, Instant};
 
-use crate::calls::{self, receive};
+use crate::calls;
 use crate::error::{Error, Result};
 use crate::nats::patiently;
 use crate::options::is_disabled;
@@ -18,6 +19,8 @@ use crate::volume::ReplicatedVolume;
 
 /// The interval of load samples and of balancing rounds.
 pub(crate) const ROUND: Duration = Duration::from_secs(2);
+
+const HUNG_AFTER_ROUNDS: u32 = 15;
 
 /// The pause before a shard that has failed is given up, so that it does not race from node to node.
 const FAILURE_DELAY: Duration = Duration::from_secs(1);
@@ -67,6 +70,12 @@ pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) 
         ),
         Err(error) => log!(ERROR, "shard_failed", "logical shard {shard}: {error}"),
     }
+    if let Err(Error::Local(error)) = &result {
+        tenure
+            .session
+            .failure
+            .send_replace(Some((Instant::now(), error.clone())));
+    }
     let failure = result
         .err()
         .map(|it| (tenure.session.id.clone(), it.to_string()));
@@ -98,6 +107,7 @@ impl Tenure {
             let calls = calls::subscribe(&self.session, shard, self.epoch).await?;
             self.edit_lease(|it| (it.endpoints, it.failure) = (Some(endpoints.clone()), None))
                 .await;
+            self.session.failure.send_replace(None);
             let (epoch, ms) = (self.epoch, began.elapsed().as_millis());
             log!(
                 INFO,
@@ -106,7 +116,7 @@ impl Tenure {
             );
             tokio::select! {
                 () = calls::answer_all(&self.session, &self.host, shard, calls) => Err(Error::Closed),
-                () = self.sample_load() => Err(Error::Local("its engine has stopped".into())),
+                () = self.sample_load() => Err(Error::Local("its engine has stopped or hangs".into())),
             }
         };
         let result = tokio::select! {
@@ -122,9 +132,16 @@ impl Tenure {
         let host = Arc::clone(&self.host);
         let stop = async {
             if !has_started {
+                // Its recovery may be waiting for the object store.
+                volume.close(Error::Closed);
                 let _ = start.await;
             }
-            let _ = spawn_blocking(move || host.stop(shard)).await;
+            let is_clean = spawn_blocking(move || host.stop(shard))
+                .await
+                .unwrap_or(false);
+            if has_started && !is_clean && *self.session.phase.borrow() != Phase::Serving {
+                self.session.has_unclean_stop.store(true, Ordering::Relaxed);
+            }
         };
         // The last writes need a lease too.
         let renew = async {
@@ -171,17 +188,23 @@ impl Tenure {
         }
     }
 
-    /// Returns if the engine stops.
+    /// Returns if the engine stops, or answers nothing although it is not paused.
     async fn sample_load(&self) {
-        while self.host.is_running(self.shard) {
+        let (mut request, mut silent_rounds) = (None, 0);
+        while self.host.is_running(self.shard) && silent_rounds < HUNG_AFTER_ROUNDS {
+            request = request.or_else(|| self.host.load(self.shard));
             time::sleep(ROUND).await;
-            if let Some(sample) = self.host.load(self.shard)
-                && let Some(sample) = receive(sample).await
-            {
-                let score = sample.sample.report().score;
-                self.session.running.send_modify(|all| {
-                    all.entry(self.shard).and_modify(|it| it.1 = score);
-                });
+            match request.as_ref().map(ReplyFrom::try_take) {
+                Some(Ok(None)) if self.session.view.borrow().has_lease() => silent_rounds += 1,
+                Some(Ok(None)) => silent_rounds = 0,
+                Some(Ok(Some(load))) => {
+                    (request, silent_rounds) = (None, 0);
+                    self.session.running.send_modify(|all| {
+                        all.entry(self.shard)
+                            .and_modify(|it| it.1 = load.sample.report().score);
+                    });
+                }
+                Some(Err(_)) | None => request = None,
             }
         }
     }

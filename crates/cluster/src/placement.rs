@@ -45,8 +45,13 @@ pub(crate) fn assign(view: &View, shards: u32) -> Vec<Change> {
         }
     }
     orphans.retain_mut(|Change { shard, lease, .. }| {
-        // The cause of a failure may be local, such as a full disk.
-        let has_failed = |id: &NodeId| lease.failure.as_ref().is_some_and(|(on, _)| on == id);
+        // If all nodes are failing, the shard at least goes to another than the last.
+        let has_failed = |id: &NodeId| {
+            (
+                view.is_failing(id),
+                lease.failure.as_ref().is_some_and(|(on, _)| on == id),
+            )
+        };
         let least = loads.iter_mut().min_by(|a, b| {
             has_failed(a.0)
                 .cmp(&has_failed(b.0))
@@ -80,7 +85,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     /// Plans one round, unless a shard is changing hands.
     pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
-        let nodes = Vec::from_iter(view.candidates().cloned());
+        let nodes = Vec::from_iter(view.candidates().filter(|id| !view.is_failing(id)).cloned());
         if nodes.iter().any(|id| !self.nodes.contains(id)) {
             // This ends the grace periods, so that the new node can take any shard.
             (self.has_newcomer, self.state) = (true, State::default());
@@ -155,7 +160,8 @@ impl Balancer {
                     reports[index].score += load;
                     reports[index].units.push(UnitLoad { unit, load });
                 }
-                None if lease.failure.is_some() => {}
+                None if lease.failure.is_some()
+                    || lease.owner.is_some_and(|id| view.is_failing(&id)) => {}
                 None => return None,
             }
         }
@@ -223,6 +229,19 @@ mod tests {
                 assert_eq!(rounds, 1, "{id} at {load}, seed {seed}");
             }
         }
+    }
+
+    #[test]
+    fn failing_nodes_get_no_shard_while_there_is_another() {
+        let mut view = View::new("a".into(), Instant::now());
+        ["a", "b", "c"]
+            .iter()
+            .for_each(|id| view.beat(id, 0, BTreeMap::new()));
+        ["a", "b"].iter().for_each(|id| view.set_failing(id));
+        let changes = assign(&view, SHARDS);
+        assert_eq!(carry_out(&mut view, changes), [0, 0, 12]);
+        let mut balancer = Balancer::default();
+        assert!((0..20).all(|_| balancer.plan(&view, SHARDS).is_empty()));
     }
 
     #[test]

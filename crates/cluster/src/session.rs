@@ -2,67 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use pelton_shard::cluster::SharedRecords;
-use pelton_shard::{Clock, KvWrite, log, reply};
-use serde::Serialize;
-use tokio::runtime::{self, Handle, Runtime};
+use pelton_shard::{KvWrite, log};
 use tokio::sync::watch;
 use tokio::time::{self, Instant};
 
 use crate::bucket::Bucket;
 use crate::error::{Error, Result};
-use crate::log::{FORMAT, JetStream};
-use crate::nats::{Nats, RETRY_DELAY, patiently};
+use crate::joining::Joining;
+use crate::log::JetStream;
+use crate::nats::{Nats, RETRY_DELAY};
 use crate::objects::Objects;
-use crate::options::{Options, SHARDS_DEFAULT};
-use crate::view::{Activity, Lease, NodeId, Phase, SETTINGS_KEY, Settings, View};
+use crate::options::Options;
+use crate::threads::{DataThreads, run_on};
+use crate::view::{Activity, Lease, NodeId, Phase, View, to_json, unique_id};
 use crate::volume::ReplicatedVolume;
-
-/// The object that shows that a store is the one that the cluster was created with.
-const MARKER: &str = "cluster";
-
-/// The threads that do a cluster's I/O. Dropping this cancels all of it.
-#[derive(Debug)]
-pub(crate) struct Threads(Option<Runtime>);
-
-impl Threads {
-    pub(crate) fn start() -> Result<Threads> {
-        // With two, signing an upload delays no commit.
-        let mut builder = runtime::Builder::new_multi_thread();
-        let runtime = builder
-            .worker_threads(2)
-            .thread_name("pelton-cluster")
-            .enable_all()
-            .build();
-        let failed = |error| Error::Local(format!("cannot start the cluster's threads: {error}"));
-        Ok(Threads(Some(runtime.map_err(failed)?)))
-    }
-
-    pub(crate) fn handle(&self) -> &Handle {
-        self.0.as_ref().expect("it is taken only by drop").handle()
-    }
-
-    /// Unlike `Runtime::block_on`, this may be called on a thread of another runtime.
-    pub(crate) fn run<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = Result<T>> + Send + 'static,
-    ) -> Result<T> {
-        let (to, from) = reply();
-        self.handle().spawn(async move { to.send(work.await) });
-        from.wait().unwrap_or(Err(Error::Closed))
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
 
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -72,6 +30,7 @@ pub(crate) struct Session {
     pub(crate) shards: u32,
     /// For logs and calls. The buckets have their own, so that heartbeats do not queue behind data.
     pub(crate) nats: Nats,
+    data: DataThreads,
     pub(crate) objects: Objects,
     pub(crate) leases: Bucket,
     pub(crate) view: watch::Receiver<View>,
@@ -80,14 +39,26 @@ pub(crate) struct Session {
     pub(crate) phase: watch::Sender<Phase>,
     /// The shards that run on this node, each with its last load.
     pub(crate) running: watch::Sender<BTreeMap<u32, (ReplicatedVolume, f64)>>,
+    /// The last failure that may lie with this node, unless it has started a shard since.
+    pub(crate) failure: watch::Sender<Option<(Instant, String)>>,
+    /// Whether a shard has stopped during the drain without storing all that it had accepted.
+    pub(crate) has_unclean_stop: AtomicBool,
 }
 
 impl Session {
     /// Connects to the cluster, and creates it if it does not exist. With `is_import` it must be new.
-    pub(crate) async fn open(options: Options, is_import: bool) -> Result<Arc<Session>> {
+    /// `check` can refuse its number of logical shards.
+    pub(crate) async fn open(
+        options: Options,
+        data: DataThreads,
+        is_import: bool,
+        check: impl Fn(u32) -> Result<(), String>,
+    ) -> Result<Arc<Session>> {
         options.check()?;
         let store = Objects::new(&options.object_store)?;
-        let (control, nats) = tokio::try_join!(Nats::connect(&options), Nats::connect(&options))?;
+        let for_data = options.clone();
+        let nats = run_on(&data.commits, async move { Nats::connect(&for_data).await });
+        let (control, nats) = tokio::try_join!(Nats::connect(&options), nats)?;
         let (id, started) = (unique_id(), Instant::now());
         let (changes, view) = watch::channel(View::new(id.clone(), started));
         let apply = move |key: &str, value: &[u8], revision| {
@@ -107,42 +78,22 @@ impl Session {
             changes.send_modify(|all| all.extend(key.map(|key| (key, (value.to_vec(), revision)))));
         };
         let catalog = Bucket::open(&control, &format!("{}-catalog", options.name), apply).await?;
-        let settings = loop {
-            if let Some((settings, _)) = view.borrow().settings() {
-                break settings;
-            }
-            let shards = options.shards.unwrap_or(SHARDS_DEFAULT);
-            let new = Settings {
-                format: FORMAT,
-                id: id.clone(),
-                shards,
-                is_importing: is_import,
-            };
-            let objects = store.folder(&new.id);
-            objects.put(MARKER, options.name.clone().into()).await?;
-            let create = || leases.update(SETTINGS_KEY, to_json(&new), 0);
-            patiently(create).await?;
-            // The record can be this node's even after a conflict, if an earlier attempt has arrived.
-            let stored = view.borrow().settings();
-            let (stored, _) = stored
-                .ok_or_else(|| Error::nats("read the cluster's settings", "they are not valid"))?;
-            if stored.id != new.id {
-                objects.delete(MARKER).await?;
-            }
+        let joining = Joining {
+            options: &options,
+            id: &id,
+            is_import,
+            leases: &leases,
+            view: &view,
         };
-        check_settings(&settings, &options, is_import.then_some(&id))?;
-        let objects = store.folder(&settings.id);
-        if objects.get(MARKER).await?.is_none() {
-            return Err(Error::Options(format!(
-                "{} does not hold the objects of cluster {:?}; use the store that it was created with",
-                options.object_store, options.name
-            )));
-        }
+        let (shards, objects) = joining.join(&store, check).await?;
         Ok(Arc::new(Session {
             options,
             id,
             started,
-            shards: settings.shards,
+            shards,
+            data,
+            failure: watch::Sender::default(),
+            has_unclean_stop: AtomicBool::new(false),
             nats,
             objects,
             leases,
@@ -161,7 +112,15 @@ impl Session {
             self.objects.folder(&format!("shard-{shard}")),
             self.options.cache.clone(),
         );
-        ReplicatedVolume::open(stream, objects, cache, lease.epoch, lease.reached).await
+        let open = ReplicatedVolume::open(
+            stream,
+            objects,
+            cache,
+            self.data.clone(),
+            lease.epoch,
+            lease.reached,
+        );
+        run_on(&self.data.bulk, open).await
     }
 
     /// Changes a lease, however long NATS is away. Returns the new one, or `None` once `edit` declines.
@@ -183,7 +142,10 @@ impl Session {
             {
                 Ok(Some(_)) => return Some(lease),
                 Ok(None) => {}
-                Err(_) => time::sleep(RETRY_DELAY).await,
+                Err(error) => {
+                    log!(WARN, "lease_not_renewed", "{error}; trying again");
+                    time::sleep(RETRY_DELAY).await;
+                }
             }
         }
     }
@@ -219,33 +181,4 @@ impl Session {
             .map(|(shard, it)| (*shard, activity(it)))
             .collect()
     }
-}
-
-/// `importer` is the id of this node if it imports, and so must have created the cluster.
-fn check_settings(settings: &Settings, options: &Options, importer: Option<&NodeId>) -> Result<()> {
-    let Settings { format, shards, .. } = *settings;
-    let problem = if format > FORMAT {
-        format!("has format {format} and this release reads up to {FORMAT}; upgrade this node")
-    } else if importer.is_some_and(|id| *id != settings.id) {
-        "exists; import into a new one, under another name or after deleting its streams".to_owned()
-    } else if importer.is_none() && settings.is_importing {
-        "is being imported, or its import has failed; wait for it, or delete its streams and import again".to_owned()
-    } else if let Some(asked) = options.shards.filter(|it| *it != shards) {
-        format!("has {shards} logical shards, not {asked}; that number cannot change")
-    } else {
-        return Ok(());
-    };
-    Err(Error::Options(format!(
-        "cluster {:?} {problem}",
-        options.name
-    )))
-}
-
-/// Returns an id that sorts by the time at which it was made.
-pub(crate) fn unique_id() -> String {
-    format!("{:012x}{:016x}", Clock::new().wall_ms(), fastrand::u64(..))
-}
-
-pub(crate) fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("map keys are strings or numbers")
 }

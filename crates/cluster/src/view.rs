@@ -3,9 +3,10 @@
 //! No clocks are compared. A node measures another's silence by its own heartbeats as they return from
 //! the bucket, so an outage of NATS, or a pause of its own, makes nobody look dead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use pelton_shard::Clock;
 use pelton_shard::cluster::{Endpoints, NodeStatus, ShardStatus};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A node's shards pause this long after it sent its last heartbeat that was stored.
 const LEASE: Duration = Duration::from_millis(2_500);
 /// The silence after which its shards are taken.
-const DEAD_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
 /// The silence after which a node without shards is no longer listed.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
@@ -22,6 +23,25 @@ pub(crate) const SETTINGS_KEY: &str = "cluster";
 
 /// Identifies one run of a node. Ids sort by the time of their start.
 pub(crate) type NodeId = String;
+
+/// Returns an id that sorts by the time at which it was made.
+pub(crate) fn unique_id() -> String {
+    format!("{}{:016x}", id_prefix(Duration::ZERO), fastrand::u64(..))
+}
+
+/// Returns the start of the ids that were made `ago`.
+pub(crate) fn id_prefix(ago: Duration) -> String {
+    format!(
+        "{:012x}",
+        Clock::new()
+            .wall_ms()
+            .saturating_sub(ago.as_millis() as u64)
+    )
+}
+
+pub(crate) fn to_json(record: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(record).expect("map keys are strings or numbers")
+}
 
 /// What is fixed when a cluster is created.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -70,6 +90,9 @@ pub(crate) struct Heartbeat {
     pub(crate) name: String,
     pub(crate) endpoints: Endpoints,
     pub(crate) phase: Phase,
+    pub(crate) authenticates: bool,
+    /// A recent failure of a shard that may lie with this node, such as a full disk.
+    pub(crate) failure: Option<String>,
     /// The node's age when it sent this.
     pub(crate) sent: Duration,
     pub(crate) shards: BTreeMap<u32, Activity>,
@@ -226,6 +249,23 @@ impl View {
             .map(|(id, _)| id)
     }
 
+    pub(crate) fn is_failing(&self, id: &str) -> bool {
+        self.members
+            .get(id)
+            .is_some_and(|it| it.heartbeat.failure.is_some())
+    }
+
+    /// Identifies the last heartbeat of each node that authenticates clients and has not left.
+    pub(crate) fn authenticating(&self) -> BTreeSet<(NodeId, Duration)> {
+        let nodes = self
+            .members
+            .iter()
+            .filter(|(_, it)| it.heartbeat.authenticates && !it.is_dead());
+        nodes
+            .map(|(id, it)| (id.clone(), it.heartbeat.sent))
+            .collect()
+    }
+
     /// The oldest node assigns the shards. If two nodes think that they are it, one of them loses each
     /// compare-and-set.
     pub(crate) fn is_coordinator(&self) -> bool {
@@ -278,10 +318,16 @@ impl View {
                 .values()
                 .any(|it| !it.is_dead() && it.heartbeat.name == name)
         };
-        let is_listed = |it: &&Member| {
+        let is_listed = |(_, it): &(&NodeId, &Member)| {
             it.heartbeat.phase != Phase::Left && !(it.is_dead() && has_live(&it.heartbeat.name))
         };
-        let status = |it: &Member| NodeStatus {
+        let status = |(id, it): (&NodeId, &Member)| NodeStatus {
+            shards: self
+                .leases
+                .values()
+                .filter(|(lease, _)| lease.owner.as_ref() == Some(id))
+                .count(),
+            error: it.heartbeat.failure.clone(),
             name: it.heartbeat.name.clone(),
             endpoints: it.heartbeat.endpoints.clone(),
             is_live: !it.is_dead(),
@@ -292,11 +338,7 @@ impl View {
                 .values()
                 .fold(0.0, |sum, it| sum + it.load),
         };
-        self.members
-            .values()
-            .filter(is_listed)
-            .map(status)
-            .collect()
+        self.members.iter().filter(is_listed).map(status).collect()
     }
 }
 
@@ -313,6 +355,10 @@ impl View {
                 ..Heartbeat::default()
             },
         );
+    }
+
+    pub(crate) fn set_failing(&mut self, id: &str) {
+        self.members.get_mut(id).unwrap().heartbeat.failure = Some("disk full".into());
     }
 
     pub(crate) fn set_lease(&mut self, shard: u32, lease: Lease) {

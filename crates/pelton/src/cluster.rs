@@ -110,7 +110,7 @@ impl PairBuilder {
             active: Default::default(),
             changed: Condvar::new(),
         });
-        let mut node = Node::connect(self.options).map_err(backend)?;
+        let mut node = Node::connect(self.options, |_| Ok(())).map_err(backend)?;
         node.join(Arc::clone(&engines) as _, Endpoints::default());
         Ok(Pair {
             node: Some(node),
@@ -176,7 +176,7 @@ impl Pair {
     /// Stores what the engine has accepted, and hands its topics to a standby. Blocks.
     ///
     /// # Errors
-    /// NATS did not answer in time. A standby then takes over once the lease has ended.
+    /// NATS did not answer in time, so the last acks and sends may not be stored. A standby then takes over once the lease has ended.
     pub fn leave(mut self) -> Result<(), PairError> {
         self.node
             .take()
@@ -227,12 +227,12 @@ impl Host for Engines {
             .inspect(|it| it.give_up(Loss::Fenced, Duration::ZERO));
     }
 
-    fn stop(&self, _: u32) {
+    fn stop(&self, _: u32) -> bool {
         let engine = self.active().take();
-        if let Some(engine) = engine {
+        engine.is_none_or(|engine| {
             engine.give_up(Loss::NotOwner, DROP_DEADLINE);
-            engine.shutdown(DROP_DEADLINE);
-        }
+            engine.shutdown(DROP_DEADLINE).clean
+        })
     }
 
     fn is_running(&self, _: u32) -> bool {

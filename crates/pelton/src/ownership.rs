@@ -9,7 +9,7 @@ use pelton_shard::Volume;
 pub(crate) enum Loss {
     /// It is the standby, or has handed them over.
     NotOwner,
-    /// The other engine has taken them.
+    /// The other engine has taken them, or will because this one's storage has failed.
     Fenced,
 }
 
@@ -17,7 +17,7 @@ pub(crate) enum Loss {
 #[derive(Debug, Default)]
 pub(crate) struct Ownership {
     loss: OnceLock<Loss>,
-    /// It is the first to notice a fence.
+    /// A fence closes the volume a moment before `loss` is set.
     volume: Option<Arc<dyn Volume>>,
 }
 

@@ -12,7 +12,7 @@
 //! | `pulsar` | the binary protocol, served on the shard threads |
 //! | `state` | state shared by the admin API and all connections |
 //! | `catalog` | partitions, schemas, policies and permissions |
-//! | `member` | a server's place in a cluster, and its calls to other nodes |
+//! | `member`, `call` | a server's place in a cluster, and its calls to other nodes |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
 //! | `advertised`, `cluster`, `topic`, `properties`, `error` | the URLs that lookups return, cluster and topic names, users' properties and request errors |
@@ -21,6 +21,7 @@
 mod admin;
 mod advertised;
 mod auth;
+mod call;
 mod catalog;
 mod cluster;
 mod error;

@@ -7,16 +7,12 @@ use std::future::poll_fn;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use pelton_shard::broker::Letter;
-use pelton_shard::broker::storage::{Durability, Encoding};
 use pelton_shard::cluster::{Cluster, ShardStatus, logical_shard};
 use pelton_shard::{Done, LetterRoute, Volume, reply};
-use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
+use crate::call::{Call, Listing, decode, encode};
 use crate::error::Refusal;
 
 #[derive(Clone, Debug)]
@@ -24,52 +20,6 @@ pub(crate) struct Member {
     pub(crate) cluster: Arc<dyn Cluster>,
     /// The logical shard that this server runs, or `None` for the front.
     pub(crate) shard: Option<(u32, Arc<dyn Volume>)>,
-}
-
-/// A request to the owner of a logical shard. Nodes of different releases exchange these, as JSON.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Call {
-    /// Returns the partition count.
-    Partitions {
-        topic: String,
-        may_create: bool,
-    },
-    /// Returns a version of a schema, or the current one.
-    Schema {
-        topic: String,
-        version: Option<u64>,
-    },
-    /// Returns a [`Listing`].
-    Topics,
-    Letter(RemoteLetter),
-    /// Changes all topics of a namespace. `query` is that of the admin request.
-    Namespace {
-        name: String,
-        change: NamespaceChange,
-        query: String,
-    },
-}
-
-/// The result of a call. An error is the number of a `ServerError` and a message.
-pub(crate) type Answer<T> = Result<T, (i32, String)>;
-
-/// An operation on each topic of a namespace.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum NamespaceChange {
-    /// Of every durable subscription, or of those with one name.
-    ClearBacklog(Option<String>),
-    Unsubscribe(String),
-    Unload,
-    DeleteTopics,
-}
-
-/// Full topic names.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Listing {
-    pub(crate) topics: Vec<String>,
-    pub(crate) partitioned: Vec<String>,
-    /// Their partitions, including those that no client has used.
-    pub(crate) partitions: Vec<String>,
 }
 
 impl Member {
@@ -98,7 +48,11 @@ impl Member {
         } = &status;
         let state = match (status.is_serving, error, owner) {
             (true, ..) => return Ok(status),
-            (_, Some(error), _) => format!("has failed: {error}"),
+            _ if !self.cluster.has_lease() => {
+                "is paused, because this node cannot reach JetStream".to_owned()
+            }
+            // The reason can name paths and hosts.
+            (_, Some(_), _) => "has failed; see `pelton cluster status`".to_owned(),
             (_, _, Some(owner)) => {
                 format!("is assigned to node {owner:?}, which does not serve it now")
             }
@@ -158,78 +112,5 @@ impl LetterRoute for Member {
         let (shard, call) = (self.shard_of(&letter.topic), Call::Letter((*letter).into()));
         let done = |answer| done(decode(answer).map_err(|it| it.text));
         self.cluster.call(shard, encode(&call), Box::new(done));
-    }
-}
-
-fn encode(call: &Call) -> Vec<u8> {
-    serde_json::to_vec(call).expect("a call has no maps")
-}
-
-fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Result<T, Refusal> {
-    let answer: Answer<T> =
-        serde_json::from_slice(&answer.map_err(Refusal::not_ready)?).map_err(|error| {
-            Refusal::not_ready(format!("another node's answer is not valid: {error}"))
-        })?;
-    answer.map_err(|(code, text)| {
-        Refusal::new(ServerError::from_number(code).unwrap_or_default(), text)
-    })
-}
-
-/// A [`Letter`] with its bytes in base64.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct RemoteLetter {
-    topic: String,
-    /// An index into [`DURABILITIES`].
-    durability: usize,
-    initial_subscription: String,
-    messages: u32,
-    key_hash: u32,
-    properties: String,
-    body: String,
-    /// An index into [`ENCODINGS`].
-    encoding: usize,
-}
-
-const DURABILITIES: [Durability; 4] = [
-    Durability::NonPersistent,
-    Durability::Memory,
-    Durability::Written,
-    Durability::Synced,
-];
-const ENCODINGS: [Encoding; 3] = [Encoding::Unknown, Encoding::Native, Encoding::Pulsar];
-
-impl From<Letter> for RemoteLetter {
-    fn from(letter: Letter) -> RemoteLetter {
-        RemoteLetter {
-            topic: letter.topic,
-            durability: DURABILITIES
-                .iter()
-                .take_while(|it| **it != letter.durability)
-                .count(),
-            initial_subscription: letter.initial_subscription,
-            messages: letter.messages,
-            key_hash: letter.key_hash,
-            properties: STANDARD.encode(letter.properties),
-            body: STANDARD.encode(letter.body),
-            encoding: ENCODINGS
-                .iter()
-                .take_while(|it| **it != letter.encoding)
-                .count(),
-        }
-    }
-}
-
-impl RemoteLetter {
-    pub(crate) fn decode(self) -> Option<Letter> {
-        Some(Letter {
-            topic: self.topic,
-            durability: *DURABILITIES.get(self.durability)?,
-            initial_subscription: self.initial_subscription,
-            messages: self.messages,
-            key_hash: self.key_hash,
-            properties: STANDARD.decode(self.properties).ok()?,
-            body: STANDARD.decode(self.body).ok()?,
-            encoding: *ENCODINGS.get(self.encoding)?,
-        })
     }
 }

@@ -43,6 +43,9 @@ pub trait Cluster: Debug + Send + Sync {
     /// Returns the number of logical shards, which never changes.
     fn shards(&self) -> u32;
 
+    /// Returns [`Status::has_lease`].
+    fn has_lease(&self) -> bool;
+
     /// Returns the state of all nodes and logical shards.
     fn status(&self) -> Status;
 
@@ -74,8 +77,8 @@ pub trait Host: Debug + Send + Sync {
     /// Drops the shard's clients at once, because it has another owner. [`Host::stop`] follows.
     fn abort(&self, shard: u32);
 
-    /// Stores what the shard has accepted and closes it. Blocks.
-    fn stop(&self, shard: u32);
+    /// Stores what the shard has accepted and closes it. Blocks. Returns false if not all was stored.
+    fn stop(&self, shard: u32) -> bool;
 
     /// Returns false if the engine has stopped by itself. The shard is then given up.
     fn is_running(&self, shard: u32) -> bool;
@@ -128,8 +131,12 @@ pub struct NodeStatus {
     pub is_live: bool,
     /// Whether it is handing its shards over.
     pub is_draining: bool,
-    /// The load of its shards, in percent of one CPU.
+    /// The number of logical shards that are assigned to it.
+    pub shards: usize,
+    /// Their load, in percent of one CPU.
     pub load: f64,
+    /// Why a logical shard has recently failed on it. Other nodes are then preferred.
+    pub error: Option<String>,
 }
 
 /// One logical shard of a cluster.

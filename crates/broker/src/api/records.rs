@@ -11,6 +11,9 @@ use super::{Policy, SubscriptionProperties};
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
 
+/// The key of the engine-wide dispatch rate.
+pub const DISPATCH_RATE_KEY: &str = "dispatch-rate";
+
 /// Prefix of the keys that hold each shard's next durable key in decimal; its index follows.
 pub const NEXT_KEY_PREFIX: &str = "next-key/";
 

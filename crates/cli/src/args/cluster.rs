@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use pelton_cluster::{Options, SEGMENT_BYTES, SHARDS_MAX};
 use pelton_server::ClusterName;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::AdminArgs;
 use super::serve::segment_bytes;
@@ -15,6 +15,7 @@ pub(crate) struct ClusterFlags {
     /// Comma-separated URLs of the NATS servers that replicate the log, e.g. nats://a:4222; makes this a
     /// node of a cluster
     #[arg(long, value_name = "URLS", value_delimiter = ',', action = clap::ArgAction::Set)]
+    #[serde(serialize_with = "without_secrets")]
     pub(crate) cluster: Vec<String>,
 
     /// Object store for a cluster's backlog, s3://BUCKET/PREFIX; the AWS_* variables give its endpoint
@@ -45,6 +46,16 @@ pub(crate) struct ClusterFlags {
     /// Private key of that certificate, PEM
     #[arg(long, value_name = "FILE")]
     pub(crate) cluster_tls_key: Option<PathBuf>,
+}
+
+fn without_secrets<S: Serializer>(urls: &[String], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(urls.iter().map(|url| match url.rsplit_once('@') {
+        Some((before, host)) => {
+            let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
+            format!("{scheme}REDACTED@{host}")
+        }
+        None => url.clone(),
+    }))
 }
 
 impl ClusterFlags {
@@ -87,6 +98,7 @@ impl ClusterFlags {
                 .clone()
                 .unwrap_or_else(pelton_shard::host_name),
             shards: self.cluster_shards,
+            authenticates: false,
             cache: cache.to_owned(),
         }))
     }

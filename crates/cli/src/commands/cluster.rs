@@ -41,18 +41,16 @@ fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
 fn node_table(status: &Status) -> String {
     let row = |node: &NodeStatus| {
         let state = match (node.is_live, node.is_draining) {
+            _ if !status.has_lease => "unknown",
             (false, _) => "dead",
             (_, true) => "draining",
+            _ if node.error.is_some() => "failing",
             _ => "live",
         };
-        let owned = status
-            .shards
-            .iter()
-            .filter(|it| it.owner.as_ref() == Some(&node.name));
         [
             node.name.clone(),
             state.to_owned(),
-            owned.count().to_string(),
+            node.shards.to_string(),
             format!("{:.0}%", node.load),
             node.endpoints.url.clone().unwrap_or_default(),
             node.endpoints.admin_url.clone().unwrap_or_default(),
@@ -125,6 +123,9 @@ fn import(args: &ImportArgs) -> Result<(), CliError> {
         topics += copied.map_err(CliError::failed)?;
     }
     import.finish(records_of(None)).map_err(CliError::failed)?;
+    if split.had_dispatch_rate() {
+        warn("a cluster has no server-wide dispatch rate, so that was not imported");
+    }
     let name = &args.cluster_name;
     print(&format!(
         "imported {topics} topics into the {shards} logical shards of cluster {name}\n"

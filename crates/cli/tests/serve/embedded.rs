@@ -139,6 +139,14 @@ fn the_programs_handles_keep_their_topic_from_expiry_and_forced_deletion() {
     };
     let (status, _) = ports.http("DELETE", "/admin/v2/namespaces/a/b?force=true", "");
     assert_eq!((status, count()), (412, 3));
+    // The namespace before the one that is in use must not go either.
+    engine.topic("persistent://a/a/idle").open().unwrap();
+    let (status, _) = ports.http("DELETE", "/admin/v2/tenants/a?force=true", "");
+    let idle = ports.get("/admin/v2/persistent/a/a");
+    assert_eq!(
+        (status, idle[0].as_str()),
+        (412, Some("persistent://a/a/idle"))
+    );
 
     let policy = r#"{"inactiveTopicDeleteMode":"delete_when_subscriptions_caught_up",
         "maxInactiveDurationSeconds":0,"deleteWhileInactive":true}"#;

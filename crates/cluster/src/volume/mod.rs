@@ -28,6 +28,7 @@ use self::writer::Writer;
 use crate::error::{Error, Result};
 use crate::log::{Log, Manifest, Part, Record, Stream};
 use crate::objects::Objects;
+use crate::threads::DataThreads;
 
 /// How often a shard without a lease looks whether it has one again.
 const LEASE_POLL: Duration = Duration::from_millis(5);
@@ -54,17 +55,18 @@ impl ReplicatedVolume {
         stream: impl Stream + 'static,
         objects: Objects,
         dir: PathBuf,
+        threads: DataThreads,
         epoch: u64,
         reached: u64,
     ) -> Result<ReplicatedVolume> {
         let cache = Arc::new(Cache::new(dir));
         let log = Log::open(stream, epoch, reached, |record| cache.apply(record)).await?;
         let volume = ReplicatedVolume(Arc::new(Inner {
-            runtime: Handle::current(),
+            runtime: threads.bulk,
             epoch,
             manifest: log.manifest(),
             packs: Packs::open(objects, log.manifest()).await?,
-            writer: Writer::start(log, Arc::clone(&cache)),
+            writer: Writer::start(log, Arc::clone(&cache), &threads.commits),
             cache,
             lease_end: watch::Sender::new(None),
         }));
@@ -345,7 +347,7 @@ impl Volume for ReplicatedVolume {
                 );
             }
         };
-        // The engine writes only after its recovery.
+        // The first write shows that recovery is over, and no longer needs the ends of the packs.
         self.0.packs.forget_tails();
         let bytes = buffer.as_ref().map_or(0, PageBuf::len);
         writer.write(

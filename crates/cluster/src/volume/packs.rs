@@ -3,6 +3,7 @@
 //! A part is uploaded before the log records it, and deleted after the log has removed it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,7 +46,7 @@ impl Packs {
         let fetch = |part: Part| {
             let (objects, start) = (objects.clone(), part.bytes.saturating_sub(TAIL_BYTES));
             async move {
-                let tail = objects.get_range(&part.object(), start..part.bytes).await?;
+                let tail = download(&objects, part, start..part.bytes).await?;
                 Ok::<_, Error>((part.file, (part.offset + start, tail)))
             }
         };
@@ -92,13 +93,8 @@ impl Packs {
             let range = offset + filled as u64..part.end().min(offset + into.len() as u64);
             if !range.is_empty() {
                 let range = range.start - part.offset..range.end - part.offset;
-                let (object, len) = (part.object(), (range.end - range.start) as usize);
-                let bytes = self.objects.get_range(&object, range).await?;
-                if bytes.len() != len {
-                    return Err(Error::Objects(format!(
-                        "{object} is shorter than when it was uploaded"
-                    )));
-                }
+                let bytes = download(&self.objects, part, range).await?;
+                let len = bytes.len();
                 into[filled..filled + len].copy_from_slice(&bytes);
                 filled += len;
             }
@@ -106,19 +102,13 @@ impl Packs {
         Ok(filled)
     }
 
-    /// Waits for as long as the store is away. The engine then holds sends back, which bounds the log.
     pub(super) async fn upload(&self, part: Part, bytes: Bytes) {
-        while let Err(error) = self.objects.put(&part.object(), bytes.clone()).await {
-            log!(WARN, "upload_delayed", "{error}; trying again");
-            time::sleep(RETRY_DELAY).await;
-        }
+        let object = part.object();
+        persist(|| self.objects.put(&object, bytes.clone())).await;
     }
 
     pub(super) async fn delete(&self, object: &str) {
-        while let Err(error) = self.objects.delete(object).await {
-            log!(WARN, "delete_delayed", "{error}; trying again");
-            time::sleep(RETRY_DELAY).await;
-        }
+        persist(|| self.objects.delete(object)).await;
     }
 
     /// Deletes what owners before `epoch` uploaded and did not record, or removed and did not delete.
@@ -139,5 +129,28 @@ impl Packs {
             }
         }
         Ok(())
+    }
+}
+
+async fn download(objects: &Objects, part: Part, range: Range<u64>) -> Result<Bytes> {
+    let object = part.object();
+    let bytes = persist(|| objects.get_range(&object, range.clone())).await;
+    let whole = bytes.filter(|it| it.len() as u64 == range.end - range.start);
+    whole.ok_or_else(|| {
+        Error::Objects(format!(
+            "{object} is missing or shorter than when it was uploaded"
+        ))
+    })
+}
+
+/// Waits for as long as the store is away. An error would stop the engine's collector, and with it the
+/// backpressure that bounds the log.
+async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> T {
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => log!(WARN, "object_store_delayed", "{error}; trying again"),
+        }
+        time::sleep(RETRY_DELAY).await;
     }
 }

@@ -12,7 +12,7 @@ use super::ReplicatedVolume;
 use crate::error::Error;
 use crate::log::simulated::SimulatedStream;
 use crate::objects::Objects;
-use crate::session::Threads;
+use crate::threads::Threads;
 
 const PAGE: usize = 4_096;
 const PACK: SegmentId = SegmentId::pack(1);
@@ -41,7 +41,14 @@ impl Stores {
             self.cache.path().to_owned(),
         );
         self.threads
-            .run(ReplicatedVolume::open(stream, objects, dir, epoch, 0))
+            .run(ReplicatedVolume::open(
+                stream,
+                objects,
+                dir,
+                self.threads.data.clone(),
+                epoch,
+                0,
+            ))
             .unwrap()
     }
 

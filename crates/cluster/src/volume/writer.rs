@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton_shard::Done;
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::task;
 use tokio::time::Instant;
 
 use super::cache::Cache;
@@ -45,14 +47,18 @@ impl State {
 }
 
 impl Writer {
-    pub(super) fn start(log: Log<impl Stream + 'static>, cache: Arc<Cache>) -> Writer {
+    pub(super) fn start(
+        log: Log<impl Stream + 'static>,
+        cache: Arc<Cache>,
+        runtime: &Handle,
+    ) -> Writer {
         let (changes, receiver) = mpsc::unbounded_channel();
         let state = Arc::new(State {
             failure: watch::Sender::new(None),
             sequence: log.last().into(),
             appending_since: watch::Sender::new(None),
         });
-        tokio::spawn(run(log, cache, receiver, Arc::clone(&state)));
+        runtime.spawn(run(log, cache, receiver, Arc::clone(&state)));
         Writer { changes, state }
     }
 
@@ -103,10 +109,16 @@ async fn run(
                     .flat_map(|it: &mut Change| it.0.drain(..)),
             );
             state.appending_since.send_replace(Some(Instant::now()));
-            log.append(&records).await?;
+            // The cache is written while the quorum syncs. If the append fails, it is discarded.
+            let cached = async {
+                task::yield_now().await;
+                records.iter().try_for_each(|record| cache.apply(record))
+            };
+            let (appended, cached) = tokio::join!(log.append(&records), cached);
+            appended?;
             state.appending_since.send_replace(None);
             state.sequence.store(log.last(), Ordering::Relaxed);
-            records.iter().try_for_each(|record| cache.apply(record))?;
+            cached?;
             waiting.drain(..).for_each(|(_, done)| done(Ok(())));
             log.trim().await?;
         }

@@ -115,7 +115,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// The other engine of a pair has taken the topics.
+    /// The other engine of a pair has taken the topics, or will because this one's storage has failed.
     #[error(
         "sending to {topic:?} failed: a newer owner has taken the topic; look it up again and \
          resend entries that have no receipt"

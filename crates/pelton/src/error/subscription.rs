@@ -125,7 +125,7 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
-        /// The other engine of a pair has taken the topics.
+        /// The other engine of a pair has taken the topics, or will because this one's storage has failed.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: a newer owner has taken the \
              topic; look it up again"

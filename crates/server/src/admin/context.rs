@@ -293,6 +293,22 @@ impl Context {
         Ok(names.filter(|name| self.is_visible(name)).collect())
     }
 
+    /// Returns all topics of the logical shards if this is a node's front server, and else none.
+    pub(super) async fn topics_elsewhere(&self) -> Result<Vec<String>> {
+        match self.front() {
+            Some(member) => Ok(member
+                .list()
+                .await
+                .map(|it| [it.partitioned, it.topics].concat())?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Returns whether the caller may see only some topics, and no free text.
+    pub(super) fn is_restricted(&self) -> bool {
+        self.restricted_to.is_some()
+    }
+
     pub(super) async fn partitioned_topics(&self) -> Result<Vec<String>> {
         match self.front() {
             Some(member) => Ok(member.list().await?.partitioned),

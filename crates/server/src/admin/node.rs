@@ -18,8 +18,9 @@ use super::handlers::namespaces;
 use super::hosted::{Hosted, ShardServers};
 use super::request::Request;
 use super::response::{HttpError, Result};
+use crate::call::{Answer, Call, Listing};
 use crate::error::Refusal;
-use crate::member::{Answer, Call, Listing, Member};
+use crate::member::Member;
 use crate::pulsar::count_partitions;
 use crate::state::Shared;
 use crate::topic::TopicPath;
@@ -94,7 +95,7 @@ impl Node {
                 .hosted
                 .front_context(&self.member, request, restricted_to),
         };
-        // A change that another node has acknowledged must be seen here. Probes must not wait for NATS.
+        // The handler must see every change that another node has acknowledged. Probes must not wait for NATS.
         if matches!(path, ["admin", ..]) && !matches!(path, [_, _, "brokers", "health" | "ready"]) {
             let _ = receive(self.member.cluster.refresh_records()).await;
             receive(cx.catalog().reload()).await??;

@@ -301,6 +301,7 @@ impl Catalog {
     pub(crate) fn reload(&self) -> Pending<()> {
         self.call(|worker| {
             if let Err(error) = worker.reload() {
+                worker.store.cluster().inspect(|it| it.invalidate());
                 log!(ERROR, "catalog_not_reloaded", "{error}");
             }
             Ok(())
@@ -343,16 +344,39 @@ impl Catalog {
         self.call(move |worker| worker.check_namespace(&name))
     }
 
-    pub(crate) fn change_tenant(&self, name: String, change: TenantChange) -> Pending<Outcome> {
-        self.call(move |worker| worker.change_tenant(&name, change))
+    /// Here and below, `elsewhere` has the topics of the other servers of a cluster.
+    pub(crate) fn change_tenant(
+        &self,
+        name: String,
+        change: TenantChange,
+        elsewhere: Vec<String>,
+    ) -> Pending<Outcome> {
+        self.call(move |worker| worker.change_tenant(&name, change, elsewhere))
     }
 
-    pub(crate) fn create_namespace(&self, name: String, settings: Settings) -> Pending<Outcome> {
-        self.call(move |worker| worker.create_namespace(&name, settings))
+    pub(crate) fn create_namespace(
+        &self,
+        name: String,
+        settings: Settings,
+        elsewhere: Vec<String>,
+    ) -> Pending<Outcome> {
+        self.call(move |worker| worker.create_namespace(&name, settings, elsewhere))
     }
 
-    pub(crate) fn delete_namespace(&self, name: String) -> Pending<Outcome> {
-        self.call(move |worker| worker.delete_namespace(&name))
+    pub(crate) fn delete_namespace(
+        &self,
+        name: String,
+        elsewhere: Vec<String>,
+    ) -> Pending<Outcome> {
+        self.call(move |worker| worker.delete_namespace(&name, elsewhere))
+    }
+
+    /// Removes the records of a namespace's topics, unless one of those exists.
+    pub(crate) fn purge_namespace(&self, name: String) -> Pending<()> {
+        self.call(move |worker| match worker.topic_in(&name, Vec::new())? {
+            Some(_) => Ok(()),
+            None => worker.purge_topic_records(&name, false),
+        })
     }
 
     pub(super) fn call<T: Send + 'static>(

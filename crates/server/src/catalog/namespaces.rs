@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use pelton_shard::block_on;
 use pelton_wire::{Namespace, ServerError};
 
 use super::Worker;
@@ -59,8 +58,9 @@ impl Worker {
         &mut self,
         name: &str,
         change: TenantChange,
+        elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
-        let namespaces = self.namespaces_of(name)?;
+        let namespaces = self.namespaces_of(name, &elsewhere)?;
         let exists = self.has_tenant_record(name) || !namespaces.is_empty();
         let tenant = match (change, namespaces.first()) {
             (TenantChange::Create(_), _) if exists => return Ok(Outcome::Exists),
@@ -81,9 +81,10 @@ impl Worker {
         &mut self,
         name: &str,
         settings: Settings,
+        elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
         let tenant = tenant_of(name);
-        let siblings = self.namespaces_of(tenant)?;
+        let siblings = self.namespaces_of(tenant, &elsewhere)?;
         if siblings.contains(name) {
             return Ok(Outcome::Exists);
         }
@@ -101,26 +102,19 @@ impl Worker {
 
     /// Deletes a namespace without topics. Its own record goes last, so that a deletion that a crash
     /// has interrupted can be repeated.
-    pub(super) fn delete_namespace(&mut self, name: &str) -> Result<Outcome, Refusal> {
+    pub(super) fn delete_namespace(
+        &mut self,
+        name: &str,
+        elsewhere: Vec<String>,
+    ) -> Result<Outcome, Refusal> {
         check_deletable(name)?;
-        let is_inside = |topic: &String| namespace_of(topic) == name;
-        let topics = self.topic_names()?;
-        let partitioned = self.partitions.topics().cloned();
-        if let Some(topic) =
-            (partitioned.chain(self.intents.topics()).chain(topics)).find(is_inside)
-        {
+        if let Some(topic) = self.topic_in(name, elsewhere)? {
             return Ok(Outcome::InUse(topic));
         }
         if !self.stored_namespaces().contains(name) {
             return Err(not_found("namespace", name));
         }
-        let rights = self.published.rights.load_full();
-        let records = self.policies.scopes().chain(rights.scopes());
-        let records = records.chain(self.schemas.topics()).cloned();
-        for topic in BTreeSet::from_iter(records.filter(is_inside)) {
-            self.schemas.purge(&self.store, &topic)?;
-            self.remove_scope(&topic)?;
-        }
+        self.purge_topic_records(name, true)?;
         self.remove_scope(name)?;
         if let Some(adopted) = &mut self.adopted_namespaces {
             adopted.remove(name);
@@ -128,31 +122,57 @@ impl Worker {
         Ok(Outcome::Done)
     }
 
+    pub(super) fn topic_in(
+        &self,
+        namespace: &str,
+        elsewhere: Vec<String>,
+    ) -> Result<Option<String>, Refusal> {
+        let topics = self.shards.topics()?.into_iter().map(|it| it.name);
+        let names = self
+            .partitions
+            .topics()
+            .cloned()
+            .chain(self.intents.topics());
+        Ok(names
+            .chain(topics)
+            .chain(elsewhere)
+            .find(|it| namespace_of(it) == namespace))
+    }
+
+    /// In a cluster only one server removes the permissions, since all share them.
+    pub(super) fn purge_topic_records(
+        &mut self,
+        namespace: &str,
+        with_rights: bool,
+    ) -> Result<(), Refusal> {
+        let rights = self.published.rights.load_full();
+        let records = self
+            .policies
+            .scopes()
+            .chain(rights.scopes().filter(|_| with_rights));
+        let records = records.chain(self.schemas.topics()).cloned();
+        for topic in BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace)) {
+            self.schemas.purge(&self.store, &topic)?;
+            self.remove_scope(&topic)?;
+        }
+        Ok(())
+    }
+
     fn has_tenant_record(&self, name: &str) -> bool {
         self.published.rights.load().tenant(name).is_some()
     }
 
-    fn namespaces_of(&self, tenant: &str) -> Result<BTreeSet<String>, Refusal> {
+    fn namespaces_of(
+        &self,
+        tenant: &str,
+        elsewhere: &[String],
+    ) -> Result<BTreeSet<String>, Refusal> {
         let mut names = self.stored_namespaces();
-        let topics = self.topic_names()?;
-        names.extend(topics.iter().map(|it| namespace_of(it).to_owned()));
+        let topics = self.shards.topics()?;
+        let topics = topics.iter().map(|it| &it.name).chain(elsewhere);
+        names.extend(topics.map(|it| namespace_of(it).to_owned()));
         names.retain(|name| tenant_of(name) == tenant);
         Ok(names)
-    }
-
-    /// In a cluster only the front may call this, because each logical shard's catalog must answer.
-    fn topic_names(&self) -> Result<Vec<String>, Refusal> {
-        match self.store.cluster() {
-            Some(cluster) => {
-                block_on(cluster.member().list()).map(|it| [it.partitioned, it.topics].concat())
-            }
-            None => Ok(self
-                .shards
-                .topics()?
-                .into_iter()
-                .map(|it| it.name)
-                .collect()),
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 
-use pelton_shard::{KvWrite, Table, reply};
+use pelton_shard::{KvWrite, Table, wait_for};
 
 use super::schemas;
 use crate::member::Member;
@@ -40,8 +40,10 @@ impl Replicated {
         }
     }
 
-    pub(super) fn member(&self) -> &Member {
-        &self.member
+    /// Makes changes to existing shared records fail until the next load, because the catalog could not
+    /// take over the last one.
+    pub(super) fn invalidate(&self) {
+        self.revisions.take();
     }
 
     /// Returns whether another server has changed a shared record since the last load.
@@ -89,10 +91,7 @@ impl Replicated {
                 .shard
                 .as_ref()
                 .ok_or_else(|| io::Error::other("its topic is not served here"))?;
-            let (to, from) = reply();
-            volume.write_records(Table::Server, own, Box::new(|result| to.send(result)));
-            from.wait()
-                .map_err(io::Error::other)?
+            wait_for(|done| volume.write_records(Table::Server, own, done))
                 .map_err(io::Error::other)?;
         }
         Ok(())

@@ -18,9 +18,9 @@ use super::tasks::{Pass, Tasks, recv};
 use super::topic;
 use crate::advertised::Location;
 use crate::auth::Right;
+use crate::call::Call;
 use crate::catalog::VersionedSchema;
 use crate::error::Refusal;
-use crate::member::Call;
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
 

@@ -129,6 +129,12 @@ impl BoundServer {
         self.metrics_detail = detail;
     }
 
+    /// Returns whether clients will have to authenticate.
+    #[must_use]
+    pub fn requires_auth(&self) -> bool {
+        self.security.requires_auth()
+    }
+
     /// Shares the engine with the program that holds the [`Link`](crate::Link) of `claim`.
     pub fn embed(&mut self, claim: LinkClaim) {
         self.claim = Some(claim);

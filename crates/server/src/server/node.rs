@@ -6,6 +6,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use pelton_shard::cluster::{Cluster, Endpoints, Host};
+use pelton_shard::net::TcpListener;
 use pelton_shard::{Control, EngineOptions, Replica, ReplyFrom, Runtime, ShardLoad, Volume, reply};
 use tokio::sync::{mpsc, watch};
 
@@ -62,6 +63,7 @@ impl ClusterServer {
             },
             bound.options.clone(),
         );
+        check_ports(&bound, ports)?;
         let admin = bound.admin.as_ref().and_then(|it| it.local_addr().ok());
         let (servers, (calls, incoming)) = (watch::Sender::default(), mpsc::unbounded_channel());
         bound.member = Some(member.clone());
@@ -104,6 +106,26 @@ impl ClusterServer {
         self.servers.send_replace(servers.collect());
         result
     }
+}
+
+/// Finds a port that is taken now, and not when its logical shard arrives.
+fn check_ports(bound: &BoundServer, ports: ShardPorts) -> Result<(), StartError> {
+    let mut held = Vec::new();
+    for shard in (0..ports.shards as u32).filter(|_| ports.base > 0) {
+        for (front, port) in [&bound.plain, &bound.tls]
+            .into_iter()
+            .zip(ports.logical(shard))
+        {
+            if let Some(Ok(front)) = front.first().map(TcpListener::local_addr) {
+                let address = SocketAddr::new(front.ip(), port);
+                held.push(
+                    TcpListener::bind(address)
+                        .map_err(|source| StartError::Listen { address, source })?,
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 fn endpoints(server: &Server, admin_url: Option<String>) -> Endpoints {
@@ -167,12 +189,13 @@ impl Host for ClusterServer {
         }
     }
 
-    fn stop(&self, shard: u32) {
-        if let Some((server, runtime)) = self.change(|running| running.remove(&shard)) {
+    fn stop(&self, shard: u32) -> bool {
+        let stopped = self.change(|running| running.remove(&shard));
+        stopped.is_none_or(|(server, runtime)| {
             let is_aborted = server.shared.is_draining();
             let _ = server.stop(DRAIN_TIMEOUT).wait_timeout(DRAIN_TIMEOUT);
-            runtime.shutdown(STOP_TIMEOUT, is_aborted);
-        }
+            runtime.shutdown(STOP_TIMEOUT, is_aborted).clean
+        })
     }
 
     fn is_running(&self, shard: u32) -> bool {

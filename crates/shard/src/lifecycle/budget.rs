@@ -41,6 +41,8 @@ pub struct MemoryOptions {
     /// The limit for all shards together. `None` is 400 MiB a shard, and at most three quarters of
     /// the cgroup's limit.
     pub limit: Option<u64>,
+    /// The number of other engines like this one that the limit covers too.
+    pub peers: u32,
     /// Divides the limit for memory topics although the engine has a directory.
     pub favors_memory_topics: bool,
     /// Keeps `tail_bytes` even if it has its default.

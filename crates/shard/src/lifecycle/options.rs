@@ -136,7 +136,7 @@ impl EngineOptions {
         let sizing = Sizing {
             memory: self.memory,
             log: &self.log,
-            shards: self.shards as u64,
+            shards: self.shards as u64 * (1 + u64::from(self.memory.peers)),
             has_disk,
             cgroup_limit,
         };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pelton_broker::storage::{DiskOp, DiskOpKind, Fill, PAGE_BYTES, PageBuf, SegmentInfo};
-use pelton_broker::{NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord};
+use pelton_broker::{DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{DirLock, Kv, KvWrite};
 
 use crate::SHARDS_MAX;
@@ -21,7 +21,7 @@ use crate::error::OpenError;
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::shrink::move_all;
 use crate::lifecycle::spawn::open;
-use crate::port::{Table, Volume, reply};
+use crate::port::{Table, Volume, wait_for};
 
 /// Rounds of moves before giving up. Expiring messages can create a dead-letter topic on any shard.
 const ROUNDS_MAX: u32 = 5;
@@ -111,6 +111,12 @@ impl Split {
         )))
     }
 
+    /// Returns whether an engine-wide dispatch rate was ever set. It is not copied.
+    #[must_use]
+    pub fn had_dispatch_rate(&self) -> bool {
+        self.records.iter().any(|(key, _)| key == DISPATCH_RATE_KEY)
+    }
+
     /// Returns the records of `server.redb`.
     #[must_use]
     pub fn server_records(&self) -> &[(String, Vec<u8>)] {
@@ -141,11 +147,11 @@ impl Split {
             shard: 0,
             ..it.clone()
         }));
-        // A volume has its own high-water mark.
+        // A volume has its own high-water mark, and a cluster no engine-wide rate.
         let others = self
             .records
             .iter()
-            .filter(|(key, _)| !high_water::is_mark(key));
+            .filter(|(key, _)| !high_water::is_mark(key) && key != DISPATCH_RATE_KEY);
         let records = topics
             .iter()
             .map(|it| (format!("{TOPIC_PREFIX}{}", it.name), it.encode()));
@@ -169,11 +175,7 @@ impl Split {
             (Table::Engine, writes.collect()),
             (Table::Server, server_records),
         ] {
-            let (to, from) = reply();
-            volume.write_records(table, writes, Box::new(|result| to.send(result)));
-            from.wait()
-                .map_err(|it| it.to_string())?
-                .map_err(|it| it.text)?;
+            wait_for(|done| volume.write_records(table, writes, done))?;
         }
         Ok(topics.len())
     }
@@ -248,14 +250,7 @@ fn copy_file(
             }),
         };
         if let Some(kind) = kind {
-            let (to, from) = reply();
-            volume.submit(
-                DiskOp { id: 0, kind },
-                Box::new(|done| to.send(done.result)),
-            );
-            from.wait()
-                .map_err(|it| it.to_string())?
-                .map_err(|it| it.text)?;
+            wait_for(|done| volume.submit(DiskOp { id: 0, kind }, Box::new(|it| done(it.result))))?;
         }
         offset += len;
     }

@@ -75,7 +75,7 @@ pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
 pub(crate) use stop::{StopFlag, StopRequest};
 pub(crate) use user_code::catch_panic;
-pub use volume::{Done, LetterRoute, Replica, Table, Volume};
+pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 48 KiB per
 /// shard.

@@ -8,8 +8,24 @@ use pelton_broker::Letter;
 use pelton_broker::storage::{DiskDone, DiskError, DiskOp, Repair, SegmentId, SegmentInfo};
 use pelton_sys::KvWrite;
 
+use crate::port::reply::reply;
+
 /// Receives the result of an operation, on any thread.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
+
+/// Starts an operation of a [`Volume`] and blocks until it has completed.
+///
+/// # Errors
+/// Returns the operation's.
+pub fn wait_for<T: Send + 'static>(
+    start: impl FnOnce(Done<Result<T, DiskError>>),
+) -> Result<T, String> {
+    let (to, from) = reply();
+    start(Box::new(|result| to.send(result)));
+    from.wait()
+        .map_err(|it| it.to_string())?
+        .map_err(|it| it.text)
+}
 
 /// A key-value store of a [`Volume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use pelton_cluster::{Node, Options};
 use pelton_server::ClusterServer;
-use pelton_shard::{EngineOptions, Idle, SERVER_FILE, log};
+use pelton_shard::{EngineOptions, Idle, MemoryOptions, SERVER_FILE, log};
 
-use super::{SHUTDOWN_TIMEOUT, bind, engine_of, urls_of, wait_for_stop};
+use super::{SHUTDOWN_TIMEOUT, bind, describe_open_error, engine_of, urls_of, wait_for_stop};
 use crate::args::{Durability, Serve, Shards};
 use crate::outcome::{CliError, print};
 use crate::signals::Signals;
@@ -23,20 +23,38 @@ pub(super) fn serve_until_signal(
         serve.durability = Durability::Synced;
     }
     let (bound, admin, limits) = bind(&serve, 1)?;
-    let mut engine = EngineOptions {
+    let engine = EngineOptions {
         dir: None,
         ..engine_of(&serve, 1, &limits)?
     };
-    let name = options.node.clone();
-    let mut node = Node::connect(options).map_err(CliError::failed)?;
+    // The last node that is left owns all logical shards, so they share the memory limit.
+    let engine = move |shards: u32| EngineOptions {
+        memory: MemoryOptions {
+            peers: shards - 1,
+            ..engine.memory
+        },
+        ..engine.clone()
+    };
+    let (checked, data) = (engine.clone(), serve.data.clone());
+    let check = move |shards| {
+        checked(shards)
+            .check_replicated()
+            .map_err(|it| describe_open_error(&it, &data).replace("--shards", "--cluster-shards"))
+    };
+    let (name, authenticates) = (options.node.clone(), bound.requires_auth());
+    let mut node = Node::connect(
+        Options {
+            authenticates,
+            ..options
+        },
+        check,
+    )
+    .map_err(CliError::failed)?;
     let shards = node.cluster().shards();
-    // The last node that is left owns all logical shards.
-    engine.memory.limit = engine.memory.limit.map(|bytes| bytes / u64::from(shards));
-    engine.check_replicated().map_err(|error| {
-        CliError::Usage(format!(
-            "with {shards} logical shards, each gets that share of --memory-limit: {error}"
-        ))
-    })?;
+    let engine = engine(shards);
+    if engine.memory.is_below_default(shards as usize) {
+        pelton_shard::disable_huge_pages();
+    }
     let front = EngineOptions {
         idle: Idle::Park,
         ..EngineOptions::default()

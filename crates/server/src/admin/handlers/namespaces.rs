@@ -9,8 +9,8 @@ use super::{delete, namespace_policies, subscriptions, topics};
 use crate::admin::context::{Context, receive};
 use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::{Namespace, Subscription, Topic};
+use crate::call::{Call, NamespaceChange};
 use crate::catalog::check_deletable;
-use crate::member::{Call, NamespaceChange};
 use crate::registry::Claim;
 use crate::topic::{TopicPath, namespace_of};
 
@@ -24,7 +24,8 @@ pub(in crate::admin) async fn get(cx: &Context, ns: Namespace<'_>) -> Result {
 pub(in crate::admin) async fn create(cx: &Context, ns: Namespace<'_>) -> Result {
     let name = ns.validated()?;
     let settings = namespace_policies::parse(cx, &name)?;
-    let outcome = receive(cx.catalog().create_namespace(name, settings)).await??;
+    let elsewhere = cx.topics_elsewhere().await?;
+    let outcome = receive(cx.catalog().create_namespace(name, settings, elsewhere)).await??;
     response::outcome(outcome, &format!("namespace \"{ns}\""))
 }
 
@@ -45,6 +46,11 @@ pub(super) async fn delete_with_topics(
     names.iter().try_for_each(|name| check_deletable(name))?;
     let fence = |name: &String| cx.shared().registry.fence_namespace(name);
     let fences = names.iter().map(fence).collect();
+    // Before anything is deleted.
+    if cx.shared().is_embedded {
+        let topics = cx.topic_names().await?;
+        delete::refuse_library_users(cx, &paths_in(topics, |it| names.contains(it))?, None).await?;
+    }
     for name in names {
         change_topics(cx, name, NamespaceChange::DeleteTopics).await?;
     }
@@ -56,7 +62,18 @@ pub(super) async fn delete_with_topics(
 }
 
 async fn delete_empty(cx: &Context, name: &str) -> Result {
-    let outcome = receive(cx.catalog().delete_namespace(name.to_owned())).await??;
+    let elsewhere = cx.topics_elsewhere().await?;
+    // The logical shards go first, so that an interrupted deletion can be repeated.
+    if cx.front().is_some()
+        && check_deletable(name).is_ok()
+        && !elsewhere.iter().any(|it| namespace_of(it) == name)
+        && receive(cx.catalog().stored_namespaces())
+            .await??
+            .contains(name)
+    {
+        change_topics(cx, name, NamespaceChange::PurgeRecords).await?;
+    }
+    let outcome = receive(cx.catalog().delete_namespace(name.to_owned(), elsewhere)).await??;
     response::outcome(outcome, &format!("namespace {name:?}"))
 }
 
@@ -112,19 +129,17 @@ pub(in crate::admin) async fn change_topics(
             .await
             .map(drop)?);
     }
-    let inside = |mut topics: Vec<String>| {
-        topics.retain(|it| namespace_of(it) == namespace);
-        let parse = |it: &String| Ok(TopicPath::parse(it)?);
-        topics.iter().map(parse).collect::<Result<Vec<_>>>()
-    };
+    let inside = |topics| paths_in(topics, |it| it == namespace);
     let deletes = matches!(change, NamespaceChange::DeleteTopics);
     // In a cluster, the caller's fence does not reach this server.
     let _fence = deletes.then(|| cx.shared().registry.fence_namespace(namespace));
     if deletes {
-        delete::refuse_library_users(cx, &inside(cx.topic_names().await?)?, None).await?;
         for path in inside(cx.partitioned_topics().await?)? {
             unless_gone(delete::partitions(Topic { cx, path }).await)?;
         }
+    }
+    if let NamespaceChange::PurgeRecords = change {
+        return Ok(receive(cx.catalog().purge_namespace(namespace.to_owned())).await??);
     }
     for path in inside(cx.topic_names().await?)? {
         let topic = Topic { cx, path };
@@ -135,9 +150,15 @@ pub(in crate::admin) async fn change_topics(
             }
             NamespaceChange::Unload => topics::unload(topic).await,
             NamespaceChange::DeleteTopics => delete::topic(topic, 0).await,
+            NamespaceChange::PurgeRecords => continue,
         })?;
     }
     Ok(())
+}
+
+fn paths_in(mut topics: Vec<String>, is_selected: impl Fn(&str) -> bool) -> Result<Vec<TopicPath>> {
+    topics.retain(|it| is_selected(namespace_of(it)));
+    topics.iter().map(|it| Ok(TopicPath::parse(it)?)).collect()
 }
 
 async fn skip_all(topic: Topic<'_>, only: Option<String>) -> Result {

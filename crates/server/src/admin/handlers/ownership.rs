@@ -12,20 +12,24 @@ const LAG_MS_MIN: u64 = 500;
 
 /// Responds with the whole cluster, or with the logical shard of `topic`.
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
-    let member = cx.shared().member.as_ref();
-    let member = member.ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
+    let status =
+        status(cx).ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
     Ok(match cx.request().query("topic")? {
         Some(topic) => response::json(
-            member
-                .cluster
-                .shard_status(member.shard_of(&TopicPath::parse(&topic)?.name)),
+            explain(cx, Some(&TopicPath::parse(&topic)?)).and_then(|mut it| it.pop()),
         ),
-        None => response::json(member.cluster.status()),
+        None => response::json(status),
     })
 }
 
 pub(super) fn status(cx: &Context) -> Option<Status> {
-    Some(cx.shared().member.as_ref()?.cluster.status())
+    let mut status = cx.shared().member.as_ref()?.cluster.status();
+    // Errors are free text that can name paths and hosts.
+    if cx.is_restricted() {
+        status.nodes.iter_mut().for_each(|it| it.error = None);
+        status.shards.iter_mut().for_each(|it| it.error = None);
+    }
+    Some(status)
 }
 
 /// Returns the logical shard of `topic`, or without one those that are not served or that lag.

@@ -81,7 +81,12 @@ async fn change(cx: &Context, tenant: &str, change: TenantChange) -> Result {
             "tenant name {tenant:?} may have only letters, digits and -=:._"
         )));
     }
-    let outcome = receive(cx.catalog().change_tenant(tenant.to_owned(), change)).await??;
+    let elsewhere = cx.topics_elsewhere().await?;
+    let outcome = receive(
+        cx.catalog()
+            .change_tenant(tenant.to_owned(), change, elsewhere),
+    )
+    .await??;
     response::outcome(outcome, &format!("tenant {tenant:?}"))
 }
 

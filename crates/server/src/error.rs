@@ -30,6 +30,11 @@ impl Refusal {
     pub(crate) fn stopping() -> Refusal {
         Refusal::not_ready("the server is stopping")
     }
+
+    /// Returns whether a deletion failed because a producer or consumer is attached.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.code == ServerError::ConsumerBusy
+    }
 }
 
 impl From<RequestError> for Refusal {

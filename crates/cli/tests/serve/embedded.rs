@@ -4,7 +4,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use pelton::server::{Server, ServerBuilder, ServerError};
-use pelton::{Engine, SubscriptionKind};
+use pelton::{Engine, InitialPosition, ProducerAccess, SubscriptionKind};
 use pelton_wire::commands::{Command, Connect, SubType};
 use serde_json::{Value, json};
 
@@ -164,6 +164,50 @@ fn the_programs_handles_keep_their_topic_from_expiry_and_forced_deletion() {
     let left = ["persistent://a/b/consumer", "persistent://a/b/producer"];
     assert_eq!(ports.get("/admin/v2/persistent/a/b"), json!(left));
     producer.send("kept").unwrap().wait().unwrap();
+}
+
+#[test]
+fn expiry_gives_up_on_a_topic_that_turns_out_to_be_in_use() {
+    let engine = in_memory();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    let builder = |name: &str| engine.topic(format!("persistent://a/b/{name}"));
+    let plain = builder("plain").open().unwrap();
+    let partitioned = builder("p").open_partitioned(3).unwrap();
+    let used = [&plain, &partitioned.partitions()[1]];
+    // Like a producer that attaches after the last check, a fenced one is not in the statistics.
+    let _fenced = used.map(|topic| {
+        (topic.create_subscription("s", InitialPosition::Latest)).unwrap();
+        let fenced = topic.producer().open().unwrap();
+        let fencing = topic
+            .producer()
+            .access(ProducerAccess::ExclusiveWithFencing);
+        fencing.open().unwrap().close().unwrap();
+        fenced
+    });
+    let path = "/admin/v2/persistent/a/b";
+    ports.update("PUT", &format!("{path}/plain/properties"), r#"{"a":"b"}"#);
+    let all = ports.get(path);
+    let policy = r#"{"inactiveTopicDeleteMode":"delete_when_subscriptions_caught_up",
+        "maxInactiveDurationSeconds":0,"deleteWhileInactive":true}"#;
+    let policy_path = "/admin/v2/namespaces/a/b/inactiveTopicPolicies";
+    ports.update("POST", policy_path, policy);
+    builder("z-last").open().unwrap();
+    let start = std::time::Instant::now();
+    while ports.get(path).to_string().contains("z-last") {
+        assert!(start.elapsed() < TIMEOUT);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    ports.update("DELETE", policy_path, "");
+    assert_eq!(ports.get(path), all);
+    for topic in used {
+        assert_eq!(topic.subscriptions().unwrap().len(), 1);
+    }
+    assert_eq!(ports.get(&format!("{path}/plain/properties"))["a"], "b");
+    // The catalog counts the partitions again, including those that it has restored.
+    builder("p-partition-1").open().unwrap();
+    assert_eq!(ports.get(&format!("{path}/p/partitions"))["partitions"], 3);
+    assert_eq!(ports.client().produce("a/b/plain", 1, "p"), Ok(()));
 }
 
 #[test]

@@ -9,7 +9,6 @@ use pelton_shard::log;
 
 use super::Worker;
 use super::inactivity::{Expired, Timers};
-use super::lifecycle::Operation;
 use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
@@ -97,7 +96,7 @@ impl Worker {
     /// A partitioned topic is deleted as a whole, once all its partitions are inactive.
     fn expire(&mut self, name: &str) -> Result<(), Refusal> {
         let (topic, partitions) = (TopicPath::parse(name)?, self.partitions.count(name));
-        if self.intents.get(name).is_some() {
+        if self.intents.get(name).is_some() || self.intents.get(&topic.parent).is_some() {
             return Ok(());
         }
         let (members, mut is_inactive) = (topic.or_partitions(partitions), true);
@@ -145,7 +144,7 @@ impl Worker {
         members: &[TopicPath],
     ) -> Result<(), Refusal> {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
-        let fences: Vec<Claim> = members.iter().map(fence).collect();
+        let _fences: Vec<Claim> = members.iter().map(fence).collect();
         for member in members {
             if self.registry.has_clients(&member.name) || !self.check_timers(member)?.is_topic {
                 return Ok(());
@@ -154,13 +153,9 @@ impl Worker {
         for member in members {
             self.expiry.timers.remove(&member.name);
         }
-        let delete = Operation::Delete {
-            partitions,
-            keep_schema: false,
-            force: false,
-            fences,
-        };
-        self.operate(topic, delete)?;
+        if !self.delete_if_unused(topic, partitions)? {
+            return Ok(());
+        }
         log!(
             INFO,
             "topic_expired",

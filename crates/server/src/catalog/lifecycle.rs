@@ -375,10 +375,43 @@ impl Worker {
             self.shards.unsubscribe(&topics, |_| true)?;
             self.shards.delete(&topics)?;
         }
+        self.remove_records(topic, partitions, keep_schema)
+    }
+
+    /// Deletes a topic unless a shard finds it in use, and returns whether it did.
+    ///
+    /// Fences do not keep the library out. So this stores no intent, which would be retried until the
+    /// program detaches and then delete its new messages.
+    pub(super) fn delete_if_unused(
+        &mut self,
+        topic: &TopicPath,
+        partitions: u32,
+    ) -> Result<bool, Refusal> {
+        let topics = topic.or_partitions(partitions);
+        // A handle for all partitions attaches to the first one first, which then saves the others.
+        let (first, rest) = topics.split_at(1);
+        let deleted = self.shards.delete(first);
+        if let Err(refusal) = deleted.and_then(|()| self.shards.delete(rest)) {
+            self.repair(&topic.name)?;
+            return match refusal.is_in_use() {
+                true => Ok(false),
+                false => Err(refusal),
+            };
+        }
+        self.remove_records(topic, partitions, false).map(|()| true)
+    }
+
+    /// Removes what the catalog knows of a topic that the shards have deleted.
+    fn remove_records(
+        &mut self,
+        topic: &TopicPath,
+        partitions: u32,
+        keep_schema: bool,
+    ) -> Result<(), Refusal> {
         if partitions > 0 {
             self.partitions.remove(&self.store, topic)?;
         }
-        for deleted in topics.iter().chain([topic]) {
+        for deleted in topic.or_partitions(partitions).iter().chain([topic]) {
             if self.partitions.count(&deleted.name) == 0 {
                 self.remove_scope(&deleted.name)?;
             }
@@ -423,9 +456,10 @@ impl Worker {
                 None if topic.persistent => self.durability,
                 None => Durability::NonPersistent,
             };
+            let is_partition = self.partitions.is_from_library(topic);
             (
                 topic,
-                inherited.create_request(&topic.name, durability, false),
+                inherited.create_request(&topic.name, durability, is_partition),
             )
         }))?;
         self.policies.apply(topics)

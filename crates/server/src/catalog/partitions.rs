@@ -67,6 +67,12 @@ impl Partitions {
         path.partition.is_some() && self.counts.get(&path.parent) == Some(&0)
     }
 
+    /// Whether `path` is a partition that the library has added, and no stored count covers.
+    pub(super) fn is_from_library(&self, path: &TopicPath) -> bool {
+        let added = self.stored_count(&path.parent)..self.count(&path.parent);
+        (path.partition).is_some_and(|number| added.contains(&number.cast_unsigned()))
+    }
+
     /// Whether `path` is a declared partition.
     pub(super) fn contains(&self, path: &TopicPath) -> bool {
         path.partition

@@ -174,8 +174,8 @@ pub enum Request {
         topic: TopicId,
         /// Each entry with the messages that stay, as in [`crate::Event::AckBatch`].
         entries: Vec<(Position, Box<[u64]>)>,
-        /// If true, those stay too that a consumer of the view has yet to receive: it may hold the
-        /// values that they delete.
+        /// If true, those stay too that a subscription which reads the view still needs: its consumer
+        /// may hold the values that they delete.
         are_tombstones: bool,
     },
     /// Returns the size of a topic's entries after a position.

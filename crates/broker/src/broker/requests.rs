@@ -173,7 +173,7 @@ impl Broker {
             } => {
                 let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
                 let end = match are_tombstones {
-                    true => self.topics[topic].received_end(&self.subs),
+                    true => self.topics[topic].consumed_end(&self.subs),
                     false => u64::MAX,
                 };
                 self.subs[view].compact(&entries, end, &mut self.cx)?;

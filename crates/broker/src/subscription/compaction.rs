@@ -134,7 +134,12 @@ impl Subscription {
         self.compacted.as_ref().map_or(0, |it| it.ranges)
     }
 
-    pub(crate) fn first_undelivered(&self) -> u64 {
+    /// Returns the first ordinal that may yet be delivered. A durable subscription delivers its
+    /// unacked messages again after a reconnect, whereas a reader brings its own position.
+    pub(crate) fn first_needed(&self) -> u64 {
+        if self.info.durable {
+            return self.floor();
+        }
         let replay = self.replay.first().map_or(u64::MAX, |(first, _)| first);
         self.cursor.first_unread().min(replay)
     }

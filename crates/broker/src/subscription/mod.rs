@@ -127,7 +127,7 @@ pub(crate) struct Subscription {
     wakeup: Wakeup,
     stats: Stats,
     warnings: Warnings,
-    /// Present while its consumers read the compacted view.
+    /// Present if its consumers read the compacted view, or the last one did.
     compacted: Option<Compacted>,
     properties: SubscriptionProperties,
 }

@@ -28,11 +28,11 @@ impl Topic {
         }
     }
 
-    /// Returns the first ordinal that an attached consumer of the view has yet to receive.
-    pub(crate) fn received_end(&self, subs: &Subscriptions) -> u64 {
-        let readers =
-            (self.subs_in(subs)).filter(|it| it.reads_compacted() && !it.ports().is_empty());
-        let ends = readers.map(Subscription::first_undelivered);
+    /// Returns the first ordinal that a subscription which reads the view still needs, whether or not
+    /// its consumers are attached.
+    pub(crate) fn consumed_end(&self, subs: &Subscriptions) -> u64 {
+        let readers = self.subs_in(subs).filter(|it| it.reads_compacted());
+        let ends = readers.map(Subscription::first_needed);
         ends.min().unwrap_or(u64::MAX)
     }
 }

@@ -115,6 +115,27 @@ fn a_tombstone_stays_until_the_attached_readers_have_it() {
     assert_eq!(it.view("t"), ["b=2"]);
 }
 
+#[test]
+fn a_tombstone_stays_until_the_durable_subscriptions_have_acked_it() {
+    let it = Fixture::start();
+    it.writer("t").send("a=1 a=");
+    let mut consumer = it.subscribe(compacted("t", "s")).unwrap();
+    consumer.client.flow(2, 2);
+    let [value, tombstone] = [(); 2].map(|()| consumer.client.receive_id());
+    consumer.client.ack(2, value);
+    it.compact("t");
+    assert_eq!(it.view("t"), ["a="], "delivered, but not acked");
+    consumer.client.close_consumer(2);
+    it.compact("t");
+    assert_eq!(it.view("t"), ["a="], "its consumer is away");
+    let mut consumer = it.subscribe(compacted("t", "s")).unwrap();
+    consumer.client.flow(2, 1);
+    assert_eq!(consumer.client.receive_id(), tombstone);
+    consumer.client.ack(2, tombstone);
+    it.compact("t");
+    assert_eq!(it.view("t"), NOTHING);
+}
+
 fn zlib(metadata: MessageMetadata<'_>, payload: &[u8], writer: &mut Writer) {
     let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), Default::default());
     encoder.write_all(payload).unwrap();

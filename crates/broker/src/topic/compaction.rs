@@ -21,9 +21,12 @@ impl Topic {
         reads_view.then(|| self.view(subs))?
     }
 
-    /// Applies the view to a subscription whose consumers hold nothing, if they read it.
+    /// Applies the view to a subscription whose consumers hold nothing, if they read it. Without
+    /// consumers nothing is skipped, because the next one may want every message.
     pub(crate) fn skip_compacted(&self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
-        if let Some(view) = self.view_of(id, subs) {
+        if !subs[id].ports().is_empty()
+            && let Some(view) = self.view_of(id, subs)
+        {
             subs.skip_compacted(id, view.info().id, self.messages(), cx);
         }
     }

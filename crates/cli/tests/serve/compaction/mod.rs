@@ -100,6 +100,23 @@ fn a_durable_subscription_resumes_in_the_view_and_seeks_within_it() {
 }
 
 #[test]
+fn a_reset_without_consumers_skips_nothing() {
+    let it = Fixture::start();
+    it.update("PUT", "t/subscription/keeps", "");
+    it.writer("t").send("a=1 a=2");
+    it.compact("t");
+    let consumer = it.subscribe(compacted("t", "s")).unwrap();
+    assert_eq!(consumer.read_and_close(), ["a=2"]);
+    it.update("POST", "t/subscription/s/resetcursor/0", "");
+    let ordinary = Subscribe {
+        read_compacted: None,
+        ..compacted("t", "s")
+    };
+    let messages = it.subscribe(ordinary).unwrap().read_and_close();
+    assert_eq!(messages, ["a=1", "a=2"]);
+}
+
+#[test]
 fn a_tombstone_stays_until_the_attached_readers_have_it() {
     let it = Fixture::start();
     it.writer("t").send("a=1 b=1 b=2 a=");

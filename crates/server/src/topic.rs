@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::{
-    InitialPosition, KeyShared, Request, Subscribe, SubscriptionKind, TopicId,
+    COMPACTION_SUBSCRIPTION, InitialPosition, KeyShared, Request, Resource, Subscribe,
+    SubscriptionKind, TopicId, check_name,
 };
 use pelton_shard::{Ports, UnattachedConsumer, partition};
 use pelton_wire::{Domain, TopicName};
@@ -87,6 +88,22 @@ pub(crate) fn create_subscription(
     let (_unused, account, ports) = UnattachedConsumer::new(2, 0);
     let request = subscribe(topic, subscription, initial, account);
     (Request::Subscribe(Box::new(request)), ports)
+}
+
+/// Checks the name of a subscription that a client would create or consume from.
+pub(crate) fn check_subscription_name(name: &str) -> Result<(), Refusal> {
+    check_name(Resource::Subscription, name)?;
+    refuse_compaction(name)
+}
+
+/// Fails for the subscription that holds the compacted view.
+pub(crate) fn refuse_compaction(subscription: &str) -> Result<(), Refusal> {
+    match subscription {
+        COMPACTION_SUBSCRIPTION => Err(Refusal::not_allowed(format!(
+            "the subscription {subscription} belongs to compaction: use another name, with read_compacted to read the view"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Describes a consumer of the server's own, on a durable Shared subscription.

@@ -18,7 +18,7 @@ use super::producers::{MAX_PRODUCERS_POLICY, normalize_max_producers};
 use super::quotas::{QUOTA_MAP, QUOTA_POLICY};
 use super::throttle::{PUBLISH_RATE_POLICY, PublishRate};
 use crate::error::Refusal;
-use crate::topic::TopicPath;
+use crate::topic::{TopicPath, check_subscription_name};
 
 pub(super) const DEAD_LETTER_POLICY: &str = "deadLetter";
 
@@ -211,7 +211,7 @@ impl PolicyField {
 /// Expands the dead-letter topic to its full name. It must be in `namespace`, whose administrator may
 /// have no right to write to any other.
 fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> Result<(), Refusal> {
-    check_name(Resource::Subscription, &dead_letter.initial_subscription)?;
+    check_subscription_name(&dead_letter.initial_subscription)?;
     if let Some(topic) = &mut dead_letter.topic {
         let path = TopicPath::parse(topic)?;
         if !path.persistent || path.namespace() != namespace {

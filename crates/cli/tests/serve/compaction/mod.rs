@@ -6,10 +6,11 @@ mod fixture;
 use std::io::Write as _;
 
 use pelton::{Engine, Message};
-use pelton_wire::commands::{Seek, SubType, Subscribe};
+use pelton_wire::commands::{Producer, Seek, SubType, Subscribe};
 use pelton_wire::{Compression, EncryptionKey, MessageId, MessageMetadata, Values};
 use serde_json::json;
 
+use crate::client::Client;
 use fixture::{Fixture, Writer, batch, compacted, wait_until};
 
 const NOTHING: [&str; 0] = [];
@@ -399,4 +400,37 @@ fn what_would_corrupt_the_view_or_has_no_meaning_is_refused() {
         let path = "/admin/v2/non-persistent/public/default/t/compaction";
         assert_eq!(it.server.http(method, path, "").0, 405);
     }
+}
+
+#[test]
+fn clients_can_neither_create_the_view_nor_change_its_status() {
+    let it = Fixture::start();
+    it.writer("t").send("a=1");
+    it.compact("t");
+    it.update("PUT", "u", "");
+    let mut client = Client::connected(&it.server);
+    client.send(Producer {
+        topic: "u",
+        initial_subscription_name: Some("__compaction"),
+        ..Producer::default()
+    });
+    let why = client.response(0).unwrap_err();
+    assert!(why.contains("belongs to compaction"), "{why}");
+    for (method, path, body) in [
+        (
+            "POST",
+            "u/deadLetter",
+            r#"{"initialSubscription":"__compaction"}"#,
+        ),
+        ("PUT", "u/subscription/__compaction", ""),
+        ("PUT", "t/subscription/__compaction/properties", "{}"),
+    ] {
+        let (status, why) = it.http(method, path, body);
+        assert!(
+            status == 412 && why.contains("belongs to compaction"),
+            "{path}: {why}"
+        );
+    }
+    assert_eq!(it.get("u/subscriptions"), json!([]));
+    assert_eq!(it.status("t"), "SUCCESS");
 }

@@ -7,6 +7,7 @@ use super::subscriptions;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
 use crate::properties::{self, Properties};
+use crate::topic::refuse_compaction;
 
 /// On a partitioned topic, responds with the properties of all partitions together.
 pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
@@ -19,6 +20,8 @@ pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
 }
 
 pub(in crate::admin) async fn replace(sub: Subscription<'_>) -> Result {
+    // Its properties are the status of the last job.
+    refuse_compaction(&sub.name)?;
     let properties = parse(serde_json::from_slice(sub.topic.cx.request().body()))?;
     set(sub, properties).await
 }

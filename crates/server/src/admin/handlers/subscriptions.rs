@@ -11,7 +11,7 @@ use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::catalog::Operation;
-use crate::topic::create_subscription;
+use crate::topic::{create_subscription, refuse_compaction};
 
 pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
     topic.subscription_names().await.map(response::json)
@@ -19,6 +19,7 @@ pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
 
 /// Creates a durable subscription by attaching a consumer and closing it at once.
 pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<'_>) -> Result {
+    refuse_compaction(&name)?;
     let SeekTo::Start(initial) = position::parse(topic.cx.request().body(), &topic.path)? else {
         return Err(HttpError::invalid(
             "a subscription cannot start at a batchIndex: create it, then use resetcursor",

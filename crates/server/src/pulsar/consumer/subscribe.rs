@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::keys::KeyRange;
-use pelton_shard::broker::{
-    self, COMPACTION_SUBSCRIPTION, InitialPosition, KeyShared, Request, Resource, SubscriptionKind,
-    TopicId, check_name,
-};
+use pelton_shard::broker::{self, InitialPosition, KeyShared, Request, SubscriptionKind, TopicId};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
 
@@ -18,7 +15,7 @@ use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
 use crate::pulsar::topic::Topic;
 use crate::registry::{Claim, ConsumerKey, Registration};
-use crate::topic::TopicPath;
+use crate::topic::{TopicPath, check_subscription_name};
 
 /// The subscription of an attached consumer.
 #[derive(Clone)]
@@ -67,17 +64,12 @@ impl Opening {
             SubType::Failover => SubscriptionKind::Failover,
             SubType::KeyShared => SubscriptionKind::KeyShared,
         };
-        check_name(Resource::Subscription, command.subscription)?;
+        check_subscription_name(command.subscription)?;
         check_name_length("consumer", command.name())?;
         if command.read_compacted() && !(path.persistent && kind.is_single()) {
             return Err(Refusal::not_allowed(
                 "read_compacted requires a persistent topic and an Exclusive or Failover consumer",
             ));
-        }
-        if command.subscription == COMPACTION_SUBSCRIPTION {
-            return Err(Refusal::not_allowed(format!(
-                "the subscription {COMPACTION_SUBSCRIPTION} belongs to compaction: use another name, with read_compacted"
-            )));
         }
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
         let (claim, other) =

@@ -10,9 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::{
-    InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, Resource, check_name,
-};
+use pelton_shard::broker::{InitialPosition, OpenedProducer, ProducerAccess, Reply, Request};
 use pelton_shard::memory::{Borrower, Purpose};
 use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
 use pelton_wire::ServerError;
@@ -29,7 +27,7 @@ use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
 use crate::registry::{Claim, ProducerKey};
 use crate::state::Shared;
-use crate::topic::{TopicPath, create_subscription};
+use crate::topic::{TopicPath, check_subscription_name, create_subscription};
 use open::{OpenResponse, Opening};
 use overflow::Overflow;
 use publisher::{Publisher, parse};
@@ -298,7 +296,7 @@ impl Producers {
     ) -> Result<(), Refusal> {
         let path = session.authorize_topic(command.topic, &[Right::Produce], cx)?;
         if let Some(subscription) = command.initial_subscription() {
-            check_name(Resource::Subscription, subscription)?;
+            check_subscription_name(subscription)?;
             session.authorize(&path.name, &[Right::Consume], cx)?;
         }
         if self.open.len() >= PRODUCERS_MAX {

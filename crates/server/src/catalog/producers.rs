@@ -59,6 +59,15 @@ impl ProducerPermit {
     }
 }
 
+/// A client that reconnects sends the waiting message again, and must not pay for it twice.
+impl Drop for ProducerPermit {
+    fn drop(&mut self) {
+        if let (Some(throttle), Some(reservation)) = (self.throttle.get(), &self.reservation) {
+            throttle.refund(reservation);
+        }
+    }
+}
+
 /// The permits of all topics.
 #[derive(Debug, Default)]
 pub(super) struct ProducerLimits {
@@ -141,5 +150,41 @@ pub(super) fn normalize_max_producers(value: Value) -> Result<Value, String> {
     match value.as_u64().map(i32::try_from) {
         Some(Ok(_)) => Ok(value),
         _ => Err(format!("expected 0 (no limit) to {}", i32::MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const SECOND: u64 = 1_000_000_000;
+
+    #[test]
+    fn only_a_send_that_is_still_waiting_is_refunded() {
+        for field in ["publishThrottlingRateInMsg", "publishThrottlingRateInByte"] {
+            let throttle = Arc::new(Throttle::default());
+            let set =
+                |rate: u32| throttle.set(serde_json::from_value(json!({ field: rate })).unwrap());
+            let send = |is_due| {
+                let mut permit = ProducerPermit::default();
+                permit.throttle.set(Arc::clone(&throttle)).unwrap();
+                assert_eq!(permit.delay(|| 10, 10, SECOND).is_none(), is_due);
+                permit
+            };
+            let is_full_from = |ns| throttle.is_full(ns) && !throttle.is_full(ns - 1);
+            set(10);
+            send(true).on_sent();
+            (0..3).for_each(|_| drop(send(false)));
+            assert!(is_full_from(2 * SECOND), "{field}");
+
+            // A new rate has forgiven the old debt already.
+            let waiting = send(false);
+            set(5);
+            send(true).on_sent();
+            drop(waiting);
+            assert!(is_full_from(3 * SECOND), "{field}");
+        }
     }
 }

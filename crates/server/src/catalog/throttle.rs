@@ -65,6 +65,8 @@ struct Bucket {
 pub(super) struct Reservation {
     pub(super) due_ns: u64,
     version: u64,
+    messages: u32,
+    bytes: u64,
 }
 
 impl Throttle {
@@ -80,6 +82,16 @@ impl Throttle {
         Reservation {
             due_ns: due_ns.max(self.bytes.reserve(bytes, now_ns)),
             version,
+            messages,
+            bytes,
+        }
+    }
+
+    /// Returns the tokens of a send that will not happen.
+    pub(super) fn refund(&self, reservation: &Reservation) {
+        if self.is_current(reservation) {
+            self.messages.refund(reservation.messages.into());
+            self.bytes.refund(reservation.bytes);
         }
     }
 
@@ -107,14 +119,24 @@ impl Bucket {
 
     /// Returns when the bucket has had `tokens`, or has been full if they exceed its size.
     fn reserve(&self, tokens: u64, now_ns: u64) -> u64 {
-        let per_second = self.per_second.load(Relaxed);
-        if per_second == 0 {
+        let Some(cost_ns) = self.cost_ns(tokens) else {
             return 0;
-        }
-        let cost_ns = tokens.saturating_mul(NS_PER_S).div_ceil(per_second);
+        };
         let charge = |full_ns: u64| Some(full_ns.max(now_ns).saturating_add(cost_ns));
         let (Ok(full_ns) | Err(full_ns)) = self.full_ns.fetch_update(Relaxed, Relaxed, charge);
         full_ns.saturating_sub(NS_PER_S.saturating_sub(cost_ns))
+    }
+
+    fn refund(&self, tokens: u64) {
+        let refund = |full_ns: u64| Some(full_ns.saturating_sub(self.cost_ns(tokens)?));
+        // An unlimited bucket stays as it is.
+        let _ = self.full_ns.fetch_update(Relaxed, Relaxed, refund);
+    }
+
+    /// Returns how long the bucket takes to gain `tokens`, or `None` if it is unlimited.
+    fn cost_ns(&self, tokens: u64) -> Option<u64> {
+        let per_second = self.per_second.load(Relaxed);
+        (per_second > 0).then(|| tokens.saturating_mul(NS_PER_S).div_ceil(per_second))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Operations on a partitioned topic reach every partition.
 
+use pelton_wire::MessageMetadata;
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
+use crate::client::send_frame_with;
 
 const PARTITIONS: [&str; 2] = ["t-partition-0", "t-partition-1"];
 
@@ -42,7 +44,11 @@ fn pauses_rates_and_unloads_cover_all_partitions() {
     );
     assert_eq!(it.get("t/s/dispatchRate")["dispatchThrottlingRateInMsg"], 7);
     it.expect(404, "POST t/subscription/missing/pause");
-    it.expect(405, "POST t/subscription/s/skip/1");
+    it.expect(404, "POST t/subscription/s/skip/1");
+    let skip = "/admin/v2/persistent/public/default/t/subscription/s/skip/1";
+    let java = "user-agent: Pulsar-Java-v4\r\n";
+    let (head, _) = it.server.http_with("POST", skip, java, "");
+    assert!(head.starts_with("HTTP/1.1 405"), "{head}");
 
     let before = each(&it, "stats", "/pelton/shard");
     it.run("PUT t/unload");
@@ -69,6 +75,21 @@ fn termination_returns_the_last_id_of_each_partition() {
         let id = json!({ "ledgerId": ledger, "entryId": entry, "partitionIndex": index, "batchIndex": -1 });
         assert_eq!(ids[index.to_string()], id);
     }
+}
+
+#[test]
+fn termination_names_the_last_message_of_a_batch() {
+    let it = start();
+    let batch = MessageMetadata {
+        num_messages_in_batch: Some(3),
+        ..MessageMetadata::default()
+    };
+    let mut client = it.client();
+    client.produce(PARTITIONS[0], 1, "batches").unwrap();
+    client.write(&send_frame_with(1, batch, &[0; 24]));
+    client.receipt(0);
+    let ids = it.expect(200, "POST t/terminate/partitions");
+    assert_eq!([&ids["0"]["batchIndex"], &ids["1"]["batchIndex"]], [2, -1]);
 }
 
 #[test]

@@ -17,10 +17,14 @@ use crate::admin::target::{Subscription, Topic};
 const PLACE_MAX: u64 = 1_000;
 
 pub(in crate::admin) async fn last_id(topic: Topic<'_>) -> Result {
-    let reader = Reader::open(&topic, InitialPosition::Latest).await?;
+    last_id_of(&topic).await.map(response::json)
+}
+
+pub(super) async fn last_id_of(topic: &Topic<'_>) -> Result<Value> {
+    let reader = Reader::open(topic, InitialPosition::Latest).await?;
     let (last, messages) = reader.last().await?.unzip();
     let batch_index = messages.filter(|&n| n > 1).map(|n| n - 1);
-    Ok(response::json(message_id(&topic, last, batch_index)))
+    Ok(message_id(topic, last, batch_index))
 }
 
 /// Responds with the id of the first entry that was stored at a time or later.

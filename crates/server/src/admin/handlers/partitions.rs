@@ -1,8 +1,9 @@
 //! The partition count of a topic, and operations on all of its partitions.
 
+use pelton_shard::broker::Request;
 use serde_json::{Map, Value, json};
 
-use super::{properties, topics};
+use super::{messages, properties, topics};
 use crate::admin::context::receive;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
@@ -59,8 +60,9 @@ pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
     let (cx, mut ids) = (topic.cx, Map::new());
     let paths = topic.path.partitions(0..topic.require_partitions().await?);
     for (index, path) in paths.into_iter().enumerate() {
-        let id = topics::terminate_at(&Topic { cx, path }).await?;
-        ids.insert(index.to_string(), id);
+        let partition = Topic { cx, path };
+        partition.call(|topic| Request::Terminate { topic }).await?;
+        ids.insert(index.to_string(), messages::last_id_of(&partition).await?);
     }
     Ok(response::json(ids))
 }

@@ -7,6 +7,7 @@ use pelton_shard::broker::{
 
 use super::{partitions, position};
 use crate::admin::context::{Context, call, receive, unexpected};
+use crate::admin::path::Dialect;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
@@ -111,10 +112,14 @@ pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {
     skip_to(sub, SkipTo::End).await
 }
 
-/// As in Pulsar, a partitioned topic is refused, because its messages have no common order.
+/// A partitioned topic is refused, because its messages have no common order. Pulsar's admin clients
+/// expect 405. Other programs may rely on 404.
 pub(in crate::admin) async fn skip(sub: Subscription<'_>, messages: &str) -> Result {
     if let Some(hint) = sub.topic.partition_hint().await? {
-        return Err(HttpError::not_allowed(hint, ""));
+        return Err(match sub.topic.cx.request().dialect() {
+            Dialect::Standard => HttpError::not_found(hint),
+            _ => HttpError::not_allowed(hint, ""),
+        });
     }
     skip_to(sub, SkipTo::Messages(number(messages)?)).await
 }

@@ -44,21 +44,12 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
 
 /// Returns the id of the last message to Pulsar's admin clients. Other programs may rely on 204.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
-    let last = terminate_at(&topic).await?;
-    Ok(match topic.cx.request().dialect() {
-        Dialect::Standard => response::no_content(),
-        _ => response::json(last),
-    })
-}
-
-/// Terminates a topic, and returns the id of its last entry.
-pub(super) async fn terminate_at(topic: &Topic<'_>) -> Result<Value> {
-    topic.call(|topic| Request::Terminate { topic }).await?;
-    Ok(messages::message_id(
-        topic,
-        topic.find().await?.1.last,
-        None,
-    ))
+    let done = topic.call(|topic| Request::Terminate { topic }).await?;
+    if topic.cx.request().dialect() == Dialect::Standard {
+        return Ok(done);
+    }
+    let last = topic.find().await?.1.last;
+    Ok(response::json(messages::message_id(&topic, last, None)))
 }
 
 /// Moves a topic to the next shard. With a single shard, its clients only reconnect.

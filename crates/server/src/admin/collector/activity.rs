@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use pelton_metrics::Counter;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::{SubscriptionStats, TopicStats};
+use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
 
 use crate::admin::measured::RATE_NS_MIN;
 
@@ -81,7 +81,9 @@ impl Snapshots {
                 Some(_) => 0,
                 None => quiet_ns(sub, now_unix_ms),
             };
-            let is_due = sub.backlog_entries > sub.delayed_entries;
+            // The backlog of the compacted view is meant to stay.
+            let is_view = sub.name == COMPACTION_SUBSCRIPTION && sub.consumers.is_empty();
+            let is_due = !is_view && sub.backlog_entries > sub.delayed_entries;
             SubscriptionCounts {
                 name: sub.name.clone(),
                 delivered: sub.delivered_messages,
@@ -193,7 +195,8 @@ mod tests {
         (sub.backlog_entries, sub.last.sent_unix_ms) = (2, 1_000);
         let is_stuck = |second: &u64| {
             change(*second, &mut sub);
-            record(&mut all, second * 1_000, &sub).is_some_and(|it| it.flow("t", "").is_stuck)
+            record(&mut all, second * 1_000, &sub)
+                .is_some_and(|it| it.flow("t", &sub.name).is_stuck)
         };
         (100..110).filter(is_stuck).collect()
     }
@@ -230,6 +233,12 @@ mod tests {
         assert_eq!(begins, [108, 109]);
         let redelivers = stuck_at(|at, sub| sub.last.sent_unix_ms = at * 1_000);
         assert_eq!(redelivers, Vec::from_iter(105..110));
+    }
+
+    #[test]
+    fn the_compacted_view_is_not_stuck() {
+        let named = |name: &str| stuck_at(|_, sub| sub.name = name.to_owned()).len();
+        assert_eq!([named("s"), named(COMPACTION_SUBSCRIPTION)], [9, 0]);
     }
 
     #[test]

@@ -1,9 +1,18 @@
 //! The policy that has a topic compacted whenever it has grown by a number of bytes.
 
-use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request};
+use pelton_shard::broker::{
+    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, TopicId,
+};
 use serde_json::Value;
 
+use super::shards::Shards;
+use crate::error::Refusal;
+use crate::topic::TopicPath;
+
 pub(super) const THRESHOLD_POLICY: &str = "compactionThreshold";
+
+/// The property of a view that a threshold has created. The first job replaces it.
+const AWAITS_JOB: &str = "awaitsFirstJob";
 
 pub(super) fn normalize(value: Value) -> Result<Value, String> {
     match value.as_i64() {
@@ -12,13 +21,53 @@ pub(super) fn normalize(value: Value) -> Result<Value, String> {
     }
 }
 
-/// Returns the request that makes a topic keep its messages for compaction, unless it does already.
-/// Otherwise those that are acked before the first compaction would be missing from the view.
-pub(super) fn keep_messages(topic: &FoundTopic) -> Option<Request> {
-    let subscription = COMPACTION_SUBSCRIPTION.to_owned();
-    (!topic.subscriptions.contains(&subscription)).then_some(Request::CreateSubscription {
-        topic: topic.id,
-        subscription,
-        initial: InitialPosition::Earliest,
-    })
+/// The views that changed thresholds create and delete.
+#[derive(Default)]
+pub(super) struct ViewChanges<'a> {
+    create: Vec<(&'a TopicPath, TopicId)>,
+    delete: Vec<(&'a TopicPath, TopicId)>,
+}
+
+impl<'a> ViewChanges<'a> {
+    /// A topic with a threshold needs its view at once, or the messages that are acked before the first
+    /// job would be missing from it. If the threshold goes before that job, so does the view, which
+    /// would keep every message for ever.
+    pub(super) fn plan(&mut self, path: &'a TopicPath, topic: &FoundTopic, has_threshold: bool) {
+        let has_view = (topic.subscriptions.iter()).any(|it| it == COMPACTION_SUBSCRIPTION);
+        let properties = topic.properties.get(COMPACTION_SUBSCRIPTION);
+        if has_threshold && !has_view {
+            self.create.push((path, topic.id));
+        } else if !has_threshold && properties.is_some_and(|it| it.contains_key(AWAITS_JOB)) {
+            self.delete.push((path, topic.id));
+        }
+    }
+
+    pub(super) fn apply(self, shards: &Shards) -> Result<(), Refusal> {
+        let run = |topics: &[(&TopicPath, TopicId)], request: fn(TopicId, String) -> Request| {
+            let name = || COMPACTION_SUBSCRIPTION.to_owned();
+            let requests = topics.iter().map(|&(path, id)| (path, request(id, name())));
+            shards.run(requests).map(drop)
+        };
+        run(&self.create, |topic, subscription| {
+            Request::CreateSubscription {
+                topic,
+                subscription,
+                initial: InitialPosition::Earliest,
+            }
+        })?;
+        run(&self.create, |topic, subscription| Request::SetProperties {
+            topic,
+            subscription,
+            properties: [(AWAITS_JOB.to_owned(), "true".to_owned())].into(),
+        })?;
+        let deleted = run(&self.delete, |topic, subscription| Request::Unsubscribe {
+            topic,
+            subscription,
+        });
+        match deleted {
+            // A consumer of the library has taken the name.
+            Err(refusal) if refusal.is_in_use() => Ok(()),
+            result => result,
+        }
+    }
 }

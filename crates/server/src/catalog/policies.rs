@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::auto_creation::{AUTO_CREATION_POLICY, AutoCreation};
-use super::compaction::{self, THRESHOLD_POLICY};
+use super::compaction::{THRESHOLD_POLICY, ViewChanges};
 use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::inactivity::{
     INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
@@ -356,12 +356,10 @@ impl Policies {
 
     /// Applies the stored policies to those of `topics` that exist.
     pub(super) fn apply(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
-        let mut changes = Vec::new();
+        let (mut changes, mut views) = (Vec::new(), ViewChanges::default());
         for (path, mut found) in self.shards.find(topics)? {
             let topic = found.id;
-            if self.compaction_threshold(path).is_some() {
-                changes.extend(compaction::keep_messages(&found).map(|it| (path, it)));
-            }
+            views.plan(path, &found, self.compaction_threshold(path).is_some());
             let unpin =
                 BTreeSet::from_iter(found.pinned.extract_if(.., |key| self.unpins(path, key)));
             let mut policy = Box::new(self.effective_policy(path, &found)?);
@@ -385,7 +383,8 @@ impl Policies {
                 changes.push((path, Request::SetAgeQuota { topic, quota }));
             }
         }
-        self.shards.run(changes).map(drop)
+        let result = views.apply(&self.shards);
+        self.shards.run(changes).and(result)
     }
 
     /// Returns whether a pending change to the topic or its parent replaces the pinned field `key`.

@@ -289,6 +289,26 @@ fn a_threshold_keeps_acked_messages_and_compacts_them() {
 }
 
 #[test]
+fn a_view_goes_with_its_threshold_unless_it_has_had_a_job() {
+    let it = Fixture::start();
+    let policy = "/admin/v2/namespaces/public/default/compactionThreshold";
+    it.server.update("PUT", policy, "1000000");
+    let topics = ["compacted", "own", "unset", "zero"];
+    for topic in topics {
+        it.writer(topic).send("a=1 a=2");
+    }
+    it.compact("compacted");
+    it.update("POST", "own/compactionThreshold", "1000000");
+    let it = it.kill_and_restart();
+    let views = || topics.map(|name| it.get(&format!("{name}/subscriptions")) != json!([]));
+    it.update("POST", "zero/compactionThreshold", "0");
+    assert_eq!(views(), [true, true, true, false]);
+    it.server.update("DELETE", policy, "");
+    assert_eq!(views(), [true, true, false, false]);
+    assert_eq!(it.view("compacted"), ["a=2"]);
+}
+
+#[test]
 fn the_view_is_no_backlog() {
     let it = Fixture::start();
     for action in ["producer_exception", "consumer_backlog_eviction"] {

@@ -48,7 +48,7 @@ pub(super) fn outcome(outcome: Outcome, subject: &str) -> Result {
         Outcome::Done => Ok(no_content()),
         Outcome::Exists => Err(HttpError::conflict(format!("{subject} exists"))),
         Outcome::InUse(user) => Err(HttpError::conflict(format!(
-            "{subject} is not empty; delete {user:?} and any others first"
+            "{subject} is not empty; delete {user:?} and any others first, or add force=true"
         ))),
     }
 }

@@ -31,7 +31,8 @@ fn names_in_use_exist_without_being_created() {
     assert_eq!(it.get(&format!("{ACME}/b"))["message_ttl_in_seconds"], 5);
     let auth = it.get(&format!("{ACME}/c"))["auth_policies"].take();
     assert_eq!(auth["namespace_auth"], json!({ "r": ["consume"] }));
-    it.expect(409, &format!("DELETE {ACME}/a"));
+    let error = it.expect(409, &format!("DELETE {ACME}/a"));
+    assert!(error.to_string().contains("force=true"), "{error}");
     it.expect(412, &format!("DELETE {NAMESPACE}"));
 }
 

@@ -106,3 +106,21 @@ fn invalid_properties_are_refused_and_change_nothing() {
     let it = it.restart(&[]);
     assert_eq!(it.get("t/subscription/s/properties")["k"], largest);
 }
+
+#[test]
+fn a_subscription_with_only_properties_starts_at_the_end() {
+    let it = Fixture::start();
+    it.run("PUT t/subscription/keeps");
+    it.publish("t", 2);
+    it.expect(
+        412,
+        r#"PUT t/subscription/s {"entryId":0,"properties":{"x":"1"}}"#,
+    );
+    it.run(r#"PUT t/subscription/s {"properties":{"x":"1"}}"#);
+    assert_eq!(it.get("t/subscription/s/properties"), json!({ "x": "1" }));
+    assert_eq!(it.backlog("t"), 0);
+    it.expect(
+        412,
+        r#"POST t/subscription/keeps/resetcursor {"properties":{}}"#,
+    );
+}

@@ -3,6 +3,7 @@
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, SeekTo};
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use crate::admin::response::{HttpError, Result};
 use crate::topic::TopicPath;
@@ -34,6 +35,14 @@ pub(super) fn parse_last(body: &[u8], topic: &TopicPath) -> Result<Position> {
         _ => Err(HttpError::invalid(
             "expected the id of a message; skip_all expires everything",
         )),
+    }
+}
+
+/// Parses the start of a new subscription. A body that has only its properties means latest.
+pub(super) fn parse_start(body: &[u8], topic: &TopicPath) -> Result<SeekTo> {
+    match serde_json::from_slice::<Map<String, Value>>(body) {
+        Ok(fields) if fields.keys().eq(["properties"]) => Ok(InitialPosition::Latest.into()),
+        _ => parse(body, topic),
     }
 }
 

@@ -21,7 +21,8 @@ pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
 /// Creates a durable subscription by attaching a consumer and closing it at once.
 pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<'_>) -> Result {
     refuse_compaction(&name)?;
-    let SeekTo::Start(initial) = position::parse(topic.cx.request().body(), &topic.path)? else {
+    let start = position::parse_start(topic.cx.request().body(), &topic.path)?;
+    let SeekTo::Start(initial) = start else {
         return Err(HttpError::invalid(
             "a subscription cannot start at a batchIndex: create it, then use resetcursor",
         ));

@@ -20,7 +20,8 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// The state of a subscription that reads the view.
 #[derive(Debug, Default)]
 pub(super) struct Compacted {
-    /// The view's ack ranges when they were copied. They are not the consumer's doing.
+    /// The number of ack ranges copied from the view. The limit on ack ranges is raised by this
+    /// many, so that gaps in the view do not pause dispatch.
     ranges: u64,
 }
 
@@ -90,7 +91,8 @@ impl Subscription {
         })
     }
 
-    /// Removes the messages that are not listed with their entry, if that is before `end`.
+    /// Reduces each entry to the messages in its ack set, and removes it if the set is empty. Entries
+    /// from the ordinal `end` on are left as they are.
     pub(crate) fn compact(
         &mut self,
         entries: &[(Position, Box<[u64]>)],
@@ -108,7 +110,8 @@ impl Subscription {
                 self.ack(ordinal..ordinal + 1, cx);
                 continue;
             }
-            // Not `ack_batch`, which may ignore a part: its tombstone would then go before a value.
+            // `ack_batch` may ignore the ack of a part of a batch. A superseded value would then stay
+            // while its tombstone is removed.
             let messages = cx.log.messages(self.slot(), ordinal);
             let messages =
                 messages.ok_or_else(|| self.not_possible("has an unreadable index page"))?;

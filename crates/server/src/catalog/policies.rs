@@ -152,7 +152,7 @@ impl Policies {
         self.nearest(&scopes_of(topic), name)
     }
 
-    /// Returns the topics that have a compaction threshold, with that.
+    /// Returns the name and threshold, in bytes, of each topic that has a compaction threshold.
     pub(super) fn compaction_thresholds(&self) -> Result<Vec<(String, u64)>, Refusal> {
         let is_set = |values: &Values| matches!(values.get(THRESHOLD_POLICY), Some(Some(_)));
         if !self.scopes.values().any(is_set) {

@@ -36,7 +36,8 @@ const INTERRUPTED: &str = "the compaction was interrupted; start it again";
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
 
-/// The state of a topic's last job. That of several topics is the greatest.
+/// The state of a topic's last job. The order matters: a partitioned topic reports the last variant
+/// that any of its partitions has.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Status {
     Success,

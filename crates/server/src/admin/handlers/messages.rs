@@ -4,9 +4,9 @@ use pelton_codec::Stored;
 use pelton_shard::Ports;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, Reply, Request, SkipTo};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::entry;
+use super::{entry, position};
 use crate::admin::context::{call, unexpected};
 use crate::admin::reader::Reader;
 use crate::admin::request::number;
@@ -156,12 +156,10 @@ pub(super) fn message_id(
     position: Option<Position>,
     batch_index: Option<u32>,
 ) -> Value {
-    json!({
-        "ledgerId": position.map_or(-1, |it| it.ledger.cast_signed()),
-        "entryId": position.map_or(-1, |it| it.entry.cast_signed()),
-        "partitionIndex": topic.path.partition.unwrap_or(-1),
-        "batchIndex": batch_index.map_or(-1, i64::from),
-    })
+    let mut id = position::to_json(position);
+    id["partitionIndex"] = topic.path.partition.unwrap_or(-1).into();
+    id["batchIndex"] = batch_index.map_or(-1, i64::from).into();
+    id
 }
 
 fn no_message() -> HttpError {

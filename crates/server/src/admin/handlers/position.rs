@@ -1,9 +1,9 @@
-//! Request bodies that name a position in a topic.
+//! Positions in a topic, as requests and responses name them.
 
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, SeekTo};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::admin::response::{HttpError, Result};
 use crate::topic::TopicPath;
@@ -19,6 +19,12 @@ struct MessageId {
     batch_index: Option<i32>,
     #[serde(alias = "isExcluded")]
     excluded: Option<bool>,
+}
+
+/// Both parts of an absent position are -1.
+pub(super) fn to_json(at: Option<Position>) -> Value {
+    let [ledger, entry] = at.map_or([-1; 2], |at| [at.ledger, at.entry].map(u64::cast_signed));
+    json!({ "ledgerId": ledger, "entryId": entry })
 }
 
 /// Parses the message id of the last entry to expire.

@@ -1,11 +1,11 @@
-//! Reads and changes the properties of a topic.
+//! Reads and changes the properties of a topic, and parses those in any request.
 
 use serde_json::Value;
 
 use crate::admin::context::receive;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
-use crate::catalog::Properties;
+use crate::properties::Properties;
 
 pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
     match topic.exists().await? {
@@ -16,7 +16,7 @@ pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
 
 /// Adds or replaces the properties in the body, and keeps the others.
 pub(in crate::admin) async fn update(topic: Topic<'_>) -> Result {
-    let new = parse(serde_json::from_slice(topic.cx.request().body()).map_err(invalid)?)?;
+    let new = parse_body(topic.cx.request().body())?;
     change(topic, |all| all.extend(new)).await
 }
 
@@ -24,6 +24,10 @@ pub(in crate::admin) async fn remove(topic: Topic<'_>) -> Result {
     let key = topic.cx.request().text("key")?;
     let key = key.ok_or_else(|| HttpError::invalid("name the property in the parameter key"))?;
     change(topic, move |all| drop(all.remove(&key))).await
+}
+
+pub(super) fn parse_body(body: &[u8]) -> Result<Properties> {
+    parse(serde_json::from_slice(body).map_err(invalid)?)
 }
 
 /// Parses a map of strings. Clients send null for none.

@@ -1,10 +1,9 @@
 //! Pulsar's `broker-stats topics` and `internal-info` documents.
 
-use pelton_shard::broker::storage::Position;
 use pelton_wire::TopicName;
 use serde_json::{Map, Value, json};
 
-use super::stats;
+use super::{position, stats};
 use crate::admin::context::Context;
 use crate::admin::response::{self, Result};
 use crate::admin::target::Topic;
@@ -50,18 +49,18 @@ pub(in crate::admin) async fn internal_info(topic: Topic<'_>) -> Result {
 async fn info_of(topic: &Topic<'_>) -> Result<Value> {
     let stats = topic.stats().await?;
     let durable = stats.subscriptions.into_iter().filter(|it| it.durable);
-    let cursors = durable.map(|it| (it.name, json!({ "markDelete": position(it.mark_delete) })));
+    let cursors = durable.map(|it| {
+        (
+            it.name,
+            json!({ "markDelete": position::to_json(it.mark_delete) }),
+        )
+    });
     let mut info = json!({
         "cursors": Map::from_iter(cursors),
         "properties": topic.properties().await?,
     });
     if stats.terminated {
-        info["terminatedPosition"] = position(topic.find().await?.1.last);
+        info["terminatedPosition"] = position::to_json(topic.find().await?.1.last);
     }
     Ok(info)
-}
-
-fn position(at: Option<Position>) -> Value {
-    let [ledger, entry] = at.map_or([-1; 2], |at| [at.ledger, at.entry].map(u64::cast_signed));
-    json!({ "ledgerId": ledger, "entryId": entry })
 }

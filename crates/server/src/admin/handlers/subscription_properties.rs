@@ -3,10 +3,11 @@
 use pelton_shard::broker::Request;
 use serde_json::Value;
 
+use super::properties::{parse, parse_body};
 use super::subscriptions;
-use crate::admin::response::{self, HttpError, Result};
+use crate::admin::response::{self, Result};
 use crate::admin::target::Subscription;
-use crate::properties::{self, Properties};
+use crate::properties::{Properties, collect};
 use crate::topic::refuse_compaction;
 
 /// On a partitioned topic, responds with the properties of all partitions together.
@@ -22,14 +23,14 @@ pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
 pub(in crate::admin) async fn replace(sub: Subscription<'_>) -> Result {
     // Its properties are the status of the last job.
     refuse_compaction(&sub.name)?;
-    let properties = parse(serde_json::from_slice(sub.topic.cx.request().body()))?;
+    let properties = within_limits(parse_body(sub.topic.cx.request().body())?)?;
     set(sub, properties).await
 }
 
 /// Creates a subscription, with the properties that accompany its position in the body.
 pub(in crate::admin) async fn create_subscription(sub: Subscription<'_>) -> Result {
     let body: Value = serde_json::from_slice(sub.topic.cx.request().body()).unwrap_or_default();
-    let properties = parse(serde_json::from_value(body["properties"].clone()))?;
+    let properties = within_limits(parse(body["properties"].clone())?)?;
     let response = subscriptions::create(sub.clone()).await?;
     match properties.is_empty() {
         true => Ok(response),
@@ -46,12 +47,6 @@ async fn set(sub: Subscription<'_>, properties: Properties) -> Result {
     .await
 }
 
-fn parse(parsed: serde_json::Result<Option<Properties>>) -> Result<Properties> {
-    let parsed = parsed.map_err(|error| {
-        HttpError::invalid(format!("properties must be an object of strings: {error}"))
-    })?;
-    Ok(properties::collect(
-        "subscription",
-        parsed.unwrap_or_default(),
-    )?)
+fn within_limits(properties: Properties) -> Result<Properties> {
+    Ok(collect("subscription", properties)?)
 }

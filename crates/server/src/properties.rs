@@ -1,4 +1,4 @@
-//! The text that users attach to subscriptions, consumers and producers.
+//! The text that users attach to topics, subscriptions, consumers and producers.
 
 use std::collections::BTreeMap;
 

@@ -9,7 +9,8 @@ use pelton_wire::Domain;
 
 use super::context::{Context, call, receive};
 use super::response::{self, HttpError, Result};
-use crate::catalog::{Operation, Properties};
+use crate::catalog::Operation;
+use crate::properties::Properties;
 use crate::topic::TopicPath;
 
 /// The unvalidated segments of a namespace. Displays as `tenant/name`.

@@ -18,7 +18,6 @@ use super::namespaces::TenantChange;
 use super::policies::Settings;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
-use super::properties::Properties;
 use super::quotas::{QuotaType, Quotas};
 use super::replicated::Replicated;
 use super::rights::Rights;
@@ -28,6 +27,7 @@ use super::throttle::PUBLISH_RATE_POLICY;
 use super::{CatalogOptions, Job, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
+use crate::properties::Properties;
 use crate::topic::TopicPath;
 
 /// The result of a queued request. Dropping it does not cancel the request.

@@ -49,7 +49,6 @@ pub use partitions::PARTITIONS_MAX;
 pub(crate) use policies::Settings;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use producers::ProducerPermit;
-pub(crate) use properties::Properties;
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
 pub use replicated::topic_of_record;
 pub(crate) use rights::Tenant;
@@ -57,6 +56,7 @@ pub(crate) use schemas::{StoredSchema, VersionedSchema};
 
 use crate::error::Refusal;
 use crate::member::Member;
+use crate::properties::Properties;
 use crate::registry::Registry;
 use expiry::Expiry;
 use intents::Intents;

@@ -7,15 +7,13 @@ use super::Worker;
 use super::lifecycle::{Operation, Outcome, no_topic};
 use super::store::{Snapshot, Store};
 use crate::error::Refusal;
+use crate::properties::Properties;
 use crate::topic::TopicPath;
 
 const TABLE: &str = "properties";
 
 /// The limit on the keys and values of one topic together.
 const BYTES_MAX: usize = 64 << 10;
-
-/// The properties of one topic.
-pub(crate) type Properties = BTreeMap<String, String>;
 
 /// Properties by full topic name.
 #[derive(Debug)]

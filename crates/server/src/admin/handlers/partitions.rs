@@ -7,7 +7,8 @@ use super::{messages, properties, topics};
 use crate::admin::context::receive;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
-use crate::catalog::{Operation, Properties};
+use crate::catalog::Operation;
+use crate::properties::Properties;
 
 pub(in crate::admin) async fn get(topic: Topic<'_>) -> Result {
     let may_create = topic.cx.request().flag("checkAllowAutoCreation", false)?;

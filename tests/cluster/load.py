@@ -5,6 +5,7 @@
 ROLES is a comma-separated list of `fill` (begin with a backlog), `produce` (as NAME, until SIGTERM), `consume` and `read`.
 """
 
+import contextlib
 import itertools
 import os
 import random
@@ -72,7 +73,7 @@ class Load:
     def consume(self, topic):
         consumer = self._client.subscribe(topic, LIVE)
         while True:
-            message = consumer.receive()
+            message = _receive(consumer)
             self._record("delivered", topic, message)
             consumer.acknowledge(message)
 
@@ -80,7 +81,7 @@ class Load:
         """Reads the untouched subscription, up to a marker that is sent behind everything else."""
         consumer = self._client.subscribe(topic, AUDIT)
         self._client.create_producer(topic, producer_name=name, send_timeout_millis=0).send(END)
-        while (message := consumer.receive()).data() != END:
+        while (message := _receive(consumer)).data() != END:
             self._record("read", topic, message)
         self._history.record("ended", topic)
 
@@ -97,6 +98,13 @@ class Load:
             self._history.record(kind, topic, producer, number, _id(message.message_id()))
         else:
             self._history.record("damaged", topic, id=_id(message.message_id()))
+
+
+def _receive(consumer):
+    """Without a timeout the client receives asynchronously, and then sometimes swaps two messages of one batch."""
+    while True:
+        with contextlib.suppress(pulsar.Timeout):
+            return consumer.receive(1_000)
 
 
 def _id(message_id):

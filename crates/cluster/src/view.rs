@@ -269,11 +269,7 @@ impl View {
     /// The oldest node assigns the shards. If two nodes think that they are it, one of them loses each
     /// compare-and-set.
     pub(crate) fn is_coordinator(&self) -> bool {
-        let mut serving = self
-            .members
-            .iter()
-            .filter(|(_, it)| !it.is_dead() && it.heartbeat.phase == Phase::Serving);
-        self.has_lease() && serving.next().is_some_and(|(id, _)| *id == self.id)
+        self.has_lease() && self.candidates().next() == Some(&self.id)
     }
 
     pub(crate) fn forgotten(&self) -> &[NodeId] {
@@ -396,11 +392,12 @@ mod tests {
     }
 
     #[test]
-    fn a_heartbeat_from_before_the_start_gets_no_shard() {
+    fn a_heartbeat_from_before_the_start_neither_gets_nor_assigns_shards() {
         let mut view = View::new("b".into(), Instant::now());
         view.beat("a", 0, BTreeMap::new());
         view.beat("b", 0, BTreeMap::new());
         assert!(!view.is_dead("a"));
         assert_eq!(Vec::from_iter(view.candidates()), ["b"]);
+        assert!(view.is_coordinator());
     }
 }

@@ -43,6 +43,14 @@ class Cluster:
         self.start_nodes()
         self.wait_even()
 
+    def start_alone(self, *flags, env=None):
+        """Returns the only node, once it serves all shards. Later flags override the cluster's own."""
+        node = Node(self.work, "n1", [*self.flags(), *flags], self.infra.s3.client_env | (env or {}))
+        self.nodes.append(self.adopt(node))
+        self.start_nodes()
+        self.wait_shards("all shards are served", bool)
+        return node
+
     def adopt(self, process):
         """The process ends with the cluster."""
         self._adopted.append(process)

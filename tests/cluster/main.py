@@ -18,10 +18,11 @@ from embedded import pair
 from features import features
 from importing import import_directory
 from infra import Infra
-from refusals import isolated_nats, refusals, secured
+from refusals import isolated_nats, refusals
+from security import credentials, secured
 
 TESTS = {"import": import_directory} | {
-    s.__name__: s for s in (features, pair, refusals, isolated_nats, secured, *faults.SCENARIOS)
+    s.__name__: s for s in (features, pair, refusals, isolated_nats, secured, credentials, *faults.SCENARIOS)
 }
 SCENARIOS = TESTS | {"bench": bench}
 

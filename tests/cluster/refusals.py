@@ -1,19 +1,11 @@
-"""Credentials and TLS for NATS and S3, and the setups that a node must refuse."""
+"""The setups that a node must refuse."""
 
-import contextlib
-import json
-import subprocess
-
-from clients import connect, numbers, read, same, send, subscribe
-from jetstream import JetStream, NatsServer
+from jetstream import NatsServer
 from node import Node, pelton
-from processes import free_port, kill_all
-from proxy import Link, TlsProxy
+from processes import free_port
+from proxy import Link
 from waiting import until
 from web import request
-
-TOPIC = "persistent://public/default/secret"
-PASSWORD = "p@ss/word"
 
 
 def refused(cluster, expected, *flags, env=None):
@@ -27,11 +19,7 @@ def refused(cluster, expected, *flags, env=None):
 
 def refusals(cluster):
     jetstream = cluster.infra.jetstream
-    node = cluster.adopt(Node(cluster.work, "n1", cluster.flags(), cluster.infra.s3.client_env))
-    node.start()
-    node.wait_ready()
-    cluster.nodes.append(node)
-    cluster.wait_shards("all shards are served", bool)
+    node = cluster.start_alone()
     refused(cluster, "has 6 logical shards, not 7", "--cluster-shards", "7")
     refused(cluster, "use the store that it was created with", "--object-store", cluster.infra.s3.url("other"))
     refused(cluster, "403", env={"AWS_SECRET_ACCESS_KEY": "wrong"})
@@ -96,51 +84,3 @@ def isolated_nats(cluster):
     node.wait_ready()
     cluster.nodes.append(node)
     cluster.wait_shards("all shards are served", bool)
-
-
-def secured(cluster):
-    """NATS requires a client certificate and a password, and S3 is behind TLS."""
-    ca, cert, key = certificates(cluster.work)
-    extra = f"""
-        tls {{ cert_file: "{cert}", key_file: "{key}", ca_file: "{ca}", verify: true }}
-        authorization {{ user: pelton, password: {json.dumps(PASSWORD)} }}
-    """
-    jetstream = JetStream(cluster.infra.jetstream.binary, cluster.work, extra)
-    for server in jetstream.servers:
-        cluster.adopt(server).start()
-    jetstream.wait_healthy()
-    with contextlib.closing(TlsProxy(cluster.infra.s3.port, cert, key)) as s3:
-        env = {"AWS_ENDPOINT": f"https://127.0.0.1:{s3.port}", "AWS_ALLOW_HTTP": "false", "SSL_CERT_FILE": str(ca)}
-        trust, identity = ["--cluster-tls-ca", ca], ["--cluster-tls-cert", cert, "--cluster-tls-key", key]
-
-        def urls(password):
-            return ["--cluster", ",".join(f"tls://pelton:{password}@127.0.0.1:{it.port}" for it in jetstream.servers)]
-
-        good = urls("p%40ss%2Fword")
-        error = refused(cluster, "authorization violation", *urls("hunter2"), *trust, *identity, env=env)
-        assert "hunter2" not in error, error
-        refused(cluster, "cannot connect", *good, *trust, env=env)
-        refused(cluster, "UnknownIssuer", *good, *trust, *identity, env=env | {"SSL_CERT_FILE": str(cert)})
-
-        flags = [*cluster.flags(), *good, *trust, *identity]
-        node = cluster.adopt(Node(cluster.work, "n1", flags, cluster.infra.s3.client_env | env))
-        node.start()
-        node.wait_ready()
-        with connect([node]) as client:
-            subscribe(client, TOPIC).close()
-            send(client, TOPIC, numbers(1, 2))
-            same(read(client, TOPIC), numbers(1, 2))
-        kill_all([node])
-
-
-def certificates(work):
-    """A CA, and a certificate for 127.0.0.1 that serves both as a server's and a client's."""
-    ca, ca_key, cert, key = (work / name for name in ("ca.pem", "ca.key", "cert.pem", "cert.key"))
-    new = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1"]
-    leaf = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:false"]
-    for command in (
-        [*new, "-subj", "/CN=ca", "-out", ca, "-keyout", ca_key],
-        [*new, "-subj", "/CN=node", "-out", cert, "-keyout", key, "-CA", ca, "-CAkey", ca_key, *leaf],
-    ):
-        subprocess.run(command, check=True, capture_output=True)
-    return ca, cert, key

@@ -8,7 +8,7 @@
 #   run.sh infra         only NATS and SeaweedFS, until Ctrl-C
 #
 # `pair` and `bench` need the examples pair_member and cluster_rates, built beside the binary.
-# Missing programs are installed in target/tools. NATS_SERVER, WEED and PYTHON (with pulsar-client) name others.
+# Missing programs are installed in target/tools. NATS_SERVER, WEED and PYTHON (with pulsar-client and nkeys) name others.
 # Logs and histories are kept after a failure, or with KEEP=1.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -41,9 +41,9 @@ fi
 
 if [[ -z ${PYTHON:-} ]]; then
   PYTHON=$tools/cluster/python/bin/python
-  if ! "$PYTHON" -c 'import pulsar' 2>/dev/null; then
+  if ! "$PYTHON" -c 'import nkeys, pulsar' 2>/dev/null; then
     python3 -m venv "$tools/cluster/python"
-    "$PYTHON" -m pip install -q --disable-pip-version-check pulsar-client==3.13.0 certifi
+    "$PYTHON" -m pip install -q --disable-pip-version-check pulsar-client==3.13.0 nkeys==0.2.1 certifi
   fi
 fi
 

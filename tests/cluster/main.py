@@ -18,11 +18,13 @@ from embedded import pair
 from features import features
 from importing import import_directory
 from infra import Infra
+from old_entries import read_s3_away
 from refusals import isolated_nats, refusals
 from security import credentials, secured
 
 TESTS = {"import": import_directory} | {
-    s.__name__: s for s in (features, pair, refusals, isolated_nats, secured, credentials, *faults.SCENARIOS)
+    s.__name__: s
+    for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, *faults.SCENARIOS)
 }
 SCENARIOS = TESTS | {"bench": bench}
 

@@ -229,6 +229,22 @@ def drain_and_rejoin(cluster):
     trial.finish()
 
 
+def drain_cut_off(cluster):
+    """A node that cannot hand its shards over must not report a clean exit."""
+    trial = Trial(cluster, has_proxies=True)
+    victim = Victim(trial)
+    with cut_off(cluster, victim.node):
+        victim.node.signal(signal.SIGTERM)
+        status, output = victim.node.wait(), victim.node.output()
+        report(f"{victim.node.name} has ended", time.monotonic() - victim.since)
+        assert status == 1, f"{victim.node.name} ended with status {status}:\n{output[-1500:]}"
+        assert "NATS: cannot release all logical shards" in output.splitlines()[-1], output[-1500:]
+        victim.wait_replaced()
+        trial.wait_receipts(time.monotonic(), victim.topics)
+    # Its last writes reach NATS only now, behind those of its successors.
+    trial.finish()
+
+
 SCENARIOS = [
     kill_owner,
     wipe_owner,
@@ -240,6 +256,7 @@ SCENARIOS = [
     s3_away,
     kill_everything,
     drain_and_rejoin,
+    drain_cut_off,
     stop_owner_lease_off,
     partition_lease_off,
     fence_off,

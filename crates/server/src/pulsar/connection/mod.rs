@@ -68,6 +68,7 @@ impl Connection {
         socket: Socket,
         peer: SocketAddr,
         waker: &Waker,
+        is_replicated: bool,
         now_ns: u64,
     ) -> Connection {
         Connection {
@@ -79,7 +80,7 @@ impl Connection {
             keep_alive: KeepAlive::new(now_ns),
             handshake: Handshake::new(waker, now_ns),
             session: Session::new(id, peer),
-            producers: Producers::new(waker),
+            producers: Producers::new(waker, is_replicated),
             consumers: Consumers::new(waker),
             lookups: Lookups::new(waker),
             watchers: Watchers::new(waker),

@@ -348,7 +348,14 @@ impl PulsarFrontend {
         self.sockets
             .add(socket.stream(), id.key.0 + LISTENER_TOKENS)?;
         let waker = self.wakes.waker(id.key);
-        let mut connection = Connection::new(id, socket, peer, &waker, self.cx.now.mono_ns);
+        let mut connection = Connection::new(
+            id,
+            socket,
+            peer,
+            &waker,
+            shared.member.is_some(),
+            self.cx.now.mono_ns,
+        );
         if !input.is_empty() {
             connection.resume(input);
         }

@@ -39,6 +39,10 @@ const RING_ENTRIES: usize = 256;
 const IN_FLIGHT_MAX: usize = 1_000;
 const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
+/// The same in a cluster. A commit there takes several times as long, and can hold only the SENDs that
+/// were read during the previous one.
+const REPLICATED_IN_FLIGHT_MAX: usize = 16_000;
+
 /// The producers of a connection.
 ///
 /// A closing producer accepts no SENDs, and is detached only after its last receipt.
@@ -47,7 +51,8 @@ pub(crate) struct Producers {
     /// SENDs of all producers that await a response, and their bytes.
     in_flight: usize,
     in_flight_bytes: usize,
-    /// How many of those are in overflow buffers.
+    in_flight_max: usize,
+    /// How many of the SENDs are in overflow buffers.
     overflowed: usize,
     tasks: Tasks<Event>,
     /// The topics and names of producers that wait for exclusive access.
@@ -93,11 +98,15 @@ enum Event {
 }
 
 impl Producers {
-    pub(crate) fn new(waker: &Waker) -> Producers {
+    pub(crate) fn new(waker: &Waker, is_replicated: bool) -> Producers {
         Producers {
             open: BTreeMap::new(),
             in_flight: 0,
             in_flight_bytes: 0,
+            in_flight_max: match is_replicated {
+                true => REPLICATED_IN_FLIGHT_MAX,
+                false => IN_FLIGHT_MAX,
+            },
             overflowed: 0,
             tasks: Tasks::new(waker),
             queued: BTreeMap::new(),
@@ -130,7 +139,7 @@ impl Producers {
 
     /// Returns `true` if the SENDs in flight are below `1 / divisor` of their limits.
     pub(crate) fn is_below(&self, divisor: usize) -> bool {
-        self.in_flight < IN_FLIGHT_MAX / divisor
+        self.in_flight < self.in_flight_max / divisor
             && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX / divisor
     }
 
@@ -138,7 +147,7 @@ impl Producers {
     /// ring or for memory. See [`Producers::send`] for `expects_acks`.
     pub(crate) fn may_send(&self, expects_acks: bool) -> bool {
         self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
-            && (expects_acks || self.in_flight < IN_FLIGHT_MAX)
+            && (expects_acks || self.in_flight < self.in_flight_max)
     }
 
     /// Returns when to retry a SEND that [`Producers::send`] has just held back for a publish rate.

@@ -1,15 +1,14 @@
 //! Requests to the owner of a logical shard. A payload that is too large for NATS goes through the
 //! object store.
 
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::{Message, RequestErrorKind, Subscriber};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
-use pelton_shard::cluster::Host;
-use pelton_shard::{ReplyFrom, log};
+use pelton_shard::cluster::{Host, OWNER_TIMEOUT};
+use pelton_shard::log;
 use tokio::time::{self, Instant};
 
 use crate::error::{Error, Result};
@@ -18,8 +17,6 @@ use crate::objects::Objects;
 use crate::session::Session;
 use crate::view::{id_prefix, unique_id};
 
-/// How long a call waits for the shard to have an owner.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Below the 30 s after which clients give up.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -99,8 +96,8 @@ pub(crate) async fn answer_all(
         let (session, host) = (Arc::clone(session), Arc::clone(host));
         tokio::spawn(async move {
             let answer = async {
-                let answer = receive(host.answer(shard, unpack(&session, &payload).await?)).await;
-                pack(&session, answer.ok_or(Error::Closed)?).await
+                let answer = host.answer(shard, unpack(&session, &payload).await?).await;
+                pack(&session, answer.map_err(|_| Error::Closed)?).await
             };
             let answer = answer
                 .await
@@ -116,13 +113,9 @@ pub(crate) async fn answer_all(
     }
 }
 
-async fn receive<T>(from: ReplyFrom<T>) -> Option<T> {
-    poll_fn(move |task| from.poll(task.waker())).await.ok()
-}
-
 /// Deletes the payloads of calls that have failed.
-pub(crate) async fn sweep(session: &Session) -> Result<()> {
-    let (objects, expired) = (spilled(session), id_prefix(SWEEP_INTERVAL));
+pub(crate) async fn sweep(objects: &Objects) -> Result<()> {
+    let (objects, expired) = (spilled(objects), id_prefix(SWEEP_INTERVAL));
     for name in objects
         .names()
         .await?
@@ -134,15 +127,15 @@ pub(crate) async fn sweep(session: &Session) -> Result<()> {
     Ok(())
 }
 
-fn spilled(session: &Session) -> Objects {
-    session.objects.folder("calls")
+fn spilled(objects: &Objects) -> Objects {
+    objects.folder("calls")
 }
 
 async fn pack(session: &Session, mut payload: Vec<u8>) -> Result<Bytes> {
     let mut kind = INLINE;
     if payload.len() >= session.nats.payload_bytes_max() {
         let name = unique_id();
-        spilled(session).put(&name, payload.into()).await?;
+        spilled(&session.objects).put(&name, payload.into()).await?;
         (payload, kind) = (name.into_bytes(), OBJECT);
     }
     payload.push(kind);
@@ -154,11 +147,33 @@ async fn unpack(session: &Session, message: &[u8]) -> Result<Vec<u8>> {
     match message.split_last().ok_or_else(invalid)? {
         (&INLINE, payload) => Ok(payload.to_vec()),
         (_, name) => {
-            let (objects, name) = (spilled(session), String::from_utf8_lossy(name));
+            let (objects, name) = (spilled(&session.objects), String::from_utf8_lossy(name));
             let payload = objects.get(&name).await?.ok_or_else(invalid)?;
             // If this fails, a sweep does it.
             let _ = objects.delete(&name).await;
             Ok(payload.into())
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_sweep_deletes_only_expired_payloads() {
+        let objects = Objects::in_memory();
+        let (payloads, packs) = (spilled(&objects), objects.folder("shard-0"));
+        let (expired, recent) = (id_prefix(2 * SWEEP_INTERVAL), unique_id());
+        for (folder, name) in [
+            (&payloads, &expired),
+            (&payloads, &recent),
+            (&packs, &expired),
+        ] {
+            folder.put(name, Bytes::new()).await.unwrap();
+        }
+        sweep(&objects).await.unwrap();
+        assert_eq!(payloads.names().await, Ok(vec![recent]));
+        assert_eq!(packs.names().await, Ok(vec![expired]));
     }
 }

@@ -224,7 +224,7 @@ async fn sweep_calls(session: Arc<Session>) {
     loop {
         time::sleep(calls::SWEEP_INTERVAL).await;
         let is_coordinator = session.view.borrow().is_coordinator();
-        if is_coordinator && let Err(error) = calls::sweep(&session).await {
+        if is_coordinator && let Err(error) = calls::sweep(&session.objects).await {
             log!(WARN, "sweep_failed", "{error}");
         }
     }
@@ -300,7 +300,11 @@ impl Cluster for Client {
     }
 
     fn records(&self) -> SharedRecords {
-        self.session.records.borrow().clone()
+        self.session.records.borrow().0.clone()
+    }
+
+    fn records_revision(&self) -> u64 {
+        self.session.records.borrow().1
     }
 
     fn refresh_records(&self) -> ReplyFrom<Result<(), String>> {

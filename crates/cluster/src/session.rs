@@ -35,7 +35,8 @@ pub(crate) struct Session {
     pub(crate) leases: Bucket,
     pub(crate) view: watch::Receiver<View>,
     pub(crate) catalog: Bucket,
-    pub(crate) records: watch::Receiver<SharedRecords>,
+    /// The catalog's records, and the revision of their last change.
+    pub(crate) records: watch::Receiver<(SharedRecords, u64)>,
     pub(crate) phase: watch::Sender<Phase>,
     /// The shards that run on this node, each with its last load.
     pub(crate) running: watch::Sender<BTreeMap<u32, (ReplicatedVolume, f64)>>,
@@ -69,13 +70,16 @@ impl Session {
             });
         };
         let leases = Bucket::open(&control, &format!("{}-leases", options.name), apply).await?;
-        let (changes, records) = watch::channel(SharedRecords::new());
+        let (changes, records) = watch::channel((SharedRecords::new(), 0));
         let apply = move |key: &str, value: &[u8], revision| {
             let key = URL_SAFE_NO_PAD
                 .decode(key)
                 .ok()
                 .and_then(|it| String::from_utf8(it).ok());
-            changes.send_modify(|all| all.extend(key.map(|key| (key, (value.to_vec(), revision)))));
+            changes.send_modify(|(all, last)| {
+                all.extend(key.map(|key| (key, (value.to_vec(), revision))));
+                *last = revision;
+            });
         };
         let catalog = Bucket::open(&control, &format!("{}-catalog", options.name), apply).await?;
         let joining = Joining {

@@ -43,7 +43,7 @@ pub(crate) fn to_json(record: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(record).expect("map keys are strings or numbers")
 }
 
-/// What is fixed when a cluster is created.
+/// The settings that are stored when a cluster is created.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settings {
     pub(crate) format: u8,

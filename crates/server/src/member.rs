@@ -3,7 +3,6 @@
 //! A node runs one server for each logical shard that it owns, and a front server without topics,
 //! which has the node's well-known ports.
 
-use std::future::poll_fn;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
@@ -72,7 +71,7 @@ impl Member {
         let (to, from) = reply();
         self.cluster
             .call(shard, encode(call), Box::new(|answer| to.send(answer)));
-        async move { decode(poll_fn(|task| from.poll(task.waker())).await?) }
+        async move { decode(from.await?) }
     }
 
     /// Fails if any logical shard does.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pelton_sys::KvWrite;
 use serde::{Deserialize, Serialize};
@@ -13,6 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::names;
 use crate::placement::routes::hash;
 use crate::port::{Done, ReplyFrom, ShardLoad, Volume, partition};
+
+/// How long a request waits for its logical shard to have an owner. This covers a takeover.
+pub const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the logical shard of a topic. The partitions of a topic share it, so that an operation on
 /// all of them is one owner's.
@@ -57,6 +61,9 @@ pub trait Cluster: Debug + Send + Sync {
 
     /// Returns this node's copy of the shared records.
     fn records(&self) -> SharedRecords;
+
+    /// Returns a number that changes whenever that copy does.
+    fn records_revision(&self) -> u64;
 
     /// Brings that copy up to date.
     fn refresh_records(&self) -> ReplyFrom<Result<(), String>>;

@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 
-use super::context::receive;
 use super::response::{self, HttpError};
 use super::target::Namespace;
 use crate::auth::{AuthError, Credentials, Principal, Right, Security};
@@ -64,7 +63,7 @@ pub(super) async fn authorize(
     let credentials = credentials(head, peer).map_err(unauthorized)?;
     let is_anonymous = matches!(credentials, Credentials::Anonymous);
     let principal = match security.authenticate(credentials) {
-        Some(reply) => receive(reply).await?.map_err(unauthorized)?,
+        Some(reply) => reply.await?.map_err(unauthorized)?,
         None => return Err(HttpError::internal("authentication is not enabled")),
     };
     // Some clients send their credentials only after a challenge.

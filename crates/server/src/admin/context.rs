@@ -2,13 +2,12 @@
 
 use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId, TopicStats};
-use pelton_shard::{Clock, Control, Ports, PushError, ReplyFrom, Router, ShardHandle, ShardStats};
+use pelton_shard::{Clock, Control, Ports, PushError, Router, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
 
@@ -312,7 +311,7 @@ impl Context {
     pub(super) async fn partitioned_topics(&self) -> Result<Vec<String>> {
         match self.front() {
             Some(member) => Ok(member.list().await?.partitioned),
-            None => Ok(receive(self.catalog().partitioned_topics()).await??),
+            None => Ok(self.catalog().partitioned_topics().await??),
         }
     }
 
@@ -394,7 +393,7 @@ impl Context {
     ) -> Result<()> {
         let send = |client| self.shared.registry.request(client, request);
         for closed in Vec::from_iter(clients.into_iter().map(send)) {
-            receive(closed).await?;
+            closed.await?;
         }
         Ok(())
     }
@@ -408,7 +407,7 @@ pub(super) async fn call(
 ) -> Result<Reply> {
     let (control, from) = Control::request(request, ports);
     push(shard, control).await?;
-    Ok(receive(from).await??)
+    Ok(from.await??)
 }
 
 /// Pushes to a shard's control lane, waiting while it is full.
@@ -421,10 +420,6 @@ pub(super) async fn push(shard: &ShardHandle, mut control: Control) -> Result<()
         }
         time::sleep(RETRY_DELAY).await;
     }
-}
-
-pub(super) async fn receive<T>(from: ReplyFrom<T>) -> Result<T> {
-    Ok(poll_fn(|task| from.poll(task.waker())).await?)
 }
 
 pub(super) fn unexpected(reply: &Reply) -> HttpError {

@@ -214,7 +214,7 @@ impl Service {
         let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
         let cx = match &self.node {
             Some(node) => {
-                node.context(&head, &path, request, peer.is_tls, restricted_to)
+                node.context(&head, &path, &route, request, peer.is_tls, restricted_to)
                     .await?
             }
             None => Context::new(shared, self.clock.clone(), admin, request, restricted_to),

@@ -5,19 +5,20 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::Method;
 use hyper::http::request::Parts;
+use pelton_shard::cluster::OWNER_TIMEOUT;
 use pelton_shard::{Clock, Ports, ReplyTo, broker};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::{task, time};
 
-use super::context::{Context, call, receive};
+use super::context::{Context, call};
 use super::detail::MetricsDetail;
 use super::handlers::namespaces;
 use super::hosted::{Hosted, ShardServers};
 use super::request::Request;
 use super::response::{HttpError, Result};
+use super::route::Route;
 use crate::call::{Answer, Call, Listing};
 use crate::error::Refusal;
 use crate::member::Member;
@@ -25,8 +26,6 @@ use crate::pulsar::count_partitions;
 use crate::state::Shared;
 use crate::topic::TopicPath;
 
-/// A request waits this long for its topic's logical shard to have an owner, which covers a takeover.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 const OWNER_POLL: Duration = Duration::from_millis(50);
 
 /// A logical shard, an encoded [`Call`] and the way back for its [`Answer`].
@@ -79,11 +78,12 @@ impl Node {
         &self,
         head: &Parts,
         path: &[&str],
+        route: &Route<'_>,
         request: Request,
         is_tls: bool,
         restricted_to: Option<String>,
     ) -> Result<Context> {
-        let cx = match topic_of(&head.method, path, &request)? {
+        let cx = match route.topic(&head.method, &request)? {
             Some(topic) => {
                 let shard = self.local_shard(&topic, head, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
@@ -97,8 +97,8 @@ impl Node {
         };
         // The handler must see every change that another node has acknowledged. Probes must not wait for NATS.
         if matches!(path, ["admin", ..]) && !matches!(path, [_, _, "brokers", "health" | "ready"]) {
-            let _ = receive(self.member.cluster.refresh_records()).await;
-            receive(cx.catalog().reload()).await??;
+            let _ = self.member.cluster.refresh_records().await;
+            cx.catalog().reload().await??;
         }
         Ok(cx)
     }
@@ -142,18 +142,12 @@ impl Node {
                 json!(count_partitions(shared, TopicPath::parse(&topic)?, may_create).await?)
             }
             Call::Schema { topic, version } => {
-                json!(
-                    receive(catalog.schema(TopicPath::parse(&topic)?, version))
-                        .await
-                        .map_err(failed)??
-                )
+                json!(catalog.schema(TopicPath::parse(&topic)?, version).await??)
             }
             Call::Topics => json!(Listing {
                 topics: cx.topic_names().await.map_err(failed)?,
-                partitioned: receive(catalog.partitioned_topics())
-                    .await
-                    .map_err(failed)??,
-                partitions: receive(catalog.partition_names()).await.map_err(failed)??,
+                partitioned: catalog.partitioned_topics().await??,
+                partitions: catalog.partition_names().await??,
             }),
             Call::Letter(letter) => {
                 let request =
@@ -174,30 +168,4 @@ impl Node {
             }
         })
     }
-}
-
-/// Returns the topic that a request is about, if its owner must handle it.
-fn topic_of(method: &Method, path: &[&str], request: &Request) -> Result<Option<String>> {
-    Ok(match *path {
-        ["admin", "v2", _, _, _, "partitioned"] if [Method::GET, Method::HEAD].contains(method) => {
-            None
-        }
-        [
-            "admin",
-            "v2",
-            domain @ ("persistent" | "non-persistent"),
-            tenant,
-            namespace,
-            local,
-            ..,
-        ]
-        | ["lookup", "v2", "topic", domain, tenant, namespace, local] => {
-            Some(format!("{domain}://{tenant}/{namespace}/{local}"))
-        }
-        ["admin", "v2", "schemas", tenant, namespace, local, ..] => {
-            Some(format!("persistent://{tenant}/{namespace}/{local}"))
-        }
-        ["pelton", "explain"] => request.query("topic")?.map(String::from),
-        _ => None,
-    })
 }

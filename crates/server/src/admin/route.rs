@@ -3,9 +3,11 @@
 use std::pin::Pin;
 
 use hyper::Method;
+use pelton_wire::Domain;
 
 use super::access::Access;
-use super::context::{Context, receive};
+use super::context::Context;
+use super::request::Request;
 use super::response::{HttpError, Response, Result};
 use super::target::Namespace;
 
@@ -47,11 +49,23 @@ pub(super) struct Unsupported {
     pub(super) reason: &'static str,
 }
 
+/// The node of a cluster that handles a request.
+#[derive(Clone, Copy)]
+pub(super) enum Owner<'a> {
+    Any,
+    /// The owner of the topic with this local name.
+    OfTopic(Domain, Namespace<'a>, &'a str),
+    /// The owner of the topic in the parameter `topic`, or without that any node.
+    OfParameter,
+}
+
 /// A path's access rules and handlers. Unknown paths also have a route, so that they are authorized
 /// before they fail.
 pub(super) struct Route<'a> {
     read: Access<'a>,
     write: Access<'a>,
+    read_owner: Owner<'a>,
+    write_owner: Owner<'a>,
     handlers: Vec<(&'static [&'static str], BoxHandler<'a>)>,
     unsupported: Option<Unsupported>,
     error: Option<HttpError>,
@@ -64,6 +78,8 @@ impl<'a> Route<'a> {
         Route {
             read: access,
             write: access,
+            read_owner: Owner::Any,
+            write_owner: Owner::Any,
             handlers: Vec::new(),
             unsupported: None,
             error: None,
@@ -75,6 +91,16 @@ impl<'a> Route<'a> {
     /// Overrides the access that GET and HEAD require.
     pub(super) fn readable_by(self, read: Access<'a>) -> Self {
         Route { read, ..self }
+    }
+
+    pub(super) fn handled_by(mut self, owner: Owner<'a>) -> Self {
+        (self.read_owner, self.write_owner) = (owner, owner);
+        self
+    }
+
+    /// Overrides the node that handles GET and HEAD.
+    pub(super) fn reads_handled_by(self, read_owner: Owner<'a>) -> Self {
+        Route { read_owner, ..self }
     }
 
     /// Fails with 412 if the parameter is set.
@@ -138,6 +164,21 @@ impl<'a> Route<'a> {
         }
     }
 
+    /// Returns the topic whose owner must handle the request.
+    pub(super) fn topic(&self, method: &Method, request: &Request) -> Result<Option<String>> {
+        let owner = match READS.contains(&method.as_str()) {
+            true => self.read_owner,
+            false => self.write_owner,
+        };
+        Ok(match owner {
+            Owner::Any => None,
+            Owner::OfTopic(domain, Namespace { tenant, name }, local) => {
+                Some(format!("{}://{tenant}/{name}/{local}", domain.as_str()))
+            }
+            Owner::OfParameter => request.query("topic")?.map(String::from),
+        })
+    }
+
     /// Runs the handler for `method`. The caller must have checked [`Self::access`].
     pub(super) async fn call(mut self, method: &Method, cx: &'a Context) -> Result {
         if let Some(error) = self.error {
@@ -160,7 +201,9 @@ impl<'a> Route<'a> {
             )));
         }
         if let Some(namespace) = self.namespace.filter(|_| cx.shared().require_namespaces) {
-            receive(cx.catalog().check_namespace(namespace.validated()?)).await??;
+            cx.catalog()
+                .check_namespace(namespace.validated()?)
+                .await??;
         }
         let (_, handler) = self.handlers.swap_remove(index);
         handler(cx).await

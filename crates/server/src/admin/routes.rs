@@ -14,7 +14,7 @@ use super::handlers::{
     subscription_properties, subscriptions, tenants, topics, trace,
 };
 use super::response::HttpError;
-use super::route::{Handler, Route, Unsupported, on};
+use super::route::{Handler, Owner, Route, Unsupported, on};
 use super::target::{Namespace, Subscription, Topic};
 use crate::auth::Right;
 use crate::catalog::{PolicyField, QUOTA_POLICY};
@@ -38,7 +38,9 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
         [] => server_wide().get(overview::page),
         ["metrics"] => server_wide().get(metrics::page),
         ["pelton", "overview"] => server_wide().get(overview::get),
-        ["pelton", "explain"] => server_wide().get(explain::get),
+        ["pelton", "explain"] => server_wide()
+            .get(explain::get)
+            .handled_by(Owner::OfParameter),
         ["pelton", "cluster"] => server_wide().get(ownership::get),
         ["pelton", "trace"] => server_wide().get(trace::get),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
@@ -65,7 +67,10 @@ fn lookup<'a>(domain: &str, ns: Namespace<'a>, local: &'a str) -> Route<'a> {
         _ => return route.fail(unknown(&[domain])),
     };
     let topic = move |cx| Topic::resolve(cx, domain, ns, local);
-    route.get(on(topic, topics::lookup)).within(ns)
+    route
+        .get(on(topic, topics::lookup))
+        .within(ns)
+        .handled_by(Owner::OfTopic(domain, ns, local))
 }
 
 /// Routes below `/admin/v2`.
@@ -104,7 +109,11 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
         ["brokers" | "clusters" | "tenants", ..] => route.fail(unknown(path)),
         ["namespaces", tenant] => route.get(move |cx| tenants::namespaces(cx, tenant)),
         ["namespaces", tenant, name, ref rest @ ..] => namespace(Namespace { tenant, name }, rest),
-        ["schemas", tenant, name, ref rest @ ..] => schema(Namespace { tenant, name }, rest),
+        ["schemas", tenant, name, local, ref rest @ ..] => {
+            let ns = Namespace { tenant, name };
+            schema(ns, local, rest).handled_by(Owner::OfTopic(Domain::Persistent, ns, local))
+        }
+        ["schemas", tenant, name] => schema(Namespace { tenant, name }, "", &[]),
         ["persistent", tenant, name, ref rest @ ..] => {
             domain(Domain::Persistent, Namespace { tenant, name }, rest)
         }
@@ -153,24 +162,20 @@ fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     }
 }
 
-/// Routes below `schemas/{tenant}/{namespace}`.
-fn schema<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
+/// Routes below `schemas/{tenant}/{namespace}/{topic}`.
+fn schema<'a>(ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> {
     let route = administered(ns).readable_by(any_right(ns));
-    let topic = |local| move |cx| Topic::resolve(cx, Domain::Persistent, ns, local);
+    let topic = move |cx| Topic::resolve(cx, Domain::Persistent, ns, local);
     match *path {
-        [local, "schema"] => route
-            .get(on(topic(local), |it| schemas::get(it, None)))
-            .post(on(topic(local), schemas::upload))
-            .delete(on(topic(local), schemas::delete)),
-        [local, "schemas"] => route.get(on(topic(local), schemas::list)),
+        ["schema"] => route
+            .get(on(topic, |it| schemas::get(it, None)))
+            .post(on(topic, schemas::upload))
+            .delete(on(topic, schemas::delete)),
+        ["schemas"] => route.get(on(topic, schemas::list)),
         // These two change nothing.
-        [local, "version"] => Route::new(any_right(ns)).post(on(topic(local), schemas::version)),
-        [local, "compatibility"] => {
-            Route::new(any_right(ns)).post(on(topic(local), schemas::compatibility))
-        }
-        [local, "schema", version] => {
-            route.get(on(topic(local), move |it| schemas::get(it, Some(version))))
-        }
+        ["version"] => Route::new(any_right(ns)).post(on(topic, schemas::version)),
+        ["compatibility"] => Route::new(any_right(ns)).post(on(topic, schemas::compatibility)),
+        ["schema", version] => route.get(on(topic, move |it| schemas::get(it, Some(version)))),
         _ => route.fail(unknown(path)),
     }
 }
@@ -185,6 +190,7 @@ fn domain<'a>(domain: Domain, ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> 
             .refuse(BUNDLE),
         // This is also a valid topic name.
         ["partitioned"] => topic(domain, ns, "partitioned", &[])
+            .reads_handled_by(Owner::Any)
             .readable_by(any_right(ns))
             .get(move |cx| namespaces::partitioned_topics(cx, ns, domain)),
         [local, ref rest @ ..] => topic(domain, ns, local, rest),
@@ -193,7 +199,7 @@ fn domain<'a>(domain: Domain, ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> 
 
 /// Routes below a topic. Those `on(single, ..)` must be called for each partition separately.
 fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> {
-    let route = administered(ns);
+    let route = administered(ns).handled_by(Owner::OfTopic(domain, ns, local));
     let any = move |cx| Topic::resolve(cx, domain, ns, local);
     let single = move |cx| async move { any(cx).await?.unpartitioned().await };
     match *path {

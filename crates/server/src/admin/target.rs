@@ -7,7 +7,7 @@ use pelton_shard::broker::{FoundTopic, Request, SubscriptionStats, TopicId, Topi
 use pelton_shard::{Ports, ShardHandle, partition};
 use pelton_wire::Domain;
 
-use super::context::{Context, call, receive};
+use super::context::{Context, call};
 use super::response::{self, HttpError, Result};
 use crate::catalog::Operation;
 use crate::properties::Properties;
@@ -109,7 +109,11 @@ impl<'a> Topic<'a> {
 
     /// Returns 0 if the topic is not partitioned.
     pub(super) async fn partition_count(&self) -> Result<u32> {
-        Ok(receive(self.cx.catalog().partition_count(self.path.clone())).await??)
+        Ok(self
+            .cx
+            .catalog()
+            .partition_count(self.path.clone())
+            .await??)
     }
 
     /// Returns the partition count, or fails with 404 if the topic is not partitioned.
@@ -171,16 +175,13 @@ impl<'a> Topic<'a> {
     }
 
     pub(super) async fn properties(&self) -> Result<Properties> {
-        Ok(receive(self.cx.catalog().properties(self.path.clone())).await??)
+        Ok(self.cx.catalog().properties(self.path.clone()).await??)
     }
 
     /// Runs an operation that creates the topic, and responds with 204.
     pub(super) async fn create(&self, operation: Operation, properties: Properties) -> Result {
         let created = (self.cx.catalog()).create(self.path.clone(), operation, properties);
-        response::outcome(
-            receive(created).await??,
-            &format!("topic {:?}", self.path.name),
-        )
+        response::outcome(created.await??, &format!("topic {:?}", self.path.name))
     }
 
     /// Runs a catalog operation and responds with 204.
@@ -189,7 +190,11 @@ impl<'a> Topic<'a> {
             Operation::Subscribe { name, .. } => format!("subscription {name:?}"),
             _ => format!("topic {:?}", self.path.name),
         };
-        let outcome = receive(self.cx.catalog().operate(self.path.clone(), operation)).await??;
+        let outcome = self
+            .cx
+            .catalog()
+            .operate(self.path.clone(), operation)
+            .await??;
         response::outcome(outcome, &subject)
     }
 }

@@ -3,7 +3,7 @@
 //! Those of a topic are in its logical shard's volume, where the fence protects them. The others are
 //! shared by all nodes, and change by compare-and-set.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 
@@ -30,6 +30,8 @@ pub(super) struct Replicated {
     member: Member,
     /// The revisions of the shared records that the catalog holds in memory.
     revisions: RefCell<BTreeMap<String, u64>>,
+    /// The revision of the node's copy at the last load.
+    loaded: Cell<Option<u64>>,
 }
 
 impl Replicated {
@@ -37,6 +39,7 @@ impl Replicated {
         Replicated {
             member,
             revisions: RefCell::default(),
+            loaded: Cell::new(None),
         }
     }
 
@@ -44,17 +47,18 @@ impl Replicated {
     /// take over the last one.
     pub(super) fn invalidate(&self) {
         self.revisions.take();
+        self.loaded.take();
     }
 
-    /// Returns whether another server has changed a shared record since the last load.
+    /// Returns whether a shared record has changed since the last load.
     pub(super) fn is_stale(&self) -> bool {
-        let (records, revisions) = (self.member.cluster.records(), self.revisions.borrow());
-        records
-            .iter()
-            .any(|(key, (_, revision))| revisions.get(key) != Some(revision))
+        self.loaded.get() != Some(self.member.cluster.records_revision())
     }
 
     pub(super) fn load(&self) -> Vec<(String, Vec<u8>)> {
+        // The revision is read first, so that a change in between causes another load.
+        self.loaded
+            .set(Some(self.member.cluster.records_revision()));
         let shared = self.member.cluster.records();
         self.revisions
             .replace(shared.iter().map(|(key, it)| (key.clone(), it.1)).collect());

@@ -14,7 +14,7 @@ use pelton_wire::{Domain, KeyValue, Namespace, Schema, ServerError, TopicName, V
 use super::context::Context;
 use super::scanner;
 use super::session::Session;
-use super::tasks::{Pass, Tasks, recv};
+use super::tasks::{Pass, Tasks};
 use super::topic;
 use crate::advertised::Location;
 use crate::auth::Right;
@@ -115,7 +115,7 @@ impl Lookups {
         }
         let reply = cx.shared.catalog.schema(path, version);
         self.tasks.push(async move {
-            let found = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
+            let found = reply.await.unwrap_or_else(|error| Err(error.into()));
             (request_id, Event::Schema(found))
         });
     }
@@ -137,7 +137,7 @@ impl Lookups {
         };
         let reply = cx.shared.catalog.register_schema(path, schema);
         self.tasks.push(async move {
-            let version = recv(reply).await.unwrap_or_else(|error| Err(error.into()));
+            let version = reply.await.unwrap_or_else(|error| Err(error.into()));
             (request_id, Event::Registered(version))
         });
     }
@@ -243,26 +243,24 @@ fn is_unpartitioned(shared: &Shared, path: &TopicPath) -> bool {
 }
 
 async fn partition_count(shared: &Shared, path: TopicPath) -> Result<u32, Refusal> {
-    let count = recv(shared.catalog.partition_count(path.clone())).await??;
+    let count = shared.catalog.partition_count(path.clone()).await??;
     if count > 0
         || path.name.contains(SYSTEM_NAMESPACE)
         || topic::find(shared, &path).await?.is_some()
     {
         return Ok(count);
     }
-    recv(
-        shared
-            .catalog
-            .auto_partition(path, shared.default_partitions),
-    )
-    .await?
+    shared
+        .catalog
+        .auto_partition(path, shared.default_partitions)
+        .await?
 }
 
 /// Returns a topic's partition count, or `TopicNotFound`. This is how the Java client finds out
 /// whether retry and dead-letter topics with its former default names exist.
 async fn existing_partition_count(shared: &Shared, path: TopicPath) -> Result<u32, Refusal> {
     let parent = TopicPath::parse(&path.parent)?;
-    let count = recv(shared.catalog.partition_count(parent)).await??;
+    let count = shared.catalog.partition_count(parent).await??;
     match path.partition {
         None if count > 0 => Ok(count),
         Some(index) if index.cast_unsigned() < count => Ok(0),

@@ -15,7 +15,6 @@ use pelton_shard::{Clock, block_on, spawn_named};
 use pelton_wire::{Namespace, TopicName};
 use regex_lite::{Regex, RegexBuilder};
 
-use super::tasks::recv;
 use crate::error::Refusal;
 use crate::state::Shared;
 use crate::topic::namespace_of;
@@ -54,7 +53,7 @@ pub(super) async fn list(shared: &Shared, mut each: impl FnMut(String)) -> Resul
     }
     // Declared partitions are listed even if no client has used them.
     if shared.catalog.any_partitioned() {
-        let names = recv(shared.catalog.partition_names()).await??;
+        let names = shared.catalog.partition_names().await??;
         names.into_iter().for_each(each);
     }
     Ok(true)

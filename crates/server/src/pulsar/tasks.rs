@@ -3,12 +3,12 @@
 //! A task owns what it needs and does not borrow its connection. Its output is an event, which the
 //! part that started it applies.
 
-use std::future::{poll_fn, ready};
+use std::future::ready;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use pelton_shard::broker::{Reply, Request};
-use pelton_shard::{NoReply, Ports, ReplyFrom, ShardHandle};
+use pelton_shard::{Ports, ShardHandle};
 
 use crate::error::Refusal;
 
@@ -85,11 +85,6 @@ impl<T: 'static> Tasks<T> {
     }
 }
 
-/// Waits for a reply.
-pub(crate) fn recv<T>(reply: ReplyFrom<T>) -> impl Future<Output = Result<T, NoReply>> {
-    poll_fn(move |cx| reply.poll(cx.waker()))
-}
-
 /// Sends a request immediately, and returns a future of its reply.
 pub(crate) fn call(
     shard: &ShardHandle,
@@ -105,11 +100,13 @@ pub(crate) fn call_with(
     ports: Ports,
 ) -> impl Future<Output = Result<Reply, Refusal>> + use<> {
     let reply = shard.send_request(request, ports);
-    async move { Ok(recv(reply).await??) }
+    async move { Ok(reply.await??) }
 }
 
 #[cfg(test)]
 mod tests {
+    use pelton_shard::NoReply;
+
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     use pelton_shard::reply;
@@ -127,7 +124,7 @@ mod tests {
         let [never, late, early] = [(); 3].map(|()| reply());
         early.0.send(2);
         for receiver in [never.1, late.1, early.1] {
-            tasks.start(recv(receiver));
+            tasks.start(receiver);
         }
         late.0.send(1);
         assert_eq!(finished(&mut tasks), [Ok(1), Ok(2)]);

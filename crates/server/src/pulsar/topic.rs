@@ -7,7 +7,7 @@ use pelton_shard::broker::{Reply, Request, RequestError, TopicId};
 use pelton_shard::{Ports, ShardHandle};
 use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
-use super::tasks::{call, recv};
+use super::tasks::call;
 use crate::catalog::StoredSchema;
 use crate::error::Refusal;
 use crate::state::Shared;
@@ -51,7 +51,11 @@ impl Topic {
         let id = loop {
             let name = path.name.clone();
             let request = Request::OpenTopic { name, durability };
-            match recv(shared.owner(&path.name).send_request(request, Ports::None)).await? {
+            match shared
+                .owner(&path.name)
+                .send_request(request, Ports::None)
+                .await?
+            {
                 Ok(Reply::Topic(id)) => break id,
                 // An existing topic keeps the durability it was created with.
                 Err(RequestError::DurabilityMismatch { existing, .. }) => durability = existing,
@@ -60,7 +64,7 @@ impl Topic {
             }
         };
         if shared.catalog.any_policies() {
-            recv(shared.catalog.apply_policies(path.clone())).await??;
+            shared.catalog.apply_policies(path.clone()).await??;
         }
         let topic = Topic {
             name: path.name.as_str().into(),
@@ -136,7 +140,7 @@ async fn admit(
         true => shared.catalog.admit(path, exists, schema),
         false => shared.catalog.admit_read_only(path, exists, schema),
     };
-    recv(reply).await?
+    reply.await?
 }
 
 /// Returns a client's schema, unless its type stands for "no schema".

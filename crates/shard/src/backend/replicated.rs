@@ -16,7 +16,7 @@ use crate::backend::BackendDone;
 use crate::error::OpenError;
 use crate::port::{Done, Monitor, Replica, Table};
 
-/// What to count when an operation completes.
+/// Selects the metrics of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Commit,

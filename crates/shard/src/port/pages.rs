@@ -113,16 +113,13 @@ impl ShardHandle {
         if let Err(PushError::Full(control)) = self.control(control(to)) {
             let _stopped = self.keep_control(control);
         }
-        std::future::poll_fn(move |task| from.poll(task.waker()))
+        from
     }
 
     /// Sends a request that the broker never refuses.
     fn ask(&self, request: Request) -> impl Future<Output = Result<Reply, NoReply>> + use<> {
         let reply = self.send_request(request, Ports::None);
-        async move {
-            let result = std::future::poll_fn(|task| reply.poll(task.waker())).await?;
-            result.map_err(|_| NoReply)
-        }
+        async move { reply.await?.map_err(|_| NoReply) }
     }
 }
 

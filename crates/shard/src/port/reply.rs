@@ -1,5 +1,6 @@
 //! A oneshot channel that supports both blocking and polling.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
@@ -46,7 +47,7 @@ impl<T> Drop for ReplyTo<T> {
     }
 }
 
-/// The receiver of a reply.
+/// The receiver of a reply, and a future of it.
 #[derive(Debug)]
 pub struct ReplyFrom<T> {
     receiver: Receiver<T>,
@@ -99,6 +100,14 @@ impl<T> ReplyFrom<T> {
             Ok(Some(value)) => Poll::Ready(Ok(value)),
             Err(none) => Poll::Ready(Err(none)),
         }
+    }
+}
+
+impl<T> Future for ReplyFrom<T> {
+    type Output = Result<T, NoReply>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        ReplyFrom::poll(&self, context.waker())
     }
 }
 

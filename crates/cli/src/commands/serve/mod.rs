@@ -157,7 +157,7 @@ fn open_engine(serve: &Serve, shards: usize, limits: &Limits) -> Result<Runtime,
         pelton_shard::disable_huge_pages();
     }
     pelton_shard::open(options).map_err(|error| {
-        let mut line = describe_open_error(&error, &serve.data);
+        let mut line = describe_open_error(&error, &serve.data, "--shards");
         if let (OpenError::Cpus(_), Some(cpus)) = (&error, &serve.cpus)
             && cpus.0.len() < shards
         {
@@ -193,7 +193,7 @@ impl From<StartError> for CliError {
 }
 
 /// Describes an error with command-line remedies in place of the library's.
-fn describe_open_error(error: &OpenError, data: &Path) -> String {
+fn describe_open_error(error: &OpenError, data: &Path, shards_flag: &str) -> String {
     let data = data.display();
     match error {
         OpenError::Recover { dir, source } => {
@@ -217,7 +217,7 @@ fn describe_open_error(error: &OpenError, data: &Path) -> String {
             dir.display()
         ),
         OpenError::Options(text) if text.starts_with("memory_limit") => format!(
-            "{}; raise it, or lower --shards, --max-message-bytes or --memory-backlog-bytes",
+            "{}; raise it, or lower {shards_flag}, --max-message-bytes or --memory-backlog-bytes",
             text.replacen("memory_limit", "--memory-limit", 1)
         ),
         OpenError::Driver(error) => format!(
@@ -287,7 +287,7 @@ mod tests {
             source,
         };
         for error in [pack, OpenError::NoShard { dir: dir.into() }] {
-            let line = describe_open_error(&error, Path::new("d"));
+            let line = describe_open_error(&error, Path::new("d"), "--shards");
             assert!(
                 line.ends_with("`pelton log repair d`") && !line.contains("segment"),
                 "{line}"
@@ -304,7 +304,11 @@ mod tests {
         };
         for source in [missing, short] {
             let dir = "d/shard-0".into();
-            let line = describe_open_error(&OpenError::Recover { dir, source }, Path::new("d"));
+            let line = describe_open_error(
+                &OpenError::Recover { dir, source },
+                Path::new("d"),
+                "--shards",
+            );
             assert!(line.starts_with("recover d/shard-0: "), "{line}");
             assert!(line.ends_with("`pelton log repair d`"), "{line}");
             assert!(!line.contains("accept_loss"), "{line}");

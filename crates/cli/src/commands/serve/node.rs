@@ -39,7 +39,7 @@ pub(super) fn serve_until_signal(
     let check = move |shards| {
         checked(shards)
             .check_replicated()
-            .map_err(|it| describe_open_error(&it, &data).replace("--shards", "--cluster-shards"))
+            .map_err(|it| describe_open_error(&it, &data, "--cluster-shards"))
     };
     let (name, authenticates) = (options.node.clone(), bound.requires_auth());
     let mut node = Node::connect(

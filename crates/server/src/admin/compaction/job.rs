@@ -119,7 +119,7 @@ struct Walk<'a> {
     target: Target<'a>,
     horizon: Position,
     parser: Parser,
-    /// What remains of the last read, in reverse order.
+    /// The unprocessed runs of the last read, in reverse order.
     runs: Vec<Run>,
     /// The start of the next read, if there is one.
     next_read: Option<Option<Position>>,

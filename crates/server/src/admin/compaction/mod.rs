@@ -19,7 +19,7 @@ use pelton_shard::{Clock, log};
 use tokio::sync::Mutex;
 use tokio::{task, time};
 
-use super::context::{receive, unexpected};
+use super::context::unexpected;
 use super::response::{HttpError, Result};
 use crate::state::Shared;
 use job::Target;
@@ -112,7 +112,7 @@ impl Compactor {
     async fn due_topics(&self) -> Result<Vec<String>> {
         let mut due = Vec::new();
         if self.shared.catalog.any_policies() {
-            for (topic, threshold) in receive(self.shared.catalog.compaction_thresholds()).await?? {
+            for (topic, threshold) in self.shared.catalog.compaction_thresholds().await?? {
                 // A topic that was deleted meanwhile must not hold up the others.
                 if self.new_bytes(&topic).await.is_ok_and(|it| it > threshold) {
                     due.push(topic);

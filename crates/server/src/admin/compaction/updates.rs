@@ -24,7 +24,7 @@ pub(super) struct Update {
     pub(super) is_tombstone: bool,
 }
 
-/// What an entry means to compaction.
+/// The key updates in one entry.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
     pub(super) updates: Vec<Update>,

@@ -6,7 +6,7 @@ use pelton_shard::BackupError;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 
 #[derive(Deserialize)]
@@ -32,8 +32,8 @@ pub(in crate::admin) async fn create(cx: &Context) -> Result {
             "{path:?} is not an absolute path"
         )));
     }
-    let store = receive(cx.catalog().database()).await??;
-    let report = receive(cx.shared().backups.start(path, store)).await??;
+    let store = cx.catalog().database().await??;
+    let report = cx.shared().backups.start(path, store).await??;
     Ok(response::json(json!({
         "path": report.path.to_string_lossy(),
         "files": report.files,

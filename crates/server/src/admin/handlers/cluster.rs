@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 
 use super::ownership;
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 
@@ -82,7 +82,7 @@ pub(in crate::admin) async fn setting_names(_: &Context) -> Result {
 
 /// Pulsar reports every value as a string.
 pub(in crate::admin) async fn settings(cx: &Context) -> Result {
-    let limit = receive(cx.catalog().unacked_limit()).await??;
+    let limit = cx.catalog().unacked_limit().await??;
     let entry = limit.map(|limit| (UNACKED_LIMIT, limit.to_string()));
     Ok(response::json(BTreeMap::from_iter(entry)))
 }
@@ -95,6 +95,6 @@ pub(in crate::admin) async fn configure(cx: &Context, name: &str, value: Option<
         )));
     }
     let limit = value.map(number).transpose()?;
-    receive(cx.catalog().set_unacked_limit(limit)).await??;
+    cx.catalog().set_unacked_limit(limit).await??;
     Ok(response::no_content())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_shard::broker::{Request, RequestError, Resource};
 
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::catalog::Operation;
@@ -60,7 +60,7 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
         }
         Err(error) if error.is_unavailable() => {
             for closed in closing {
-                receive(closed).await?;
+                closed.await?;
             }
             target.operate(Operation::Resume).await
         }

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::cluster;
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
 use crate::auth::Right;
 use crate::catalog::{PolicyField, QUOTA_POLICY, Quotas, STRATEGY_POLICY, Settings};
@@ -54,7 +54,7 @@ pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
     });
     for (key, name) in KEYS {
         let stored = cx.catalog().policy(namespace.to_owned(), field(name));
-        document[key] = match receive(stored).await?? {
+        document[key] = match stored.await?? {
             None => continue,
             value if name == QUOTA_POLICY => json!(Quotas::stored(value)?.for_display()),
             Some(value) if is_by_cluster(key) => json!({ cluster: value }),

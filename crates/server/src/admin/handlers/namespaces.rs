@@ -6,7 +6,7 @@ use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SkipTo};
 use pelton_wire::{Domain, TopicName};
 
 use super::{delete, namespace_policies, subscriptions, topics};
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Response, Result};
 use crate::admin::target::{Namespace, Subscription, Topic};
 use crate::call::{Call, NamespaceChange};
@@ -25,7 +25,10 @@ pub(in crate::admin) async fn create(cx: &Context, ns: Namespace<'_>) -> Result 
     let name = ns.validated()?;
     let settings = namespace_policies::parse(cx, &name)?;
     let elsewhere = cx.topics_elsewhere().await?;
-    let outcome = receive(cx.catalog().create_namespace(name, settings, elsewhere)).await??;
+    let outcome = cx
+        .catalog()
+        .create_namespace(name, settings, elsewhere)
+        .await??;
     response::outcome(outcome, &format!("namespace \"{ns}\""))
 }
 
@@ -67,13 +70,14 @@ async fn delete_empty(cx: &Context, name: &str) -> Result {
     if cx.front().is_some()
         && check_deletable(name).is_ok()
         && !elsewhere.iter().any(|it| namespace_of(it) == name)
-        && receive(cx.catalog().stored_namespaces())
-            .await??
-            .contains(name)
+        && cx.catalog().stored_namespaces().await??.contains(name)
     {
         change_topics(cx, name, NamespaceChange::PurgeRecords).await?;
     }
-    let outcome = receive(cx.catalog().delete_namespace(name.to_owned(), elsewhere)).await??;
+    let outcome = cx
+        .catalog()
+        .delete_namespace(name.to_owned(), elsewhere)
+        .await??;
     response::outcome(outcome, &format!("namespace {name:?}"))
 }
 
@@ -139,7 +143,7 @@ pub(in crate::admin) async fn change_topics(
         }
     }
     if let NamespaceChange::PurgeRecords = change {
-        return Ok(receive(cx.catalog().purge_namespace(namespace.to_owned())).await??);
+        return Ok(cx.catalog().purge_namespace(namespace.to_owned()).await??);
     }
     for path in inside(cx.topic_names().await?)? {
         let topic = Topic { cx, path };
@@ -201,7 +205,7 @@ pub(in crate::admin) async fn partitioned_topics(
 
 /// Returns the namespaces that the caller may see, and `public/default`.
 pub(super) async fn visible(cx: &Context) -> Result<BTreeSet<String>> {
-    let mut names = receive(cx.catalog().stored_namespaces()).await??;
+    let mut names = cx.catalog().stored_namespaces().await??;
     names.retain(|name| is_visible(cx, name));
     names.insert(pelton_wire::Namespace::DEFAULT.to_string());
     let topics = cx.topic_names().await?;

@@ -5,6 +5,7 @@ use pelton_shard::cluster::{ShardStatus, Status};
 
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
+use crate::member::Member;
 use crate::topic::TopicPath;
 
 /// A write that waits this long for a quorum explains why a subscription gets nothing.
@@ -12,33 +13,45 @@ const LAG_MS_MIN: u64 = 500;
 
 /// Responds with the whole cluster, or with the logical shard of `topic`.
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
-    let status =
-        status(cx).ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
+    let member = cx.shared().member.as_ref();
+    let member = member.ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
     Ok(match cx.request().query("topic")? {
-        Some(topic) => response::json(
-            explain(cx, Some(&TopicPath::parse(&topic)?)).and_then(|mut it| it.pop()),
-        ),
-        None => response::json(status),
+        Some(topic) => response::json(status_of(cx, member, &TopicPath::parse(&topic)?)),
+        None => response::json(status(cx)),
     })
 }
 
 pub(super) fn status(cx: &Context) -> Option<Status> {
     let mut status = cx.shared().member.as_ref()?.cluster.status();
-    // Errors are free text that can name paths and hosts.
-    if cx.is_restricted() {
-        status.nodes.iter_mut().for_each(|it| it.error = None);
-        status.shards.iter_mut().for_each(|it| it.error = None);
-    }
+    status
+        .nodes
+        .iter_mut()
+        .for_each(|it| redact(cx, &mut it.error));
+    status
+        .shards
+        .iter_mut()
+        .for_each(|it| redact(cx, &mut it.error));
     Some(status)
+}
+
+fn status_of(cx: &Context, member: &Member, topic: &TopicPath) -> ShardStatus {
+    let mut status = member.cluster.shard_status(member.shard_of(&topic.name));
+    redact(cx, &mut status.error);
+    status
+}
+
+/// Errors are free text that can name paths and hosts.
+fn redact(cx: &Context, error: &mut Option<String>) {
+    error.take_if(|_| cx.is_restricted());
 }
 
 /// Returns the logical shard of `topic`, or without one those that are not served or that lag.
 pub(super) fn explain(cx: &Context, topic: Option<&TopicPath>) -> Option<Vec<ShardStatus>> {
-    let (member, mut shards) = (cx.shared().member.as_ref()?, status(cx)?.shards);
-    shards.retain(|it| match topic {
-        Some(topic) => it.shard == member.shard_of(&topic.name),
-        None => !it.is_serving || it.replication_lag_ms >= LAG_MS_MIN,
-    });
+    if let Some(topic) = topic {
+        return Some(vec![status_of(cx, cx.shared().member.as_ref()?, topic)]);
+    }
+    let mut shards = status(cx)?.shards;
+    shards.retain(|it| !it.is_serving || it.replication_lag_ms >= LAG_MS_MIN);
     Some(shards)
 }
 

@@ -4,7 +4,6 @@ use pelton_shard::broker::Request;
 use serde_json::{Map, Value, json};
 
 use super::{messages, properties, topics};
-use crate::admin::context::receive;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
 use crate::catalog::Operation;
@@ -83,7 +82,7 @@ pub(super) async fn auto_create(Topic { cx, path }: &Topic<'_>) -> Result<u32> {
     if path.namespace() == "pulsar/system" {
         return Ok(0);
     }
-    Ok(receive(cx.catalog().auto_partition(path.clone(), count)).await??)
+    Ok(cx.catalog().auto_partition(path.clone(), count).await??)
 }
 
 /// Clients send `3`, `"3"` or `{"partitions": 3, "properties": null}`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Namespace, Topic};
 use crate::auth::Right;
@@ -67,7 +67,7 @@ async fn existing(topic: Topic<'_>) -> Result<Topic<'_>> {
 }
 
 async fn set(cx: &Context, scope: String, role: &str, rights: BTreeSet<Right>) -> Result {
-    receive(cx.catalog().grant(scope, role.into(), rights)).await??;
+    cx.catalog().grant(scope, role.into(), rights).await??;
     Ok(response::no_content())
 }
 

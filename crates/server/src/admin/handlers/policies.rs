@@ -4,7 +4,7 @@ use pelton_shard::broker::{FoundTopic, Policy};
 use pelton_shard::partition;
 use serde_json::{Map, Value, json};
 
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::path::Dialect;
 use crate::admin::request::Request;
 use crate::admin::response::{self, HttpError, Result};
@@ -105,7 +105,7 @@ impl<'a> Scope<'a> {
     }
 
     async fn stored(&self, scope: &str, field: &'static PolicyField) -> Result<Option<Value>> {
-        Ok(receive(self.cx.catalog().policy(scope.to_owned(), field)).await??)
+        Ok(self.cx.catalog().policy(scope.to_owned(), field).await??)
     }
 }
 
@@ -135,12 +135,20 @@ pub(in crate::admin) async fn set(
     name: &str,
 ) -> Result {
     let value = Some(parse_value(scope.cx.request(), name)?);
-    receive(scope.cx.catalog().set_policy(scope.name, field, value)).await??;
+    scope
+        .cx
+        .catalog()
+        .set_policy(scope.name, field, value)
+        .await??;
     Ok(response::no_content())
 }
 
 pub(in crate::admin) async fn unset(scope: Scope<'_>, field: &'static PolicyField) -> Result {
-    receive(scope.cx.catalog().set_policy(scope.name, field, None)).await??;
+    scope
+        .cx
+        .catalog()
+        .set_policy(scope.name, field, None)
+        .await??;
     Ok(response::no_content())
 }
 
@@ -168,13 +176,19 @@ pub(in crate::admin) async fn set_quota(scope: Scope<'_>, name: &str) -> Result 
         QUOTA_MAP => Quotas::parse_map(value)?,
         _ => Quotas::parse(value, only)?,
     };
-    receive(scope.cx.catalog().set_quotas(scope.name, only, quotas)).await??;
+    scope
+        .cx
+        .catalog()
+        .set_quotas(scope.name, only, quotas)
+        .await??;
     Ok(response::no_content())
 }
 
 pub(in crate::admin) async fn unset_quota(Scope { cx, name, .. }: Scope<'_>) -> Result {
     let only = quota_type(cx.request())?;
-    receive(cx.catalog().set_quotas(name, only, Quotas::default())).await??;
+    cx.catalog()
+        .set_quotas(name, only, Quotas::default())
+        .await??;
     Ok(response::no_content())
 }
 

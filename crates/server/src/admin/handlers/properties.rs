@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 
-use crate::admin::context::receive;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
 use crate::properties::Properties;
@@ -40,7 +39,7 @@ async fn change(
     Topic { cx, path }: Topic<'_>,
     change: impl FnOnce(&mut Properties) + Send + 'static,
 ) -> Result {
-    receive(cx.catalog().change_properties(path, change)).await??;
+    cx.catalog().change_properties(path, change).await??;
     Ok(response::no_content())
 }
 

@@ -6,7 +6,6 @@ use pelton_wire::SchemaType;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::admin::context::receive;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
@@ -24,13 +23,13 @@ struct Upload {
 
 pub(in crate::admin) async fn get(Topic { cx, path }: Topic<'_>, version: Option<&str>) -> Result {
     let version = version.map(number).transpose()?;
-    let found = receive(cx.catalog().schema(path, version)).await??;
+    let found = cx.catalog().schema(path, version).await??;
     let found = found.ok_or_else(no_schema)?;
     Ok(response::json(describe(found.version, &found.schema)))
 }
 
 pub(in crate::admin) async fn list(Topic { cx, path }: Topic<'_>) -> Result {
-    let versions = receive(cx.catalog().schemas(path)).await??;
+    let versions = cx.catalog().schemas(path).await??;
     let all = Vec::from_iter(versions.iter().rev().map(|(n, it)| describe(*n, it)));
     Ok(response::json(json!({ "getSchemaResponses": all })))
 }
@@ -38,7 +37,7 @@ pub(in crate::admin) async fn list(Topic { cx, path }: Topic<'_>) -> Result {
 /// Responds with the version of the schema in the body. As in Pulsar, that is -1 if it has none.
 pub(in crate::admin) async fn version(Topic { cx, path }: Topic<'_>) -> Result {
     let schema = parse(cx.request().body(), &path)?;
-    let (_, result) = receive(cx.catalog().try_schema(path, schema)).await??;
+    let (_, result) = cx.catalog().try_schema(path, schema).await??;
     let version = result.ok().flatten().map_or(-1, u64::cast_signed);
     Ok(response::json(json!({ "version": version })))
 }
@@ -46,7 +45,7 @@ pub(in crate::admin) async fn version(Topic { cx, path }: Topic<'_>) -> Result {
 /// Tells whether the schema in the body would be accepted.
 pub(in crate::admin) async fn compatibility(Topic { cx, path }: Topic<'_>) -> Result {
     let schema = parse(cx.request().body(), &path)?;
-    let (strategy, result) = receive(cx.catalog().try_schema(path, schema)).await??;
+    let (strategy, result) = cx.catalog().try_schema(path, schema).await??;
     Ok(response::json(json!({
         "compatibility": result.is_ok(),
         "schemaCompatibilityStrategy": strategy,
@@ -55,14 +54,14 @@ pub(in crate::admin) async fn compatibility(Topic { cx, path }: Topic<'_>) -> Re
 
 pub(in crate::admin) async fn upload(Topic { cx, path }: Topic<'_>) -> Result {
     let schema = parse(cx.request().body(), &path)?;
-    let version = receive(cx.catalog().register_schema(path, schema)).await??;
+    let version = cx.catalog().register_schema(path, schema).await??;
     // Pulsar nests the version in this response only.
     Ok(response::json(json!({ "version": { "version": version } })))
 }
 
 pub(in crate::admin) async fn delete(Topic { cx, path }: Topic<'_>) -> Result {
     let purge = cx.request().flag("force", false)?;
-    let version = receive(cx.catalog().delete_schema(path, purge)).await??;
+    let version = cx.catalog().delete_schema(path, purge).await??;
     let version = version.ok_or_else(no_schema)?;
     Ok(response::json(json!({ "version": version })))
 }

@@ -6,7 +6,7 @@ use pelton_shard::broker::{
 };
 
 use super::{partitions, position};
-use crate::admin::context::{Context, call, receive, unexpected};
+use crate::admin::context::{Context, call, unexpected};
 use crate::admin::path::Dialect;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
@@ -55,8 +55,8 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
 async fn auto_create(topic: &Topic<'_>) -> Result<()> {
     let (catalog, path) = (topic.cx.catalog(), &topic.path);
     if partitions::auto_create(topic).await? == 0 {
-        receive(catalog.admit(path.clone(), true, None)).await??;
-        receive(catalog.operate(path.clone(), Operation::Create)).await??;
+        catalog.admit(path.clone(), true, None).await??;
+        catalog.operate(path.clone(), Operation::Create).await??;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::cluster;
 use super::namespaces;
-use crate::admin::context::{Context, receive};
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Namespace;
 use crate::catalog::{Tenant, TenantChange};
@@ -82,11 +82,10 @@ async fn change(cx: &Context, tenant: &str, change: TenantChange) -> Result {
         )));
     }
     let elsewhere = cx.topics_elsewhere().await?;
-    let outcome = receive(
-        cx.catalog()
-            .change_tenant(tenant.to_owned(), change, elsewhere),
-    )
-    .await??;
+    let outcome = cx
+        .catalog()
+        .change_tenant(tenant.to_owned(), change, elsewhere)
+        .await??;
     response::outcome(outcome, &format!("tenant {tenant:?}"))
 }
 

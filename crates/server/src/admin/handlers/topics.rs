@@ -5,7 +5,7 @@ use pelton_shard::{Control, MoveTopic, reply};
 use serde_json::{Value, json};
 
 use super::{messages, properties};
-use crate::admin::context::{push, receive};
+use crate::admin::context::push;
 use crate::admin::path::Dialect;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
@@ -71,7 +71,7 @@ pub(in crate::admin) async fn unload(Topic { cx, path }: Topic<'_>) -> Result {
             reply,
         };
         push(owner, Control::Move(request)).await?;
-        receive(moved).await??;
+        moved.await??;
     }
     Ok(response::no_content())
 }

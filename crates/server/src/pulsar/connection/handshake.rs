@@ -9,7 +9,7 @@ use crate::auth::{AuthError, AuthResult, Credentials};
 use crate::pulsar::close::CloseReason;
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Client, Session};
-use crate::pulsar::tasks::{Pass, Tasks, recv};
+use crate::pulsar::tasks::{Pass, Tasks};
 use crate::pulsar::transport::Socket;
 
 const SERVER_VERSION: &str = concat!("Pelton ", env!("CARGO_PKG_VERSION"));
@@ -177,7 +177,7 @@ impl Handshake {
         let credentials = Credentials::from_method(method, data, socket.certified_name())?;
         if let Some(reply) = cx.shared.security.authenticate(credentials) {
             self.checks
-                .push(async { recv(reply).await.unwrap_or(Err(AuthError::ShuttingDown)) });
+                .push(async { reply.await.unwrap_or(Err(AuthError::ShuttingDown)) });
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use pelton_wire::commands::{
 
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
-use super::tasks::{Pass, Tasks, call, call_with, recv};
+use super::tasks::{Pass, Tasks, call, call_with};
 use super::topic::{OpenOptions, Topic, declared_schema};
 use crate::auth::Right;
 use crate::error::Refusal;
@@ -451,7 +451,7 @@ impl Consumers {
         {
             let reply = cx.shared.registry.request(other, OwnerRequest::Close);
             return self.tasks.push(async {
-                let is_closed = recv(reply).await == Ok(true);
+                let is_closed = reply.await == Ok(true);
                 Event::Evicted { state, is_closed }
             });
         }

@@ -158,7 +158,14 @@ mod tests {
         for _ in 0..5 {
             let socket = Socket::new(TcpStream::connect(address).unwrap(), None).unwrap();
             let id = table.next_id(0);
-            table.insert(Connection::new(id, socket, address, Waker::noop(), 0));
+            table.insert(Connection::new(
+                id,
+                socket,
+                address,
+                Waker::noop(),
+                false,
+                0,
+            ));
         }
         table.remove(ConnectionKey(1));
         table.prioritize(|connection| connection.id().key.0 >= 3);

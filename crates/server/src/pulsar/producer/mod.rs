@@ -19,7 +19,7 @@ use pelton_wire::commands::{self, CloseProducer, Command, Send};
 use super::close::CloseReason;
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
-use super::tasks::{Pass, Tasks, call, call_with, recv};
+use super::tasks::{Pass, Tasks, call, call_with};
 use super::topic::{OpenOptions, Topic, declared_schema};
 use super::transport::Outbox;
 use crate::auth::Right;
@@ -409,7 +409,7 @@ impl Producers {
         self.tasks.push(async move {
             if let Ok(Reply::Consumer(consumer)) = reply.await {
                 let close = Request::CloseConsumer { consumer };
-                let _ = shared.owner(topic.name()).send_request(close, Ports::None);
+                drop(shared.owner(topic.name()).send_request(close, Ports::None));
             }
             Event::SubscriptionCreated
         });
@@ -572,7 +572,7 @@ async fn admit(
     let (topic, schema_version) = Topic::open(shared, &path, options).await?;
     let (permit, verdict) = shared.catalog.admit_producer(path);
     if let Some(verdict) = verdict {
-        recv(verdict).await??;
+        verdict.await??;
     }
     Ok(Admitted {
         topic,
@@ -587,5 +587,5 @@ fn cancel_queued((topic, name): &(Topic, String)) {
         topic: topic.id(),
         name: name.clone(),
     };
-    let _ = topic.shard().send_request(request, Ports::None);
+    drop(topic.shard().send_request(request, Ports::None));
 }

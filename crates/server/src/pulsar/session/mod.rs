@@ -21,7 +21,7 @@ use pelton_wire::NO_ID;
 use pelton_wire::commands::{CloseConsumer, CloseProducer, Command, Error, Success};
 
 use super::context::Context;
-use super::tasks::{call, recv};
+use super::tasks::call;
 use super::topic::Topic;
 use super::transport::Outbox;
 use crate::advertised::Location;
@@ -214,7 +214,7 @@ impl Session {
         Some(async move {
             Probed {
                 command,
-                is_released: recv(reply).await == Ok(true),
+                is_released: reply.await == Ok(true),
             }
         })
     }

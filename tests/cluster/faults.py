@@ -94,7 +94,9 @@ def survive_deposed(cluster, fault, disable=None):
     trial, victim = depose(cluster, fault, disable)
     report("from its return to a new receipt of the old client", trial.wait_receipts(time.monotonic(), victim.topics))
     if not disable:
+        since = time.monotonic()
         wait_share(cluster, victim.node)
+        report(f"from then until {victim.node.name} has its share", time.monotonic() - since)
     trial.finish()
 
 

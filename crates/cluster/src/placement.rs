@@ -1,6 +1,6 @@
 //! The coordinator's decisions: an owner for each shard that has none, and moves that level the load.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_shard::balance::{
     self, Outcome, PairFillParams, Policy, Report, ShardId, State, Strategy, UnitId, UnitLoad,
@@ -76,6 +76,8 @@ fn weight(view: &View, shard: u32) -> f64 {
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
     nodes: Vec<NodeId>,
+    /// Those that had shards in the last round.
+    owners: BTreeSet<NodeId>,
     /// Whether a node has joined and not yet got its share.
     has_newcomer: bool,
     state: State,
@@ -86,11 +88,15 @@ impl Balancer {
     /// Plans one round, unless a shard is changing hands.
     pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
         let nodes = Vec::from_iter(view.candidates().filter(|id| !view.is_failing(id)).cloned());
-        if nodes.iter().any(|id| !self.nodes.contains(id)) {
+        let owners = BTreeSet::from_iter((0..shards).filter_map(|it| view.lease(it).0.owner));
+        // A coordinator that was paused or cut off has missed its own absence, but has lost its shards.
+        let is_new =
+            |id| !self.nodes.contains(id) || (self.owners.contains(id) && !owners.contains(id));
+        if nodes.iter().any(is_new) {
             // This ends the grace periods, so that the new node can take any shard.
             (self.has_newcomer, self.state) = (true, State::default());
         }
-        self.nodes = nodes;
+        (self.nodes, self.owners) = (nodes, owners);
         let Some(mut reports) = self.reports(view, shards) else {
             return Vec::new();
         };
@@ -229,6 +235,32 @@ mod tests {
                 assert_eq!(rounds, 1, "{id} at {load}, seed {seed}");
             }
         }
+    }
+
+    #[test]
+    fn a_coordinator_that_was_replaced_takes_its_share_in_one_round() {
+        let (mut view, mut balancer) = (View::new("a".into(), Instant::now()), Balancer::default());
+        view.beat("a", 0, BTreeMap::new());
+        let changes = assign(&view, SHARDS);
+        carry_out(&mut view, changes);
+        ["b", "c"]
+            .iter()
+            .for_each(|id| view.beat(id, 0, BTreeMap::new()));
+        let changes = balancer.plan(&view, SHARDS);
+        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
+        let mut heirs = ["b", "c"].into_iter().cycle();
+        for shard in Vec::from_iter(view.owned()) {
+            let owner = heirs.next().map(String::from);
+            view.set_lease(
+                shard,
+                Lease {
+                    owner,
+                    ..view.lease(shard).0
+                },
+            );
+        }
+        let changes = balancer.plan(&view, SHARDS);
+        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
     }
 
     #[test]

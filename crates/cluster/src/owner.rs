@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pelton_shard::cluster::Host;
-use pelton_shard::{ReplyFrom, log};
+use pelton_shard::{ReplyFrom, ShardLoad, log};
 use tokio::task::spawn_blocking;
 use tokio::time::{self, Instant};
 
@@ -190,23 +190,21 @@ impl Tenure {
 
     /// Returns if the engine stops, or answers nothing although it is not paused.
     async fn sample_load(&self) {
-        let (mut request, mut silent_rounds) = (None, 0);
-        while self.host.is_running(self.shard) && silent_rounds < HUNG_AFTER_ROUNDS {
-            request = request.or_else(|| self.host.load(self.shard));
-            time::sleep(ROUND).await;
-            match request.as_ref().map(ReplyFrom::try_take) {
-                Some(Ok(None)) if self.session.view.borrow().has_lease() => silent_rounds += 1,
-                Some(Ok(None)) => silent_rounds = 0,
-                Some(Ok(Some(load))) => {
-                    (request, silent_rounds) = (None, 0);
-                    self.session.running.send_modify(|all| {
-                        all.entry(self.shard)
-                            .and_modify(|it| it.1 = load.sample.report().score);
-                    });
-                }
-                Some(Err(_)) | None => request = None,
-            }
-        }
+        let (host, shard, session) = (&self.host, self.shard, &self.session);
+        let report = |load: ShardLoad| {
+            session.running.send_modify(|all| {
+                all.entry(shard)
+                    .and_modify(|it| it.1 = load.sample.report().score);
+            });
+        };
+        let has_lease = || session.view.borrow().has_lease();
+        sample(
+            || host.is_running(shard),
+            has_lease,
+            || host.load(shard),
+            report,
+        )
+        .await;
     }
 
     fn holds(&self, lease: &Lease) -> bool {
@@ -217,5 +215,56 @@ impl Tenure {
     async fn edit_lease(&self, edit: impl Fn(&mut Lease)) {
         let edit = |lease: &mut Lease| self.holds(lease).then(|| edit(lease)).is_some();
         self.session.edit_lease(self.shard, edit).await;
+    }
+}
+
+/// Asks an engine once a round and reports each answer, until it stops or hangs. An engine without a
+/// lease is paused, so its silence does not count.
+async fn sample<T>(
+    is_running: impl Fn() -> bool,
+    has_lease: impl Fn() -> bool,
+    ask: impl Fn() -> Option<ReplyFrom<T>>,
+    report: impl Fn(T),
+) {
+    let (mut request, mut silent_rounds) = (None, 0);
+    while is_running() && silent_rounds < HUNG_AFTER_ROUNDS {
+        request = request.or_else(&ask);
+        time::sleep(ROUND).await;
+        match request.as_ref().map(ReplyFrom::try_take) {
+            Some(Ok(None)) if has_lease() => silent_rounds += 1,
+            Some(Ok(None)) => silent_rounds = 0,
+            Some(Ok(Some(answer))) => {
+                (request, silent_rounds) = (None, 0);
+                report(answer);
+            }
+            Some(Err(_)) | None => request = None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_engine_counts_as_hung_after_30_s_of_silence_with_a_lease() {
+        let (began, reports, unanswered) = (Instant::now(), Cell::new(0), RefCell::new(Vec::new()));
+        let seconds = || began.elapsed().as_secs();
+        let ask = || {
+            let (to, from) = pelton_shard::reply();
+            match seconds() < 100 {
+                true => to.send(()),
+                false => unanswered.borrow_mut().push(to),
+            }
+            Some(from)
+        };
+        let has_lease = || !(120..=200).contains(&seconds());
+        sample(|| true, has_lease, ask, |()| reports.set(reports.get() + 1)).await;
+        assert_eq!(
+            (seconds(), reports.get(), unanswered.borrow().len()),
+            (230, 50, 1)
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! Every append names the sequence that it must follow, and only one is in flight. With several, those
 //! of a deposed owner could be accepted, because their numbers can match those of its successor's.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes};
@@ -13,8 +14,16 @@ use tokio::time;
 use crate::error::{Error, Result};
 use crate::nats::RETRY_DELAY;
 
-/// The format of messages. A release refuses a log with a newer one.
-pub(crate) const FORMAT: u8 = 1;
+/// The newest format of messages. A release refuses a log with a newer one.
+pub(crate) const FORMAT: u8 = LZ4;
+
+/// The pieces add up to the batch.
+const PLAIN: u8 = 1;
+/// The pieces add up to the batch's length, as a little-endian `u32`, and an LZ4 block.
+const LZ4: u8 = 2;
+
+/// A smaller batch costs NATS no less time when it is compressed.
+const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 
 /// Messages that a replay requests ahead.
 const READS_IN_FLIGHT: usize = 32;
@@ -49,9 +58,9 @@ struct Header {
 impl Header {
     const BYTES_MAX: usize = 16;
 
-    fn encode(epoch: u64, [is_first, is_last]: [bool; 2], piece: &[u8]) -> Bytes {
+    fn encode(format: u8, epoch: u64, [is_first, is_last]: [bool; 2], piece: &[u8]) -> Bytes {
         let header = Header {
-            format: FORMAT,
+            format,
             epoch,
             is_first,
             is_last,
@@ -64,7 +73,7 @@ impl Header {
 
     fn decode(message: &[u8], sequence: u64) -> Result<(Header, &[u8])> {
         match (message.first(), postcard::take_from_bytes(message)) {
-            (Some(&FORMAT), Ok(decoded)) => Ok(decoded),
+            (Some(&(PLAIN | LZ4)), Ok(decoded)) => Ok(decoded),
             (Some(&format), _) if format > FORMAT => Err(Error::Options(format!(
                 "the replicated log has format {format} and this release reads up to {FORMAT}; upgrade this node"
             ))),
@@ -85,7 +94,7 @@ impl<S: Stream> Journal<S> {
     /// Appends an empty batch, after which no earlier owner can append. Refuses a stream that ends before
     /// `reached`, and leaves it unchanged.
     pub(super) async fn fence(stream: S, epoch: u64, reached: u64) -> Result<Journal<S>> {
-        let fence = Header::encode(epoch, [true, true], &[]);
+        let fence = Header::encode(PLAIN, epoch, [true, true], &[]);
         let mut attempts = 0;
         loop {
             let bounds = stream.bounds().await?;
@@ -172,7 +181,11 @@ impl<S: Stream> Journal<S> {
             if let Some(start) = start.take_if(|_| header.is_last)
                 && !batch.is_empty()
             {
-                each(start, &batch)?;
+                let corrupt = || Error::Damaged(format!("batch {start} cannot be decompressed"));
+                each(
+                    start,
+                    &decompress(header.format, &batch).ok_or_else(corrupt)?,
+                )?;
             }
         }
         // Only a later owner trims past this one's fence.
@@ -185,10 +198,12 @@ impl<S: Stream> Journal<S> {
     /// Returns once a quorum has synced all of `batch`, however long NATS is away. After an error, or
     /// if the future is dropped, the journal must not be used again.
     pub(super) async fn append(&mut self, batch: &[u8]) -> Result<()> {
+        let (format, batch) = compress(batch);
         let pieces = batch.chunks(self.stream.message_bytes_max() - Header::BYTES_MAX);
         let count = pieces.len();
         for (index, piece) in pieces.enumerate() {
-            let message = Header::encode(self.epoch, [index == 0, index + 1 == count], piece);
+            let message =
+                Header::encode(format, self.epoch, [index == 0, index + 1 == count], piece);
             while let Err(error) = self.stream.append(self.next, message.clone()).await {
                 if self.has_arrived(&message).await? {
                     break;
@@ -217,5 +232,23 @@ impl<S: Stream> Journal<S> {
             },
             Err(_) => Ok(false),
         }
+    }
+}
+
+/// Returns the smaller form of a batch, and its format. NATS copies every byte several times on each of
+/// three servers, which costs far more than this.
+fn compress(batch: &[u8]) -> (u8, Cow<'_, [u8]>) {
+    (batch.len() >= COMPRESSED_BYTES_MIN)
+        .then(|| lz4_flex::compress_prepend_size(batch))
+        .filter(|it| it.len() < batch.len())
+        .map_or((PLAIN, batch.into()), |it| (LZ4, it.into()))
+}
+
+fn decompress(format: u8, stored: &[u8]) -> Option<Cow<'_, [u8]>> {
+    match format {
+        LZ4 => lz4_flex::decompress_size_prepended(stored)
+            .ok()
+            .map(Cow::Owned),
+        _ => Some(stored.into()),
     }
 }

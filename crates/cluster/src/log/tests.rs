@@ -9,7 +9,7 @@ use futures_util::future::join;
 use tokio::time;
 
 use super::simulated::SimulatedStream;
-use super::{Log, Part, Record};
+use super::{Log, Part, Record, Stream as _};
 use crate::error::{Error, Result};
 
 const SEEDS: u64 = 2_000;
@@ -93,7 +93,7 @@ impl Owner {
     }
 }
 
-/// What a run has exercised.
+/// Counts the cases that the seeds have reached.
 #[derive(Debug, Default)]
 struct Coverage {
     acknowledged: usize,
@@ -114,6 +114,8 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
         RefCell::new(Vec::new()),
         RefCell::new(Vec::new()),
     );
+    // Large batches are compressed.
+    let scale = if seed.is_multiple_of(25) { 200 } else { 1 };
     let node = async |index: u64| {
         let mut rng = fastrand::Rng::with_seed(2 * seed + index);
         for _ in 0..4 {
@@ -127,7 +129,7 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
                 for _ in 0..10 {
                     seen.borrow_mut().push(owner.entries.clone());
                     owner.log.trim().await?;
-                    owner.append(rng.usize(1..80)).await?;
+                    owner.append(rng.usize(1..80) * scale).await?;
                 }
                 seen.borrow_mut().push(owner.entries);
                 Ok::<_, Error>(())
@@ -255,13 +257,7 @@ fn format_1_is_read_and_written() {
         let mut log = Log::open(stream.clone(), 300, 0, |_| Ok(())).await.unwrap();
         log.append(&records).await.unwrap();
         log.trim().await.unwrap();
-        let hex = |message: &Bytes| {
-            String::from_iter(message.iter().map(|it| format!("{it:02x}"))) + "\n"
-        };
-        assert_eq!(
-            stream.with(|it| String::from_iter(it.messages.values().map(hex))),
-            FORMAT_1
-        );
+        assert_eq!(to_hex(&stream), FORMAT_1);
         let mut replayed = Vec::new();
         let each = |record: &Record| {
             replayed.push(record.clone());
@@ -271,4 +267,46 @@ fn format_1_is_read_and_written() {
         assert_eq!(replayed[..records.len()], records);
         assert_eq!(*next.manifest().borrow(), *log.manifest().borrow());
     });
+}
+
+/// A fence, and a compressed batch in two pieces.
+const FORMAT_2: &str = include_str!("../../tests/format-2.hex");
+
+#[test]
+fn format_2_is_read_and_large_batches_have_it() {
+    let records = [Record::Write {
+        file: 1,
+        offset: 4_096,
+        bytes: 20_480,
+        data: "block".repeat(4_000).into(),
+    }];
+    run(async {
+        let (written, stored) = (SimulatedStream::new(0), SimulatedStream::new(0));
+        written.with(|state| state.message_bytes_max = 80);
+        let mut log = Log::open(written.clone(), 1, 0, |_| Ok(())).await.unwrap();
+        log.append(&records).await.unwrap();
+        // The exact bytes depend on the compressor's version.
+        assert!(to_hex(&written).len() < 1_000);
+        for (sequence, line) in (1..).zip(FORMAT_2.lines()) {
+            let byte = |at| u8::from_str_radix(&line[at..at + 2], 16).unwrap();
+            let message = Bytes::from_iter((0..line.len()).step_by(2).map(byte));
+            stored.append(sequence, message).await.unwrap();
+        }
+        for stream in [written, stored] {
+            let mut replayed = Vec::new();
+            let each = |record: &Record| {
+                replayed.push(record.clone());
+                Ok(())
+            };
+            Log::open(stream, 2, 0, each).await.unwrap();
+            assert_eq!(replayed, records);
+        }
+    });
+}
+
+/// Returns a line for each message.
+fn to_hex(stream: &SimulatedStream) -> String {
+    let line =
+        |message: &Bytes| String::from_iter(message.iter().map(|it| format!("{it:02x}"))) + "\n";
+    stream.with(|it| it.messages.values().map(line).collect())
 }

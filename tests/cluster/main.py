@@ -18,13 +18,13 @@ from embedded import pair
 from features import features
 from importing import import_directory
 from infra import Infra
-from old_entries import read_s3_away
+from old_entries import many_packs, read_s3_away
 from refusals import isolated_nats, refusals
 from security import credentials, secured
 
 TESTS = {"import": import_directory} | {
     s.__name__: s
-    for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, *faults.SCENARIOS)
+    for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
 SCENARIOS = TESTS | {"bench": bench}
 

@@ -12,6 +12,8 @@ from web import request
 
 # A few MiB of backlog then leave the log.
 SMALL_SIZES = ["--segment-bytes", "1MiB", "--log-bytes", "1MiB", "--max-message-bytes", "256KiB"]
+# A few messages then fill a pack.
+TINY_SIZES = ["--segment-bytes", "88KiB", "--log-bytes", "64KiB", "--max-message-bytes", "17KiB"]
 
 
 def binary():

@@ -2,8 +2,8 @@
 
 import random
 
-from clients import connect, receive, same, send, subscribe
-from node import SMALL_SIZES
+from clients import connect, read, receive, same, send, subscribe
+from node import SMALL_SIZES, TINY_SIZES, topic_path
 from waiting import until
 
 TOPIC = "persistent://public/default/old"
@@ -34,3 +34,27 @@ def read_s3_away(cluster):
         cluster.infra.start()
         for payload in [*payloads, b"end"]:
             same(receive(consumer).data(), payload)
+
+
+def many_packs(cluster):
+    """The directories of old packs are stored together, serve a takeover, and go with the last of their packs."""
+    node = cluster.start_alone(*TINY_SIZES)
+    payloads = []
+
+    def bundles():
+        return [name for name in cluster.infra.s3.objects(cluster.name) if "/directories." in name]
+
+    def has_bundle():
+        more = [b"%d " % (len(payloads) + number) + random.randbytes(16 << 10) for number in range(100)]
+        send(client, TOPIC, more)
+        payloads.extend(more)
+        return bundles()
+
+    with connect([node]) as client:
+        subscribe(client, TOPIC).close()
+        until("a group of packs is complete", has_bundle)
+    cluster.restart_wiped()
+    with connect([node]) as client:
+        same(read(client, TOPIC), payloads)
+    node.call("DELETE", f"{topic_path(TOPIC)}?force=true")
+    until("the bundle is deleted", lambda: not bundles())

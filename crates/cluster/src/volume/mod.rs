@@ -3,6 +3,7 @@
 //! Segments and tables are in the replicated log, and packs in the object store.
 
 mod cache;
+mod directories;
 mod packs;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use self::cache::Cache;
+use self::directories::Directories;
 use self::packs::Packs;
 use self::writer::Writer;
 use crate::error::{Error, Result};
@@ -45,6 +47,7 @@ struct Inner {
     writer: Writer,
     cache: Arc<Cache>,
     packs: Packs,
+    directories: Directories,
     /// `None` if no lease limits the volume.
     lease_end: watch::Sender<Option<Instant>>,
 }
@@ -61,11 +64,13 @@ impl ReplicatedVolume {
     ) -> Result<ReplicatedVolume> {
         let cache = Arc::new(Cache::new(dir));
         let log = Log::open(stream, epoch, reached, |record| cache.apply(record)).await?;
+        let packs = Packs::new(objects.clone(), log.manifest());
         let volume = ReplicatedVolume(Arc::new(Inner {
             runtime: threads.bulk,
             epoch,
             manifest: log.manifest(),
-            packs: Packs::open(objects, log.manifest()).await?,
+            directories: Directories::load(objects, packs.clone()).await?,
+            packs,
             writer: Writer::start(log, Arc::clone(&cache), &threads.commits),
             cache,
             lease_end: watch::Sender::new(None),
@@ -79,6 +84,7 @@ impl ReplicatedVolume {
                 );
             }
         });
+        volume.in_background(async |it| it.0.directories.maintain().await);
         Ok(volume)
     }
 
@@ -157,12 +163,15 @@ impl ReplicatedVolume {
             .packs
             .upload(part, Bytes::copy_from_slice(buffer.as_slice()))
             .await;
-        self.append(Record::Part(part)).await.map(|()| buffer.len())
+        self.append(Record::Part(part)).await?;
+        self.0.directories.on_packs_changed();
+        Ok(buffer.len())
     }
 
     async fn remove(&self, file: u64) -> Result<()> {
         let parts = self.0.packs.parts(file);
         self.append(Record::Remove { file }).await?;
+        self.0.directories.on_packs_changed();
         self.in_background(async move |it| {
             for part in parts {
                 it.0.packs.delete(&part.object()).await;
@@ -197,6 +206,9 @@ impl Volume for ReplicatedVolume {
                 .cache
                 .read(file.0, offset, into)
                 .map_err(to_disk_error);
+        }
+        if self.0.directories.read(file.0, offset, into) {
+            return Ok(into.len());
         }
         let mut buffer = vec![0; into.len()];
         let (len, buffer) = self.block_on(async move |it| {
@@ -347,8 +359,8 @@ impl Volume for ReplicatedVolume {
                 );
             }
         };
-        // The first write shows that recovery is over, and no longer needs the ends of the packs.
-        self.0.packs.forget_tails();
+        // The first write shows that recovery is over.
+        self.0.directories.unload();
         let bytes = buffer.as_ref().map_or(0, PageBuf::len);
         writer.write(
             records,

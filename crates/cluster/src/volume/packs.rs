@@ -2,12 +2,11 @@
 //!
 //! A part is uploaded before the log records it, and deleted after the log has removed it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeSet;
+use std::ops::{Range, RangeBounds};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pelton_shard::log;
 use tokio::sync::watch;
 use tokio::time;
@@ -18,52 +17,23 @@ use crate::objects::Objects;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The end of a pack that usually has its whole directory.
-const TAIL_BYTES: u64 = 16 << 10;
-const TAILS_IN_FLIGHT: usize = 64;
-
-#[derive(Debug)]
+/// Cheap to clone.
+#[derive(Clone, Debug)]
 pub(super) struct Packs {
     objects: Objects,
     manifest: watch::Receiver<Manifest>,
-    /// The end of each pack and its offset, until recovery is over.
-    tails: watch::Sender<BTreeMap<u64, (u64, Bytes)>>,
 }
 
 impl Packs {
-    /// Fetches the directories of all packs at once, since recovery reads them one by one.
-    pub(super) async fn open(
-        objects: Objects,
-        manifest: watch::Receiver<Manifest>,
-    ) -> Result<Packs> {
-        let last_parts = Vec::from_iter(
-            manifest
-                .borrow()
-                .packs
-                .values()
-                .filter_map(|it| it.last().copied()),
-        );
-        let fetch = |part: Part| {
-            let (objects, start) = (objects.clone(), part.bytes.saturating_sub(TAIL_BYTES));
-            async move {
-                let tail = download(&objects, part, start..part.bytes).await?;
-                Ok::<_, Error>((part.file, (part.offset + start, tail)))
-            }
-        };
-        let tails = stream::iter(last_parts)
-            .map(fetch)
-            .buffer_unordered(TAILS_IN_FLIGHT);
-        let tails = watch::Sender::new(tails.try_collect().await?);
-        Ok(Packs {
-            objects,
-            manifest,
-            tails,
-        })
+    pub(super) fn new(objects: Objects, manifest: watch::Receiver<Manifest>) -> Packs {
+        Packs { objects, manifest }
     }
 
-    pub(super) fn forget_tails(&self) {
-        self.tails
-            .send_if_modified(|tails| !std::mem::take(tails).is_empty());
+    /// Returns the last part of each pack with a number in `files`, up to `limit` of them.
+    pub(super) fn last_parts(&self, files: impl RangeBounds<u64>, limit: usize) -> Vec<Part> {
+        let manifest = self.manifest.borrow();
+        let packs = manifest.packs.range(files).take(limit);
+        packs.filter_map(|(_, it)| it.last().copied()).collect()
     }
 
     pub(super) fn parts(&self, file: u64) -> Vec<Part> {
@@ -77,14 +47,6 @@ impl Packs {
 
     /// Reads up to the end of the pack.
     pub(super) async fn read(&self, file: u64, offset: u64, into: &mut [u8]) -> Result<usize> {
-        let tail = self.tails.borrow().get(&file).cloned();
-        if let Some((start, tail)) = tail
-            && let Some(from) = offset.checked_sub(start)
-            && let Some(bytes) = tail.get(from as usize..from as usize + into.len())
-        {
-            into.copy_from_slice(bytes);
-            return Ok(into.len());
-        }
         let (parts, mut filled) = (self.parts(file), 0);
         if parts.is_empty() {
             return Err(Error::Objects(format!("there is no pack {file:016x}")));
@@ -145,7 +107,7 @@ async fn download(objects: &Objects, part: Part, range: Range<u64>) -> Result<By
 
 /// Waits for as long as the store is away. An error would stop the engine's collector, and with it the
 /// backpressure that bounds the log.
-async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> T {
+pub(super) async fn persist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> T {
     loop {
         match attempt().await {
             Ok(value) => return value,

@@ -297,6 +297,12 @@ pub(crate) fn decode_trailer(end: &[u8]) -> Option<Region> {
     })
 }
 
+/// Given the end of a pack, returns the offset from which recovery reads it for its directory.
+#[must_use]
+pub fn pack_directory_offset(end: &[u8]) -> Option<u64> {
+    decode_trailer(end).map(|region| region.aligned().start)
+}
+
 /// A log's reference to a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PackRef {

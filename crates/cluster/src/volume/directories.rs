@@ -1,0 +1,215 @@
+//! Copies of the packs' directories, all of which recovery reads.
+//!
+//! A request for each would make a takeover as slow as the backlog is long, so those of a group of packs
+//! are also stored together, in a *bundle*. A bundle is only a cache: it names the upload that each copy
+//! is from, and a copy that is missing is read from its pack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use pelton_shard::broker::storage::pack_directory_offset;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, watch};
+
+use super::packs::{Packs, persist};
+use crate::error::Result;
+use crate::log::Part;
+use crate::objects::Objects;
+
+/// The pack numbers in a group. A log uses every second one.
+const GROUP_NUMBERS: u64 = 512;
+/// Precedes the number of a group in the name of its bundle.
+const BUNDLE_PREFIX: &str = "directories.";
+
+/// The end of a pack that usually has its whole directory.
+const TAIL_BYTES: u64 = 16 << 10;
+const REQUESTS_IN_FLIGHT: usize = 64;
+/// The same while the shard is served, when uploads and consumers' reads matter more.
+const BACKGROUND_REQUESTS_IN_FLIGHT: usize = 4;
+
+/// The bytes of a pack from `offset` to its end.
+#[derive(Debug, Serialize, Deserialize)]
+struct Directory {
+    last_part: Part,
+    offset: u64,
+    bytes: Bytes,
+}
+
+#[derive(Debug)]
+pub(super) struct Directories {
+    objects: Objects,
+    packs: Packs,
+    /// By pack, until recovery is over.
+    loaded: watch::Sender<BTreeMap<u64, Directory>>,
+    /// The groups whose bundles were complete at the takeover.
+    bundled: BTreeSet<u64>,
+    packs_changed: Notify,
+}
+
+impl Directories {
+    /// Fetches all directories at once, since recovery reads them one by one.
+    pub(super) async fn load(objects: Objects, packs: Packs) -> Result<Directories> {
+        let (mut loaded, mut bundled, mut missing) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
+        let get = |group| {
+            let (objects, name) = (objects.clone(), bundle_name(group));
+            async move { (group, persist(|| objects.get(&name)).await) }
+        };
+        let mut bundles = stream::iter(groups(&packs))
+            .map(get)
+            .buffer_unordered(REQUESTS_IN_FLIGHT);
+        while let Some((group, bundle)) = bundles.next().await {
+            let copies = bundle.and_then(|it| decode(&it)).unwrap_or_default();
+            let mut copies =
+                BTreeMap::from_iter(copies.into_iter().map(|it| (it.last_part.file, it)));
+            bundled.insert(group);
+            for part in packs.last_parts(numbers(group), usize::MAX) {
+                match copies.remove(&part.file).filter(|it| it.last_part == part) {
+                    Some(directory) => drop(loaded.insert(part.file, directory)),
+                    None => {
+                        bundled.remove(&group);
+                        missing.push(part);
+                    }
+                }
+            }
+        }
+        drop(bundles);
+        let fetched: Vec<_> = fetch_all(&packs, missing, REQUESTS_IN_FLIGHT)
+            .try_collect()
+            .await?;
+        loaded.extend(fetched.into_iter().map(|it| (it.last_part.file, it)));
+        Ok(Directories {
+            objects,
+            packs,
+            loaded: watch::Sender::new(loaded),
+            bundled,
+            packs_changed: Notify::new(),
+        })
+    }
+
+    /// Fills `into` and returns true, if all of it is in a loaded directory.
+    pub(super) fn read(&self, file: u64, offset: u64, into: &mut [u8]) -> bool {
+        let loaded = self.loaded.borrow();
+        let bytes = loaded.get(&file).and_then(|it| {
+            let from = offset.checked_sub(it.offset)? as usize;
+            it.bytes.get(from..from + into.len())
+        });
+        bytes.map(|bytes| into.copy_from_slice(bytes)).is_some()
+    }
+
+    /// Frees the loaded directories.
+    pub(super) fn unload(&self) {
+        self.loaded
+            .send_if_modified(|it| !std::mem::take(it).is_empty());
+    }
+
+    /// Must be called after a pack has been stored or removed.
+    pub(super) fn on_packs_changed(&self) {
+        self.packs_changed.notify_one();
+    }
+
+    /// Keeps a bundle for each group but the last, which is still growing. Never returns.
+    pub(super) async fn maintain(&self) {
+        let names = persist(|| self.objects.names()).await;
+        let group_of = |name: &String| name.strip_prefix(BUNDLE_PREFIX)?.parse().ok();
+        let (mut stored, mut complete) = (
+            BTreeSet::from_iter(names.iter().filter_map(group_of)),
+            self.bundled.clone(),
+        );
+        loop {
+            let mut groups = groups(&self.packs);
+            for group in Vec::from_iter(stored.difference(&groups).copied()) {
+                self.packs.delete(&bundle_name(group)).await;
+                stored.remove(&group);
+                complete.remove(&group);
+            }
+            groups.pop_last();
+            for group in groups {
+                if complete.insert(group) {
+                    self.store_bundle(group).await;
+                    stored.insert(group);
+                }
+            }
+            self.packs_changed.notified().await;
+        }
+    }
+
+    async fn store_bundle(&self, group: u64) {
+        let parts = self.packs.last_parts(numbers(group), usize::MAX);
+        let fetched: Vec<_> = fetch_all(&self.packs, parts, BACKGROUND_REQUESTS_IN_FLIGHT)
+            .collect()
+            .await;
+        // A pack may have been removed meanwhile.
+        let (name, bundle) = (
+            bundle_name(group),
+            encode(&Vec::from_iter(fetched.into_iter().flatten())),
+        );
+        persist(|| self.objects.put(&name, bundle.clone())).await;
+    }
+}
+
+/// Returns the groups that have packs.
+fn groups(packs: &Packs) -> BTreeSet<u64> {
+    let first_from = |number| Some(packs.last_parts(number.., 1).pop()?.file / GROUP_NUMBERS);
+    let next = |&group: &u64| first_from(numbers(group).end().checked_add(1)?);
+    std::iter::successors(first_from(0), next).collect()
+}
+
+fn numbers(group: u64) -> RangeInclusive<u64> {
+    group * GROUP_NUMBERS..=group * GROUP_NUMBERS + (GROUP_NUMBERS - 1)
+}
+
+fn bundle_name(group: u64) -> String {
+    format!("{BUNDLE_PREFIX}{group}")
+}
+
+fn fetch_all(
+    packs: &Packs,
+    last_parts: Vec<Part>,
+    in_flight: usize,
+) -> impl Stream<Item = Result<Directory>> + use<> {
+    let packs = packs.clone();
+    let fetches = stream::iter(last_parts).map(move |part| fetch(packs.clone(), part));
+    fetches.buffer_unordered(in_flight)
+}
+
+async fn fetch(packs: Packs, last_part: Part) -> Result<Directory> {
+    let (file, end) = (last_part.file, last_part.end());
+    let read_from = async |offset: u64| {
+        let mut bytes = vec![0; (end - offset) as usize];
+        packs.read(file, offset, &mut bytes).await.map(|_| bytes)
+    };
+    let guess = end.saturating_sub(TAIL_BYTES).max(last_part.offset);
+    let mut bytes = read_from(guess).await?;
+    // A pack that was never finished has no directory.
+    let offset = pack_directory_offset(&bytes).map_or(end, |it| it.min(end));
+    bytes = match offset.checked_sub(guess) {
+        Some(excess) => bytes.split_off(excess as usize),
+        None => read_from(offset).await?,
+    };
+    Ok(Directory {
+        last_part,
+        offset,
+        bytes: bytes.into(),
+    })
+}
+
+/// A bundle is its compressed directories and their CRC32C.
+fn encode(directories: &[Directory]) -> Bytes {
+    let plain = postcard::to_stdvec(directories).expect("directories have known lengths");
+    let mut bundle = lz4_flex::compress_prepend_size(&plain);
+    bundle.extend(crc_fast::crc32_iscsi(&bundle).to_le_bytes());
+    bundle.into()
+}
+
+fn decode(bundle: &[u8]) -> Option<Vec<Directory>> {
+    let (compressed, crc) = bundle.split_last_chunk()?;
+    if crc_fast::crc32_iscsi(compressed) != u32::from_le_bytes(*crc) {
+        return None;
+    }
+    postcard::from_bytes(&lz4_flex::decompress_size_prepended(compressed).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,5 +1,6 @@
 """What is cluster-wide, and what survives a takeover, on nodes with the default sizes."""
 
+import functools
 import json
 import random
 import re
@@ -29,7 +30,7 @@ DELAY_S = 12
 def features(cluster):
     """Each check is a generator: it prepares until its `yield`, and continues after the takeover."""
     cluster.start(sizes=[])
-    for check in (operator_view, redirects, deleted_namespace):
+    for check in (operator_view, redirects, deleted_namespace, appends_at_leader):
         check(cluster)
     shards = cluster.shards()
     # Every check puts its topic on this shard.
@@ -50,6 +51,25 @@ def features(cluster):
         for check in reversed(started):
             next(check, None)
     operator_view(cluster)
+
+
+def appends_at_leader(cluster):
+    """Each log is written through the NATS server that leads it."""
+    jetstream, payloads = cluster.infra.jetstream, [random.randbytes(10_000) for _ in range(10)]
+
+    def received_bytes(server):
+        return sum(it["in_bytes"] for it in request("GET", f"{server.monitor_url}/connz").json()["connections"])
+
+    def is_direct(client, shard, topic):
+        leader = jetstream.leader(f"{cluster.name}-log-{shard}")
+        before = received_bytes(leader)
+        send(client, topic, payloads)
+        return received_bytes(leader) - before >= sum(map(len, payloads))
+
+    with connect(cluster.nodes) as client:
+        for shard in range(SHARDS):
+            topic = cluster.topic_on(shard, "direct")
+            until(f"shard {shard} appends at its leader", functools.partial(is_direct, client, shard, topic))
 
 
 def deleted_namespace(cluster):

@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import shutil
 import subprocess
+import textwrap
 
 from accounts import Operator, new_user
 from clients import connect, numbers, read, same, send, subscribe
@@ -32,10 +34,10 @@ def serves(cluster, *flags, env=None):
     return node
 
 
-def starts_with_crlf(node, *paths):
-    """The same files as Windows saves them."""
+def starts_with_variants(node, *paths):
+    """The same files as PowerShell saves them, indented and without the last line end."""
     for path in paths:
-        path.write_text(path.read_text(), newline="\r\n")
+        path.write_text(textwrap.indent(path.read_text(), "  ").rstrip(), encoding="utf-16", newline="\r\n")
     node.start()
     node.wait_ready()
 
@@ -54,10 +56,10 @@ def credentials(cluster):
         for secret in (*user, *stranger, *expired):
             assert not any(secret[at : at + 16] in text for at in range(len(secret) - 15)), text
 
-    refused(cluster, "authorization violation", *urls)
+    refused(cluster, "authorization violation; check the user and password", *urls)
     refused(cluster, f"cannot use {path}", *flags)
     for expected, text in [
-        ("authorization violation", stranger.creds()),
+        (f"authorization violation; check that the user in {path}", stranger.creds()),
         ("authorization violation", expired.creds()),
         ("authorization violation", user._replace(seed=stranger.seed).creds()),
         ("authorization violation", user._replace(jwt=user.jwt[:-8]).creds()),
@@ -70,7 +72,7 @@ def credentials(cluster):
     path.write_text(user.creds())
     node = serves(cluster, *flags)
     assert_no_secret(node.output())
-    starts_with_crlf(node, path)
+    starts_with_variants(node, path)
 
 
 def secured(cluster):
@@ -93,8 +95,21 @@ def secured(cluster):
         assert "hunter2" not in error, error
         refused(cluster, "cannot connect", *good, *trust, env=env)
         refused(cluster, "UnknownIssuer", *good, *trust, *identity, env=env | {"SSL_CERT_FILE": str(cert)})
-        node = serves(cluster, *good, *trust, *identity, env=env)
-        starts_with_crlf(node, ca, cert, key)
+        truncated, missing = cluster.work / "truncated.pem", cluster.work / "missing.pem"
+        truncated.write_text(cert.read_text()[:200])
+        for flag, path, cause in [
+            ("--cluster-tls-ca", missing, "No such file"),
+            ("--cluster-tls-ca", key, "it has no certificate"),
+            ("--cluster-tls-cert", truncated, "a PEM section is malformed"),
+            ("--cluster-tls-key", cert, "it has no unencrypted private key"),
+            ("--cluster-tls-key", cluster.work / "ca.key", f"it is not a key of {cert}"),
+        ]:
+            refused(cluster, f"cannot use {path}: {cause}", *good, *trust, *identity, flag, path, env=env)
+        # The servers keep reading the originals.
+        own = [shutil.copy(path, path.with_stem(f"own-{path.stem}")) for path in (ca, cert, key)]
+        files = ["--cluster-tls-ca", own[0], "--cluster-tls-cert", own[1], "--cluster-tls-key", own[2]]
+        node = serves(cluster, *good, *files, env=env)
+        starts_with_variants(node, *own)
         node.kill()
 
 

@@ -145,10 +145,7 @@ fn read_identity(chain: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ClientEr
 
 /// Returns at least one item.
 fn read_pem<T: PemObject>(path: &Path) -> Result<Vec<T>, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    // Copied text is often indented, and the comments between items can have any encoding.
-    let text = text::decode_lossy(&bytes);
-    let text = Vec::from_iter(text.lines().map(str::trim)).join("\n");
+    let text = text::read_armored(path).map_err(|error| error.to_string())?;
     match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
         Ok(items) if items.is_empty() => Err("it has none".into()),
         result => result.map_err(|error| error.to_string()),

@@ -17,7 +17,8 @@
 //! | `view` | leases and heartbeats |
 //! | `volume` | the files of a logical shard |
 //! | `log` | the fenced, replicated log of changes to those files |
-//! | `bucket`, `nats`, `objects` | key-value mirrors, the NATS connection and the object store |
+//! | `bucket`, `servers`, `nats`, `objects` | key-value mirrors, connections to NATS and the object store |
+//! | `security` | credentials and TLS for NATS |
 //! | `threads`, `options`, `error` | runtimes, configuration and errors |
 #![forbid(unsafe_code)]
 
@@ -33,6 +34,8 @@ mod objects;
 mod options;
 mod owner;
 mod placement;
+mod security;
+mod servers;
 mod session;
 mod threads;
 mod view;

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use async_nats::jetstream::stream::{Config, PersistenceMode, RetentionPolicy, StorageType};
 use async_nats::jetstream::{Context, ContextBuilder};
-use async_nats::{Client, ConnectOptions, Event, ReconnectToServer, Server, ServerAddr};
+use async_nats::{
+    Client, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, Server, ServerAddr,
+};
 use pelton_shard::log;
 use tokio::time::{self, Instant};
 
 use crate::error::{Error, Result};
 use crate::options::Options;
+use crate::security::{refusal_hint, secure};
 
 /// The replicas of every stream.
 pub(crate) const REPLICAS: usize = 3;
@@ -43,16 +46,7 @@ pub(crate) struct Nats {
 
 impl Nats {
     pub(crate) async fn connect(options: &Options) -> Result<Nats> {
-        let servers = options.servers.iter().enumerate().map(|(index, url)| {
-            // The URL is not quoted, because it can hold a password.
-            url.parse::<ServerAddr>().map_err(|_| {
-                Error::Options(format!(
-                    "NATS URL {} is not of the form nats://HOST:PORT or tls://HOST:PORT",
-                    index + 1
-                ))
-            })
-        });
-        let servers = servers.collect::<Result<Vec<_>>>()?;
+        let servers = parse_servers(options)?;
         let (moves_on, turns) = (
             Arc::new(AtomicBool::new(false)),
             AtomicUsize::new(fastrand::usize(..servers.len())),
@@ -67,55 +61,33 @@ impl Nats {
                 delay: None,
             }))
         };
-        let mut connect = ConnectOptions::new()
+        let connect = connect_options(options, &servers)?
             .reconnect_to_server_callback(next_server)
-            .name(format!("pelton {}", options.node))
-            // Membership must be fixed, and an operator may have put proxies in between.
-            .ignore_discovered_servers()
-            .ping_interval(ATTEMPT_TIMEOUT)
-            .connection_timeout(2 * ATTEMPT_TIMEOUT)
-            .reconnect_delay_callback(|attempts| {
-                RETRY_DELAY * attempts.saturating_sub(1).min(5) as u32
-            })
-            .request_timeout(None)
             .event_callback(|event| async move {
                 if let Event::Disconnected | Event::ServerError(_) = event {
                     log!(WARN, "nats_connection", "NATS: {event}");
                 }
             });
-        if let Some((user, server)) = servers.iter().find_map(|it| Some((it.username()?, it))) {
-            let decode = |text| {
-                percent_encoding::percent_decode_str(text)
-                    .decode_utf8_lossy()
-                    .into_owned()
-            };
-            connect = match server.password() {
-                Some(password) => connect.user_and_password(decode(user), decode(password)),
-                None => connect.token(decode(user)),
-            };
-        }
-        if let Some(path) = &options.credentials {
-            let failed = |error| Error::Options(format!("cannot use {}: {error}", path.display()));
-            connect = connect.credentials_file(path).await.map_err(failed)?;
-        }
-        if let Some(path) = options.tls_ca.clone() {
-            connect = connect.add_root_certificates(path).require_tls(true);
-        }
-        if let Some((chain, key)) = options.tls_identity.clone() {
-            connect = connect.add_client_certificate(chain, key).require_tls(true);
-        }
         let hosts = Vec::from_iter(
             servers
                 .iter()
                 .map(|it| format!("{}:{}", it.host(), it.port())),
         );
         let client = connect.connect(servers).await;
-        let client = client
-            .map_err(|it| Error::nats(format_args!("connect to {}", hosts.join(", ")), it))?;
-        let context = |timeout| ContextBuilder::new().timeout(timeout).build(client.clone());
+        let client = client.map_err(|error| {
+            let cause = match error.kind() {
+                ConnectErrorKind::AuthorizationViolation => {
+                    format!("{error}; {}", refusal_hint(options))
+                }
+                _ => error.to_string(),
+            };
+            Error::nats(format_args!("connect to {}", hosts.join(", ")), cause)
+        })?;
         let nats = Nats {
-            jetstream: context(ATTEMPT_TIMEOUT),
-            setup: context(SETUP_TIMEOUT),
+            jetstream: attempt_context(&client),
+            setup: ContextBuilder::new()
+                .timeout(SETUP_TIMEOUT)
+                .build(client.clone()),
             client,
         };
         nats.check_server()?;
@@ -146,7 +118,7 @@ impl Nats {
         }
     }
 
-    /// Checks the server that is connected now. The others do not show their versions.
+    /// Checks the server that is connected now.
     pub(crate) fn check_server(&self) -> Result<()> {
         let info = self.client.server_info();
         check_version(&info.server_name, &info.version)?;
@@ -169,6 +141,39 @@ impl Nats {
     }
 }
 
+pub(crate) fn parse_servers(options: &Options) -> Result<Vec<ServerAddr>> {
+    let servers = options.servers.iter().enumerate().map(|(index, url)| {
+        // The URL is not quoted, because it can hold a password.
+        url.parse::<ServerAddr>().map_err(|_| {
+            Error::Options(format!(
+                "NATS URL {} is not of the form nats://HOST:PORT or tls://HOST:PORT",
+                index + 1
+            ))
+        })
+    });
+    servers.collect()
+}
+
+/// Returns the timeouts, credentials and TLS settings that all connections share.
+pub(crate) fn connect_options(options: &Options, servers: &[ServerAddr]) -> Result<ConnectOptions> {
+    let connect = ConnectOptions::new()
+        .name(format!("pelton {}", options.node))
+        // Membership must be fixed, and an operator may have put proxies in between.
+        .ignore_discovered_servers()
+        .ping_interval(ATTEMPT_TIMEOUT)
+        .connection_timeout(2 * ATTEMPT_TIMEOUT)
+        .reconnect_delay_callback(|attempts| RETRY_DELAY * attempts.saturating_sub(1).min(5) as u32)
+        .request_timeout(None);
+    secure(connect, options, servers)
+}
+
+/// Returns a context whose requests time out soon enough to be repeated.
+pub(crate) fn attempt_context(client: &Client) -> Context {
+    ContextBuilder::new()
+        .timeout(ATTEMPT_TIMEOUT)
+        .build(client.clone())
+}
+
 /// Repeats a step that NATS has failed, for as long as an election can take.
 pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
     mut attempt: impl FnMut() -> F,
@@ -182,7 +187,7 @@ pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
     }
 }
 
-fn check_version(server: &str, version: &str) -> Result<()> {
+pub(crate) fn check_version(server: &str, version: &str) -> Result<()> {
     let mut numbers = version.split(['.', '-']).map(|it| it.parse().unwrap_or(0));
     let [major, minor] = VERSION_MIN;
     match [(); 2].map(|()| numbers.next().unwrap_or(0)) >= VERSION_MIN {

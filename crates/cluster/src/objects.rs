@@ -12,6 +12,7 @@ use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
 
 use crate::error::{Error, Result};
+use crate::security::provider;
 
 /// The objects below one prefix. Cheap to clone.
 #[derive(Clone)]
@@ -40,8 +41,7 @@ impl Objects {
         let prefix = Path::parse(prefix).ok().filter(|_| !bucket.is_empty());
         let prefix = prefix.ok_or_else(invalid)?;
         // The HTTP client uses the process's provider. A program may have installed its own.
-        #[expect(deprecated, reason = "the recommended provider needs CMake to build")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = provider().install_default();
         // Callers repeat what must succeed, and report each failure.
         let retry = RetryConfig {
             max_retries: 2,

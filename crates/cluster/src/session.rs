@@ -18,6 +18,7 @@ use crate::log::JetStream;
 use crate::nats::{Nats, RETRY_DELAY};
 use crate::objects::Objects;
 use crate::options::Options;
+use crate::servers::Servers;
 use crate::threads::{DataThreads, run_on};
 use crate::view::{Activity, Lease, NodeId, Phase, View, to_json, unique_id};
 use crate::volume::ReplicatedVolume;
@@ -30,6 +31,7 @@ pub(crate) struct Session {
     pub(crate) shards: u32,
     /// For logs and calls. The buckets have their own, so that heartbeats do not queue behind data.
     pub(crate) nats: Nats,
+    servers: Servers,
     data: DataThreads,
     pub(crate) objects: Objects,
     pub(crate) leases: Bucket,
@@ -90,6 +92,12 @@ impl Session {
             view: &view,
         };
         let (shards, objects) = joining.join(&store, check).await?;
+        let for_data = options.clone();
+        let servers = run_on(
+            &data.commits,
+            async move { Servers::connect(&for_data).await },
+        )
+        .await?;
         Ok(Arc::new(Session {
             options,
             id,
@@ -99,6 +107,7 @@ impl Session {
             failure: watch::Sender::default(),
             has_unclean_stop: AtomicBool::new(false),
             nats,
+            servers,
             objects,
             leases,
             view,
@@ -111,7 +120,7 @@ impl Session {
 
     /// Fences a shard's log with the epoch of `lease`, and replays it.
     pub(crate) async fn open_volume(&self, shard: u32, lease: &Lease) -> Result<ReplicatedVolume> {
-        let stream = JetStream::open(&self.nats, &self.options.name, shard).await?;
+        let stream = JetStream::open(&self.nats, &self.servers, &self.options.name, shard).await?;
         let (objects, cache) = (
             self.objects.folder(&format!("shard-{shard}")),
             self.options.cache.clone(),

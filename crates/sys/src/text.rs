@@ -51,6 +51,16 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     normalize(to_unicode(bytes, char::REPLACEMENT_CHARACTER))
 }
 
+/// Reads a PEM file or the like, and trims its lines. Copied text is often indented, and the comments
+/// between items can have any encoding.
+///
+/// # Errors
+/// If the file cannot be read.
+pub fn read_armored(path: &Path) -> io::Result<String> {
+    let text = decode_lossy(&fs::read(path)?);
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
 /// The line of decoded text that contains the byte at `offset`, counted from 1.
 #[must_use]
 pub fn line_number(text: &str, offset: usize) -> usize {

@@ -10,14 +10,17 @@ use async_nats::jetstream::stream::{self, Config, DiscardPolicy, RawMessageError
 use bytes::Bytes;
 
 use super::journal::Stream;
+use super::leader::Leader;
 use crate::error::{Error, Result};
 use crate::nats::{Nats, REPLICAS, check_stream};
 use crate::options::is_disabled;
+use crate::servers::Servers;
 
 #[derive(Debug)]
 pub(crate) struct JetStream {
     nats: Nats,
     stream: stream::Stream<()>,
+    leader: Leader,
     name: String,
     subject: Subject,
     message_bytes_max: usize,
@@ -26,7 +29,12 @@ pub(crate) struct JetStream {
 
 impl JetStream {
     /// Creates the stream if it is missing.
-    pub(crate) async fn open(nats: &Nats, cluster: &str, shard: u32) -> Result<JetStream> {
+    pub(crate) async fn open(
+        nats: &Nats,
+        servers: &Servers,
+        cluster: &str,
+        shard: u32,
+    ) -> Result<JetStream> {
         let (name, subject) = (
             format!("{cluster}-log-{shard}"),
             format!("{cluster}.log.{shard}"),
@@ -41,6 +49,7 @@ impl JetStream {
             ..Config::default()
         };
         nats.check_server()?;
+        servers.check_versions()?;
         let failed = |cause: String| Error::nats(format_args!("open stream {name}"), cause);
         let is_missing = |kind| matches!(kind, GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND);
         let found = match nats.jetstream.get_stream(&name).await {
@@ -54,8 +63,10 @@ impl JetStream {
         let found = found.map_err(failed)?;
         check_stream(&found.cached_info().config, false)?;
         let stream = nats.jetstream.get_stream_no_info(&name).await;
+        let stream = stream.map_err(|it| failed(it.to_string()))?;
         Ok(JetStream {
-            stream: stream.map_err(|it| failed(it.to_string()))?,
+            leader: Leader::new(servers.clone(), stream.clone()),
+            stream,
             nats: nats.clone(),
             name,
             subject: subject.into(),
@@ -88,11 +99,11 @@ impl Stream for JetStream {
         if self.is_fenced {
             publish = publish.expected_last_sequence(sequence - 1);
         }
-        let sent = self
-            .nats
-            .jetstream
-            .send_publish(self.subject.clone(), publish);
+        let direct = self.leader.jetstream();
+        let jetstream = direct.as_ref().unwrap_or(&self.nats.jetstream);
+        let sent = jetstream.send_publish(self.subject.clone(), publish);
         let ack = async { sent.await?.await }.await;
+        let ack = ack.inspect_err(|_| self.leader.forget());
         let ack = ack.map_err(|it| self.failed("append to", it))?;
         match ack.sequence == sequence || !self.is_fenced {
             true => Ok(()),

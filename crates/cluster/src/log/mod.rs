@@ -2,6 +2,7 @@
 
 mod jetstream;
 mod journal;
+mod leader;
 mod record;
 #[cfg(test)]
 pub(crate) mod simulated;
@@ -25,7 +26,7 @@ pub(crate) struct Log<S> {
     journal: Journal<S>,
     /// The sum of the acknowledged records.
     manifest: watch::Sender<Manifest>,
-    /// What is left to append before a snapshot is worth its size.
+    /// The bytes to append before the next snapshot may be written.
     bytes_until_snapshot: usize,
     /// Whether a segment was removed since the last trim.
     can_trim: bool,

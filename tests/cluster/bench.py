@@ -1,27 +1,47 @@
 """Prints a cluster's speed beside its targets. This needs a release build and an idle machine."""
 
 import os
+import re
 import signal
 import subprocess
 import time
 
 from cluster import SHARDS
-from node import binary, topic_path
+from node import TINY_SIZES, binary, topic_path
 from waiting import until
 
 BACKLOG_MIB = int(os.environ.get("BACKLOG_MIB", "2048"))
 REPEATS = 3
+# A takeover depends on the number of packs, and not on their size. Small ones stand in for a large backlog.
+SMALL_PACKS_MIB = int(os.environ.get("SMALL_PACKS_MIB", "600"))
 
 
 def bench(cluster):
-    cluster.start(sizes=[])
+    topics = start(cluster, sizes=[])
+    measure_changes(cluster, "no backlog")
+    retention = {"retentionTimeInMinutes": -1, "retentionSizeInMB": 1}
+    trimmed = topic_path("persistent://public/default/trimmed")
+    cluster.nodes[0].call("PUT", trimmed)
+    cluster.nodes[0].call("POST", f"{trimmed}/retention", retention)
+    rates(cluster, "compare", cluster.infra.jetstream.urls, topics)
+    rates(cluster, "fill", str(BACKLOG_MIB // SHARDS), topics)
+    measure_changes(cluster, f"a backlog of over {BACKLOG_MIB} MiB")
+    cluster.renew()
+    rates(cluster, "fill", str(SMALL_PACKS_MIB // SHARDS), start(cluster, TINY_SIZES))
+    measure_changes(cluster, f"{sum(map(count_packs, cluster.nodes))} packs")
+
+
+def start(cluster, sizes):
+    """Returns a topic with a subscription on each logical shard."""
+    cluster.start(sizes)
     topics = [cluster.topic_on(shard, "bench") for shard in range(SHARDS)]
     for topic in topics:
         cluster.nodes[0].call("PUT", f"{topic_path(topic)}/subscription/backlog")
-    measure_changes(cluster, "no backlog")
-    rates(cluster, "compare", cluster.infra.jetstream.servers[0].url, topics)
-    rates(cluster, "fill", str(BACKLOG_MIB // SHARDS), topics)
-    measure_changes(cluster, f"a backlog of over {BACKLOG_MIB} MiB")
+    return topics
+
+
+def count_packs(node):
+    return sum(map(int, re.findall(r"^pelton_storage_packs\{.*\} (\d+)$", node.call("GET", "/metrics").text, re.MULTILINE)))
 
 
 def rates(cluster, mode, argument, topics):

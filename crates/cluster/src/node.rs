@@ -192,6 +192,7 @@ async fn coordinate(session: Arc<Session>) {
         let (changes, forgotten) = {
             let view = &*view.borrow_and_update();
             if !view.is_coordinator() {
+                balancer.suspend();
                 continue;
             }
             let mut changes = assign(view, session.shards);

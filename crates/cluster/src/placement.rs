@@ -1,6 +1,6 @@
 //! The coordinator's decisions: an owner for each shard that has none, and moves that level the load.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use pelton_shard::balance::{
     self, Outcome, PairFillParams, Policy, Report, ShardId, State, Strategy, UnitId, UnitLoad,
@@ -76,8 +76,6 @@ fn weight(view: &View, shard: u32) -> f64 {
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
     nodes: Vec<NodeId>,
-    /// Those that had shards in the last round.
-    owners: BTreeSet<NodeId>,
     /// Whether a node has joined and not yet got its share.
     has_newcomer: bool,
     state: State,
@@ -85,18 +83,20 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
+    /// Must be called while this node is not the coordinator. If it was paused or cut off, it has missed
+    /// its own absence, and would otherwise not count as new when it returns.
+    pub(crate) fn suspend(&mut self) {
+        self.nodes.clear();
+    }
+
     /// Plans one round, unless a shard is changing hands.
     pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
         let nodes = Vec::from_iter(view.candidates().filter(|id| !view.is_failing(id)).cloned());
-        let owners = BTreeSet::from_iter((0..shards).filter_map(|it| view.lease(it).0.owner));
-        // A coordinator that was paused or cut off has missed its own absence, but has lost its shards.
-        let is_new =
-            |id| !self.nodes.contains(id) || (self.owners.contains(id) && !owners.contains(id));
-        if nodes.iter().any(is_new) {
+        if nodes.iter().any(|id| !self.nodes.contains(id)) {
             // This ends the grace periods, so that the new node can take any shard.
             (self.has_newcomer, self.state) = (true, State::default());
         }
-        (self.nodes, self.owners) = (nodes, owners);
+        self.nodes = nodes;
         let Some(mut reports) = self.reports(view, shards) else {
             return Vec::new();
         };
@@ -248,6 +248,7 @@ mod tests {
             .for_each(|id| view.beat(id, 0, BTreeMap::new()));
         let changes = balancer.plan(&view, SHARDS);
         assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
+        balancer.suspend();
         let mut heirs = ["b", "c"].into_iter().cycle();
         for shard in Vec::from_iter(view.owned()) {
             let owner = heirs.next().map(String::from);

@@ -37,7 +37,7 @@ def read_s3_away(cluster):
 
 
 def many_packs(cluster):
-    """The directories of old packs are stored together, serve a takeover, and go with the last of their packs."""
+    """The directories of old packs are bundled, all entries survive a takeover, and the bundle goes with its packs."""
     node = cluster.start_alone(*TINY_SIZES)
     payloads = []
 

@@ -50,7 +50,7 @@ pub use entry::{
     Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot,
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
-pub use format::pack::pack_directory_offset;
+pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::salvaged::FoundTopic;

@@ -9,7 +9,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use pelton_shard::broker::storage::pack_directory_offset;
+use pelton_shard::broker::storage::{has_pack_directory, pack_directory_offset};
+use pelton_shard::log;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 
@@ -18,7 +19,7 @@ use crate::error::Result;
 use crate::log::Part;
 use crate::objects::Objects;
 
-/// The pack numbers in a group. A log uses every second one.
+/// The pack numbers in a group. An engine's own packs have odd numbers, so a group has up to 256.
 const GROUP_NUMBERS: u64 = 512;
 /// Precedes the number of a group in the name of its bundle.
 const BUNDLE_PREFIX: &str = "directories.";
@@ -140,11 +141,18 @@ impl Directories {
         let fetched: Vec<_> = fetch_all(&self.packs, parts, BACKGROUND_REQUESTS_IN_FLIGHT)
             .collect()
             .await;
-        // A pack may have been removed meanwhile.
-        let (name, bundle) = (
-            bundle_name(group),
-            encode(&Vec::from_iter(fetched.into_iter().flatten())),
-        );
+        let mut directories = Vec::new();
+        for fetched in fetched {
+            match fetched {
+                // A damaged copy would outlast the repair of its pack.
+                Ok(it) => {
+                    directories.extend(has_pack_directory(&it.bytes, it.offset).then_some(it))
+                }
+                // The pack may have been consumed meanwhile.
+                Err(error) => log!(INFO, "pack_not_bundled", "{error}"),
+            }
+        }
+        let (name, bundle) = (bundle_name(group), encode(&directories));
         persist(|| self.objects.put(&name, bundle.clone())).await;
     }
 }

@@ -303,6 +303,12 @@ pub fn pack_directory_offset(end: &[u8]) -> Option<u64> {
     decode_trailer(end).map(|region| region.aligned().start)
 }
 
+/// Given a pack from `offset` to its end, returns whether that holds its directory, intact.
+#[must_use]
+pub fn has_pack_directory(end: &[u8], offset: u64) -> bool {
+    decode_trailer(end).is_some_and(|region| region.verified(end, offset).is_some())
+}
+
 /// A log's reference to a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PackRef {

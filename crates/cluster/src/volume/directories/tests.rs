@@ -27,7 +27,8 @@ impl Stores {
         let mut pack = vec![0; (1 + pages) * PAGE_BYTES - 24];
         fastrand::Rng::with_seed(epoch ^ file).fill(&mut pack);
         // The trailer's format, and the offset, length and checksum of the directory.
-        let fields = [4, PAGE_BYTES as u32 + 1, 1, 0]
+        let crc = crc_fast::crc32_iscsi(&pack[PAGE_BYTES + 1..][..100]);
+        let fields = [4, PAGE_BYTES as u32 + 1, 100, crc]
             .map(u32::to_le_bytes)
             .concat();
         pack.extend(b"PPK1");
@@ -118,4 +119,20 @@ async fn a_bundle_that_is_damaged_or_from_another_upload_is_replaced() {
         stores.delete_object_of(file).await;
         assert_has(&stores.load().await.unwrap(), file, &expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_damaged_directory_is_not_bundled() {
+    let (stores, file) = (Stores::new(), FIRST + 1);
+    let expected = stores.store(1, file, 1).await;
+    stores.store(1, file + GROUP_NUMBERS, 1).await;
+    let mut damaged = [&[0; PAGE_BYTES], &expected[..]].concat();
+    damaged[PAGE_BYTES + 50] ^= 1;
+    stores
+        .packs
+        .upload(stores.packs.parts(file)[0], damaged.into())
+        .await;
+    assert_eq!(stores.maintain(&stores.load().await.unwrap()).await, [0]);
+    stores.store(1, file, 1).await;
+    assert_has(&stores.load().await.unwrap(), file, &expected);
 }

@@ -109,11 +109,7 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
         ["brokers" | "clusters" | "tenants", ..] => route.fail(unknown(path)),
         ["namespaces", tenant] => route.get(move |cx| tenants::namespaces(cx, tenant)),
         ["namespaces", tenant, name, ref rest @ ..] => namespace(Namespace { tenant, name }, rest),
-        ["schemas", tenant, name, local, ref rest @ ..] => {
-            let ns = Namespace { tenant, name };
-            schema(ns, local, rest).handled_by(Owner::OfTopic(Domain::Persistent, ns, local))
-        }
-        ["schemas", tenant, name] => schema(Namespace { tenant, name }, "", &[]),
+        ["schemas", tenant, name, ref rest @ ..] => schema(Namespace { tenant, name }, rest),
         ["persistent", tenant, name, ref rest @ ..] => {
             domain(Domain::Persistent, Namespace { tenant, name }, rest)
         }
@@ -162,11 +158,14 @@ fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     }
 }
 
-/// Routes below `schemas/{tenant}/{namespace}/{topic}`.
-fn schema<'a>(ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> {
+/// Routes below `schemas/{tenant}/{namespace}`.
+fn schema<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     let route = administered(ns).readable_by(any_right(ns));
+    let [local, ref rest @ ..] = *path else {
+        return route.fail(unknown(path));
+    };
     let topic = move |cx| Topic::resolve(cx, Domain::Persistent, ns, local);
-    match *path {
+    let route = match *rest {
         ["schema"] => route
             .get(on(topic, |it| schemas::get(it, None)))
             .post(on(topic, schemas::upload))
@@ -177,7 +176,8 @@ fn schema<'a>(ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> 
         ["compatibility"] => Route::new(any_right(ns)).post(on(topic, schemas::compatibility)),
         ["schema", version] => route.get(on(topic, move |it| schemas::get(it, Some(version)))),
         _ => route.fail(unknown(path)),
-    }
+    };
+    route.handled_by(Owner::OfTopic(Domain::Persistent, ns, local))
 }
 
 /// Routes below `{domain}/{tenant}/{namespace}`.
@@ -190,16 +190,19 @@ fn domain<'a>(domain: Domain, ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> 
             .refuse(BUNDLE),
         // This is also a valid topic name.
         ["partitioned"] => topic(domain, ns, "partitioned", &[])
+            .handled_by(Owner::OfTopic(domain, ns, "partitioned"))
             .reads_handled_by(Owner::Any)
             .readable_by(any_right(ns))
             .get(move |cx| namespaces::partitioned_topics(cx, ns, domain)),
-        [local, ref rest @ ..] => topic(domain, ns, local, rest),
+        [local, ref rest @ ..] => {
+            topic(domain, ns, local, rest).handled_by(Owner::OfTopic(domain, ns, local))
+        }
     }
 }
 
 /// Routes below a topic. Those `on(single, ..)` must be called for each partition separately.
 fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]) -> Route<'a> {
-    let route = administered(ns).handled_by(Owner::OfTopic(domain, ns, local));
+    let route = administered(ns);
     let any = move |cx| Topic::resolve(cx, domain, ns, local);
     let single = move |cx| async move { any(cx).await?.unpartitioned().await };
     match *path {
@@ -337,6 +340,38 @@ fn unknown(path: &[&str]) -> HttpError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::request::Request;
+
+    #[test]
+    fn requests_about_a_topic_go_to_its_owner() {
+        let (topic, query) = (Some("persistent://a/b/t"), Request::of_query("topic=q"));
+        for (request, expected) in [
+            ("GET /admin/v2/persistent/a/b/t/stats", topic),
+            (
+                "POST /admin/v2/persistent/a/b/t/subscription/s/skip_all",
+                topic,
+            ),
+            (
+                "PUT /admin/v2/non-persistent/a/b/t",
+                Some("non-persistent://a/b/t"),
+            ),
+            ("POST /admin/v2/schemas/a/b/t/compatibility", topic),
+            ("GET /lookup/v2/topic/persistent/a/b/t", topic),
+            ("GET /pelton/explain", Some("q")),
+            ("GET /pelton/cluster", None),
+            ("GET /admin/v2/persistent/a/b", None),
+            ("GET /admin/v2/persistent/a/b/partitioned", None),
+            (
+                "PUT /admin/v2/persistent/a/b/partitioned",
+                Some("persistent://a/b/partitioned"),
+            ),
+        ] {
+            let (method, path) = request.split_once(" /").unwrap();
+            let route = find(&Vec::from_iter(path.split('/')));
+            let found = route.topic(&method.parse().unwrap(), &query).ok();
+            assert_eq!(found, Some(expected.map(String::from)), "{request}");
+        }
+    }
 
     #[test]
     fn writes_require_more_access_than_reads() {

@@ -1,10 +1,12 @@
 """Prints a cluster's speed beside its targets. This needs a release build and an idle machine."""
 
+import math
 import os
 import re
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from cluster import SHARDS
 from node import TINY_SIZES, binary, topic_path
@@ -12,8 +14,7 @@ from waiting import until
 
 BACKLOG_MIB = int(os.environ.get("BACKLOG_MIB", "2048"))
 REPEATS = 3
-# A takeover depends on the number of packs, and not on their size. Small ones stand in for a large backlog.
-SMALL_PACKS_MIB = int(os.environ.get("SMALL_PACKS_MIB", "600"))
+SMALL_PACKS_MIB = int(os.environ.get("SMALL_PACKS_MIB", "360"))
 
 
 def bench(cluster):
@@ -24,10 +25,14 @@ def bench(cluster):
     cluster.nodes[0].call("PUT", trimmed)
     cluster.nodes[0].call("POST", f"{trimmed}/retention", retention)
     rates(cluster, "compare", cluster.infra.jetstream.urls, topics)
-    rates(cluster, "fill", str(BACKLOG_MIB // SHARDS), topics)
+    assert cluster.nodes[0].get(f"{trimmed}/stats")["storageSize"] <= 2 << 20, "the run without a backlog had one"
+    fill(cluster, BACKLOG_MIB, topics)
     measure_changes(cluster, f"a backlog of over {BACKLOG_MIB} MiB")
-    cluster.renew()
-    rates(cluster, "fill", str(SMALL_PACKS_MIB // SHARDS), start(cluster, TINY_SIZES))
+
+
+def bench_packs(cluster):
+    """A takeover depends on the number of packs, and not on their size. Small ones stand in for a large backlog."""
+    fill(cluster, SMALL_PACKS_MIB, start(cluster, TINY_SIZES))
     measure_changes(cluster, f"{sum(map(count_packs, cluster.nodes))} packs")
 
 
@@ -42,6 +47,11 @@ def start(cluster, sizes):
 
 def count_packs(node):
     return sum(map(int, re.findall(r"^pelton_storage_packs\{.*\} (\d+)$", node.call("GET", "/metrics").text, re.MULTILINE)))
+
+
+def fill(cluster, mib, topics):
+    with ThreadPoolExecutor(len(topics)) as pool:
+        list(pool.map(lambda topic: rates(cluster, "fill", str(math.ceil(mib / len(topics))), [topic]), topics))
 
 
 def rates(cluster, mode, argument, topics):

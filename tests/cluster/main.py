@@ -12,7 +12,7 @@ import unittest
 from pathlib import Path
 
 import faults
-from bench import bench
+from bench import bench, bench_packs
 from cluster import Cluster, service_url
 from embedded import pair
 from features import features
@@ -26,7 +26,7 @@ TESTS = {"import": import_directory} | {
     s.__name__: s
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
-SCENARIOS = TESTS | {"bench": bench}
+SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs}
 
 
 def print_infra(infra):

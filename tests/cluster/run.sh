@@ -3,11 +3,11 @@
 #
 #   run.sh               every scenario; REPEAT=20 runs each 20 times
 #   run.sh SCENARIO...   only these; `run.sh list` names them
-#   run.sh bench         speed beside its targets; needs a release build
+#   run.sh bench         speed beside its targets, and `bench_packs` takeovers with many packs; both need a release build
 #   run.sh up            a cluster of three nodes to try out, until Ctrl-C
 #   run.sh infra         only NATS and SeaweedFS, until Ctrl-C
 #
-# `pair` and `bench` need the examples pair_member and cluster_rates, built beside the binary.
+# `pair` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
 # Missing programs are installed in target/tools. NATS_SERVER, WEED and PYTHON (with pulsar-client and nkeys) name others.
 # Logs and histories are kept after a failure, or with KEEP=1.
 set -euo pipefail

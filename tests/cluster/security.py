@@ -9,6 +9,7 @@ import textwrap
 from accounts import Operator, new_user
 from clients import connect, numbers, read, same, send, subscribe
 from jetstream import JetStream
+from processes import free_port
 from proxy import TlsProxy
 from refusals import refused
 
@@ -56,10 +57,10 @@ def credentials(cluster):
         for secret in (*user, *stranger, *expired):
             assert not any(secret[at : at + 16] in text for at in range(len(secret) - 15)), text
 
-    refused(cluster, "authorization violation; check the user and password", *urls)
+    refused(cluster, "authorization violation (check the user and password", *urls)
     refused(cluster, f"cannot use {path}", *flags)
     for expected, text in [
-        (f"authorization violation; check that the user in {path}", stranger.creds()),
+        (f"authorization violation (check that the user in {path}", stranger.creds()),
         ("authorization violation", expired.creds()),
         ("authorization violation", user._replace(seed=stranger.seed).creds()),
         ("authorization violation", user._replace(jwt=user.jwt[:-8]).creds()),
@@ -95,6 +96,9 @@ def secured(cluster):
         assert "hunter2" not in error, error
         refused(cluster, "cannot connect", *good, *trust, env=env)
         refused(cluster, "UnknownIssuer", *good, *trust, *identity, env=env | {"SSL_CERT_FILE": str(cert)})
+        # A server that is down must not hide why the others refuse.
+        with_dead = ["--cluster", f"{good[1]},tls://127.0.0.1:{free_port()}"]
+        assert "Connection refused" in refused(cluster, "UnknownIssuer", *with_dead, "--cluster-tls-ca", cert, env=env)
         truncated, missing = cluster.work / "truncated.pem", cluster.work / "missing.pem"
         truncated.write_text(cert.read_text()[:200])
         for flag, path, cause in [

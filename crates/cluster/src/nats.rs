@@ -10,6 +10,7 @@ use async_nats::jetstream::{Context, ContextBuilder};
 use async_nats::{
     Client, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, Server, ServerAddr,
 };
+use futures_util::future::join_all;
 use pelton_shard::log;
 use tokio::time::{self, Instant};
 
@@ -64,25 +65,13 @@ impl Nats {
         let connect = connect_options(options, &servers)?
             .reconnect_to_server_callback(next_server)
             .event_callback(|event| async move {
-                if let Event::Disconnected | Event::ServerError(_) = event {
+                if let Event::ServerError(_) = event {
                     log!(WARN, "nats_connection", "NATS: {event}");
                 }
             });
-        let hosts = Vec::from_iter(
-            servers
-                .iter()
-                .map(|it| format!("{}:{}", it.host(), it.port())),
-        );
-        let client = connect.connect(servers).await;
-        let client = client.map_err(|error| {
-            let cause = match error.kind() {
-                ConnectErrorKind::AuthorizationViolation => {
-                    format!("{error}; {}", refusal_hint(options))
-                }
-                _ => error.to_string(),
-            };
-            Error::nats(format_args!("connect to {}", hosts.join(", ")), cause)
-        })?;
+        let Ok(client) = connect.connect(&servers).await else {
+            return Err(diagnose(options, &servers).await);
+        };
         let nats = Nats {
             jetstream: attempt_context(&client),
             setup: ContextBuilder::new()
@@ -152,6 +141,41 @@ pub(crate) fn parse_servers(options: &Options) -> Result<Vec<ServerAddr>> {
         })
     });
     servers.collect()
+}
+
+/// Tries each server by itself. The client reports only its last attempt, so a server that is down would
+/// hide why the others refuse.
+async fn diagnose(options: &Options, servers: &[ServerAddr]) -> Error {
+    let attempt = async |server| {
+        let error = connect_options(options, servers)
+            .ok()?
+            .connect(server)
+            .await
+            .err()?;
+        let hint = match error.kind() {
+            ConnectErrorKind::AuthorizationViolation => format!(" ({})", refusal_hint(options)),
+            _ => String::new(),
+        };
+        Some(format!(
+            "cannot connect to {}: {error}{hint}",
+            host_of(server)
+        ))
+    };
+    let causes = Vec::from_iter(
+        join_all(servers.iter().map(attempt))
+            .await
+            .into_iter()
+            .flatten(),
+    );
+    Error::Nats(match causes.is_empty() {
+        true => "cannot connect, although the servers answer now; try again".to_owned(),
+        false => causes.join("; "),
+    })
+}
+
+/// Omits the user and password.
+pub(crate) fn host_of(server: &ServerAddr) -> String {
+    format!("{}:{}", server.host(), server.port())
 }
 
 /// Returns the timeouts, credentials and TLS settings that all connections share.

@@ -123,7 +123,7 @@ impl Drop for Node {
 /// Sends one every interval and at every change of phase. Ends after announcing that the node has left.
 async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
     let (key, mut phases) = (Heartbeat::key(&session.id), session.phase.subscribe());
-    let mut interval = time::interval(HEARTBEAT_INTERVAL);
+    let (mut interval, mut was_stored) = (time::interval(HEARTBEAT_INTERVAL), true);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! { _ = interval.tick() => {}, _ = phases.changed() => {} }
@@ -142,8 +142,11 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
             sent: session.started.elapsed(),
             shards: session.activity(),
         };
-        if let Err(error) = session.leases.put(&key, to_json(&heartbeat)).await {
-            log!(WARN, "lease_not_renewed", "{error}");
+        let stored = session.leases.put(&key, to_json(&heartbeat)).await;
+        match (std::mem::replace(&mut was_stored, stored.is_ok()), stored) {
+            (true, Err(error)) => log!(WARN, "lease_not_renewed", "{error}; trying again"),
+            (false, Ok(())) => log!(INFO, "lease_renewed", "this node has its lease again"),
+            _ => {}
         }
         if phase == Phase::Left {
             return;

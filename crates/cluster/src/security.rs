@@ -21,6 +21,8 @@ pub(crate) fn secure(
     options: &Options,
     servers: &[ServerAddr],
 ) -> Result<ConnectOptions> {
+    // The credentials go to every server, so TLS for one must hold for all.
+    connect = connect.require_tls(servers.iter().any(ServerAddr::tls_required));
     if let Some((user, server)) = servers.iter().find_map(|it| Some((it.username()?, it))) {
         let decode = |text| {
             percent_encoding::percent_decode_str(text)
@@ -133,4 +135,35 @@ fn read_pem<T: PemObject>(path: &Path, expected: &str) -> Result<Vec<T>> {
 
 fn unusable(path: &Path, cause: impl Display) -> Error {
     Error::Options(format!("cannot use {}: {cause}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tls_url_requires_tls_of_all_servers() {
+        for (first, is_required) in [("tls://user:secret@a", true), ("nats://a", false)] {
+            let servers = [first, "nats://b"].map(|it| it.parse().unwrap());
+            let connect = secure(ConnectOptions::new(), &Options::default(), &servers).unwrap();
+            let setting = format!("\"tls_required\": {is_required}");
+            assert!(format!("{connect:?}").contains(&setting), "{connect:?}");
+        }
+    }
+
+    #[test]
+    fn each_handshake_uses_the_current_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let [chain, key] = ["chain", "key"].map(|it| dir.path().join(it));
+        let identity = Identity { chain, key };
+        for _ in 0..2 {
+            let renewed = rcgen::generate_simple_self_signed([]).unwrap();
+            std::fs::write(&identity.chain, renewed.cert.pem()).unwrap();
+            std::fs::write(&identity.key, renewed.signing_key.serialize_pem()).unwrap();
+            assert_eq!(
+                identity.resolve(&[], &[]).unwrap().cert,
+                [renewed.cert.der().clone()]
+            );
+        }
+    }
 }

@@ -2,13 +2,19 @@
 //! Through any other server it takes one more round trip, and its bytes are copied once more.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use async_nats::Event;
 use async_nats::connection::State;
 use async_nats::jetstream::Context;
+use pelton_shard::log;
 
 use crate::error::{Error, Result};
-use crate::nats::{attempt_context, check_version, connect_options, parse_servers};
+use crate::nats::{attempt_context, check_version, connect_options, host_of, parse_servers};
 use crate::options::Options;
+
+/// The time after which a server that has not answered is reported.
+const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -25,6 +31,18 @@ impl Server {
     pub(crate) fn jetstream(&self) -> Option<&Context> {
         (self.client.connection_state() == State::Connected).then_some(&self.jetstream)
     }
+
+    /// The other connections work without this server, so a mistyped URL would go unnoticed.
+    async fn report_if_unreachable(self, host: String) {
+        tokio::time::sleep(CONNECT_PATIENCE).await;
+        if self.jetstream().is_none() {
+            log!(
+                WARN,
+                "nats_connection",
+                "NATS: cannot connect to {host}; trying again"
+            );
+        }
+    }
 }
 
 impl Servers {
@@ -32,13 +50,25 @@ impl Servers {
     pub(crate) async fn connect(options: &Options) -> Result<Servers> {
         let (addresses, mut servers) = (parse_servers(options)?, Vec::new());
         for address in &addresses {
-            let connect = connect_options(options, &addresses)?;
+            let host = host_of(address);
+            let connect = connect_options(options, &addresses)?.event_callback(move |event| {
+                match event {
+                    Event::Connected => log!(INFO, "nats_connection", "NATS: connected to {host}"),
+                    Event::Disconnected => {
+                        log!(WARN, "nats_connection", "NATS: disconnected from {host}")
+                    }
+                    _ => {}
+                }
+                std::future::ready(())
+            });
             let client = connect.retry_on_initial_connect().connect(address).await;
             let client = client.map_err(|it| Error::nats("connect", it))?;
-            servers.push(Server {
+            let server = Server {
                 jetstream: attempt_context(&client),
                 client,
-            });
+            };
+            tokio::spawn(server.clone().report_if_unreachable(host_of(address)));
+            servers.push(server);
         }
         Ok(Servers(servers.into()))
     }
@@ -52,11 +82,58 @@ impl Servers {
 
     /// Fails if a connected server is too old, since any of them can become a leader.
     pub(crate) fn check_versions(&self) -> Result<()> {
-        let mut infos = self.connected().map(|it| it.client.server_info());
+        let mut infos = self
+            .connected()
+            .filter_map(|it| it.client.try_server_info());
         infos.try_for_each(|it| check_version(&it.server_name, &it.version))
     }
 
     fn connected(&self) -> impl Iterator<Item = &Server> {
         self.0.iter().filter(|it| it.jetstream().is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Starts a server that only introduces itself, and returns its URL.
+    async fn introduce(version: &'static str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("nats://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (input, mut output) = listener.accept().await?.0.into_split();
+            let info = serde_json::json!({ "server_name": version, "version": version });
+            output
+                .write_all(format!("INFO {info}\r\n").as_bytes())
+                .await?;
+            let mut lines = BufReader::new(input).lines();
+            while let Some(line) = lines.next_line().await? {
+                if line == "PING" {
+                    output.write_all(b"PONG\r\n").await?;
+                }
+            }
+            std::io::Result::Ok(())
+        });
+        url
+    }
+
+    #[tokio::test]
+    async fn any_old_server_is_refused() {
+        let servers = vec![introduce("2.15.0").await, introduce("2.12.1").await];
+        let servers = Servers::connect(&Options {
+            servers,
+            ..Options::default()
+        })
+        .await
+        .unwrap();
+        while servers.find("2.15.0").and(servers.find("2.12.1")).is_none() {
+            tokio::task::yield_now().await;
+        }
+        let error = servers.check_versions().unwrap_err().to_string();
+        assert!(error.contains("has version \"2.12.1\""), "{error}");
     }
 }

@@ -139,7 +139,7 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
     pub(crate) require_namespaces: bool,
 
-    /// Name of the cluster in the admin API and in the labels of metrics
+    /// Name of the cluster in the admin API and in the labels of metrics. With --cluster it also selects the streams
     #[arg(long, value_name = "NAME", default_value_t = ClusterName::default(), value_parser = ClusterName::parse)]
     pub(crate) cluster_name: ClusterName,
 

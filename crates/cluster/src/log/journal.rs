@@ -22,7 +22,7 @@ const PLAIN: u8 = 1;
 /// The pieces add up to the batch's length, as a little-endian `u32`, and an LZ4 block.
 const LZ4: u8 = 2;
 
-/// A smaller batch costs NATS no less time when it is compressed.
+/// Compressing a smaller batch saves no time.
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 
 /// Messages that a replay requests ahead.

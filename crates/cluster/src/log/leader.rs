@@ -11,6 +11,7 @@ use crate::servers::{Server, Servers};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The channels serve as shared cells, and have no receivers.
 #[derive(Debug)]
 pub(super) struct Leader {
     servers: Servers,

@@ -198,6 +198,7 @@ async fn coordinate(session: Arc<Session>) {
                 balancer.suspend();
                 continue;
             }
+            balancer.forget_dead(view);
             let mut changes = assign(view, session.shards);
             if is_round && changes.is_empty() {
                 changes = balancer.plan(view, session.shards);

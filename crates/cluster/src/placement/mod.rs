@@ -89,6 +89,12 @@ impl Balancer {
         self.nodes.clear();
     }
 
+    /// Must be called at every change of the view. A node can lose its shards and return between two
+    /// rounds, and must then count as new.
+    pub(crate) fn forget_dead(&mut self, view: &View) {
+        self.nodes.retain(|id| !view.is_dead(id));
+    }
+
     /// Plans one round, unless a shard is changing hands.
     pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
         let nodes = Vec::from_iter(view.candidates().filter(|id| !view.is_failing(id)).cloned());
@@ -176,126 +182,4 @@ impl Balancer {
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::time::Instant;
-
-    use super::*;
-    use crate::view::Activity;
-
-    const SHARDS: u32 = 12;
-
-    /// Carries the changes out, and returns how many shards each node then has.
-    fn carry_out(view: &mut View, changes: Vec<Change>) -> Vec<usize> {
-        for Change {
-            shard, mut lease, ..
-        } in changes
-        {
-            lease.owner = lease.heir.take().or(lease.owner);
-            lease.endpoints = Some(Default::default());
-            view.set_lease(shard, lease);
-        }
-        let count = |id: &NodeId| {
-            (0..SHARDS)
-                .filter(|it| view.lease(*it).0.owner.as_ref() == Some(id))
-                .count()
-        };
-        view.candidates().map(count).collect()
-    }
-
-    /// The shards differ by up to `noise`.
-    fn loaded(load: f64, noise: f64, seed: u64) -> BTreeMap<u32, Activity> {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let mut activity = || Activity {
-            sequence: 7,
-            lag_ms: 0,
-            load: load + noise * rng.f64(),
-        };
-        (0..SHARDS).map(|shard| (shard, activity())).collect()
-    }
-
-    #[test]
-    fn a_new_node_takes_its_share_in_one_round_and_nothing_moves_back() {
-        for (load, noise, seed) in (0..50).flat_map(|seed| [(0.0, 5.0, seed), (70.0, 15.0, seed)]) {
-            let (mut view, mut balancer) =
-                (View::new("a".into(), Instant::now()), Balancer::default());
-            view.beat("a", 0, loaded(load, noise, seed));
-            let changes = assign(&view, SHARDS);
-            assert_eq!(carry_out(&mut view, changes), [12]);
-            for (id, shares) in [("b", &[6, 6][..]), ("c", &[4, 4, 4]), ("d", &[3, 3, 3, 3])] {
-                view.beat(id, 0, loaded(load, noise, seed));
-                let mut rounds = 0;
-                for _ in 0..100 {
-                    let changes = balancer.plan(&view, SHARDS);
-                    if !changes.is_empty() {
-                        rounds += 1;
-                        assert_eq!(changes.len(), shares[0]);
-                        assert_eq!(carry_out(&mut view, changes), shares, "seed {seed}");
-                    }
-                }
-                assert_eq!(rounds, 1, "{id} at {load}, seed {seed}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_coordinator_that_was_replaced_takes_its_share_in_one_round() {
-        let (mut view, mut balancer) = (View::new("a".into(), Instant::now()), Balancer::default());
-        view.beat("a", 0, BTreeMap::new());
-        let changes = assign(&view, SHARDS);
-        carry_out(&mut view, changes);
-        ["b", "c"]
-            .iter()
-            .for_each(|id| view.beat(id, 0, BTreeMap::new()));
-        let changes = balancer.plan(&view, SHARDS);
-        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
-        balancer.suspend();
-        let mut heirs = ["b", "c"].into_iter().cycle();
-        for shard in Vec::from_iter(view.owned()) {
-            let owner = heirs.next().map(String::from);
-            view.set_lease(
-                shard,
-                Lease {
-                    owner,
-                    ..view.lease(shard).0
-                },
-            );
-        }
-        let changes = balancer.plan(&view, SHARDS);
-        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
-    }
-
-    #[test]
-    fn failing_nodes_get_no_shard_while_there_is_another() {
-        let mut view = View::new("a".into(), Instant::now());
-        ["a", "b", "c"]
-            .iter()
-            .for_each(|id| view.beat(id, 0, BTreeMap::new()));
-        ["a", "b"].iter().for_each(|id| view.set_failing(id));
-        let changes = assign(&view, SHARDS);
-        assert_eq!(carry_out(&mut view, changes), [0, 0, 12]);
-        let mut balancer = Balancer::default();
-        assert!((0..20).all(|_| balancer.plan(&view, SHARDS).is_empty()));
-    }
-
-    #[test]
-    fn the_shards_of_a_dead_node_are_spread_with_their_high_water_marks() {
-        let mut view = View::new("a".into(), Instant::now());
-        ["a", "b", "c"]
-            .iter()
-            .for_each(|id| view.beat(id, 0, loaded(0.0, 0.0, 0)));
-        let changes = assign(&view, SHARDS);
-        assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
-        for ms in (500..=3_000).step_by(500) {
-            assert!(assign(&view, SHARDS).is_empty());
-            ["a", "b"]
-                .iter()
-                .for_each(|id| view.beat(id, ms, loaded(0.0, 0.0, 0)));
-        }
-        let changes = assign(&view, SHARDS);
-        assert_eq!(
-            Vec::from_iter(changes.iter().map(|it| it.lease.reached)),
-            [7; 4]
-        );
-        assert_eq!(carry_out(&mut view, changes), [6, 6]);
-    }
-}
+mod tests;

@@ -187,6 +187,18 @@ fn every_package_takes_its_lints_from_the_workspace() {
 }
 
 #[test]
+fn every_crate_ships_the_license() {
+    let mut findings = Vec::new();
+    for package in &metadata().packages {
+        let license = package.manifest_path.with_file_name("LICENSE");
+        if license.as_std_path().starts_with(root().join("crates")) && !license.is_file() {
+            findings.push(format!("{license} is missing"));
+        }
+    }
+    expect_none(&findings, "every crate must link to the root's LICENSE:");
+}
+
+#[test]
 fn only_their_features_compile_the_network_crates() {
     let compiled = |features: &str| {
         let mut cargo = Command::new(env!("CARGO"));

@@ -13,17 +13,17 @@ const TOPICS: &str = "/admin/v2/persistent/public/default";
 /// A ledger, an entry and a batch index.
 pub(super) type Id = (u64, u64, usize);
 
-pub(super) struct Fixture {
-    pub(super) server: Server,
+pub(crate) struct Fixture {
+    pub(crate) server: Server,
     dir: TempDir,
 }
 
 impl Fixture {
-    pub(super) fn start() -> Fixture {
+    pub(crate) fn start() -> Fixture {
         Fixture::open(tempfile::tempdir().unwrap())
     }
 
-    pub(super) fn open(dir: TempDir) -> Fixture {
+    pub(crate) fn open(dir: TempDir) -> Fixture {
         let server = Server::start(&[
             "--shards=2",
             "--balance=false",
@@ -37,9 +37,14 @@ impl Fixture {
         Fixture { server, dir }
     }
 
-    pub(super) fn kill_and_restart(self) -> Fixture {
+    /// Kills the server and returns its data.
+    pub(crate) fn kill(self) -> TempDir {
         drop(self.server);
-        Fixture::open(self.dir)
+        self.dir
+    }
+
+    pub(super) fn kill_and_restart(self) -> Fixture {
+        Fixture::open(self.kill())
     }
 
     /// Sends a request below the default namespace's topics.
@@ -47,12 +52,12 @@ impl Fixture {
         self.server.http(method, &format!("{TOPICS}/{path}"), body)
     }
 
-    pub(super) fn update(&self, method: &str, path: &str, body: &str) {
+    pub(crate) fn update(&self, method: &str, path: &str, body: &str) {
         self.server
             .update(method, &format!("{TOPICS}/{path}"), body);
     }
 
-    pub(super) fn get(&self, path: &str) -> Value {
+    pub(crate) fn get(&self, path: &str) -> Value {
         self.server.get(&format!("{TOPICS}/{path}"))
     }
 
@@ -60,7 +65,7 @@ impl Fixture {
         self.get(&format!("{topic}/compaction"))["status"].take()
     }
 
-    pub(super) fn compact(&self, topic: &str) {
+    pub(crate) fn compact(&self, topic: &str) {
         self.update("PUT", &format!("{topic}/compaction"), "");
         self.await_success(topic);
     }
@@ -77,7 +82,7 @@ impl Fixture {
         client
     }
 
-    pub(super) fn writer(&self, topic: &str) -> Writer {
+    pub(crate) fn writer(&self, topic: &str) -> Writer {
         let mut client = self.client(topic);
         assert_eq!(client.produce(topic, 1, ""), Ok(()));
         Writer { client, sent: 0 }
@@ -103,7 +108,7 @@ impl Fixture {
     }
 
     /// Returns what a new reader of the compacted view gets.
-    pub(super) fn view(&self, topic: &str) -> Vec<String> {
+    pub(crate) fn view(&self, topic: &str) -> Vec<String> {
         self.reader(topic).read_and_close()
     }
 }
@@ -117,7 +122,7 @@ pub(super) fn compacted<'a>(topic: &'a str, subscription: &'a str) -> Subscribe<
     }
 }
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     client: Client,
     sent: u64,
 }
@@ -125,7 +130,7 @@ pub(super) struct Writer {
 impl Writer {
     /// Sends entries, separated by spaces. Commas separate the messages of a batch, and a message
     /// without `=` has no key.
-    pub(super) fn send(&mut self, entries: &str) {
+    pub(crate) fn send(&mut self, entries: &str) {
         for entry in entries.split(' ') {
             if entry.contains(',') {
                 let (metadata, payload) = batch(entry);

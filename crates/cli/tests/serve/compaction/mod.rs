@@ -1,7 +1,7 @@
 //! Key compaction, and consumers that read the compacted view.
 
 mod durability;
-mod fixture;
+pub(crate) mod fixture;
 
 use std::io::Write as _;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use pelton::{
@@ -23,11 +23,14 @@ use crate::server::{Server, TIMEOUT};
 #[test]
 #[ignore = "a generator, run once per release"]
 fn freeze_this_build() {
-    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
-    fs::create_dir_all(&out).unwrap();
-    pack(&out.join("library.tar.gz"), write_library);
-    pack(&out.join("server.tar.gz"), write_server);
-    pack(&out.join("mixed.tar.gz"), write_mixed);
+    pack(&output("library.tar.gz"), write_library);
+    pack(&output("server.tar.gz"), write_server);
+    pack(&output("mixed.tar.gz"), write_mixed);
+}
+
+#[test]
+#[ignore = "a generator, run once per release"]
+fn freeze_this_interface() {
     let mut facts = interface::observe();
     // These depend on the host or on timing.
     let volatile = [
@@ -39,6 +42,8 @@ fn freeze_this_build() {
         "p50Ns ",
         "p99Ns ",
         "p999Ns ",
+        "$.traceEvents[].",
+        "$.delays[]",
     ];
     facts.retain(|line| !volatile.iter().any(|part| line.contains(part)));
     // A line that another one extends, such as a key without its type, adds nothing.
@@ -46,25 +51,24 @@ fn freeze_this_build() {
         .iter()
         .filter_map(|it| Some(it.rsplit_once(' ')?.0))
         .collect();
-    let lines = facts.iter().filter(|line| !implied.contains(line.as_str()));
+    let frozen = BTreeSet::from_iter(interface::frozen());
+    let is_new =
+        |line: &&String| !implied.contains(line.as_str()) && !frozen.contains(line.as_str());
+    let lines = facts.iter().filter(is_new);
     let lines = lines.map(|line| format!("{line}\n"));
-    fs::write(out.join("interface.txt"), lines.collect::<String>()).unwrap();
+    fs::write(output("interface.txt"), lines.collect::<String>()).unwrap();
 }
 
 #[test]
 #[ignore = "a generator, run once per format"]
 fn freeze_this_format() {
-    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
-    fs::create_dir_all(&out).unwrap();
-    pack(&out.join("packed.tar.gz"), write_packed);
+    pack(&output("packed.tar.gz"), write_packed);
 }
 
 #[test]
 #[ignore = "a generator, run once"]
 fn freeze_the_shared_catalog() {
-    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
-    fs::create_dir_all(&out).unwrap();
-    pack(&out.join("shared.tar.gz"), |data| {
+    pack(&output("shared.tar.gz"), |data| {
         let engine = library(data).open().unwrap();
         let policy = Policy {
             max_consumers_per_subscription: 7,
@@ -87,19 +91,34 @@ fn freeze_the_shared_catalog() {
 #[test]
 #[ignore = "a generator, run once"]
 fn freeze_the_admin_records() {
-    let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
-    fs::create_dir_all(&out).unwrap();
-    pack(&out.join("admin.tar.gz"), super::admin_data::write);
+    pack(&output("admin.tar.gz"), super::admin_data::write);
+}
+
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_compacted_topics() {
+    let data = super::compacted_data::write();
+    archive_to(&output("compacted.tar.gz"), data.path());
+}
+
+fn output(name: &str) -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
+    fs::create_dir_all(&folder).unwrap();
+    folder.join(name)
 }
 
 fn pack(archive: &Path, write: fn(&Path)) {
     let data = tempfile::tempdir().unwrap();
     write(data.path());
+    archive_to(archive, data.path());
+}
+
+fn archive_to(archive: &Path, data: &Path) {
     // Segments are mostly preallocated zeros. As holes they cost nothing to unpack.
     let script = r#"find . -type f -size +0 -exec fallocate --dig-holes {} \; &&
         tar --sparse --sort=name --numeric-owner --owner=0 --group=0 -czf "$0" ."#;
     let mut shell = Command::new("sh");
-    shell.args(["-c", script]).arg(archive).current_dir(&data);
+    shell.args(["-c", script]).arg(archive).current_dir(data);
     assert!(shell.status().unwrap().success());
 }
 

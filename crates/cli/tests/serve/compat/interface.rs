@@ -1,4 +1,5 @@
-//! The binary still has every flag, configuration key, route, metric and JSON key of 19aa724.
+//! The binary still has every flag, configuration key, route, metric and JSON key of earlier
+//! releases.
 //!
 //! The interface is observed as a set of lines, which must include the frozen ones.
 
@@ -16,9 +17,17 @@ type Facts = BTreeSet<String>;
 #[test]
 fn the_interface_is_a_superset_of_the_released_one() {
     let today = observe();
-    let frozen = include_str!("19aa724/interface.txt").lines();
-    let missing: Vec<_> = frozen.filter(|line| !today.contains(*line)).collect();
+    let missing: Vec<_> = frozen().filter(|line| !today.contains(*line)).collect();
     assert!(missing.is_empty(), "missing:\n{}", missing.join("\n"));
+}
+
+/// Each file has the lines that its release added.
+pub(super) fn frozen() -> impl Iterator<Item = &'static str> {
+    let files = [
+        include_str!("19aa724/interface.txt"),
+        include_str!("72dcd2d/interface.txt"),
+    ];
+    files.into_iter().flat_map(str::lines)
 }
 
 pub(super) fn observe() -> Facts {
@@ -30,6 +39,7 @@ pub(super) fn observe() -> Facts {
     facts.extend(keys.map(|(key, _)| format!("config {key}")));
     routes(&mut facts);
     reports(&mut facts);
+    client_commands(&mut facts);
     facts
 }
 
@@ -60,10 +70,14 @@ fn flags(command: &str, facts: &mut Facts) {
                 flag = word.trim_end_matches(',');
                 facts.insert(format!("pelton{command} {flag}"));
             }
-            for (marker, kind) in [("[default: ", "default"), ("[possible values: ", "takes")] {
+            for (marker, kind) in [
+                ("[default: ", "default"),
+                ("[possible values: ", "takes"),
+                ("[env: ", "reads"),
+            ] {
                 let list = line
                     .split_once(marker)
-                    .and_then(|(_, it)| it.split(']').next());
+                    .and_then(|(_, it)| it.split([']', '=']).next());
                 let values = list.into_iter().flat_map(|list| list.split(", "));
                 facts.extend(values.map(|value| format!("pelton{command} {flag} {kind} {value}")));
             }
@@ -74,6 +88,7 @@ fn flags(command: &str, facts: &mut Facts) {
 fn reports(facts: &mut Facts) {
     for command in [
         "bench rtt --duration 0.05 --json -",
+        "bench run --duration 0.05 --rate 1k --durability memory --json -",
         "bench flow --scene debt --json",
         "simulate S0 --json FILE",
     ] {
@@ -81,13 +96,43 @@ fn reports(facts: &mut Facts) {
         let file = dir.path().join("report.json");
         let printed = run(&command.replace("FILE", file.to_str().unwrap()));
         let report = std::fs::read_to_string(file).unwrap_or(printed);
-        let report = serde_json::from_str(&report).expect(command);
-        let mut found = Facts::new();
-        shape("$", &report, &mut found);
-        // Keys only: which values are null depends on the host.
-        let keys = found.iter().filter(|line| !line.contains(' '));
-        facts.extend(keys.map(|key| format!("pelton {command} {key}")));
+        report_keys(command, &report, facts);
     }
+}
+
+/// Runs the commands that take a server or its directory.
+fn client_commands(facts: &mut Facts) {
+    let dir = tempfile::tempdir().unwrap();
+    let server = serve(&dir.path().join("data"));
+    let copy = dir.path().join("copy");
+    for command in [
+        "subscriptions create t s --json --url ADMIN",
+        "produce t hello --key k --property a=b --json --url PULSAR",
+        "consume t --count 1 --json --url PULSAR",
+        "topics create p --partitions 2 --json --url ADMIN",
+        "topics stats t --json --url ADMIN",
+        "subscriptions list t --json --url ADMIN",
+        "backup COPY --json --url ADMIN",
+        "log repair COPY --dry-run --json",
+    ] {
+        let arguments = command
+            .replace("ADMIN", &format!("http://{}", server.address_of("http")))
+            .replace("PULSAR", &format!("pulsar://{}", server.address))
+            .replace("COPY", copy.to_str().unwrap());
+        report_keys(command, &run(&arguments), facts);
+    }
+}
+
+/// Records keys only, since which values are null depends on the host.
+fn report_keys(command: &str, report: &str, facts: &mut Facts) {
+    let mut found = Facts::new();
+    shape(
+        "$",
+        &serde_json::from_str(report).expect(command),
+        &mut found,
+    );
+    let keys = found.iter().filter(|line| !line.contains(' '));
+    facts.extend(keys.map(|key| format!("pelton {command} {key}")));
 }
 
 fn routes(facts: &mut Facts) {

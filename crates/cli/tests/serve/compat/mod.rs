@@ -1,7 +1,8 @@
-//! Compatibility with release 19aa724: its data directories and the interface of its binary.
+//! Compatibility with earlier releases: their data directories, their API and their binary's interface.
 
 mod admin_data;
 mod api;
+mod compacted_data;
 mod generate;
 mod interface;
 mod library_data;

@@ -1,4 +1,4 @@
-//! Programs written against release 19aa724 still compile. The check is that this module builds.
+//! Programs written against earlier releases still compile. The check is that this module builds.
 #![allow(
     clippy::all,
     clippy::disallowed_methods,
@@ -11,6 +11,8 @@
 
 #[rustfmt::skip]
 mod release_19aa724;
+#[rustfmt::skip]
+mod release_72dcd2d;
 
 /// Stands for an argument whose type the crate does not export.
 const fn any<T>() -> T {

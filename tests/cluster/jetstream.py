@@ -37,20 +37,26 @@ class NatsServer(Process):
 
     def call(self, operation, body=None):
         """One request to the JetStream API."""
-        payload = "" if body is None else json.dumps(body)
+        return self.ask(f"$JS.API.{operation}", b"" if body is None else json.dumps(body).encode())
+
+    def ask(self, subject: str, payload: bytes, headers: str = "") -> dict:
+        """One request with a JSON response. Each header ends with CRLF."""
+        head = f"NATS/1.0\r\n{headers}\r\n".encode()
         try:
             with socket.create_connection(("127.0.0.1", self.port), timeout=3) as link, link.makefile("rb") as lines:
-                link.sendall(
-                    'CONNECT {"verbose":false}\r\n'
-                    f"SUB reply.{link.getsockname()[1]} 1\r\n"
-                    f"PUB $JS.API.{operation} reply.{link.getsockname()[1]} {len(payload)}\r\n{payload}\r\n".encode()
+                reply = f"reply.{link.getsockname()[1]}"
+                commands = (
+                    'CONNECT {"verbose":false,"headers":true}\r\n'
+                    f"SUB {reply} 1\r\n"
+                    f"HPUB {subject} {reply} {len(head)} {len(head) + len(payload)}\r\n"
                 )
+                link.sendall(commands.encode() + head + payload + b"\r\n")
                 for line in lines:
                     if line.startswith(b"MSG "):
                         return json.loads(lines.read(int(line.split()[-1])))
         except OSError as error:
-            raise NotYet(f"{operation}: {error!r}") from error
-        raise NotYet(f"{operation}: {self.name} closed the connection")
+            raise NotYet(f"{subject}: {error!r}") from error
+        raise NotYet(f"{subject}: {self.name} closed the connection")
 
 
 class JetStream:
@@ -94,10 +100,15 @@ class JetStream:
         until(f"the streams {prefix}* are deleted", none_left)
 
     def call(self, operation, body=None):
-        def accepted():
-            answer = self.servers[0].call(operation, body)
-            if "error" in answer:
-                raise NotYet(answer["error"])
-            return answer
+        return until(operation, lambda: accepted(self.servers[0].call(operation, body)))
 
-        return until(operation, accepted)
+    def publish(self, subject: str, payload: bytes, message_id: str) -> int:
+        """Returns the sequence. The id keeps a repeated attempt from storing a second copy."""
+        header = f"Nats-Msg-Id: {message_id}\r\n"
+        return until(subject, lambda: accepted(self.servers[0].ask(subject, payload, header)))["seq"]
+
+
+def accepted(answer: dict) -> dict:
+    if "error" in answer:
+        raise NotYet(answer["error"])
+    return answer

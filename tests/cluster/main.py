@@ -14,6 +14,7 @@ from pathlib import Path
 import faults
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
+from compat import compat, freeze
 from embedded import pair
 from features import features
 from importing import import_directory
@@ -22,11 +23,11 @@ from old_entries import many_packs, read_s3_away
 from refusals import isolated_nats, refusals
 from security import credentials, secured
 
-TESTS = {"import": import_directory} | {
+TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
-SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs}
+SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 
 def print_infra(infra):

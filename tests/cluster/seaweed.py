@@ -71,11 +71,21 @@ class Seaweed(Process):
         """The first 1,000 names below the prefix."""
         return set(re.findall("<Key>(.*?)</Key>", self._s3(f"{BUCKET}?list-type=2&prefix={prefix}%2F")))
 
+    def get(self, name: str) -> bytes:
+        return until(f"{name} is read", lambda: self._exchange(f"{BUCKET}/{name}", []))
+
+    def put(self, name: str, data: bytes) -> None:
+        arguments = ["-X", "PUT", "-H", "Content-Type: application/octet-stream", "--data-binary", "@-"]
+        until(f"{name} is stored", lambda: self._exchange(f"{BUCKET}/{name}", arguments, data) == b"")
+
     def _s3(self, path, *arguments):
+        return self._exchange(path, list(arguments)).decode()
+
+    def _exchange(self, path: str, arguments: list[str], data: bytes = b"") -> bytes:
         signed = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{KEY}:{SECRET}"]
         signed += ["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
         command = ["curl", "-q", "-sSf", "--max-time", "5", *signed, *arguments, f"{self._url}/{path}"]
-        done = subprocess.run(command, env=environment({}), capture_output=True, text=True, check=False)
+        done = subprocess.run(command, env=environment({}), input=data, capture_output=True, check=False)
         if done.returncode:
-            raise NotYet(f"S3 /{path}: {done.stderr.strip()}")
+            raise NotYet(f"S3 /{path}: {done.stderr.decode().strip()}")
         return done.stdout

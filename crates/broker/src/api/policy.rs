@@ -144,10 +144,11 @@ pub struct Retention {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct BacklogQuota {
-    /// Bytes of properties and bodies from the first unacked entry on; -1 means unlimited. An entry
-    /// is accepted while the backlog is below this.
+    /// Bytes of properties and bodies in the unacked entries; -1 means unlimited. An entry is accepted
+    /// while the backlog is below this.
     pub limit_size: i64,
-    /// The age in seconds of the first unacked entry; -1 means unlimited.
+    /// The age in seconds of the oldest unacked entry; -1 means unlimited. The age of a delayed entry
+    /// counts from its delivery time.
     pub limit_time: i64,
     /// The action on reaching a limit.
     pub policy: BacklogPolicy,

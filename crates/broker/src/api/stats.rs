@@ -141,7 +141,7 @@ pub struct SubscriptionStats {
     pub backlog_entries: u64,
     /// Messages not yet acked.
     pub backlog_messages: u64,
-    /// Bytes from the first unacked entry on, as limited by `backlogQuota`.
+    /// Bytes of the entries not yet acked, as limited by `backlogQuota`.
     pub backlog_bytes: u64,
     /// Messages delivered and not yet acked.
     pub unacked_messages: u64,

@@ -129,6 +129,7 @@ impl Broker {
         while let Some(id) = cx.scheduler.acked.pop() {
             if let Some(sub) = self.subs.get_mut(id) {
                 sub.record_acks(cx);
+                sub.settle_backlog_bytes(&cx.log);
                 let topic = &mut self.topics[sub.info().topic.id];
                 topic.schedule_trim(cx);
                 topic.notify_if_ended(sub, cx);

@@ -6,6 +6,7 @@ use std::ops::Range;
 use pelton_storage::{AckDelta, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
 use super::Subscription;
+use super::backlog::Backlog;
 use super::seek::Start;
 use super::window::{State, Window};
 use crate::api::AckSet;
@@ -25,6 +26,7 @@ pub(super) struct Cursor {
     cumulative_end: u64,
     /// The delivery-lag sweep has visited the entries before this ordinal.
     swept: u64,
+    backlog: Backlog,
     journal: Journal,
 }
 
@@ -51,6 +53,7 @@ impl Cursor {
             partial: BTreeMap::new(),
             cumulative_end: 0,
             swept: floor,
+            backlog: Backlog::default(),
             journal: Journal {
                 floor,
                 ..Journal::default()
@@ -60,6 +63,15 @@ impl Cursor {
 
     pub(super) fn window(&self) -> &Window {
         &self.window
+    }
+
+    pub(super) fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    #[inline(always)]
+    pub(super) fn backlog_mut(&mut self) -> &mut Backlog {
+        &mut self.backlog
     }
 
     pub(super) fn read(&self) -> u64 {
@@ -193,6 +205,7 @@ impl Cursor {
         if !self.partial.is_empty() {
             self.partial.remove(&ordinal);
         }
+        self.backlog.on_acked(ordinal);
         match self.journal.acks.last_mut() {
             Some((first, count)) if *first + *count == ordinal => *count += 1,
             _ => self.journal.acks.push((ordinal, 1)),
@@ -203,6 +216,7 @@ impl Cursor {
     pub(super) fn ack_unread(&mut self, ordinals: Range<u64>) {
         let count = ordinals.end - ordinals.start;
         self.journal.acks.push((ordinals.start, count));
+        self.backlog.forget_size();
         self.window.ack_range(ordinals);
     }
 
@@ -210,6 +224,9 @@ impl Cursor {
     /// the journal need not.
     #[inline(always)]
     pub(super) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
+        if self.backlog.tracks_acks() {
+            return None;
+        }
         self.window.ack_held(most)
     }
 
@@ -247,6 +264,7 @@ impl Cursor {
         while let Some((&first, _)) = self.partial.range(ordinals.clone()).next() {
             self.partial.remove(&first);
         }
+        self.backlog.forget_size();
         self.window.ack_range(ordinals);
     }
 
@@ -262,6 +280,7 @@ impl Cursor {
         self.window = Window::new(ordinal);
         self.read = ordinal;
         self.cumulative_end = 0;
+        self.backlog = Backlog::default();
         self.partial = partial.map(|set| (ordinal, set)).into_iter().collect();
         self.journal.floor = ordinal;
         self.clear_journal();

@@ -7,6 +7,7 @@
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
 
 mod acks;
+mod backlog;
 mod backpressure;
 mod chunks;
 mod compaction;
@@ -391,6 +392,8 @@ impl Subscription {
     /// Rebinds a migrated subscription to its new shard.
     pub(crate) fn rebind(&mut self, id: SubId, topic: TopicInfo, log: &Log) {
         (self.info.id, self.info.topic) = (id, topic);
+        // The new log has its own count of appended bytes.
+        self.cursor.backlog_mut().forget_size();
         // The timers for read retries stayed on the old shard.
         self.retry_unreadable(log);
     }

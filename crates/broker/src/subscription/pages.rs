@@ -76,6 +76,7 @@ impl Subscription {
     /// trimmed without that add up to its total.
     pub(crate) fn correct_estimates(&mut self, log: &Log) {
         let slot = self.slot();
+        self.correct_backlog_bytes(log);
         self.estimates.0.retain(|(ordinals, estimate)| {
             if ordinals.start < log.first(slot) {
                 return false;

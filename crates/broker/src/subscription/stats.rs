@@ -258,7 +258,7 @@ impl Subscription {
             mark_delete: cx.log.position_before(self.slot(), floor),
             backlog_entries: cx.log.end(self.slot()).max(floor) - floor - holes,
             backlog_messages: self.backlog_messages(appended),
-            backlog_bytes: cx.log.bytes_from(self.slot(), floor),
+            backlog_bytes: self.backlog_bytes(&cx.log).0,
             unacked_messages: self.unacked(),
             replay_entries: self.replay_entries(),
             draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),

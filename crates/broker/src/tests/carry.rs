@@ -14,7 +14,7 @@ use crate::{
 
 impl World {
     /// Migrates the topic to a new broker.
-    fn carry(&mut self) {
+    pub(super) fn carry(&mut self) {
         let carried = self
             .broker
             .release_topic("t")

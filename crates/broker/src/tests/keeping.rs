@@ -10,6 +10,12 @@ use crate::{
 };
 
 const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub(super) const ACTIONS: [BacklogPolicy; 3] = [
+    BacklogPolicy::ProducerRequestHold,
+    BacklogPolicy::ProducerException,
+    BacklogPolicy::ConsumerBacklogEviction,
+];
 static BODY: [u8; 64 << 10] = [7; 64 << 10];
 
 pub(super) fn keeps(minutes: i64, mb: i64) -> Policy {
@@ -58,8 +64,14 @@ impl World {
 
     /// Publishes a 64 KiB entry. Returns `None` if the publish must be retried.
     fn offer_large(&mut self) -> Option<Outcome> {
+        self.offer_sized(BODY.len(), 0)
+    }
+
+    /// Like [`World::offer_large`], for any size and delivery time.
+    fn offer_sized(&mut self, bytes: usize, deliver_at_ms: u64) -> Option<Outcome> {
         let entry = Publish {
-            body: &BODY,
+            body: &BODY[..bytes],
+            deliver_at_ms,
             messages: 1,
             sequence: self.sequence,
             ..Publish::default()
@@ -77,6 +89,36 @@ impl World {
             self.settle();
         }
         Some(self.receipts[0].outcome)
+    }
+
+    /// Publishes an entry that has to be accepted.
+    pub(super) fn accept(&mut self, bytes: usize, deliver_at_ms: u64) {
+        let outcome = self.offer_sized(bytes, deliver_at_ms);
+        assert!(matches!(outcome, Some(Outcome::Stored(_))), "{outcome:?}");
+    }
+
+    /// Publishes `entries` of 1 kB, and acks what is delivered after each.
+    fn store_and_ack(&mut self, entries: usize) {
+        for _ in 0..entries {
+            self.accept(1_000, 0);
+            self.ack_all();
+            self.got.clear();
+        }
+    }
+
+    /// Checks that the quota's action meets the next entry, and returns the evicted messages.
+    fn overflow(&mut self, action: BacklogPolicy) -> u64 {
+        let outcome = self.offer_sized(1_000, 0);
+        match action {
+            BacklogPolicy::ProducerRequestHold => assert_eq!(outcome, None),
+            BacklogPolicy::ProducerException => {
+                assert_eq!(outcome, Some(Outcome::Refused(Refusal::BacklogQuota)))
+            }
+            BacklogPolicy::ConsumerBacklogEviction => {
+                assert!(matches!(outcome, Some(Outcome::Stored(_))))
+            }
+        }
+        self.stats().evicted_messages
     }
 
     fn reader(&mut self, slot: u32) -> ConsumerId {
@@ -265,18 +307,14 @@ fn size_quota_blocks_producers() {
         matches!(&refused, Err(RequestError::BacklogQuota { policy, .. }) if *policy == holds),
         "{refused:?}"
     );
-    // The backlog is measured from the first unacked entry, so out-of-order acks free nothing.
+    // Each ack makes room for one entry, in whatever order.
     world.flow(consumer, 2);
-    let first = world.got[0].1;
-    world.ack(consumer, world.got[1].1);
-    world.settle();
-    assert_eq!(world.offer_large(), None);
-    world.ack(consumer, first);
-    world.settle();
-    for _ in 0..2 {
+    for at in [1, 0] {
+        world.ack(consumer, world.got[at].1);
+        world.settle();
         assert!(matches!(world.offer_large(), Some(Outcome::Stored(_))));
+        assert_eq!(world.offer_large(), None);
     }
-    assert_eq!(world.offer_large(), None);
     // Non-durable subscriptions do not count towards the quota.
     world.close(consumer);
     world.reader(1);
@@ -418,4 +456,111 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
     assert_eq!(deliver(&mut world), (1, 1));
     world.pass_until_ms(MINUTE_MS + 1);
     assert_eq!(world.stats().evicted_messages, 2);
+}
+
+fn with_quota(durability: Durability, policy: Policy) -> (World, ConsumerId) {
+    let mut world = World::with(durability);
+    world.config.capped = true;
+    let consumer = world.attach(0);
+    world.policy(policy);
+    world.flow(consumer, 1 << 20);
+    (world, consumer)
+}
+
+#[test]
+fn acked_entries_behind_a_delayed_or_slow_one_do_not_fill_the_quota() {
+    for action in ACTIONS {
+        for (durability, deliver_at_ms) in [
+            (Durability::Synced, HOUR_MS),
+            (Durability::Memory, HOUR_MS),
+            (Durability::Synced, 0),
+        ] {
+            let (mut world, _) = with_quota(durability, limits(100_000, -1, action));
+            world.accept(1_000, deliver_at_ms);
+            world.got.clear();
+            world.store_and_ack(200);
+            let stats = world.stats();
+            assert_eq!((stats.backlog_messages, stats.backlog_bytes), (1, 1_000));
+            (0..99).for_each(|_| world.accept(1_000, 0));
+            let stats = world.stats();
+            assert_eq!((stats.evicted_messages, stats.backlog_bytes), (0, 100_000));
+            let evicts = action == BacklogPolicy::ConsumerBacklogEviction;
+            assert_eq!(world.overflow(action), u64::from(evicts));
+            assert_eq!(world.stats().backlog_bytes, 100_000);
+        }
+    }
+}
+
+#[test]
+fn the_quota_counts_unacked_entries_after_a_restart_and_a_move() {
+    for action in ACTIONS {
+        for durability in [Durability::Synced, Durability::Memory] {
+            let (mut world, _) = with_quota(durability, limits(100_000, -1, action));
+            world.accept(1_000, HOUR_MS);
+            world.store_and_ack(200);
+            world.pass_until_ms(1_000);
+            if durability.is_stored() {
+                world = World::reopen(world.disk, durability);
+                world.config.capped = true;
+                let consumer = world.attach(0);
+                world.flow(consumer, 1 << 20);
+            } else {
+                world.carry();
+            }
+            world.store_and_ack(200);
+            assert_eq!(world.stats().backlog_bytes, 1_000);
+            assert_eq!(world.pass_until_ms(HOUR_MS + 1_000), 1);
+        }
+    }
+}
+
+#[test]
+fn the_quota_applies_to_the_largest_backlog_and_not_the_earliest() {
+    for action in ACTIONS {
+        let (mut world, _) = with_quota(Durability::Memory, limits(10_000, -1, action));
+        let other = world.subscribe("other", 1, |_| {}).unwrap();
+        world.flow(other, 50);
+        world.accept(1_000, 0);
+        world.got.retain(|got| got.0 == other);
+        world.store_and_ack(49 + 10);
+        let evicted = u64::from(action == BacklogPolicy::ConsumerBacklogEviction);
+        assert_eq!(world.overflow(action), 0);
+        let subs = world.topic_stats().subscriptions;
+        assert_eq!(subs[0].backlog_bytes, 1_000 * (1 + evicted));
+        assert_eq!(
+            (subs[1].backlog_bytes, subs[1].evicted_messages),
+            (10_000, evicted)
+        );
+    }
+}
+
+#[test]
+fn a_delayed_entry_ages_from_its_delivery_time() {
+    for action in ACTIONS {
+        let evicted = u64::from(action == BacklogPolicy::ConsumerBacklogEviction);
+        // Without a consumer, dispatch has not looked at the entries.
+        for is_attached in [true, false] {
+            let (mut world, consumer) = with_quota(Durability::Memory, limits(-1, 60, action));
+            if !is_attached {
+                world.close(consumer);
+            }
+            world.accept(10, 2 * HOUR_MS);
+            world.accept(20, HOUR_MS);
+            world.pass_until_ms(HOUR_MS + MINUTE_MS - 2);
+            world.accept(40, 3 * HOUR_MS);
+            assert_eq!(world.stats().backlog_bytes, 70);
+            world.pass_until_ms(HOUR_MS + MINUTE_MS + 2);
+            assert_eq!(world.overflow(action), evicted);
+            assert_eq!(world.stats().backlog_bytes, 70 + evicted * (1_000 - 20));
+        }
+        // A delayed entry does not shield the entries after it.
+        let (mut world, _) = with_quota(Durability::Memory, limits(-1, 60, action));
+        world.accept(10, HOUR_MS);
+        world.accept(20, 0);
+        world.pass_until_ms(MINUTE_MS + 3);
+        assert_eq!(world.overflow(action), evicted);
+        world.ack_all();
+        world.store_and_ack(1);
+        assert_eq!(world.stats().backlog_bytes, 10);
+    }
 }

@@ -1,6 +1,6 @@
 //! Enforces the backlog quota.
 //!
-//! A topic's backlog is that of its slowest durable subscription. Each append raises an upper
+//! The limits apply to the unacked entries of each durable subscription. Each append raises an upper
 //! bound, and the exact size is computed only when that bound reaches the limit.
 
 use pelton_storage::Durability;
@@ -24,7 +24,9 @@ pub(super) struct Quota {
     young_until_ms: u64,
     /// True if the last exact check passed and only appends have happened since.
     verified: bool,
-    /// When the oldest entry has to be evicted.
+    /// An entry whose page the last exact check needed to finish.
+    unfinished_at: Option<u64>,
+    /// When the oldest entry has to be evicted, or an unfinished check continues.
     deadline: Deadline,
     eviction_queued: bool,
     /// An age limit with its own action, which replaces the age limit of the policy.
@@ -93,6 +95,7 @@ impl Topic {
     /// Returns the action to take if the quota does not allow another entry.
     pub(super) fn check_quota(&mut self, subs: &Subscriptions, cx: &Ctx) -> Option<BacklogPolicy> {
         if self.is_stored() && cx.is_poisoned() {
+            self.quota.unfinished_at = None;
             // The append fails with a more useful error.
             return None;
         }
@@ -111,27 +114,33 @@ impl Topic {
         cx: &Ctx,
     ) -> Option<BacklogPolicy> {
         let limits = self.blocking_limits();
+        self.quota.unfinished_at = None;
         if !self.has_quota() || !limits.is_limited() {
             return None;
         }
         let end = cx.log.end(self.info.slot);
-        let durable = self.subs_in(subs).filter(|sub| has_backlog(sub));
-        let floor = durable.map(Subscription::floor).min().unwrap_or(end);
-        let oldest_ms = cx
-            .log
-            .publish_ms(self.info.slot, floor)
-            .unwrap_or(cx.now.wall_ms);
-        self.quota.young_until_ms = oldest_ms.saturating_add(limits.age_max_ms());
-        self.quota.bytes = cx.log.bytes_from(self.info.slot, floor);
-        let action = if floor >= end {
+        let mut unfinished_at = None;
+        let (mut bytes, mut old_at_ms, mut is_empty) = (0, u64::MAX, true);
+        for sub in (self.subs_in(subs)).filter(|sub| has_backlog(sub) && sub.floor() < end) {
+            let ((size, unloaded), oldest) =
+                (bytes_of(sub, limits, cx), oldest_of(sub, limits, cx));
+            (bytes, is_empty) = (size.max(bytes), false);
+            old_at_ms = old_at_ms.min(oldest.map_or(u64::MAX, |(at_ms, _)| at_ms));
+            unfinished_at = unfinished_at.or(unloaded).or(oldest.err());
+        }
+        if limits.limit_size >= 0 {
+            self.quota.bytes = bytes;
+        }
+        (self.quota.young_until_ms, self.quota.unfinished_at) = (old_at_ms, unfinished_at);
+        let action = if is_empty {
             // However small the limit, an empty backlog accepts one entry.
             None
         } else if self.quota.bytes >= limits.bytes_max() {
             Some(self.policy.backlog_quota.policy)
         } else {
-            (cx.now.wall_ms >= self.quota.young_until_ms).then_some(self.age_quota().policy)
+            (cx.now.wall_ms >= old_at_ms).then_some(self.age_quota().policy)
         };
-        self.quota.verified = action.is_none();
+        self.quota.verified = action.is_none() && unfinished_at.is_none();
         action
     }
 
@@ -141,6 +150,9 @@ impl Topic {
         self.quota.bytes = self.quota.bytes.saturating_add(bytes as u64);
         let old_at_ms = now_ms.saturating_add(self.blocking_limits().age_max_ms());
         self.quota.young_until_ms = self.quota.young_until_ms.min(old_at_ms);
+        if self.quota.unfinished_at.is_some() {
+            return self.schedule_eviction(cx);
+        }
         if !self.evicts() {
             return;
         }
@@ -154,7 +166,7 @@ impl Topic {
     }
 
     fn schedule_eviction(&mut self, cx: &mut Ctx) {
-        if self.evicts() {
+        if self.has_quota() {
             cx.scheduler
                 .to_evict
                 .push(self.info.id, &mut self.quota.eviction_queued);
@@ -178,13 +190,27 @@ impl Topic {
         self.schedule_eviction(cx);
     }
 
-    /// Shrinks the backlogs that exceed the quota. Entries that are not yet durable wait for a
-    /// later turn.
+    /// Evicts, and loads the index pages that the other actions need, so that a producer rarely meets
+    /// an estimate.
     pub(super) fn evict(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.quota.eviction_queued = false;
-        if !self.evicts() {
-            return;
+        if self.evicts() {
+            self.shrink_backlogs(subs, cx);
         }
+        self.check_quota(subs, cx);
+        if let Some(ordinal) = self.quota.unfinished_at {
+            if cx.log.require_page(self.info.slot, ordinal) {
+                // A merge can load a page without a read.
+                self.correct_estimates(subs, &cx.log);
+            }
+            let at_ms = cx.resume_ms(self.info.slot).min(self.quota.deadline.at());
+            self.arm_eviction(at_ms, cx);
+        }
+    }
+
+    /// Shrinks the backlogs that exceed the quota. Entries that are not yet durable wait for a
+    /// later turn.
+    fn shrink_backlogs(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let (mut bytes, mut old_at_ms, mut again) = (0, u64::MAX, false);
         for &id in &self.subs {
             let sub = &mut subs[id];
@@ -195,7 +221,9 @@ impl Topic {
                 again |= evicted.again;
             }
         }
-        self.quota.bytes = bytes;
+        if self.evicting_limits().limit_size >= 0 {
+            self.quota.bytes = bytes;
+        }
         if old_at_ms != u64::MAX {
             // If the wall clock was set back, the second entry may be older than the first.
             old_at_ms = old_at_ms.min(cx.now.wall_ms + RECHECK_MS);
@@ -212,39 +240,67 @@ fn has_backlog(sub: &Subscription) -> bool {
     sub.info().durable && !sub.is_compaction()
 }
 
+/// Like [`Subscription::backlog_bytes`], but 0 if `quota` does not limit the size.
+fn bytes_of(sub: &Subscription, quota: BacklogQuota, cx: &Ctx) -> (u64, Option<u64>) {
+    match quota.limit_size {
+        0.. => sub.backlog_bytes(&cx.log),
+        _ => (0, None),
+    }
+}
+
+/// Returns the earliest time at which a backlog can exceed the age limit and, if that has come, the
+/// entry that does. The error is that of [`Subscription::oldest`].
+fn oldest_of(sub: &Subscription, quota: BacklogQuota, cx: &Ctx) -> Result<(u64, u64), u64> {
+    if quota.limit_time < 0 {
+        return Ok((u64::MAX, sub.floor()));
+    }
+    let old_at_ms = |since_ms: u64| since_ms.saturating_add(quota.age_max_ms());
+    let oldest = sub.oldest(|since_ms| old_at_ms(since_ms) <= cx.now.wall_ms, &cx.log)?;
+    Ok((old_at_ms(oldest.since_ms), oldest.ordinal))
+}
+
 /// Discards the oldest entries of a subscription until its backlog is within `quota`.
 fn evict_from(sub: &mut Subscription, quota: BacklogQuota, cx: &mut Ctx) -> Evicted {
-    let (slot, floor) = (sub.info().topic.slot, sub.floor());
+    let slot = sub.info().topic.slot;
     // Removals must not follow the record of a pending seek in the log.
     let end = match sub.is_seeking() {
         false => cx.log.ready_end(slot),
-        true => floor,
+        true => 0,
     };
+    let (bytes, unloaded) = bytes_of(sub, quota, cx);
     let mut evicted = Evicted {
-        bytes: cx.log.bytes_from(slot, floor),
-        old_at_ms: u64::MAX,
+        bytes,
+        // Applies if it waits for a page, or yields to other topics.
+        old_at_ms: cx.resume_ms(slot),
         again: false,
     };
-    let (mut to, mut entries) = (floor, 0);
-    while let Some(publish_ms) = cx.log.publish_ms(slot, to) {
-        let old_at_ms = publish_ms.saturating_add(quota.age_max_ms());
-        if evicted.bytes <= quota.bytes_max() && old_at_ms > cx.now.wall_ms {
+    // Nothing is evicted on an estimate.
+    if let Some(ordinal) = unloaded {
+        if cx.log.require_page(slot, ordinal) {
+            sub.correct_estimates(&cx.log);
+        }
+        return evicted;
+    }
+    for _ in 0..EVICTED_MAX {
+        let victim = match evicted.bytes <= quota.bytes_max() {
+            true => oldest_of(sub, quota, cx),
+            false => Ok((0, sub.floor())),
+        };
+        let (old_at_ms, ordinal) = victim.unwrap_or_else(|unfinished_at| (0, unfinished_at));
+        if old_at_ms > cx.now.wall_ms {
             evicted.old_at_ms = old_at_ms;
             break;
         }
-        if entries == EVICTED_MAX || !cx.log.require_page(slot, to) {
-            evicted.old_at_ms = cx.resume_ms(slot); // Yield to other topics.
+        if !cx.log.require_page(slot, ordinal) || victim.is_err() {
             break;
         }
-        if to >= end {
-            evicted.again = true;
+        if ordinal >= end {
+            (evicted.old_at_ms, evicted.again) = (u64::MAX, true);
             break;
         }
-        evicted.bytes -= u64::from(cx.log.bytes(slot, to).unwrap_or(0));
-        (to, entries) = (cx.log.live_from(slot, to + 1).start, entries + 1);
-    }
-    if to > floor {
-        sub.discard(floor..to, Removal::Evicted, cx);
+        let bytes = cx.log.bytes(slot, ordinal).unwrap_or(0);
+        evicted.bytes = evicted.bytes.saturating_sub(bytes.into());
+        sub.discard(ordinal..ordinal + 1, Removal::Evicted, cx);
     }
     evicted
 }

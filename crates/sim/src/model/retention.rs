@@ -31,23 +31,24 @@ impl Incarnation {
     pub(crate) fn exceeded_quota(&self, now_ms: u64) -> Option<BacklogPolicy> {
         let len = self.entries.len();
         let durable = self.subs.iter().filter(|sub| sub.durable);
+        let sizes = durable.clone().map(|sub| sub.backlog_bytes(&self.entries));
         let floor = durable.map(|sub| sub.cursor.lowest_unacked(len)).min();
         let floor = floor.filter(|&floor| floor < len)?;
         let quota = self.policy().backlog_quota;
         let old_at_ms = self.entries[floor]
             .publish_ms
             .saturating_add(limit(quota.limit_time, 1_000));
-        let excessive =
-            bytes_of(&self.entries[floor..]) >= limit(quota.limit_size, 1) || now_ms >= old_at_ms;
+        let excessive = sizes.max()? >= limit(quota.limit_size, 1) || now_ms >= old_at_ms;
         let exceeded_quota = quota.policy != BacklogPolicy::ConsumerBacklogEviction;
         (excessive && exceeded_quota).then_some(quota.policy)
     }
 }
 
 impl Subscription {
-    /// Returns the bytes from the first unacked entry to the end of the topic.
+    /// Returns the bytes of the unacked entries.
     pub(crate) fn backlog_bytes(&self, entries: &[Entry]) -> u64 {
-        bytes_of(&entries[self.cursor.lowest_unacked(entries.len())..])
+        let unacked = (0..entries.len()).filter(|&at| !self.cursor.is_acked(at));
+        unacked.map(|at| entries[at].body.len() as u64).sum()
     }
 
     /// Returns `true` if the quota requires evicting the first unacked entry.
@@ -61,7 +62,7 @@ impl Subscription {
             .publish_ms
             .saturating_add(limit(quota.limit_time, 1_000));
         let excessive =
-            bytes_of(&entries[floor..]) > limit(quota.limit_size, 1) || now_ms >= old_at_ms;
+            self.backlog_bytes(entries) > limit(quota.limit_size, 1) || now_ms >= old_at_ms;
         excessive && quota.policy == BacklogPolicy::ConsumerBacklogEviction
     }
 

@@ -1,0 +1,253 @@
+//! The size and the age of a backlog: of the unacked entries, without the acked ones between them.
+//!
+//! Both are found when first asked for and then kept up to date, so asking again does not take time
+//! for each gap. Acks are tracked only while the backlog has gaps and its size has been asked for.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use pelton_storage::{Log, TopicSlot};
+
+use super::Subscription;
+use super::window::{State, Window};
+
+/// The most delayed entries that one search for the oldest entry passes.
+const PASSED_MAX: u64 = 10_000;
+
+/// What earlier queries have found out about a cursor.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    size: RefCell<Option<Box<Size>>>,
+    ages: RefCell<Option<Box<Ages>>>,
+}
+
+impl Backlog {
+    /// Returns whether every ack has to be reported to [`Self::on_acked`].
+    #[inline(always)]
+    pub(super) fn tracks_acks(&mut self) -> bool {
+        self.size.get_mut().is_some()
+    }
+
+    #[inline(always)]
+    pub(super) fn on_acked(&mut self, ordinal: u64) {
+        if let Some(size) = self.size.get_mut() {
+            size.push_acked(ordinal);
+        }
+    }
+
+    /// Has the next query count again.
+    pub(super) fn forget_size(&mut self) {
+        *self.size.get_mut() = None;
+    }
+
+    /// Takes the reported acks out of the size, which is dropped if the log alone can tell it.
+    #[cold]
+    fn settle(&self, window: &Window, slot: TopicSlot, log: &Log) {
+        self.size.borrow_mut().take_if(|size| {
+            !size.acked.is_empty()
+                && (window.acked_entries() == 0 || size.subtract_acked(slot, log).is_none())
+        });
+    }
+}
+
+/// The payload bytes of the unacked entries.
+#[derive(Debug, Default)]
+struct Size {
+    /// The bytes appended to the log minus the size. It wraps, as recovered entries were not appended.
+    finished: u64,
+    /// Entries acked in this turn that are not in `finished` yet.
+    acked: Vec<u64>,
+    /// Partly acked pages that are not loaded: the start of each and the estimate of its unacked
+    /// bytes, by its end. Acks leave an estimate as it is.
+    estimates: BTreeMap<u64, (u64, u64)>,
+}
+
+impl Size {
+    fn count(window: &Window, slot: TopicSlot, log: &Log) -> Self {
+        let mut size = Self {
+            finished: log.appended(slot).1,
+            ..Self::default()
+        };
+        let end = log.end(slot);
+        let (mut run, mut acked_left) = (window.floor()..window.floor(), window.acked_entries());
+        for next in window.unacked(end) {
+            if next.start > run.end {
+                acked_left -= next.start - run.end;
+                size.add(std::mem::replace(&mut run, next), slot, log);
+            } else {
+                run.end = next.end;
+            }
+            if acked_left == 0 {
+                run.end = end;
+                break;
+            }
+        }
+        size.add(run, slot, log);
+        size
+    }
+
+    /// Adds a run of unacked entries that has none next to it.
+    fn add(&mut self, run: Range<u64>, slot: TopicSlot, log: &Log) {
+        if run.is_empty() {
+            return;
+        }
+        self.finished = self.finished.wrapping_sub(bytes_in(run.clone(), slot, log));
+        let first = log.unloaded(slot, run.start);
+        let last = log.unloaded(slot, run.end - 1);
+        let last = last.filter(|it| Some(it) != first.as_ref());
+        for page in first.into_iter().chain(last) {
+            let part = run.start.max(page.start)..run.end.min(page.end);
+            if part != page {
+                let estimate = self.estimates.entry(page.end).or_insert((page.start, 0));
+                estimate.1 += bytes_in(part, slot, log);
+            }
+        }
+    }
+
+    #[cold]
+    fn push_acked(&mut self, ordinal: u64) {
+        self.acked.push(ordinal);
+    }
+
+    /// Fails if the size of an entry is not in memory.
+    fn subtract_acked(&mut self, slot: TopicSlot, log: &Log) -> Option<()> {
+        for ordinal in self.acked.drain(..) {
+            let bytes = log.bytes(slot, ordinal)?;
+            let page = self.estimates.range(ordinal + 1..).next();
+            if page.is_none_or(|(_, &(start, _))| ordinal < start) {
+                self.finished = self.finished.wrapping_add(bytes.into());
+            }
+        }
+        Some(())
+    }
+
+    /// Replaces the estimates of the pages that have been loaded.
+    fn correct(&mut self, window: &Window, slot: TopicSlot, log: &Log) {
+        self.estimates.retain(|&end, &mut (start, estimate)| {
+            let unacked_from = |from| window.find(from..end, |_| true);
+            let unacked = std::iter::successors(unacked_from(start), |at| unacked_from(at + 1));
+            let sizes = unacked.map(|at| log.bytes(slot, at).map(u64::from));
+            let Some(exact) = sizes.sum::<Option<u64>>() else {
+                return true;
+            };
+            self.finished = self.finished.wrapping_add(estimate).wrapping_sub(exact);
+            false
+        });
+    }
+}
+
+fn bytes_in(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> u64 {
+    // The sums scan up to a few hundred entries each.
+    let is_short = ordinals.end - ordinals.start <= 32;
+    let each = (ordinals.clone()).map(|at| log.bytes(slot, at).map(u64::from));
+    let sum = is_short.then(|| each.sum::<Option<u64>>()).flatten();
+    sum.unwrap_or_else(|| log.bytes_from(slot, ordinals.start) - log.bytes_from(slot, ordinals.end))
+}
+
+/// An unacked entry and the Unix millisecond from which its age counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Aging {
+    pub(crate) since_ms: u64,
+    pub(crate) ordinal: u64,
+}
+
+/// The progress of the search for the oldest entry. Entries age in topic order, except that a delayed
+/// one starts at its delivery time.
+#[derive(Debug, Default)]
+struct Ages {
+    /// Every unacked entry before this ordinal is in `delayed`.
+    next: u64,
+    /// May still list entries that have been acked.
+    delayed: BTreeSet<Aging>,
+    /// The last entry found to have no delay, which spares loading its page again.
+    undelayed: Option<Aging>,
+}
+
+impl Ages {
+    fn oldest(
+        &mut self,
+        window: &Window,
+        is_old: impl Fn(u64) -> bool,
+        slot: TopicSlot,
+        log: &Log,
+    ) -> Result<Aging, u64> {
+        while (self.delayed.first()).is_some_and(|it| window.get(it.ordinal) == State::Acked) {
+            self.delayed.pop_first();
+        }
+        for _ in 0..PASSED_MAX {
+            let ordinal = window.next_unacked(self.next);
+            self.next = ordinal;
+            let next = match self.undelayed.filter(|it| it.ordinal == ordinal) {
+                Some(known) => known,
+                None if log.unloaded(slot, ordinal).is_some() => break,
+                None => {
+                    let hints = log.hints(slot, ordinal);
+                    let since_ms = hints.map_or(u64::MAX, |it| it.publish_ms);
+                    let next = Aging { since_ms, ordinal };
+                    match hints.map(|it| it.deliver_at_ms) {
+                        Some(due_ms) if due_ms <= since_ms => self.undelayed = Some(next),
+                        Some(since_ms) if is_old(next.since_ms) => {
+                            self.delayed.insert(Aging { since_ms, ordinal });
+                            self.next += 1;
+                            continue;
+                        }
+                        _ => {}
+                    }
+                    next
+                }
+            };
+            return Ok(self.delayed.first().map_or(next, |&it| it.min(next)));
+        }
+        let old = self.delayed.first().filter(|it| is_old(it.since_ms));
+        old.copied().ok_or(self.next)
+    }
+}
+
+impl Subscription {
+    /// Returns the payload bytes of the unacked entries, in which a partly acked batch counts whole.
+    /// If that is an estimate, also returns an entry whose page has to be loaded.
+    pub(crate) fn backlog_bytes(&self, log: &Log) -> (u64, Option<u64>) {
+        let (slot, window, backlog) = (self.slot(), self.cursor.window(), self.cursor.backlog());
+        if window.acked_entries() == 0 && log.unloaded(slot, self.floor()).is_none() {
+            return (log.bytes_from(slot, self.floor()), None);
+        }
+        backlog.settle(window, slot, log);
+        let mut size = backlog.size.borrow_mut();
+        let size = size.get_or_insert_with(|| Box::new(Size::count(window, slot, log)));
+        let page = size.estimates.values().next();
+        (
+            log.appended(slot).1.wrapping_sub(size.finished),
+            page.map(|&(start, _)| window.next_unacked(start)),
+        )
+    }
+
+    /// Updates the size for this turn's acks, before their entries are trimmed.
+    #[inline(always)]
+    pub(crate) fn settle_backlog_bytes(&mut self, log: &Log) {
+        if self.cursor.backlog_mut().tracks_acks() {
+            (self.cursor.backlog()).settle(self.cursor.window(), self.slot(), log);
+        }
+    }
+
+    pub(super) fn correct_backlog_bytes(&mut self, log: &Log) {
+        self.settle_backlog_bytes(log);
+        if let Some(size) = &mut *self.cursor.backlog().size.borrow_mut() {
+            size.correct(self.cursor.window(), self.slot(), log);
+        }
+    }
+
+    /// Returns the oldest unacked entry if `is_old` accepts its time, and otherwise a time before which
+    /// none begins to age: `u64::MAX` for an empty backlog. The error is the entry at which a later
+    /// call continues the search, once its page is loaded.
+    pub(crate) fn oldest(&self, is_old: impl Fn(u64) -> bool, log: &Log) -> Result<Aging, u64> {
+        let (slot, ordinal) = (self.slot(), self.floor());
+        // The kind of subscription plays no part, since it is unknown until a consumer attaches.
+        if self.policy.delayed_delivery_enabled {
+            let mut ages = self.cursor.backlog().ages.borrow_mut();
+            return (ages.get_or_insert_default()).oldest(self.cursor.window(), is_old, slot, log);
+        }
+        let since_ms = log.publish_ms(slot, ordinal).unwrap_or(u64::MAX);
+        Ok(Aging { since_ms, ordinal })
+    }
+}

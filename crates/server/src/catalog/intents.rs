@@ -72,3 +72,24 @@ impl Intents {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An upgrade after a crash finds these records, so their encoding cannot change.
+    #[test]
+    fn the_records_of_earlier_releases_decode_whole() {
+        for stored in [
+            r#"{"grow":{"from":1,"to":2}}"#,
+            r#"{"delete":{"partitions":2,"keep_schema":true}}"#,
+            r#"{"subscribe":{"name":"s","earliest":true}}"#,
+            r#"{"unsubscribe":{"name":"s"}}"#,
+            r#"{"skip":[{"subscription":"s","ledger":1,"entry":2}]}"#,
+            r#"{"skip":[{"partition":3,"subscription":"s","ledger":1,"entry":2}]}"#,
+        ] {
+            let intent: Intent = serde_json::from_str(stored).unwrap();
+            assert_eq!(serde_json::to_string(&intent).unwrap(), stored);
+        }
+    }
+}

@@ -43,7 +43,9 @@ fn freeze_this_interface() {
         "p99Ns ",
         "p999Ns ",
         "$.traceEvents[].",
-        "$.delays[]",
+        "$.noise",
+        "[].end_to_end_ns.",
+        "[].publish_receipt_ns.",
     ];
     facts.retain(|line| !volatile.iter().any(|part| line.contains(part)));
     // A line that another one extends, such as a key without its type, adds nothing.

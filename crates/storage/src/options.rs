@@ -6,6 +6,13 @@ use crate::page::PAGE_BYTES;
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
 
+/// Ledger ids stay below this, so that they are exact as JSON numbers.
+pub(crate) const LEDGER_LIMIT: u64 = 1 << 53;
+/// The latest [`Options::opened_us`] that counts, in the year 2246.
+const OPENED_US_MAX: u64 = LEDGER_LIMIT - (1 << 48);
+/// The least number of ledger ids that a log ahead of the clock skips, and the random rest's bound.
+const LEDGER_SKIP: (u64, u128) = (1 << 20, 1 << 24);
+
 /// Returns the producer's publish time in a body, in Unix milliseconds.
 pub type PublishTime = fn(&[u8]) -> Option<u64>;
 
@@ -54,6 +61,9 @@ pub struct Options {
     pub ack_delay_ns: u64,
     /// A random id for a new log. An existing log keeps its own.
     pub log_id: u128,
+    /// The time at which the log is opened, in Unix microseconds. New ledger ids count from it.
+    /// Without it they continue those of the log, so an older copy of the log reuses some.
+    pub opened_us: Option<u64>,
     /// The last block known to have been synced, or 0. A log that ends before it has lost data; see
     /// [`crate::Log::synced_sequence`].
     pub reached: u64,
@@ -85,6 +95,7 @@ impl Default for Options {
             entry_bytes_max: (5 << 20) + (16 << 10),
             ack_delay_ns: 100_000_000,
             log_id: 0,
+            opened_us: None,
             reached: 0,
             accept_loss: false,
             publish_time: None,
@@ -99,6 +110,21 @@ impl Options {
         let fits = |class: &u8| class_charge(*class) <= self.memory_backlog_bytes;
         let largest = (0..CLASSES as u8).rev().find(fits);
         largest.map_or(0, class_bytes)
+    }
+
+    /// Returns the first new ledger id of a log whose files show only ids below `next`.
+    ///
+    /// The files may be an old copy, or lack their end, and nothing in them tells. But no log opens
+    /// a ledger every microsecond, so the time is above every id that was ever issued. If the clock
+    /// is behind the log, a random step at least keeps the ids distinct from those.
+    pub(crate) fn first_ledger(&self, next: u64) -> u64 {
+        let Some(opened_us) = self.opened_us else {
+            return next;
+        };
+        match opened_us.clamp(1, OPENED_US_MAX) {
+            now if now >= next => now,
+            _ => next.saturating_add(LEDGER_SKIP.0 + (self.log_id % LEDGER_SKIP.1) as u64),
+        }
     }
 
     /// Validates the options.
@@ -145,5 +171,38 @@ impl Options {
             ));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_US: u64 = 1_800_000_000_000_000;
+
+    fn first_ledger(opened_us: u64, log_id: u128, next: u64) -> u64 {
+        let options = Options {
+            opened_us: Some(opened_us),
+            log_id,
+            ..Options::default()
+        };
+        options.first_ledger(next)
+    }
+
+    #[test]
+    fn ledger_ids_follow_the_clock_and_are_exact_in_json() {
+        assert_eq!(first_ledger(NOW_US, 7, 3), NOW_US);
+        assert_eq!(first_ledger(NOW_US, 7, NOW_US - 1), NOW_US);
+        assert_eq!(first_ledger(0, 7, 1), 1);
+        assert!(first_ledger(u64::MAX, 7, 1) + (1 << 40) < 1 << 53);
+    }
+
+    #[test]
+    fn copies_that_are_opened_behind_the_clock_get_higher_and_distinct_ids() {
+        for opened_us in [0, NOW_US - 3_600_000_000, NOW_US - 1] {
+            let [one, other] = [0x1_0001, 0x2_0001].map(|id| first_ledger(opened_us, id, NOW_US));
+            assert!(one.min(other) >= NOW_US + (1 << 20));
+            assert_ne!(one, other);
+        }
     }
 }

@@ -138,9 +138,7 @@ impl Clock {
     #[must_use]
     pub fn wall_ms(&self) -> u64 {
         match &self.source {
-            Source::Real(_) => SystemTime::now()
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            Source::Real(_) => system_time_us() / 1_000,
             Source::Manual(manual) => manual.wall_ms.load(Ordering::Relaxed),
         }
     }
@@ -178,6 +176,13 @@ impl ManualClock {
     pub fn set_wall_ms(&self, ms: u64) {
         self.wall_ms.store(ms, Ordering::Relaxed);
     }
+}
+
+/// Returns the system's time in microseconds since the Unix epoch, or 0 before it.
+#[must_use]
+pub fn system_time_us() -> u64 {
+    let age = SystemTime::now().duration_since(UNIX_EPOCH);
+    age.map_or(0, |age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Converts a duration to nanoseconds, saturating at about 584 years.

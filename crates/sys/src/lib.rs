@@ -33,7 +33,7 @@ mod syscall;
 mod tests;
 mod uring;
 
-pub use clock::{Clock, ManualClock, nanos};
+pub use clock::{Clock, ManualClock, nanos, system_time_us};
 pub use cpu::affinity::{CpuSet, cpus_allowed, pin};
 pub use cpu::cgroup::{Quota, memory_limit, quota};
 pub use cpu::claim::{CpuClaim, cpus_free};

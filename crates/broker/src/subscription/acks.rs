@@ -219,7 +219,9 @@ impl Subscription {
                 Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
                 Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
                 None => match self.removed_before(*position, &cx.log) {
-                    Some(last) if acks.cumulative => self.ack_cumulative(last, &[], cx),
+                    Some(last) if acks.cumulative && self.adjoins(*position, last, &cx.log) => {
+                        self.ack_cumulative(last, &[], cx);
+                    }
                     Some(_) => {}
                     None => any_unknown |= !self.is_before_floor(*position, cx),
                 },
@@ -242,6 +244,13 @@ impl Subscription {
     fn removed_before(&self, position: Position, log: &Log) -> Option<u64> {
         let (slot, next) = (self.slot(), log.ordinal_after(self.slot(), position));
         (log.first(slot) < next && next <= log.tail_start(slot)).then(|| next - 1)
+    }
+
+    /// Returns whether a missing entry is of the ledger of the entry at `last` or of the next. Any
+    /// other ledger may have been lost in a restore, and then says nothing about earlier entries.
+    fn adjoins(&self, position: Position, last: u64, log: &Log) -> bool {
+        let neighbors = [last, last + 1].map(|ordinal| log.position(self.slot(), ordinal));
+        (neighbors.into_iter().flatten()).any(|it| it.ledger == position.ledger)
     }
 
     /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave

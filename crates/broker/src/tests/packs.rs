@@ -366,6 +366,27 @@ fn acked_entries_behind_an_unacked_one_are_removed() {
 }
 
 #[test]
+fn a_cumulative_ack_removes_packed_entries_only_if_its_ledger_is_known() {
+    let mut world = mostly_acked(Policy::default()).restart(Options::default());
+    let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
+    let unknown = Position {
+        ledger: 99,
+        entry: 0,
+    };
+    for (position, left) in [(unknown, 3), (at(1_500), 1)] {
+        let acks = Acks {
+            topic: world.topic,
+            subscription: "s".to_owned(),
+            consumer,
+            cumulative: true,
+            entries: vec![(position, [].into())],
+        };
+        world.ask(Request::Ack(Box::new(acks))).unwrap();
+        assert_eq!(world.backlog().0, left);
+    }
+}
+
+#[test]
 fn one_read_spans_many_holes() {
     let (mut world, consumer) = published(|_, _| {});
     world.flow(consumer, 1 << 20);

@@ -225,6 +225,20 @@ fn stale_epoch_is_rejected_even_after_restart() {
 }
 
 #[test]
+fn an_epoch_that_a_restore_has_lost_still_fences_its_predecessors() {
+    let mut world = World::with(Durability::Synced);
+    world.close_producer(world.producer);
+    let access = ProducerAccess::ExclusiveWithFencing;
+    let holder = world.open_producer(1, access, Some(3)).unwrap();
+    assert_eq!(holder.topic_epoch, Some(3));
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    let late = world.open_producer(1, access, Some(2));
+    assert!(matches!(late, Err(RequestError::ProducerFenced { .. })));
+    let next = world.open_producer(1, access, None).unwrap();
+    assert_eq!(next.topic_epoch, Some(4));
+}
+
+#[test]
 fn failed_epoch_write_attaches_no_producer() {
     let mut world = World::with(Durability::Synced);
     world.close_producer(world.producer);

@@ -194,11 +194,12 @@ impl Topic {
     }
 
     /// Returns the epoch for an exclusive producer and whether it is new. The last holder keeps its
-    /// epoch.
+    /// epoch, even if a restore has made the topic forget it. Its predecessors then stay fenced.
     pub(crate) fn epoch_for(&self, request: &OpenProducer) -> (u64, bool) {
-        match self.access.epoch {
-            Some(epoch) if request.topic_epoch == Some(epoch) => (epoch, false),
-            current => (current.map_or(0, |epoch| epoch + 1), true),
+        let current = self.access.epoch;
+        match request.topic_epoch {
+            Some(epoch) if Some(epoch) >= current => (epoch, Some(epoch) > current),
+            _ => (current.map_or(0, |epoch| epoch.saturating_add(1)), true),
         }
     }
 

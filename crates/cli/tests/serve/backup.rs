@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use pelton_wire::commands::SubType;
+use pelton_wire::commands::{AckType, SubType};
 
 use crate::client::Client;
 use crate::server::Server;
@@ -62,6 +62,31 @@ fn a_backup_of_a_server_is_served_with_its_messages_and_its_catalog() {
     client.subscribe("t", "s", SubType::Shared, 1).unwrap();
     client.flow(1, 5);
     (0..5).for_each(|number| assert_eq!(client.receive().last(), Some(&number)));
+}
+
+#[test]
+fn ids_after_a_restore_are_above_all_that_clients_have_acked() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = serve(&dir.path().join("data"));
+    drop(server.backlog(SubType::Exclusive, 0));
+    assert!(backup(&server, dir.path()).status.success());
+    drop(server);
+
+    let server = serve(&dir.path().join("data"));
+    let mut client = server.backlog(SubType::Exclusive, 3);
+    client.flow(2, 3);
+    let [.., acked] = [(); 3].map(|()| client.receive_id());
+    assert_eq!(client.try_ack(2, AckType::Cumulative, &[acked]), None);
+    drop(server);
+
+    let restored = serve(&dir.path().join("copy"));
+    let mut client = restored.backlog(SubType::Exclusive, 5);
+    // A client repeats its last ack when it reconnects.
+    client.try_ack(2, AckType::Cumulative, &[acked]);
+    assert_eq!(restored.stat("msgBacklog"), 5);
+    client.flow(2, 5);
+    let ids = [(); 5].map(|()| client.receive_id());
+    assert!(ids.iter().all(|&id| id > acked), "{ids:?} after {acked:?}");
 }
 
 #[test]

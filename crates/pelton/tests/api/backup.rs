@@ -1,5 +1,7 @@
 //! Backups of a running engine.
 
+mod positions;
+
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::PermissionsExt as _;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pelton_broker::{TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{
     Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
-    raise_open_files, spin_verdict,
+    raise_open_files, spin_verdict, system_time_us,
 };
 
 use crate::backend::high_water;
@@ -93,6 +93,13 @@ impl Plan {
             ),
             (Some(dir), _) => Resources::open(dir, &options)?,
         };
+        // After the lock is taken, and so after the previous engine has issued its last ledger id.
+        // Stored ids outlive a manual clock, so only an engine that stores nothing follows one.
+        let follows_manual_clock = options.clock.is_manual() && !options.is_durable();
+        options.log.opened_us = Some(match follows_manual_clock {
+            true => options.clock.wall_ms().saturating_mul(1_000),
+            false => system_time_us(),
+        });
         let high_water = high_water::load(&all_records, options.shards);
         let (routes, records) = partition_records(all_records, options.shards)?;
         if let Some(plan) = resources.disk_plan()

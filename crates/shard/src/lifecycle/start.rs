@@ -10,7 +10,8 @@ use std::sync::{Arc, Weak};
 use pelton_broker::storage::{Log, RecoverError, RecoverReport, Recovered};
 use pelton_broker::{Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord};
 use pelton_sys::{
-    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, pin, pool_threads, sync_dir,
+    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin, pool_threads,
+    sync_dir,
 };
 
 use crate::backend::layout::{
@@ -274,6 +275,16 @@ impl ShardConfig {
             mono_ns: self.options.clock.now_ns(),
             wall_ms: self.options.clock.wall_ms(),
         };
+        let opened_us = self.options.log.opened_us.unwrap_or(u64::MAX);
+        if self.options.is_durable() && recovered.log.next_ledger() > opened_us {
+            log!(
+                WARN,
+                "clock_behind",
+                "the system clock is behind the ledger ids of shard {}: if its data was restored \
+                 or repaired, restart the consumers, which may drop new messages as duplicates",
+                self.links.shared.index
+            );
+        }
         let mut broker = self.create_broker(recovered.log, true);
         broker.restore(&self.records, &recovered.cursors, now)?;
         Ok(broker)

@@ -58,7 +58,7 @@ impl Log {
     /// Creates a log for memory topics only. Appends to others fail with [`Refused::NoDisk`].
     #[must_use]
     pub fn in_memory(options: Options) -> Log {
-        let topics = Topics::new(&options, RecoveredTopics::new(), 1, 0);
+        let topics = Topics::new(&options, RecoveredTopics::new(), options.first_ledger(1), 0);
         Log::new(options, topics, None)
     }
 
@@ -99,6 +99,12 @@ impl Log {
             events: Events::new(),
             store,
         }
+    }
+
+    /// Returns the id that the next ledger will get.
+    #[must_use]
+    pub fn next_ledger(&self) -> u64 {
+        self.topics.next_ledger()
     }
 
     /// Opens a topic with its recovered entries and cursors. Its first append starts a new ledger.

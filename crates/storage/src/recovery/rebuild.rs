@@ -114,9 +114,10 @@ pub(crate) fn rebuild(
             writer.start_checkpoint();
         }
     }
+    let next_ledger = options.first_ledger(state.next_ledger);
     Ok(Rebuilt {
         store: Store::new(options, log_id, state.segments, writer),
-        topics: Topics::new(options, state.topics, state.next_ledger, epoch),
+        topics: Topics::new(options, state.topics, next_ledger, epoch),
         repairs: state.repairs,
         report: state.report,
     })

@@ -6,6 +6,7 @@ use std::ops::Range;
 use crate::entry::TopicKey;
 use crate::format::entry::{StoredEntry, decode_entry};
 use crate::format::{ENTRIES_HEADER_BYTES, Reader, SECTION_HEADER_BYTES};
+use crate::options::LEDGER_LIMIT;
 use crate::position::Position;
 use crate::salvage::contents::{Run, u64_at};
 
@@ -15,8 +16,8 @@ const DISTANCES: [usize; 3] = [
     ENTRIES_HEADER_BYTES,
     SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES,
 ];
-/// No ledger id or entry number gets this high.
-const NUMBER_LIMIT: u64 = 1 << 48;
+/// No entry number gets this high.
+const ENTRY_LIMIT: u64 = 1 << 48;
 /// With the ledger id, forms the key for entries whose topic cannot be told.
 const STRAY_BIT: u64 = 1 << 63;
 
@@ -96,8 +97,8 @@ pub(super) fn carve(bytes: &[u8], range: Range<usize>) -> Vec<Carved> {
 
 fn entry_at(bytes: &[u8], at: usize) -> Option<StoredEntry> {
     // This saves computing a checksum at nearly every offset.
-    let is_plausible = (1..NUMBER_LIMIT).contains(&u64_at(bytes, at + 8)?)
-        && u64_at(bytes, at + 16)? < NUMBER_LIMIT;
+    let is_plausible = (1..LEDGER_LIMIT).contains(&u64_at(bytes, at + 8)?)
+        && u64_at(bytes, at + 16)? < ENTRY_LIMIT;
     is_plausible.then(|| decode_entry(&bytes[at..]))?
 }
 

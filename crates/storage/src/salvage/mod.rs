@@ -36,8 +36,10 @@ use crate::topic::recovered::RecoveredTopic;
 
 pub use self::segment::flipped_tail;
 
-/// Ledger ids to skip, because lost blocks may have used some that no other block shows.
-const LEDGER_MARGIN: u64 = 1 << 20;
+/// Ledger ids to skip, because lost blocks may have used some that no other block shows. Opening
+/// skips more. This only has to put the log ahead of a clock that has not advanced, and a wider
+/// margin would put it ahead of a correct one.
+const LEDGER_MARGIN: u64 = 1 << 10;
 
 /// Executes an operation of the new log and waits for it.
 pub type Execute<'a> = dyn FnMut(DiskOp) -> DiskDone + 'a;

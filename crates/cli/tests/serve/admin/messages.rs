@@ -136,9 +136,10 @@ fn expiry_by_id_includes_that_message() {
     id["excluded"] = true.into();
     it.expect(412, &format!("POST t/subscription/s/expireMessages {id}"));
     it.expect(412, "POST t/subscription/s/expireMessages");
+    let ledger = id["ledgerId"].as_u64().unwrap() + 999;
     it.expect(
         412,
-        r#"POST t/subscription/s/expireMessages {"ledgerId":999,"entryId":0}"#,
+        &format!(r#"POST t/subscription/s/expireMessages {{"ledgerId":{ledger},"entryId":0}}"#),
     );
     id["excluded"] = false.into();
     it.run(&format!("POST t/subscription/s/expireMessages {id}"));

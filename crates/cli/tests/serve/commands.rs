@@ -232,7 +232,9 @@ fn subscriptions_are_created_moved_and_deleted_on_all_partitions() {
         (&second["payload"], backlog(&server, "t")),
         (&json!("2"), json!(3))
     );
-    assert!(error(&server, "subscriptions seek t s 999:0", b"").contains("past the last"));
+    let (ledger, _) = second["id"].as_str().unwrap().split_once(':').unwrap();
+    let beyond = format!("subscriptions seek t s {ledger}9:0");
+    assert!(error(&server, &beyond, b"").contains("past the last"));
     assert_eq!(backlog(&server, "t"), json!(3));
     assert!(error(&server, "topics create p", b"").contains("exists"));
     assert!(error(&server, "subscriptions skip p s 1", b"").contains("p-partition-0"));

@@ -152,14 +152,14 @@ fn acks_are_read_while_earlier_sends_are_blocked() {
     let (mut messages, mut receipts) = (0, 0);
     while messages < MESSAGES || receipts < MESSAGES {
         let received = client.expect("a message or a receipt", |command| match command {
-            Command::Message(message) => Some(Some(message.message_id.entry_id)),
+            Command::Message(it) => Some(Some((it.message_id.ledger_id, it.message_id.entry_id))),
             Command::SendReceipt(receipt) => {
                 assert_eq!(receipt.sequence_id, receipts);
                 Some(None)
             }
             _ => None,
         });
-        let Some(entry_id) = received else {
+        let Some((ledger_id, entry_id)) = received else {
             receipts += 1;
             continue;
         };
@@ -167,7 +167,7 @@ fn acks_are_read_while_earlier_sends_are_blocked() {
         messages += 1;
         client.send(Ack {
             consumer_id: 1,
-            message_id: Values::new(&[MessageId::new(1, entry_id)]),
+            message_id: Values::new(&[MessageId::new(ledger_id, entry_id)]),
             ..Ack::default()
         });
     }

@@ -88,6 +88,24 @@ pub struct TopicLog {
     pub cursors: Vec<CursorLog>,
 }
 
+/// Where an entry of [`TopicLog::bad`] is damaged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BadEntry {
+    /// Index of the shard.
+    pub shard: u32,
+    /// The durable id of its topic.
+    pub topic: u64,
+    /// Its position.
+    pub position: Position,
+    /// The name of its segment or pack in the shard's folder.
+    pub file: String,
+    /// The byte offset at which the entry starts, or its index page if that is the damaged part.
+    pub offset: u64,
+    /// Whether the damaged part is its index page.
+    pub is_index_page: bool,
+}
+
 /// Consecutive entries of one ledger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRun {
@@ -171,6 +189,17 @@ pub fn verify(dir: &Path) -> Result<DirReport, OpenError> {
     dump(dir, &mut |_| ControlFlow::Continue(()))
 }
 
+/// Like [`verify`], and also returns where the unreadable entries are, ordered by shard, topic and
+/// position.
+///
+/// # Errors
+/// As [`verify`].
+pub fn locate_damage(dir: &Path) -> Result<(DirReport, Vec<BadEntry>), OpenError> {
+    let mut damage = Vec::new();
+    let report = inspect_dir(dir, &mut damage, &mut |_| ControlFlow::Continue(()))?;
+    Ok((report, damage))
+}
+
 /// Like [`verify`], and passes every entry to `each`, ordered by shard, topic and position. `Break`
 /// stops early, and the report then covers only what was read.
 ///
@@ -178,6 +207,14 @@ pub fn verify(dir: &Path) -> Result<DirReport, OpenError> {
 /// As [`verify`].
 pub fn dump(
     dir: &Path,
+    each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
+) -> Result<DirReport, OpenError> {
+    inspect_dir(dir, &mut Vec::new(), each)
+}
+
+fn inspect_dir(
+    dir: &Path,
+    damage: &mut Vec<BadEntry>,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
 ) -> Result<DirReport, OpenError> {
     let folders = count_shards(dir)?;
@@ -192,7 +229,7 @@ pub fn dump(
         if !folder.exists() && metadata.reached(shard, &folder, &[]) == 0 {
             continue;
         }
-        let (log, _, flow) = inspect_shard(shard, folder, &metadata, each)?;
+        let (log, _, flow) = inspect_shard(shard, folder, &metadata, damage, each)?;
         report.shards.push(log);
         if flow.is_break() {
             break;
@@ -294,6 +331,7 @@ pub(crate) fn inspect_shard(
     shard: u32,
     dir: PathBuf,
     metadata: &Metadata,
+    damage: &mut Vec<BadEntry>,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
 ) -> Result<(ShardLog, Vec<FoundTopic>, ControlFlow<()>), OpenError> {
     let segments = list_files(&dir)?;
@@ -335,14 +373,33 @@ pub(crate) fn inspect_shard(
         let slot = log.open_topic(key, Durability::Synced);
         let mut topic = topic_log(key, record, &cursors);
         let name = record.map_or("", |record| record.name.as_str());
-        flow = read_topic(&mut log, slot, &mut files, &mut topic, &mut |block, at| {
-            each(DumpedEntry {
-                shard,
-                topic: name,
-                meta: block.meta(at),
-                properties: block.properties(at),
-                body: block.body(at),
-            })
+        flow = read_topic(&mut log, slot, &mut files, &mut |entry| match entry {
+            Found::Entry(block, at) => {
+                topic.count(block.meta(at));
+                each(DumpedEntry {
+                    shard,
+                    topic: name,
+                    meta: block.meta(at),
+                    properties: block.properties(at),
+                    body: block.body(at),
+                })
+            }
+            Found::Unreadable(log, ordinal) => {
+                let position = log.position(slot, ordinal);
+                topic.bad.extend(position);
+                let place = position.zip(log.stored_at(slot, ordinal));
+                damage.extend(
+                    place.map(|(position, (file, offset, is_index_page))| BadEntry {
+                        shard,
+                        topic: key.0,
+                        position,
+                        file: file.to_string(),
+                        offset: offset.into(),
+                        is_index_page,
+                    }),
+                );
+                ControlFlow::Continue(())
+            }
         });
         report.topics.push(topic);
         if flow.is_break() {
@@ -377,12 +434,19 @@ fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState
     }
 }
 
+/// The result of reading a live entry.
+enum Found<'a> {
+    /// A buffer and the entry's slot in it.
+    Entry(&'a EntryBuf, u32),
+    /// The log and the entry's ordinal.
+    Unreadable(&'a Log, u64),
+}
+
 fn read_topic(
     log: &mut Log,
     slot: TopicSlot,
     files: &mut SegmentReader<'_>,
-    topic: &mut TopicLog,
-    each: &mut dyn FnMut(&EntryBuf, u32) -> ControlFlow<()>,
+    each: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>,
 ) -> ControlFlow<()> {
     let (mut next, end) = (log.first(slot), log.end(slot));
     for count in 0_u64.. {
@@ -398,18 +462,17 @@ fn read_topic(
         loop {
             match log.locate(slot, ordinal) {
                 Place::Memory(block, at) => {
-                    topic.count(block.meta(at));
-                    each(block, at)?;
+                    each(Found::Entry(block, at))?;
                     break;
                 }
                 Place::OnDisk | Place::Reading => {
                     if !fetch(log, slot, ordinal, files) {
-                        topic.bad.extend(log.position(slot, ordinal));
+                        each(Found::Unreadable(log, ordinal))?;
                         break;
                     }
                 }
                 Place::Damaged | Place::Backoff => {
-                    topic.bad.extend(log.position(slot, ordinal));
+                    each(Found::Unreadable(log, ordinal))?;
                     break;
                 }
                 Place::Absent => break,

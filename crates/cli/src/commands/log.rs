@@ -9,7 +9,7 @@ use std::{
 
 use pelton::{
     Messages,
-    inspect::{self, DirReport, DumpedEntry, ShardLog, TopicLog},
+    inspect::{self, BadEntry, DirReport, DumpedEntry, ShardLog, TopicLog},
     repair,
 };
 use pelton_load::units;
@@ -31,10 +31,10 @@ const BOLD: &str = "\x1b[1m";
 const PLAIN: &str = "\x1b[0m";
 
 pub(crate) fn verify(dir: &Path) -> Result<(), CliError> {
-    let report = inspect::verify(dir).map_err(|error| unreadable(dir, error))?;
+    let (report, damage) = inspect::locate_damage(dir).map_err(|error| unreadable(dir, error))?;
     let server_fault = repair::server_store_fault(dir).map_err(|error| unreadable(dir, error))?;
     let is_sound = report.is_sound() && server_fault.is_none();
-    print(&render(&report, server_fault, is_sound))?;
+    print(&render(&report, &damage, server_fault, is_sound))?;
     match is_sound {
         true => Ok(()),
         false => Err(CliError::Reported),
@@ -80,10 +80,15 @@ fn unreadable(dir: &Path, error: impl std::fmt::Display) -> CliError {
     ))
 }
 
-fn render(report: &DirReport, server_fault: Option<&str>, is_sound: bool) -> String {
+fn render(
+    report: &DirReport,
+    damage: &[BadEntry],
+    server_fault: Option<&str>,
+    is_sound: bool,
+) -> String {
     let mut out = String::new();
     for shard in &report.shards {
-        shard_lines(&mut out, shard);
+        shard_lines(&mut out, shard, damage);
     }
     if report.metadata_missing {
         let _ = writeln!(
@@ -111,7 +116,7 @@ fn render(report: &DirReport, server_fault: Option<&str>, is_sound: bool) -> Str
     out
 }
 
-fn shard_lines(out: &mut String, shard: &ShardLog) {
+fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
     let found = &shard.found;
     let _ = writeln!(
         out,
@@ -172,13 +177,44 @@ fn shard_lines(out: &mut String, shard: &ShardLog) {
             "  {RED}MISSING{PLAIN}: {segment} held entries that are not acked"
         );
     }
-    shard
-        .topics
-        .iter()
-        .for_each(|topic| topic_lines(out, topic));
+    for topic in &shard.topics {
+        let key = (shard.shard, topic.key);
+        let from = damage.partition_point(|it| (it.shard, it.topic) < key);
+        let to = damage.partition_point(|it| (it.shard, it.topic) <= key);
+        topic_lines(out, topic, &damage[from..to]);
+    }
 }
 
-fn topic_lines(out: &mut String, topic: &TopicLog) {
+/// Lists the first unreadable entries of a topic, and counts the others by file.
+fn damage_lines(out: &mut String, damage: &[BadEntry]) {
+    let (shown, rest) = damage.split_at(damage.len().min(RUNS_SHOWN));
+    let place = |bad: &BadEntry| {
+        let part = match bad.is_index_page {
+            true => ", its index page",
+            false => "",
+        };
+        format!("{} at byte {}{part}", bad.file, bad.offset)
+    };
+    for bad in shown {
+        let _ = writeln!(
+            out,
+            "    {RED}BAD{PLAIN}: ledger {} entry {} cannot be read: {}",
+            bad.position.ledger,
+            bad.position.entry,
+            place(bad)
+        );
+    }
+    for of_file in rest.chunk_by(|a, b| a.file == b.file) {
+        let _ = writeln!(
+            out,
+            "    {RED}BAD{PLAIN}: and {} more entries, the first in {}",
+            of_file.len(),
+            place(&of_file[0])
+        );
+    }
+}
+
+fn topic_lines(out: &mut String, topic: &TopicLog, damage: &[BadEntry]) {
     let name = topic.name.as_deref().map_or_else(
         || format!("(deleted, id {})", topic.key),
         |name| format!("{name:?}"),
@@ -216,20 +252,7 @@ fn topic_lines(out: &mut String, topic: &TopicLog) {
     if topic.runs.len() > RUNS_SHOWN {
         let _ = writeln!(out, "    and {} more ranges", topic.runs.len() - RUNS_SHOWN);
     }
-    for bad in topic.bad.iter().take(RUNS_SHOWN) {
-        let _ = writeln!(
-            out,
-            "    {RED}BAD{PLAIN}: ledger {} entry {} cannot be read",
-            bad.ledger, bad.entry
-        );
-    }
-    if topic.bad.len() > RUNS_SHOWN {
-        let _ = writeln!(
-            out,
-            "    {RED}BAD{PLAIN}: and {} more entries",
-            topic.bad.len() - RUNS_SHOWN
-        );
-    }
+    damage_lines(out, damage);
     for cursor in &topic.cursors {
         let name = cursor.name.as_deref().map_or_else(
             || format!("(deleted, id {})", cursor.key),

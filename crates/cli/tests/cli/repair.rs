@@ -154,6 +154,41 @@ fn a_flipped_bit_loses_only_the_message_that_it_is_in() {
 }
 
 #[test]
+fn verify_names_the_file_and_offset_of_damage() {
+    let (original, _) = stock(1, 1, 1_500);
+    for (kind, number, is_index) in [("seg", 1_377, false), ("pack", 3, false), ("pack", 3, true)] {
+        let dir = copy_of(original.path());
+        let what = format!("<topic-0 {number}>");
+        let mut places = Vec::new();
+        for (path, mut at) in find(dir.path(), kind, &what) {
+            change(&path, |bytes| {
+                if is_index {
+                    let mut pages = bytes.chunks(4_096);
+                    at = pages
+                        .rposition(|it| it.starts_with(&[32, 0, 0, 0]))
+                        .unwrap()
+                        * 4_096;
+                }
+                bytes[at + 6] ^= 1;
+            });
+            places.push((path.file_name().unwrap().to_str().unwrap().to_owned(), at));
+        }
+        let (code, out) = log("verify", dir.path(), &[]);
+        let names = |(file, at): &(String, usize)| {
+            let (_, rest) = out.split_once(&format!("cannot be read: {file} at byte "))?;
+            let offset = rest.split(|it: char| !it.is_ascii_digit()).next()?;
+            // An entry starts with its header.
+            at.checked_sub(offset.parse().ok()?).filter(|by| *by < 128)
+        };
+        assert!(
+            code == Some(1) && places.iter().any(|it| names(it).is_some()),
+            "{places:?}: {out}"
+        );
+        assert_eq!(out.contains("its index page"), is_index, "{out}");
+    }
+}
+
+#[test]
 fn damage_to_headers_and_indexes_loses_nothing() {
     let (original, backlogs) = stock(1, 1, 1_500);
     // The pack's first index page starts on a page with the offset of the first entry.

@@ -25,7 +25,7 @@ use crate::backend::layout::{
 };
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
-use crate::inspect::{Metadata, ShardLog, inspect_shard, list_files, read_store};
+use crate::inspect::{DumpedEntry, Metadata, ShardLog, inspect_shard, list_files, read_store};
 use crate::lifecycle::plan::random_id;
 use crate::port::partition;
 
@@ -280,7 +280,8 @@ fn check(
     folder: PathBuf,
     known: &Metadata,
 ) -> Result<(ShardLog, Vec<FoundTopic>), OpenError> {
-    let (log, topics, _) = inspect_shard(shard, folder, known, &mut |_| ControlFlow::Continue(()))?;
+    let mut each = |_: DumpedEntry<'_>| ControlFlow::Continue(());
+    let (log, topics, _) = inspect_shard(shard, folder, known, &mut Vec::new(), &mut each)?;
     Ok((log, topics))
 }
 

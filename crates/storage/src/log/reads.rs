@@ -90,6 +90,22 @@ impl Log {
         self.store.as_mut()?.poll_damage()
     }
 
+    /// Returns the file and byte offset of a written entry. If its index page is damaged or not
+    /// loaded, returns those of the page, and true.
+    #[must_use]
+    pub fn stored_at(&self, slot: TopicSlot, ordinal: u64) -> Option<(SegmentId, u32, bool)> {
+        let index = self.topics.get(slot)?.index();
+        // No entry starts a file, so the stand-ins for those of a damaged page have offset 0.
+        let (file, offset, is_page) = match index.get(ordinal).filter(|it| it.offset != 0) {
+            Some(location) => (location.segment, location.offset, false),
+            None => {
+                let extent = index.extent_from(ordinal)?;
+                (extent.file(), extent.region().offset, true)
+            }
+        };
+        Some((self.store.as_ref()?.segments().id(file), offset, is_page))
+    }
+
     /// Returns the bytes of read buffers in use and their limit. While the limit on bytes in flight
     /// is reached, returns those figures instead.
     #[must_use]

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use pelton_cluster::{Node, Options};
 use pelton_shard::cluster::{Endpoints, Host};
-use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, reply};
+use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_absolute, reply};
 
 use crate::ownership::Loss;
 use crate::{Builder, Engine, OpenError};
@@ -103,7 +103,8 @@ impl PairBuilder {
     ///
     /// # Errors
     /// See [`PairError`].
-    pub fn join(self) -> Result<Pair, PairError> {
+    pub fn join(mut self) -> Result<Pair, PairError> {
+        self.make_paths_absolute();
         let engines = Arc::new(Engines {
             standby: Arc::new(self.engine.clone().open_standby()?),
             builder: self.engine,
@@ -116,6 +117,16 @@ impl PairBuilder {
             node: Some(node),
             engines,
         })
+    }
+
+    /// They are used again at later connections and takeovers.
+    fn make_paths_absolute(&mut self) {
+        let options = &mut self.options;
+        let identity = options.tls_identity.iter_mut();
+        let identity = identity.flat_map(|(chain, key)| [chain, key]);
+        let files = [&mut options.credentials, &mut options.tls_ca];
+        let paths = identity.chain(files.into_iter().flatten());
+        paths.chain([&mut options.cache]).for_each(make_absolute);
     }
 }
 

@@ -52,8 +52,8 @@ pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
 pub use fs::copy::copy_file;
 pub use fs::descriptors::DescriptorBudget;
 pub use fs::file::{
-    Access, IoMode, SegmentFile, create_private_dir, drop_page_cache, private_file, sync_dir,
-    zero_range,
+    Access, IoMode, SegmentFile, create_dir_tree, create_private_dir, drop_page_cache,
+    make_absolute, private_file, sync_dir, zero_range,
 };
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};

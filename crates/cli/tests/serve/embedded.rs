@@ -441,3 +441,56 @@ fn a_backup_by_the_program_includes_the_catalog() {
         json!({ "r": ["consume"] })
     );
 }
+
+#[test]
+fn relative_paths_survive_a_change_of_the_working_directory() {
+    const CHILD: &str = "PELTON_TEST_CHANGES_DIRECTORY";
+    if std::env::var_os(CHILD).is_some() {
+        return change_the_working_directory();
+    }
+    // The working directory belongs to the process, which other tests share.
+    let dir = tempfile::tempdir().unwrap();
+    let test = "embedded::relative_paths_survive_a_change_of_the_working_directory";
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", test])
+        .env(CHILD, "1")
+        .current_dir(dir.path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(dir.path().join("copy/server.redb").exists());
+    let elsewhere = std::fs::read_dir(dir.path().join("elsewhere")).unwrap();
+    assert_eq!(elsewhere.count(), 0);
+}
+
+fn change_the_working_directory() {
+    std::fs::create_dir("elsewhere").unwrap();
+    std::fs::write("secret", [7; 32]).unwrap();
+    let builder = Engine::builder("orders.data").segment_bytes(128 << 10);
+    let builder = builder.trace_stalls("traces", Duration::from_millis(1));
+    let engine = builder.log_bytes(256 << 10).open().unwrap();
+    let guarded = both_ports()
+        .token_secret("secret")
+        .superuser_roles(["root"]);
+    let server = guarded.start(&engine).unwrap();
+    let backup = engine.begin_backup("copy");
+    std::env::set_current_dir("elsewhere").unwrap();
+
+    backup.wait().unwrap().unwrap();
+    server.reload().unwrap();
+    let topic = engine.topic("orders").open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    // Enough for new segments and packs.
+    for number in 0..100 {
+        producer.send([number; 20_000]).unwrap().wait().unwrap();
+    }
+    for number in 0..100 {
+        let delivery = consumer.recv_timeout(TIMEOUT).unwrap().unwrap();
+        assert_eq!(delivery.payload(), [number; 20_000]);
+        delivery.ack();
+    }
+    engine.backup("../later").unwrap();
+    server.shutdown(TIMEOUT);
+    assert!(engine.shutdown(TIMEOUT).clean);
+}

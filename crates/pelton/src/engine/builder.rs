@@ -261,7 +261,9 @@ impl Builder {
     /// A threshold below 1 ms counts as 1 ms. At most one file is written in 10 s, by a separate
     /// thread, and the newest ten are kept. `dir` must be outside the data directory.
     pub fn trace_stalls(mut self, dir: impl Into<PathBuf>, threshold: Duration) -> Builder {
-        let dir = dir.into();
+        let mut dir = dir.into();
+        // A member of a pair opens its engine only when it takes over.
+        pelton_shard::make_absolute(&mut dir);
         self.options.stall_traces = Some(StallTraces { dir, threshold });
         self
     }

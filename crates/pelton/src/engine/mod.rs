@@ -286,7 +286,7 @@ impl Engine {
         self.runtime.cpus()
     }
 
-    /// Returns the data directory, or `None` for an in-memory engine.
+    /// Returns the data directory as an absolute path, or `None` for an in-memory engine.
     #[must_use]
     pub fn dir(&self) -> Option<&Path> {
         self.runtime.dir()

@@ -11,7 +11,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton_shard::net::TcpListener;
-use pelton_shard::{Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, nanos};
+use pelton_shard::{
+    Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, make_absolute, nanos,
+};
 
 pub use engine::{engine_options, message_bytes_max};
 pub use error::{SegmentTooSmall, StartError};
@@ -71,7 +73,17 @@ impl BoundServer {
     ///
     /// # Errors
     /// A file is unusable, an address cannot be bound, or the advertised ones do not fit the shards.
-    pub fn bind(options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
+    pub fn bind(mut options: ServerOptions, clock: Clock) -> Result<BoundServer, StartError> {
+        let security = &mut options.security;
+        let reloaded = [
+            &mut security.tls_cert,
+            &mut security.tls_key,
+            &mut security.tls_client_ca,
+            &mut security.token_secret,
+            &mut security.token_public_key,
+            &mut security.password_file,
+        ];
+        reloaded.into_iter().flatten().for_each(make_absolute);
         let security = Security::start(options.security.clone(), clock)?;
         BoundServer::bind_with(options, Arc::new(security))
     }

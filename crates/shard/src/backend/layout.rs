@@ -48,8 +48,6 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
 pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> {
     if !dir.exists() {
         create_private_dir(dir).map_err(failed(dir))?;
-        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        sync_dir(parent.unwrap_or(Path::new("."))).map_err(failed(dir))?;
     }
     // Check for foreign files first, so that a wrong directory does not even get a lock file.
     let found = count_shards(dir)?;

@@ -19,17 +19,18 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    /// Checks the destination `to` of a backup of `data`, and creates its temporary directory.
+    /// Checks the absolute destination `to` of a backup of `data`, and creates its temporary directory.
     pub(super) fn create(to: &Path, data: &Path) -> Result<Destination, BackupError> {
         let unusable = |source| BackupError::Destination {
             path: to.to_owned(),
             source,
         };
-        let absolute = std::path::absolute(to).map_err(unusable)?;
-        if absolute.symlink_metadata().is_ok() {
-            return Err(BackupError::Exists { path: absolute });
+        if to.symlink_metadata().is_ok() {
+            return Err(BackupError::Exists {
+                path: to.to_owned(),
+            });
         }
-        let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
+        let (Some(parent), Some(name)) = (to.parent(), to.file_name()) else {
             return Err(unusable(io::ErrorKind::InvalidInput.into()));
         };
         let path = parent.canonicalize().map_err(unusable)?.join(name);

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use pelton_sys::{Clock, Kv, LOCK_FILE, spawn_named};
+use pelton_sys::{Clock, Kv, LOCK_FILE, make_absolute, spawn_named};
 
 use self::destination::Destination;
 use self::hold::Hold;
@@ -93,7 +93,7 @@ impl Backups {
     /// even if the caller does not wait. A server passes its open [`SERVER_FILE`].
     pub fn start(
         &self,
-        to: PathBuf,
+        mut to: PathBuf,
         server_store: Option<Kv>,
     ) -> ReplyFrom<Result<BackupReport, BackupError>> {
         let failed = |error| {
@@ -107,6 +107,7 @@ impl Backups {
         if self.is_running.swap(true, Ordering::AcqRel) {
             return failed(BackupError::Busy);
         }
+        make_absolute(&mut to);
         let (result, receiver) = reply();
         let (backups, running) = (self.clone(), Running(Arc::clone(&self.is_running)));
         let spawned = spawn_named("pelton-backup", move || {

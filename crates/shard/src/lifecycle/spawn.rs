@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_sys::spawn_named;
+use pelton_sys::{make_absolute, spawn_named};
 
 use crate::SHARDS_MAX;
 use crate::backend::simulated::World;
@@ -111,10 +111,11 @@ pub fn open_simulated(
 
 /// Calls `open`, and again after removing the shards that the directory has too many of.
 fn with_any_shards<T>(
-    options: EngineOptions,
+    mut options: EngineOptions,
     world: Option<&World>,
     open: impl Fn(EngineOptions) -> Result<T, OpenError>,
 ) -> Result<T, OpenError> {
+    options.dir.iter_mut().for_each(make_absolute);
     let mut opened = open(options.clone());
     // The metadata can name more shards than there are folders.
     while let Err(OpenError::TooFewShards { found, .. }) = opened

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pelton_broker::storage::{DiskOp, DiskOpKind, Fill, PAGE_BYTES, PageBuf, SegmentInfo};
 use pelton_broker::{DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord};
-use pelton_sys::{DirLock, Kv, KvWrite};
+use pelton_sys::{DirLock, Kv, KvWrite, create_private_dir};
 
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
@@ -201,7 +201,7 @@ fn copy_dir(source: &Path, target: &Path, shards: usize) -> Result<(), OpenError
                 .map(|it| (folder.join(it.id.to_string()), it.id.is_pack())),
         );
         let path = target.join(folder);
-        fs::create_dir_all(&path).map_err(|source| OpenError::Directory { path, source })?;
+        create_private_dir(&path).map_err(|source| OpenError::Directory { path, source })?;
     }
     for (name, is_pack) in files {
         let (from, path) = (source.join(&name), target.join(&name));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_sys::{log, nanos, spawn_named};
+use pelton_sys::{create_dir_tree, log, nanos, spawn_named};
 
 use super::Trace;
 use crate::error::OpenError;
@@ -64,7 +64,7 @@ impl StallWriter {
                 options.dir.display()
             )));
         }
-        fs::create_dir_all(&dir).map_err(failed)?;
+        create_dir_tree(&dir, 0o777).map_err(failed)?;
         let (stalls, receiver) = bounded(1);
         spawn_named("pelton-trace", move || run(&dir, &receiver)).map_err(failed)?;
         Ok(StallWriter {

@@ -21,12 +21,30 @@ pub fn private_file() -> OpenOptions {
     options
 }
 
-/// Creates a directory, and any missing parents, accessible to its owner only.
+/// Like [`create_dir_tree`], accessible to the owner only.
 ///
 /// # Errors
-/// The error of `mkdir`.
+/// As [`create_dir_tree`].
 pub fn create_private_dir(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    create_dir_tree(path, 0o700)
+}
+
+/// Creates a directory and any missing parents, and makes the name of each durable.
+///
+/// # Errors
+/// The error of `mkdir` or of a sync.
+pub fn create_dir_tree(path: &Path, mode: u32) -> io::Result<()> {
+    let missing = Vec::from_iter(path.ancestors().take_while(|dir| !dir.exists()));
+    DirBuilder::new().recursive(true).mode(mode).create(path)?;
+    (missing.into_iter().filter_map(Path::parent)).try_for_each(sync_dir)
+}
+
+/// Resolves a path that is kept for later, so that it survives a change of the working directory.
+/// One that cannot be resolved, such as an empty one, stays as it is and fails when it is used.
+pub fn make_absolute(path: &mut PathBuf) {
+    if let Ok(absolute) = std::path::absolute(&*path) {
+        *path = absolute;
+    }
 }
 
 /// How a file is opened.
@@ -388,4 +406,20 @@ pub fn zero_range(file: &SegmentFile, offset: u64, bytes: u64) -> io::Result<()>
 
 pub(crate) fn c_path(path: &Path) -> io::Result<CString> {
     CString::new(path.as_os_str().as_bytes()).map_err(|_| io::ErrorKind::InvalidInput.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hooks::recorded;
+
+    #[test]
+    fn the_parent_of_every_new_directory_is_synced() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("old")).unwrap();
+        let create = || create_private_dir(&dir.path().join("old/a/b/data")).unwrap();
+        let synced = ["b", "a", "old"].map(|name| format!("sync directory {name}"));
+        assert_eq!(recorded(create), synced);
+        assert!(recorded(create).is_empty());
+    }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_cluster::{Node, Options};
 use pelton_server::ClusterServer;
-use pelton_shard::{EngineOptions, Idle, MemoryOptions, SERVER_FILE, log};
+use pelton_shard::{EngineOptions, Idle, MemoryOptions, SERVER_FILE, create_private_dir, log};
 
 use super::{SHUTDOWN_TIMEOUT, bind, describe_open_error, engine_of, urls_of, wait_for_stop};
 use crate::args::{Durability, Serve, Shards};
@@ -125,8 +125,7 @@ fn check(serve: &Serve) -> Result<(), CliError> {
             "{flag} cannot be used with --cluster: {why}"
         )));
     }
-    let usable =
-        std::fs::create_dir_all(&serve.data).and_then(|()| tempfile::tempfile_in(&serve.data));
+    let usable = create_private_dir(&serve.data).and_then(|()| tempfile::tempfile_in(&serve.data));
     usable.map(drop).map_err(|error| {
         CliError::Failed(format!("cannot write to {data}: {error}; change --data"))
     })

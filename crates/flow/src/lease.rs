@@ -31,6 +31,11 @@
 //! leases held when the window began, and the debt of each shard at its end. One lease is the
 //! shard's share, by claimants, of the tokens generated in `limitLeaseMillis`, and at least one
 //! token.
+//!
+//! # Fairness
+//!
+//! A shard's debt is tokens that it got beyond its leases. So the coordinator sums leases and debt per
+//! claimant, and serves the shard with the lowest sum first.
 
 use std::collections::VecDeque;
 
@@ -60,14 +65,20 @@ pub struct Lease {
     pub settled: u64,
 }
 
-/// The owner of a limit's central bucket. Grants leases in request order.
+/// The owner of a limit's central bucket.
 #[derive(Debug)]
 pub struct Coordinator {
     bucket: TokenBucket,
     lease_ns: u64,
     /// Claimants per shard, as of its last request.
     claimants: Vec<u32>,
-    /// Pending requests: the shard and the debt settled for it.
+    /// The tokens that each shard has had per claimant.
+    served: Vec<f64>,
+    /// When each shard was last granted a lease.
+    leased_ns: Vec<u64>,
+    /// The highest `served` at which a lease was granted.
+    granted_at: f64,
+    /// Pending requests in the order of granting: the shard and the debt settled for it.
     pending: VecDeque<(u32, u64)>,
 }
 
@@ -80,6 +91,9 @@ impl Coordinator {
             bucket: TokenBucket::default(),
             lease_ns: u64::from(lease_ms) * 1_000_000,
             claimants: vec![0; shards],
+            served: vec![0.0; shards],
+            leased_ns: vec![0; shards],
+            granted_at: 0.0,
             pending: VecDeque::new(),
         }
     }
@@ -108,11 +122,23 @@ impl Coordinator {
         self.bucket.refill(now_ns);
         self.bucket.refund(ask.returned);
         self.bucket.debit(ask.debt);
-        self.claimants[shard as usize] = ask.claimants;
-        self.pending.push_back((shard, ask.debt));
+        let at = shard as usize;
+        let before = std::mem::replace(&mut self.claimants[at], ask.claimants);
+        let per_claimant = |tokens: u64| tokens as f64 / f64::from(before.max(1));
+        // A busy shard misses turns while its lease and its next request are in transit, and may
+        // make up for a burst of them. An idle one has no claim to what others took meanwhile.
+        let is_busy = now_ns < self.leased_ns[at].saturating_add(UNUSED_MAX_NS) && before > 0;
+        let missed = if is_busy { self.bucket.capacity() } else { 0 };
+        let served = self.served[at].max(self.granted_at - per_claimant(missed));
+        self.served[at] = served + per_claimant(ask.debt) - per_claimant(ask.returned);
+        // A request for no lease is answered at once.
+        let key =
+            |shard: u32| (self.claimants[shard as usize] > 0).then(|| self.served[shard as usize]);
+        let place = self.pending.partition_point(|it| key(it.0) <= key(shard));
+        self.pending.insert(place, (shard, ask.debt));
     }
 
-    /// Grants the oldest pending request if there are enough tokens.
+    /// Grants the first pending request if there are enough tokens.
     pub fn poll(&mut self, now_ns: u64) -> Option<(u32, Lease)> {
         let &(shard, settled) = self.pending.front()?;
         self.bucket.refill(now_ns);
@@ -122,6 +148,12 @@ impl Coordinator {
         }
         self.bucket.debit(part);
         self.pending.pop_front();
+        if part > 0 {
+            self.leased_ns[shard as usize] = now_ns;
+            let served = &mut self.served[shard as usize];
+            self.granted_at = self.granted_at.max(*served);
+            *served += part as f64 / f64::from(self.claimants[shard as usize]);
+        }
         Some((
             shard,
             Lease {

@@ -333,6 +333,9 @@ impl Limiter<'_> {
         }
         let reservation = self.reserve(allowance);
         let admitted = allowance.entries.0 > 0;
+        if allowance.step.is_some() && admitted {
+            self.charge_shares(allowance);
+        }
         let admitted_by = if admitted {
             allowance.buckets
         } else {
@@ -427,6 +430,24 @@ impl Limiter<'_> {
         }
     }
 
+    #[inline(never)]
+    fn charge_shares(&mut self, allowance: &Allowance) {
+        let spent = (allowance.spent_messages, allowance.spent_bytes);
+        for kind in ScopeKind::ALL {
+            if self.is_contended(kind, allowance) {
+                self.scopes[kind as usize].charge(&mut self.throttle.shares[kind as usize], spent);
+            }
+        }
+    }
+
+    /// Returns whether a scope has limited a pass in steps and has other claimants.
+    fn is_contended(&self, kind: ScopeKind, allowance: &Allowance) -> bool {
+        let own = u32::from(self.throttle.claimed.contains(kind));
+        allowance.step.is_some()
+            && allowance.buckets.limits(kind)
+            && self.scopes[kind as usize].claimants > own
+    }
+
     /// Returns the buckets with less than one token.
     fn refusing(&self, allowance: &Allowance) -> Buckets {
         let mut refusing = Buckets::NONE;
@@ -469,6 +490,14 @@ impl Limiter<'_> {
             allowance.buckets.limits(kind)
                 && (!self.scopes[kind as usize].admits() || !self.is_its_turn(kind))
         });
+        // Only a queue lets the others catch up with an entry that is larger than a step.
+        let place = place.or_else(|| {
+            NEAREST_FIRST.into_iter().find(|&kind| {
+                let (messages, bytes) = self.scopes[kind as usize].step();
+                self.is_contended(kind, allowance)
+                    && (allowance.spent_messages > messages || allowance.spent_bytes > bytes)
+            })
+        });
         if place != self.throttle.queued {
             self.leave_queue();
             if let Some(kind) = had_turn_at.filter(|_| !turn_is_over) {
@@ -487,7 +516,7 @@ impl Limiter<'_> {
             self.throttle.saved_turns.remove(kind);
             scope.wait_first(self.dispatcher);
         } else {
-            scope.wait_last(self.dispatcher);
+            scope.wait(self.dispatcher, &self.throttle.shares[kind as usize]);
         }
         self.throttle.queued = Some(kind);
     }

@@ -11,6 +11,8 @@ pub(crate) const NS_PER_S: u64 = 1_000_000_000;
 pub struct Rate {
     /// At most 2^63 - 1; 0 for a bucket that only leases fill.
     pub(crate) tokens: u64,
+    /// `tokens` of the whole limit, also in a bucket that only leases fill.
+    pub(crate) nominal_tokens: u64,
     /// At least one second.
     pub(crate) period_ns: u64,
     /// From 1 to 2^63 - 1. A capacity of zero would admit nothing.
@@ -25,6 +27,7 @@ impl Rate {
         let tokens = u64::try_from(tokens).ok().filter(|&tokens| tokens > 0)?;
         Some(Self {
             tokens,
+            nominal_tokens: tokens,
             period_ns: u64::from(period_s.max(1)) * NS_PER_S,
             capacity: burst.unwrap_or(tokens).clamp(1, i64::MAX.unsigned_abs()),
         })

@@ -1,4 +1,9 @@
 //! A rate limit scope: two token buckets and their wait queue.
+//!
+//! Entries are delivered whole, so turns differ in size. The queue makes up for that by start-time
+//! fair queuing: a turn advances its dispatcher's virtual time by the time in which the limit yields
+//! its tokens, and the waiter with the earliest virtual time goes next. With limits in both units, a
+//! turn costs the longer of the two times.
 
 use std::collections::VecDeque;
 
@@ -59,18 +64,40 @@ pub struct Wake {
 pub struct Scope {
     pub(crate) messages: TokenBucket,
     pub(crate) bytes: TokenBucket,
-    /// Dispatchers that this scope refused, longest wait first. Only the first is woken, so a
-    /// token wakes one dispatcher and not all of them.
-    waiting: VecDeque<u32>,
+    /// Dispatchers that this scope refused and their virtual times, in order of those and then of
+    /// arrival. Only the first is woken, so a token wakes one dispatcher and not all of them.
+    waiting: VecDeque<(u32, f64)>,
+    /// The virtual time at which the current turn began. No waiter's is earlier.
+    virtual_ns: f64,
     /// Dispatchers that are scheduled or waiting.
     pub(crate) claimants: u32,
+}
+
+/// A dispatcher's use of a contended scope.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Share {
+    /// The virtual time at which its last pass ended.
+    end_ns: f64,
+    /// The messages and bytes of that pass.
+    spent: (u64, u64),
 }
 
 impl Scope {
     /// Changes the limits. Call [`Scope::wake`] afterwards.
     pub fn set(&mut self, now_ns: u64, limits: Limits) {
+        let old_ns = Unit::ALL.map(|unit| self.bucket(unit).ns_per_token());
         self.messages.set(now_ns, limits.messages);
         self.bytes.set(now_ns, limits.bytes);
+        // A turn that was long at a lower rate must not count as many more tokens now.
+        let mut scale = 1.0_f64;
+        for (unit, old_ns) in Unit::ALL.into_iter().zip(old_ns).filter(|it| it.1 > 0.0) {
+            scale = scale.min(self.bucket(unit).ns_per_token() / old_ns);
+        }
+        if scale < 1.0 {
+            for (_, at_ns) in &mut self.waiting {
+                *at_ns = self.virtual_ns + (*at_ns - self.virtual_ns) * scale;
+            }
+        }
     }
 
     /// Returns whether there is a limit.
@@ -101,7 +128,7 @@ impl Scope {
     /// every pass, settlement, lease and limit change.
     #[must_use]
     pub fn wake(&self) -> Option<Wake> {
-        let dispatcher = *self.waiting.front()?;
+        let &(dispatcher, _) = self.waiting.front()?;
         let at_ns = self.messages.ready_at_ns(1).max(self.bytes.ready_at_ns(1));
         Some(Wake { dispatcher, at_ns })
     }
@@ -122,7 +149,7 @@ impl Scope {
     }
 
     pub(crate) fn is_first(&self, dispatcher: u32) -> bool {
-        self.waiting.front() == Some(&dispatcher)
+        self.waiting.front().is_some_and(|it| it.0 == dispatcher)
     }
 
     pub(crate) fn has_waiting(&self) -> bool {
@@ -130,18 +157,40 @@ impl Scope {
     }
 
     pub(crate) fn wait_first(&mut self, dispatcher: u32) {
-        self.waiting.push_front(dispatcher);
+        self.waiting.push_front((dispatcher, self.virtual_ns));
     }
 
-    pub(crate) fn wait_last(&mut self, dispatcher: u32) {
-        self.waiting.push_back(dispatcher);
+    pub(crate) fn wait(&mut self, dispatcher: u32, share: &Share) {
+        let at_ns = self.start_ns(share);
+        let place = self.waiting.partition_point(|it| it.1 <= at_ns);
+        self.waiting.insert(place, (dispatcher, at_ns));
+    }
+
+    /// Advances a dispatcher's virtual time for the messages and bytes of a pass.
+    pub(crate) fn charge(&mut self, share: &mut Share, spent: (u64, u64)) {
+        let start_ns = self.start_ns(share);
+        self.virtual_ns = (self.waiting.front()).map_or(start_ns, |it| it.1.min(start_ns));
+        let end_ns = start_ns + self.cost_ns(spent);
+        *share = Share { end_ns, spent };
+    }
+
+    /// Returns the virtual time of a dispatcher's next turn. Being idle earns it nothing, and it is
+    /// never more than one turn ahead, whichever scope or rate its share dates from.
+    fn start_ns(&self, share: &Share) -> f64 {
+        let turn_ns = self.cost_ns(self.step()) + self.cost_ns(share.spent);
+        (share.end_ns).clamp(self.virtual_ns, self.virtual_ns + turn_ns)
+    }
+
+    fn cost_ns(&self, (messages, bytes): (u64, u64)) -> f64 {
+        let messages_ns = messages as f64 * self.messages.ns_per_token();
+        messages_ns.max(bytes as f64 * self.bytes.ns_per_token())
     }
 
     pub(crate) fn leave(&mut self, dispatcher: u32) {
         if self.is_first(dispatcher) {
             self.waiting.pop_front();
         } else {
-            self.waiting.retain(|&other| other != dispatcher);
+            self.waiting.retain(|other| other.0 != dispatcher);
         }
     }
 

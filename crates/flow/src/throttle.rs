@@ -1,6 +1,6 @@
 //! Per-subscription throttling state and counters.
 
-use crate::scope::{ScopeKind, Unit};
+use crate::scope::{ScopeKind, Share, Unit};
 use crate::{Bytes, Entries, Messages};
 
 /// Counters saturate here, so that they fit a signed 64-bit field.
@@ -45,6 +45,8 @@ pub struct Throttle {
     pub(crate) saved_turns: Scopes,
     /// Remaining messages and bytes of a step that ran out of tokens.
     pub(crate) step_left: Option<(u64, u64)>,
+    /// What it has taken from each scope while others wanted tokens too.
+    pub(crate) shares: [Share; 3],
     /// Scopes that count it as a claimant.
     pub(crate) claimed: Scopes,
 }

@@ -159,6 +159,12 @@ impl TokenBucket {
         })
     }
 
+    /// Returns the time in which the limit yields one token, or 0 if unlimited.
+    pub(crate) fn ns_per_token(&self) -> f64 {
+        let rate = self.rate();
+        rate.map_or(0.0, |it| it.period_ns as f64 / it.nominal_tokens as f64)
+    }
+
     /// Returns the number of tokens taken and not settled yet.
     #[must_use]
     pub fn reserved(&self) -> u64 {

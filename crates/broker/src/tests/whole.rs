@@ -1,13 +1,13 @@
 //! A rate limit shared by all partitions of a topic, on one or several shards.
 
-use pelton_flow::{DispatchRate, Unit};
+use pelton_flow::{DispatchRate, ScopeKind, Unit};
 use pelton_storage::Durability;
 use proptest::prelude::*;
 
 use super::leases::{carry_news, run_all};
 use super::limits::{AMPLE, PER_S, SECOND};
 use super::world::World;
-use crate::{OpenProducer, Policy, ProducerId, Reply, Request, RequestError, Why};
+use crate::{InitialPosition, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, Why};
 
 const MS: u64 = SECOND / 1_000;
 
@@ -154,6 +154,95 @@ fn partitions_have_one_burst_one_rate_and_equal_shares() {
         for share in parted.run_each(5 * SECOND) {
             assert_about(share, 500);
         }
+    }
+}
+
+/// Returns two partitions under one limit of 1,000 messages or 10 kB per second. The first has a
+/// backlog of batches of 100 for `seconds`, and the second one of single messages.
+fn batches_and_singles(shards: u32, scope: ScopeKind, unit: Unit, seconds: usize) -> Partitions {
+    let mut parted = Partitions::new(shards, 2);
+    let mut rate = whole(1_000);
+    if unit == Unit::Bytes {
+        (rate.messages, rate.bytes) = (1_000_000, 10_000);
+    }
+    for at in 0..2 {
+        match scope {
+            ScopeKind::Broker => {
+                let rate = DispatchRate {
+                    whole_topic: false,
+                    ..rate
+                };
+                let set = parted.shards[0].ask(Request::SetDispatchRate { rate });
+                set.unwrap();
+            }
+            ScopeKind::Topic => parted.limit_one(at, rate, PER_S(0)),
+            ScopeKind::Subscription => parted.limit_one(at, PER_S(0), rate),
+        }
+    }
+    parted.run(0);
+    for (at, messages) in [(0, 100), (1, 1)] {
+        for _ in 0..500 * seconds / messages {
+            parted.at(at).publish_with(|entry| {
+                (entry.messages, entry.body) = (messages as u32, &[0; 1_000][..10 * messages]);
+            });
+        }
+    }
+    parted
+}
+
+#[test]
+fn batches_and_single_messages_share_a_limit_equally() {
+    for (shards, unit) in [1, 2]
+        .into_iter()
+        .flat_map(|it| Unit::ALL.map(|unit| (it, unit)))
+    {
+        for scope in ScopeKind::ALL {
+            let mut parted = batches_and_singles(shards, scope, unit, 8);
+            let first = parted.run_each(2 * SECOND);
+            let next = parted.run_each(4 * SECOND);
+            let what = format!("{first:?}, {next:?} on {shards} of {scope:?} {unit:?}");
+            let is_near = |shares: &[u64], mean| shares.iter().all(|it| it.abs_diff(mean) <= 120);
+            // Of several shards, the one that asks first may take the burst.
+            assert!(shards > 1 || is_near(&first, 1_500), "{what}");
+            assert!(is_near(&next, 2_000), "{what}");
+            let most = 7_000 + u64::from(shards) * 100 + u64::from(shards - 1) * 40;
+            assert!(first.iter().chain(&next).sum::<u64>() <= most, "{what}");
+        }
+    }
+}
+
+#[test]
+fn a_backlog_takes_the_whole_limit_while_the_other_is_idle_and_half_again_after() {
+    for (shards, busy) in [(1, 0), (1, 1), (2, 0), (2, 1)] {
+        let mut parted = batches_and_singles(shards, ScopeKind::Broker, Unit::Messages, 2);
+        let publish = |parted: &mut Partitions, at: usize, messages: usize| {
+            let batch = [100, 1][at];
+            parted.at(at).publish(messages / batch, batch as u32);
+        };
+        publish(&mut parted, busy, 9_000);
+        parted.run(2 * SECOND);
+        assert_about(parted.run_each(4 * SECOND)[busy], 4_000);
+        publish(&mut parted, 1 - busy, 3_000);
+        let shares = parted.run_each(4 * SECOND);
+        let is_even = shares.iter().all(|it| it.abs_diff(2_000) <= 120);
+        assert!(is_even, "{shares:?} on {shards}");
+    }
+}
+
+#[test]
+fn subscriptions_in_batches_and_in_single_messages_share_the_limit_of_their_topic() {
+    let mut parted = Partitions::new(1, 1);
+    parted.limit(PER_S(1_000));
+    parted.at(0).publish(100, 100);
+    let late = parted.at(0).subscribe("late", 1, |asked| {
+        asked.initial = InitialPosition::Latest;
+    });
+    parted.next_slot += 1;
+    parted.at(0).flow(late.unwrap(), AMPLE);
+    parted.at(0).publish(5_000, 1);
+    parted.run(SECOND);
+    for share in parted.run_each(5 * SECOND) {
+        assert_about(share, 2_500);
     }
 }
 

@@ -110,6 +110,37 @@ fn entries_of_many_sizes_share_a_limit_fairly_and_never_overdraw_it_by_a_whole_e
 }
 
 #[test]
+fn a_limit_is_shared_in_its_own_unit_whatever_the_entry_sizes() {
+    for per_s in [1_000, 50_000] {
+        let mut world = World::default();
+        world.broker.set(0, message_limit(per_s));
+        let per_s = per_s as u64;
+        for size in [1, 2, 100, 333] {
+            // The limit of its topic is contended by nobody, and is never reached.
+            let topic = world.topic(byte_limit(1 << 30));
+            world.sub(topic, NO_LIMIT, (size, 8), (10 * per_s / size) as usize);
+        }
+        world.run_until(30 * SECOND);
+        assert_fair(&shares(&world), 5);
+        check_windows(by_messages(&world.delivered()), per_s, per_s + 332);
+        assert!(messages(&world.delivered()) >= 31 * per_s - 1);
+    }
+}
+
+#[test]
+fn a_large_entry_at_a_low_rate_does_not_count_for_more_at_a_higher_one() {
+    let mut world = World::default();
+    let topic = world.topic(message_limit(1));
+    world.sub(topic, NO_LIMIT, (100, 8), 100);
+    world.sub(topic, NO_LIMIT, (1, 8), 10_000);
+    world.run_until(0);
+    world.topics[topic].set(0, message_limit(1_000));
+    world.wake(world.topics[topic].wake());
+    world.run_until(5 * SECOND);
+    assert_fair(&shares(&world), 5);
+}
+
+#[test]
 fn exempt_subscription_bypasses_every_limit() {
     let mut world = World::default();
     world.broker.set(0, message_limit(10));
@@ -219,12 +250,13 @@ fn a_dispatcher_that_leaves_makes_room_for_the_next_in_the_queue() {
     assert_eq!(
         world.topics[topic].wake(),
         Some(Wake {
-            dispatcher: 0,
+            dispatcher: 1,
             at_ns: SECOND
-        })
+        }),
+        "0 has had the first token"
     );
-    world.limiter(1).leave();
     world.limiter(0).leave();
+    world.limiter(1).leave();
     assert_eq!(
         world.topics[topic].wake(),
         Some(Wake {

@@ -214,6 +214,25 @@ fn batches_are_shared_fairly_wherever_leases_end() {
 }
 
 #[test]
+fn shards_with_batches_and_with_single_messages_get_equal_shares() {
+    for delay_ns in [5_000, 2 * MILLI] {
+        let mut engine = Engine::new(3, delay_ns);
+        engine.limit(Rate::per_second(1000));
+        for (shard, size) in [(0, 100), (1, 1), (2, 1), (2, 50)] {
+            engine.shards[shard].sub(0, NO_LIMIT, (size, 8), 10_000);
+        }
+        engine.run_until(19 * SECOND);
+        let subs = engine.shards.iter().flat_map(|world| &world.subs);
+        let shares: Vec<u64> = subs.map(|sub| messages(&sub.delivered)).collect();
+        assert!(
+            shares.iter().all(|share| share.abs_diff(5_000) <= 250),
+            "{shares:?}"
+        );
+        engine.check_bound(1000, 1000, 100);
+    }
+}
+
+#[test]
 fn entries_larger_than_a_lease_leave_a_debt_that_the_coordinator_takes_off() {
     let mut engine = Engine::new(2, 5_000);
     engine.limit(Rate::per_second(100));

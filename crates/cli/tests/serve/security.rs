@@ -1,5 +1,6 @@
 //! TLS, authentication and authorization.
 
+mod admin;
 mod anonymous;
 mod certificate_versions;
 mod commands;

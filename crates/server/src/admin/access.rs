@@ -1,15 +1,18 @@
 //! Authenticates and authorizes admin requests, with the same roles and rights as the Pulsar protocol.
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
+use pelton_shard::{Clock, log};
 
 use super::response::{self, HttpError};
 use super::target::Namespace;
-use crate::auth::{AuthError, Credentials, Principal, Right, Security};
+use crate::auth::{AuthError, Credentials, Failures, Principal, Right, Security};
 use crate::state::Shared;
 
 /// The client of an admin connection.
@@ -31,6 +34,39 @@ pub(super) enum Access<'a> {
     Superuser,
 }
 
+/// Limits the attempts of each address to guess a token or a password.
+pub(super) struct Logins {
+    clock: Clock,
+    failures: RefCell<Failures>,
+}
+
+impl Logins {
+    pub(super) fn new(clock: Clock) -> Logins {
+        let failures = RefCell::default();
+        Logins { clock, failures }
+    }
+
+    fn check(&self, peer: &Peer) -> response::Result<()> {
+        let (address, now_ns) = (peer.address.ip(), self.clock.now_ns());
+        match self.failures.borrow_mut().allows(address, now_ns) {
+            true => Ok(()),
+            false => Err(HttpError::too_many_logins()),
+        }
+    }
+
+    fn on_failure(&self, shared: &Shared, peer: &Peer, error: AuthError) {
+        self.failures.borrow_mut().add(peer.address.ip());
+        let counter = &shared.counters.auth_failures;
+        counter.fetch_add(1, Ordering::Relaxed);
+        log!(
+            WARN,
+            "admin_login_failed",
+            "admin request of {} refused: authentication failed: {error}",
+            peer.address
+        );
+    }
+}
+
 /// Once TLS is configured, only loopback clients may use plain HTTP.
 pub(super) fn check_transport(security: &Security, peer: &Peer) -> response::Result<()> {
     if security.tls().is_some() && !peer.is_tls && !peer.address.ip().is_loopback() {
@@ -44,8 +80,10 @@ pub(super) fn check_transport(security: &Security, peer: &Peer) -> response::Res
 ///
 /// # Errors
 /// 401 if authentication fails or an anonymous caller lacks permission, 403 if another caller does.
+/// 429 for any token or password from an address that has failed too often.
 pub(super) async fn authorize(
     shared: &Shared,
+    logins: &Logins,
     access: Access<'_>,
     head: &Parts,
     peer: &Peer,
@@ -60,12 +98,26 @@ pub(super) async fn authorize(
         false => "Bearer",
     };
     let unauthorized = |error| HttpError::unauthorized(error, challenge);
-    let credentials = credentials(head, peer).map_err(unauthorized)?;
-    let is_anonymous = matches!(credentials, Credentials::Anonymous);
-    let principal = match security.authenticate(credentials) {
-        Some(reply) => reply.await?.map_err(unauthorized)?,
-        None => return Err(HttpError::internal("authentication is not enabled")),
+    // A request without this header guesses nothing, so it neither counts nor is held up.
+    let may_be_guess = head.headers.contains_key(AUTHORIZATION);
+    if may_be_guess {
+        logins.check(peer)?;
+    }
+    let credentials = credentials(head, peer);
+    let is_anonymous = matches!(credentials, Ok(Credentials::Anonymous));
+    let verdict = match credentials.map(|it| security.authenticate(it)) {
+        Ok(Some(reply)) => reply.await?,
+        Ok(None) => return Err(HttpError::internal("authentication is not enabled")),
+        Err(error) => Err(error),
     };
+    if may_be_guess {
+        // Otherwise any number of guesses that are sent at once would all be answered.
+        logins.check(peer)?;
+        if let Err(error) = verdict {
+            logins.on_failure(shared, peer, error);
+        }
+    }
+    let principal = verdict.map_err(unauthorized)?;
     // Some clients send their credentials only after a challenge.
     check_access(shared, access, principal).map_err(|error| match is_anonymous {
         true => unauthorized(AuthError::MissingCredentials),

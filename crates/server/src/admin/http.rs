@@ -24,7 +24,7 @@ use tokio::task::{self, LocalSet};
 use tokio::time;
 use tokio_rustls::TlsAcceptor;
 
-use super::access::{self, Peer};
+use super::access::{self, Logins, Peer};
 use super::compaction::Compactor;
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
@@ -93,6 +93,7 @@ pub(crate) fn start(
                 admin: Rc::new(Admin::new(metrics_detail, compactor)),
                 node: node.map(start_node),
                 quotas: RefCell::default(),
+                logins: Logins::new(clock.clone()),
                 shared,
                 clock,
                 hosts,
@@ -116,6 +117,7 @@ struct Service {
     node: Option<Rc<Node>>,
     /// Request quotas by client address, because each request takes time on the shards.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
+    logins: Logins,
 }
 
 impl Service {
@@ -209,7 +211,8 @@ impl Service {
         let path = Vec::from_iter(path.iter().map(|it| &**it));
         let route = routes::find(&path);
         let required = route.access(&head.method);
-        let restricted_to = access::authorize(&self.shared, required, &head, peer).await?;
+        let restricted_to =
+            access::authorize(&self.shared, &self.logins, required, &head, peer).await?;
         let request = Request::new(&head, read_body(body).await?);
         let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
         let cx = match &self.node {

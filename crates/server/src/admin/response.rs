@@ -67,6 +67,11 @@ impl HttpError {
             .with_header(WWW_AUTHENTICATE, HeaderValue::from_static(challenge))
     }
 
+    pub(super) fn too_many_logins() -> Self {
+        let reason = "too many failed logins from this address; try again in a second";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, reason).with_header(RETRY_AFTER, 1.into())
+    }
+
     pub(super) fn forbidden(reason: impl Into<String>) -> Self {
         Self::new(StatusCode::FORBIDDEN, reason)
     }

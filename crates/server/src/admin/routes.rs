@@ -100,7 +100,9 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
         ["clusters"] => route.get(cluster::list),
         ["clusters", name] => route.get(move |cx| cluster::get(cx, name)),
         ["tenants"] => route.get(tenants::list),
+        // The record names the roles that administer the tenant.
         ["tenants", tenant] => route
+            .readable_by(administers(tenant))
             .get(move |cx| tenants::get(cx, tenant))
             .post(move |cx| tenants::update(cx, tenant))
             .put(move |cx| tenants::create(cx, tenant))
@@ -124,9 +126,7 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
 fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     let route = administered(ns);
     match *path {
-        // No role can be granted a right in a namespace without a name, so this leaves the tenant's
-        // administrators.
-        [] => Route::new(Access::Right(&[Right::Admin], Namespace { name: "", ..ns }))
+        [] => Route::new(administers(ns.tenant))
             .readable_by(Access::Right(&[Right::Admin], ns))
             .get(move |cx| namespaces::get(cx, ns))
             .put(move |cx| namespaces::create(cx, ns))
@@ -326,6 +326,12 @@ fn server_wide<'a>() -> Route<'a> {
 /// A route that requires the namespace's admin right.
 fn administered(ns: Namespace<'_>) -> Route<'_> {
     Route::new(Access::Right(&[Right::Admin], ns)).within(ns)
+}
+
+/// The access of a tenant's `adminRoles`. No other role can be granted a right in a namespace without a
+/// name.
+fn administers(tenant: &str) -> Access<'_> {
+    Access::Right(&[Right::Admin], Namespace { tenant, name: "" })
 }
 
 /// The access to routes that producers and consumers need for HTTP lookups.

@@ -3,27 +3,20 @@
 use std::collections::{BTreeMap, btree_map::Entry};
 use std::net::IpAddr;
 
-/// After this many failed authentications, an address is refused for the rest of the window.
-const FAILURES_MAX: u32 = 20;
-const WINDOW_NS: u64 = 1_000_000_000;
+use crate::auth::Failures;
 
 /// Open connections and recent authentication failures by address. No count is zero.
 #[derive(Default)]
 pub(super) struct AddressLimits {
     open: BTreeMap<IpAddr, usize>,
-    failures: BTreeMap<IpAddr, u32>,
-    window_start_ns: u64,
+    failures: Failures,
 }
 
 impl AddressLimits {
     pub(super) fn allows(&mut self, address: IpAddr, open_max: Option<usize>, now_ns: u64) -> bool {
-        if now_ns >= self.window_start_ns + WINDOW_NS {
-            self.window_start_ns = now_ns;
-            self.failures.clear();
-        }
-        let (open, failures) = (self.open.get(&address), self.failures.get(&address));
-        open.zip(open_max).is_none_or(|(&open, max)| open < max)
-            && failures.is_none_or(|&count| count < FAILURES_MAX)
+        let open = self.open.get(&address);
+        self.failures.allows(address, now_ns)
+            && open.zip(open_max).is_none_or(|(&open, max)| open < max)
     }
 
     pub(super) fn on_open(&mut self, address: IpAddr) {
@@ -31,7 +24,7 @@ impl AddressLimits {
     }
 
     pub(super) fn on_auth_failure(&mut self, address: IpAddr) {
-        *self.failures.entry(address).or_default() += 1;
+        self.failures.add(address);
     }
 
     pub(super) fn on_close(&mut self, address: IpAddr) {
@@ -48,6 +41,8 @@ impl AddressLimits {
 mod tests {
     use super::*;
 
+    const WINDOW_NS: u64 = 1_000_000_000;
+
     #[test]
     fn limits_apply_per_address_and_lift_again() {
         let [a, b] = [1, 2].map(|host| IpAddr::from([192, 0, 2, host]));
@@ -55,7 +50,7 @@ mod tests {
         limits.on_open(a);
         assert!(!limits.allows(a, Some(1), 0) && limits.allows(b, Some(1), 0));
         limits.on_close(a);
-        for _ in 0..FAILURES_MAX {
+        for _ in 0..20 {
             assert!(limits.allows(a, Some(1), 0));
             limits.on_auth_failure(a);
         }

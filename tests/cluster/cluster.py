@@ -3,7 +3,7 @@
 import itertools
 import shutil
 
-from node import SMALL_SIZES, Node
+from node import SMALL_SIZES, Node, unsafe_binary
 from processes import kill_all
 from proxy import Link
 from waiting import until
@@ -32,16 +32,21 @@ class Cluster:
         ]
 
     def start(self, sizes=SMALL_SIZES, has_proxies=False, disable=None):
-        """Returns once each node serves its share. `disable` names protections that a debug build turns off."""
+        """Returns once each node serves its share. `disable` names the safeguards to turn off."""
         env = self.infra.s3.client_env | ({"PELTON_CLUSTER_DISABLE": disable} if disable else {})
+        program = unsafe_binary() if disable else None
         for name in ("n1", "n2", "n3"):
             urls = None
             if has_proxies:
                 self.links[name] = Link([server.port for server in self.infra.jetstream.servers])
                 urls = ",".join(f"nats://127.0.0.1:{port}" for port in self.links[name].ports)
-            self.nodes.append(self.adopt(Node(self.work, name, [*self.flags(urls), "--node-name", name, *sizes], env)))
+            flags = [*self.flags(urls), "--node-name", name, *sizes]
+            self.nodes.append(self.adopt(Node(self.work, name, flags, env, program)))
         self.start_nodes()
         self.wait_even()
+        for node, safeguard in itertools.product(self.nodes, disable.split(",") if disable else []):
+            line = f"the {safeguard} is turned off"
+            until(f"{node.name} logs that {line}", lambda node=node, line=line: line in node.output())
 
     def start_alone(self, *flags, env=None):
         """Returns the only node, once it serves all shards. Later flags override the cluster's own."""

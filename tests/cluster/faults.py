@@ -117,7 +117,7 @@ def partition_lease_off(cluster):
 
 
 def fence_off(cluster):
-    """The checker must notice two owners of one log. This needs a debug build."""
+    """The checker must notice two owners of one log."""
     for fault in (cut_off, stopped):
         trial, victim = depose(cluster, fault, "lease,fence")
         # Nodes may crash or hang from here on, but only the history counts.
@@ -135,7 +135,7 @@ def fence_off(cluster):
             )
             return
         cluster.renew()
-    raise AssertionError("the checker finds no split log although fencing is off; is this a debug build?")
+    raise AssertionError("the checker finds no split log although fencing is off")
 
 
 def split_log(trial):

@@ -20,6 +20,13 @@ def binary():
     return Path(os.environ["PELTON"]).resolve()
 
 
+def unsafe_binary():
+    """The build whose safeguards can be turned off."""
+    path = binary().with_name("pelton-unsafe")
+    assert path.exists(), f"{path} is missing: run tests/cluster/build_unsafe.sh"
+    return path
+
+
 def pelton(*arguments, env=None):
     """Runs a command of the binary to its end."""
     command = [binary(), *arguments]
@@ -33,12 +40,13 @@ def topic_path(topic):
 
 
 class Node(Process):
-    def __init__(self, work, name, flags, env=None):
+    def __init__(self, work, name, flags, env=None, program=None):
         self.address, admin = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
         self.url, self.admin_url = f"pulsar://{self.address}", f"http://{admin}"
         self.data = work / name
         ports = ["--listen", self.address, "--admin", admin, "--shard-port-base", "0"]
-        super().__init__(work / f"{name}.log", [binary(), "serve", "--data", self.data, *ports, *flags], env)
+        command = [program or binary(), "serve", "--data", self.data, *ports, *flags]
+        super().__init__(work / f"{name}.log", command, env)
 
     def wait_ready(self):
         until(f"{self.name} is ready", lambda: self.assert_running() or "ready: pulsar://" in self.output())

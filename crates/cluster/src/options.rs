@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use pelton_shard::log;
+
 use crate::error::{Error, Result};
 
 /// The number of logical shards of a new cluster. It divides evenly among 2, 3, 4 and 6 nodes.
@@ -79,9 +81,16 @@ impl Options {
 }
 
 /// Returns whether a test has turned off a safeguard, `lease` or `fence`, to show that its checker
-/// notices. Release builds ignore the variable.
+/// notices.
+///
+/// Only the debug binary that `tests/cluster/build_unsafe.sh` builds can do that. The script names the
+/// variable at compile time, so any other build has none to read.
 pub(crate) fn is_disabled(safeguard: &str) -> bool {
-    cfg!(debug_assertions)
-        && std::env::var("PELTON_CLUSTER_DISABLE")
-            .is_ok_and(|list| list.split(',').any(|it| it == safeguard))
+    let variable = option_env!("PELTON_BUILD_UNSAFE_SWITCH").filter(|_| cfg!(debug_assertions));
+    let list = variable.and_then(|name| std::env::var(name).ok());
+    let is_disabled = list.is_some_and(|list| list.split(',').any(|it| it == safeguard));
+    if is_disabled {
+        log!(WARN, "safeguard_off", "the {safeguard} is turned off");
+    }
+    is_disabled
 }

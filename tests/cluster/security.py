@@ -103,9 +103,9 @@ def secured(cluster):
         truncated.write_text(cert.read_text()[:200])
         for flag, path, cause in [
             ("--cluster-tls-ca", missing, "No such file"),
-            ("--cluster-tls-ca", key, "it has no certificate"),
-            ("--cluster-tls-cert", truncated, "a PEM section is malformed"),
-            ("--cluster-tls-key", cert, "it has no unencrypted private key"),
+            ("--cluster-tls-ca", key, "it contains no certificate"),
+            ("--cluster-tls-cert", truncated, "the PEM section that starts on line 1 is malformed"),
+            ("--cluster-tls-key", cert, "it contains no unencrypted private key"),
             ("--cluster-tls-key", cluster.work / "ca.key", f"it is not a key of {cert}"),
         ]:
             refused(cluster, f"cannot use {path}: {cause}", *good, *trust, *identity, flag, path, env=env)

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 18] = [
+const ALLOWED: [(&str, &[&str]); 19] = [
     (
         "pelton-cli",
         &[
@@ -33,7 +33,10 @@ const ALLOWED: [(&str, &[&str]); 18] = [
             "pelton-wire",
         ],
     ),
-    ("pelton-client", &["pelton-sys", "pelton-wire"]),
+    (
+        "pelton-client",
+        &["pelton-sys", "pelton-tls", "pelton-wire"],
+    ),
     (
         "pelton",
         &[
@@ -43,16 +46,18 @@ const ALLOWED: [(&str, &[&str]); 18] = [
             "pelton-codec",
         ],
     ),
-    ("pelton-cluster", &["pelton-shard"]),
+    ("pelton-cluster", &["pelton-shard", "pelton-tls"]),
     (
         "pelton-server",
         &[
             "pelton-shard",
             "pelton-codec",
             "pelton-metrics",
+            "pelton-tls",
             "pelton-wire",
         ],
     ),
+    ("pelton-tls", &["pelton-sys"]),
     ("pelton-codec", &["pelton-broker", "pelton-wire"]),
     (
         "pelton-shard",

@@ -103,8 +103,12 @@ fn merge_into<T: Args>(
     text: &str,
     flags: Vec<OsString>,
 ) -> Result<(T, ArgMatches), String> {
-    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text)
-        .map_err(|error: toml::de::Error| error.to_string().trim_end().replace('\n', " "))?;
+    // The error's own text quotes the line, which can hold a password.
+    let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|error| {
+        let line = text::line_number(text, error.span().unwrap_or_default().start);
+        let cause = error.message().replace('\n', ", ");
+        format!("line {line}: TOML parse error: {cause}")
+    })?;
     let command = command::<T>(name);
     let parse = |args: Vec<OsString>| {
         command

@@ -25,7 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Exits with 0 on success, 1 on a failure or failed check, and 2 on a usage error.
 fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::try_parse().unwrap_or_else(|error| outcome::exit_with(&error));
     let result = match &args.command {
         Command::Backup(backup) => commands::backup::run(backup),
         Command::Bench(bench) => commands::bench::run(bench),

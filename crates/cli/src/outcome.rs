@@ -8,7 +8,7 @@ use std::{
 
 use pelton_client::ClientError;
 use pelton_load::LoadError;
-use pelton_load::text::{is_unprintable, printable};
+use pelton_load::text::{is_unprintable, printable, without_secrets};
 
 /// The reason for a non-zero exit code.
 #[derive(Debug)]
@@ -86,9 +86,20 @@ pub(crate) fn check_stdout(result: io::Result<()>) -> Result<(), CliError> {
 
 /// Prints an error to standard error and returns the exit code.
 pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
-    let mut out = anstream::stderr().lock();
-    let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {}", printable(line));
+    let (mut out, line) = (anstream::stderr().lock(), without_secrets(line));
+    let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {}", printable(&line));
     ExitCode::from(code)
+}
+
+/// Like [`clap::Error::exit`], but hides credentials in the arguments that the error quotes.
+pub(crate) fn exit_with(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let hidden = without_secrets(&text);
+    if !error.use_stderr() || hidden == text {
+        error.exit();
+    }
+    let _ = writeln!(io::stderr(), "{}", hidden.trim_end());
+    std::process::exit(error.exit_code())
 }
 
 /// Prints a remark to standard error.

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use pelton_sys::text;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use pelton_tls as tls;
+use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
@@ -81,15 +80,7 @@ impl Security {
         let name = ServerName::try_from(address.socket().0.to_owned());
         let name = name.map_err(|error| ClientError::connection(address, error))?;
         let config = self.tls.get_or_init(|| {
-            let roots = self.roots.clone().unwrap_or_else(|| {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                roots
-            });
-            let builder = ClientConfig::builder_with_provider(Arc::new(provider()))
-                .with_safe_default_protocol_versions()
-                .expect("ring supports them")
-                .with_root_certificates(roots);
+            let builder = tls::client_config(self.roots.clone());
             Arc::new(match self.identity.clone() {
                 Some(key) => {
                     builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
@@ -99,11 +90,6 @@ impl Security {
         });
         Ok(Some((Arc::clone(config), name)))
     }
-}
-
-#[expect(deprecated, reason = "the recommended provider needs CMake to build")]
-fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
 }
 
 fn read_token(path: &Path) -> Result<String, ClientError> {
@@ -122,34 +108,19 @@ fn read_token(path: &Path) -> Result<String, ClientError> {
 
 fn read_roots(path: &Path) -> Result<RootCertStore, ClientError> {
     let fail = file_error("certificates", path, "give --tls-ca a PEM file");
-    let mut roots = RootCertStore::empty();
-    for certificate in read_pem(path).map_err(&fail)? {
-        roots
-            .add(certificate)
-            .map_err(|error| fail(error.to_string()))?;
-    }
-    Ok(roots)
+    tls::read_roots(path).map_err(|error| fail(error.to_string()))
 }
 
 fn read_identity(chain: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ClientError> {
     let fail = file_error("certificate", chain, "give --tls-cert a PEM file");
-    let chain: Vec<CertificateDer<'_>> = read_pem(chain).map_err(fail)?;
+    let chain = tls::read_certificates(chain).map_err(|error| fail(error.to_string()))?;
     let remedy = "give --tls-key the unencrypted key of --tls-cert, in PEM";
     let fail = file_error("private key", key, remedy);
-    let key: PrivateKeyDer<'_> = read_pem(key).map_err(&fail)?.swap_remove(0);
-    let certified = CertifiedKey::from_der(chain, key, &provider());
+    let key = tls::read_private_key(key).map_err(|error| fail(error.to_string()))?;
+    let certified = CertifiedKey::from_der(chain, key, &tls::provider());
     certified
         .map(Arc::new)
         .map_err(|error| fail(error.to_string()))
-}
-
-/// Returns at least one item.
-fn read_pem<T: PemObject>(path: &Path) -> Result<Vec<T>, String> {
-    let text = text::read_armored(path).map_err(|error| error.to_string())?;
-    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, _>>() {
-        Ok(items) if items.is_empty() => Err("it has none".into()),
-        result => result.map_err(|error| error.to_string()),
-    }
 }
 
 fn file_error(

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time;
 
 use crate::error::{Error, Result};
-use crate::nats::{Nats, REPLICAS, RETRY_DELAY, check_stream, patiently};
+use crate::nats::{Nats, REPLICAS, RETRY_DELAY, check_stream, patiently, write_failure};
 
 /// The silence after which the leader is asked whether a change was missed.
 const POLL_INTERVAL: Duration = Duration::from_millis(750);
@@ -66,7 +66,8 @@ impl Bucket {
 
     pub(crate) async fn put(&self, key: &str, value: Vec<u8>) -> Result<()> {
         let put = self.store.put(key, value.into()).await;
-        put.map(drop).map_err(|it| self.failed("write to", it))
+        put.map(drop)
+            .map_err(|it| self.failed("write to", write_failure(&it)))
     }
 
     /// Changes a record if it still has `revision`, which is 0 for a new one. Returns the new revision
@@ -83,7 +84,7 @@ impl Bucket {
             Err(error) if error.kind() == UpdateErrorKind::WrongLastRevision => {
                 return self.refresh().await.map(|()| None);
             }
-            Err(error) => return Err(self.failed("write to", error)),
+            Err(error) => return Err(self.failed("write to", write_failure(&error))),
         };
         let mut applied = self.applied.clone();
         let republished = time::timeout(RETRY_DELAY, applied.wait_for(|it| *it >= revision));

@@ -33,11 +33,6 @@ pub enum Error {
 
 impl Error {
     pub(crate) fn nats(action: impl Display, cause: impl Display) -> Error {
-        // The client says this whenever nobody answers for a stream, as in every election.
-        let cause = cause.to_string().replace(
-            "no stream found for given subject",
-            "it has no leader or does not exist",
-        );
         Error::Nats(format!("cannot {action}: {cause}"))
     }
 }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use async_nats::jetstream::context::{PublishError, PublishErrorKind};
 use async_nats::jetstream::stream::{Config, PersistenceMode, RetentionPolicy, StorageType};
 use async_nats::jetstream::{Context, ContextBuilder};
 use async_nats::{
-    Client, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, Server, ServerAddr,
+    Client, ConnectError, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, Server,
+    ServerAddr,
 };
 use futures_util::future::join_all;
 use pelton_shard::log;
@@ -16,7 +18,7 @@ use tokio::time::{self, Instant};
 
 use crate::error::{Error, Result};
 use crate::options::Options;
-use crate::security::{refusal_hint, secure};
+use crate::security::{parse_servers, refusal_hint, secure, without_credentials};
 
 /// The replicas of every stream.
 pub(crate) const REPLICAS: usize = 3;
@@ -46,8 +48,8 @@ pub(crate) struct Nats {
 }
 
 impl Nats {
-    pub(crate) async fn connect(options: &Options) -> Result<Nats> {
-        let servers = parse_servers(options)?;
+    pub(crate) async fn connect(connector: &Connector) -> Result<Nats> {
+        let servers = connector.servers();
         let (moves_on, turns) = (
             Arc::new(AtomicBool::new(false)),
             AtomicUsize::new(fastrand::usize(..servers.len())),
@@ -62,15 +64,17 @@ impl Nats {
                 delay: None,
             }))
         };
-        let connect = connect_options(options, &servers)?
+        let connect = connector
+            .options()
             .reconnect_to_server_callback(next_server)
             .event_callback(|event| async move {
                 if let Event::ServerError(_) = event {
                     log!(WARN, "nats_connection", "NATS: {event}");
                 }
             });
-        let Ok(client) = connect.connect(&servers).await else {
-            return Err(diagnose(options, &servers).await);
+        let client = match connect.connect(servers).await {
+            Ok(client) => client,
+            Err(error) => return Err(connector.diagnose(error).await),
         };
         let nats = Nats {
             jetstream: attempt_context(&client),
@@ -130,65 +134,82 @@ impl Nats {
     }
 }
 
-pub(crate) fn parse_servers(options: &Options) -> Result<Vec<ServerAddr>> {
-    let servers = options.servers.iter().enumerate().map(|(index, url)| {
-        // The URL is not quoted, because it can hold a password.
-        url.parse::<ServerAddr>().map_err(|_| {
-            Error::Options(format!(
-                "NATS URL {} is not of the form nats://HOST:PORT or tls://HOST:PORT",
-                index + 1
-            ))
+/// The servers, and the timeouts, credentials and TLS settings that all connections share.
+#[derive(Clone)]
+pub(crate) struct Connector {
+    servers: Vec<ServerAddr>,
+    options: ConnectOptions,
+    refusal_hint: String,
+}
+
+impl Connector {
+    /// Reads the credentials and certificates.
+    pub(crate) fn new(options: &Options) -> Result<Connector> {
+        let servers = parse_servers(options)?;
+        let connect = ConnectOptions::new()
+            .name(format!("pelton {}", options.node))
+            // Membership must be fixed, and an operator may have put proxies in between.
+            .ignore_discovered_servers()
+            .ping_interval(ATTEMPT_TIMEOUT)
+            .connection_timeout(2 * ATTEMPT_TIMEOUT)
+            .reconnect_delay_callback(|attempts| {
+                RETRY_DELAY * attempts.saturating_sub(1).min(5) as u32
+            })
+            .request_timeout(None);
+        Ok(Connector {
+            options: secure(connect, options, &servers)?,
+            servers: servers.into_iter().map(without_credentials).collect(),
+            refusal_hint: refusal_hint(options),
         })
-    });
-    servers.collect()
-}
+    }
 
-/// Tries each server by itself. The client reports only its last attempt, so a server that is down would
-/// hide why the others refuse.
-async fn diagnose(options: &Options, servers: &[ServerAddr]) -> Error {
-    let attempt = async |server| {
-        let error = connect_options(options, servers)
-            .ok()?
-            .connect(server)
-            .await
-            .err()?;
-        let hint = match error.kind() {
-            ConnectErrorKind::AuthorizationViolation => format!(" ({})", refusal_hint(options)),
-            _ => String::new(),
+    pub(crate) fn servers(&self) -> &[ServerAddr] {
+        &self.servers
+    }
+
+    pub(crate) fn options(&self) -> ConnectOptions {
+        self.options.clone()
+    }
+
+    /// `last` is the client's last attempt, and names no server. If there are several, each is tried by
+    /// itself, because one that is down would hide why the others refuse.
+    async fn diagnose(&self, last: ConnectError) -> Error {
+        let describe = |host: &str, error: &ConnectError| match error.kind() {
+            ConnectErrorKind::AuthorizationViolation => {
+                format!("cannot connect to {host}: {error} ({})", self.refusal_hint)
+            }
+            _ => format!("cannot connect to {host}: {error}"),
         };
-        Some(format!(
-            "cannot connect to {}: {error}{hint}",
-            host_of(server)
-        ))
-    };
-    let causes = Vec::from_iter(
-        join_all(servers.iter().map(attempt))
-            .await
-            .into_iter()
-            .flatten(),
-    );
-    Error::Nats(match causes.is_empty() {
-        true => "cannot connect, although the servers answer now; try again".to_owned(),
-        false => causes.join("; "),
-    })
+        let mut causes = Vec::new();
+        if self.servers.len() > 1 {
+            let attempt = async |server| {
+                let error = self.options().connect(server).await.err()?;
+                Some(describe(&host_of(server), &error))
+            };
+            let attempts = join_all(self.servers.iter().map(attempt)).await;
+            causes.extend(attempts.into_iter().flatten());
+        }
+        if causes.is_empty() {
+            let hosts = Vec::from_iter(self.servers.iter().map(host_of));
+            causes.push(describe(&hosts.join(", "), &last));
+        }
+        Error::Nats(causes.join("; "))
+    }
 }
 
-/// Omits the user and password.
 pub(crate) fn host_of(server: &ServerAddr) -> String {
     format!("{}:{}", server.host(), server.port())
 }
 
-/// Returns the timeouts, credentials and TLS settings that all connections share.
-pub(crate) fn connect_options(options: &Options, servers: &[ServerAddr]) -> Result<ConnectOptions> {
-    let connect = ConnectOptions::new()
-        .name(format!("pelton {}", options.node))
-        // Membership must be fixed, and an operator may have put proxies in between.
-        .ignore_discovered_servers()
-        .ping_interval(ATTEMPT_TIMEOUT)
-        .connection_timeout(2 * ATTEMPT_TIMEOUT)
-        .reconnect_delay_callback(|attempts| RETRY_DELAY * attempts.saturating_sub(1).min(5) as u32)
-        .request_timeout(None);
-    secure(connect, options, servers)
+/// Describes a failed write to a stream or a bucket. The client reports a missing stream whenever nobody
+/// answers for it, as in every election.
+pub(crate) fn write_failure(error: &(dyn std::error::Error + 'static)) -> String {
+    let mut causes = std::iter::successors(Some(error), |it| it.source());
+    let publish = causes.find_map(|it| it.downcast_ref::<PublishError>());
+    match publish.map(PublishError::kind) {
+        Some(PublishErrorKind::StreamNotFound) => "it has no leader or does not exist".to_owned(),
+        _ => error.to_string(),
+    }
 }
 
 /// Returns a context whose requests time out soon enough to be repeated.
@@ -255,7 +276,55 @@ pub(crate) fn check_stream(config: &Config, is_bucket: bool) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use async_nats::jetstream::kv::{PutError, PutErrorKind, UpdateError};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    fn connector(url: &str) -> Result<Connector> {
+        Connector::new(&Options {
+            servers: vec![url.to_owned()],
+            ..Options::default()
+        })
+    }
+
+    #[test]
+    fn a_write_that_nobody_answers_suggests_an_election() {
+        let unanswered = || PublishError::new(PublishErrorKind::StreamNotFound);
+        for text in [
+            write_failure(&unanswered()),
+            write_failure(&PutError::with_source(PutErrorKind::Ack, unanswered())),
+            write_failure(&UpdateError::from(unanswered())),
+        ] {
+            assert_eq!(text, "it has no leader or does not exist");
+        }
+        let other = PublishError::new(PublishErrorKind::BrokenPipe);
+        assert_eq!(write_failure(&other), "broken pipe");
+    }
+
+    #[test]
+    fn no_address_holds_a_part_of_the_credentials() {
+        for url in ["nats://user:hunter2@a:1", "nats://hunter2@a:1"] {
+            let connector = connector(url).unwrap();
+            assert_eq!(connector.servers()[0].as_url_str(), "nats://a:1");
+        }
+        // These parse, with a part of the secret as their host or port.
+        for url in ["nats://hunter2/x@a", "nats://u:2?x@a", "nats://u:2#x@a"] {
+            let error = connector(url).err().unwrap().to_string();
+            assert!(error.starts_with("NATS URL 1 is not"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_only_server_is_tried_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let host = listener.local_addr().unwrap().to_string();
+        // Hangs up once. A second attempt would be refused.
+        tokio::spawn(async move { listener.accept().await.map(drop) });
+        let error = Nats::connect(&connector(&host).unwrap()).await.unwrap_err();
+        let text = error.to_string();
+        assert!(text.contains(&host) && !text.contains("refused"), "{text}");
+    }
 
     #[test]
     fn old_servers_are_refused() {

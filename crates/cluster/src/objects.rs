@@ -10,9 +10,9 @@ use futures_util::TryStreamExt as _;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
 use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use pelton_shard::text::without_secrets;
 
 use crate::error::{Error, Result};
-use crate::security::provider;
 
 /// The objects below one prefix. Cheap to clone.
 #[derive(Clone)]
@@ -33,15 +33,19 @@ impl Objects {
     pub(crate) fn new(url: &str) -> Result<Objects> {
         let invalid = || {
             Error::Options(format!(
-                "the object store {url:?} is not of the form s3://BUCKET/PREFIX"
+                "the object store {:?} is not of the form s3://BUCKET/PREFIX",
+                without_secrets(url)
             ))
         };
         let rest = url.strip_prefix("s3://").ok_or_else(invalid)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        let prefix = Path::parse(prefix).ok().filter(|_| !bucket.is_empty());
+        // Keys in the URL would be sent as the name of the bucket.
+        let has_keys = bucket.contains('@') || (bucket.contains(':') && prefix.contains('@'));
+        let is_bucket = !bucket.is_empty() && !has_keys;
+        let prefix = Path::parse(prefix).ok().filter(|_| is_bucket);
         let prefix = prefix.ok_or_else(invalid)?;
         // The HTTP client uses the process's provider. A program may have installed its own.
-        let _ = provider().install_default();
+        let _ = pelton_tls::provider().install_default();
         // Callers repeat what must succeed, and report each failure.
         let retry = RetryConfig {
             max_retries: 2,
@@ -50,6 +54,7 @@ impl Objects {
         };
         let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
         check_endpoint(&builder)?;
+        check_keys(&builder)?;
         let store = Arc::new(builder.with_retry(retry).build().map_err(failed)?);
         Ok(Objects { store, prefix })
     }
@@ -128,16 +133,71 @@ fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
         _ => "expected https://HOST[:PORT]",
     };
     Err(Error::Options(format!(
-        "AWS_ENDPOINT is {endpoint:?}: {remedy}"
+        "AWS_ENDPOINT is {:?}: {remedy}",
+        without_secrets(&endpoint)
     )))
+}
+
+/// The client panics on a value that cannot be sent in a header.
+fn check_keys(builder: &AmazonS3Builder) -> Result<()> {
+    for (key, variable) in [
+        (AmazonS3ConfigKey::AccessKeyId, "AWS_ACCESS_KEY_ID"),
+        (AmazonS3ConfigKey::Token, "AWS_SESSION_TOKEN"),
+    ] {
+        let value = builder.get_config_value(&key).unwrap_or_default();
+        if value.contains(char::is_control) {
+            return Err(Error::Options(format!(
+                "{variable} contains a line break or another control character; remove it"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The message of a failed request names its cause only in its sources.
 fn failed(error: object_store::Error) -> Error {
     let sources = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    let (text, cause) = (error.to_string(), sources.last().map(ToString::to_string));
-    Error::Objects(match cause.filter(|cause| !text.contains(cause)) {
-        Some(cause) => format!("{text}: {cause}"),
-        None => text,
-    })
+    let (mut text, cause) = (error.to_string(), sources.last().map(ToString::to_string));
+    if let Some(cause) = cause.filter(|cause| !text.contains(cause)) {
+        text = format!("{text}: {cause}");
+    }
+    // After its code and message, S3's refusal repeats the request, with its key ID and session token.
+    let mut ends = ["</Message>", "</Code>"].into_iter();
+    if let Some(end) = ends.find_map(|tag| Some(text.find(tag)? + tag.len())) {
+        text.truncate(end);
+    }
+    Error::Objects(without_secrets(&text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_hold_no_credentials() {
+        let body = "403 from https://me:hunter2@s3/b: <Error><Code>ExpiredToken</Code>\
+                    <Message>It has expired.</Message><Token-0>hunter2</Token-0></Error>";
+        let refusal = failed(object_store::Error::Generic {
+            store: "S3",
+            source: body.into(),
+        });
+        let builder = AmazonS3Builder::new;
+        for (error, cause) in [
+            (Err(refusal), "It has expired."),
+            (Objects::new("s3://me:hunter2@b/p").map(drop), "s3://BUCKET"),
+            (Objects::new("s3://me:hunter2/x@b").map(drop), "s3://BUCKET"),
+            (Objects::new("http://me:hunter2@b").map(drop), "s3://BUCKET"),
+            (
+                check_endpoint(&builder().with_endpoint("http://me:hunter2@s3")),
+                "AWS_ALLOW_HTTP",
+            ),
+            (
+                check_keys(&builder().with_token("hunter2\n")),
+                "AWS_SESSION_TOKEN",
+            ),
+        ] {
+            let text = error.unwrap_err().to_string();
+            assert!(text.contains(cause) && !text.contains("hunter2"), "{text}");
+        }
+    }
 }

@@ -6,14 +6,40 @@ use std::sync::Arc;
 
 use async_nats::{ConnectOptions, ServerAddr};
 use pelton_shard::{log, text};
+use pelton_tls as tls;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, SignatureScheme};
+use rustls::{ClientConfig, SignatureScheme};
 
 use crate::error::{Error, Result};
 use crate::options::Options;
+
+pub(crate) fn parse_servers(options: &Options) -> Result<Vec<ServerAddr>> {
+    let servers = options.servers.iter().enumerate().map(|(index, url)| {
+        // An unescaped `/`, `?` or `#` in a password makes its start the host, which errors name.
+        let has_its_credentials = |server: &ServerAddr| {
+            !url.contains('@') || server.username().or(server.password()).is_some()
+        };
+        let server = url.parse().ok().filter(has_its_credentials);
+        // The URL is not quoted, because it can hold a password.
+        server.ok_or_else(|| {
+            Error::Options(format!(
+                "NATS URL {} is not of the form nats://HOST:PORT or tls://HOST:PORT; a user and \
+                 password before the host must be percent-encoded",
+                index + 1
+            ))
+        })
+    });
+    servers.collect()
+}
+
+/// The client logs the addresses that it is given, to the subscriber of a program that embeds a node.
+pub(crate) fn without_credentials(server: ServerAddr) -> ServerAddr {
+    let mut url = server.into_inner();
+    // These fail only for a URL that cannot have any.
+    let _ = (url.set_password(None), url.set_username(""));
+    ServerAddr::from_url(url).expect("its scheme has not changed")
+}
 
 /// Adds the credentials and TLS settings of `options`.
 pub(crate) fn secure(
@@ -35,7 +61,8 @@ pub(crate) fn secure(
         };
     }
     if let Some(path) = &options.credentials {
-        let added = text::read_armored(path).and_then(|it| connect.credentials(&it));
+        let added =
+            std::fs::read(path).and_then(|it| connect.credentials(&text::decode_armored(&it)));
         connect = added.map_err(|it| unusable(path, it))?;
     }
     if options.tls_ca.is_some() || options.tls_identity.is_some() {
@@ -57,27 +84,9 @@ pub(crate) fn refusal_hint(options: &Options) -> String {
     }
 }
 
-#[expect(deprecated, reason = "the recommended provider needs CMake to build")]
-pub(crate) fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
-}
-
 fn tls_config(options: &Options) -> Result<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    match &options.tls_ca {
-        Some(path) => {
-            for certificate in read_pem(path, "certificate")? {
-                roots.add(certificate).map_err(|it| unusable(path, it))?;
-            }
-        }
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    let builder = ClientConfig::builder_with_provider(provider().into())
-        .with_safe_default_protocol_versions()
-        .expect("the provider supports them")
-        .with_root_certificates(roots);
+    let read_roots = |path| tls::read_roots(path).map_err(|it| unusable(path, it));
+    let builder = tls::client_config(options.tls_ca.as_deref().map(read_roots).transpose()?);
     let Some((chain, key)) = options.tls_identity.clone() else {
         return Ok(builder.with_no_client_auth());
     };
@@ -95,9 +104,9 @@ struct Identity {
 
 impl Identity {
     fn read(&self) -> Result<CertifiedKey> {
-        let chain = read_pem(&self.chain, "certificate")?;
-        let key = read_pem(&self.key, "unencrypted private key")?.swap_remove(0);
-        CertifiedKey::from_der(chain, key, &provider()).map_err(|it| {
+        let chain = tls::read_certificates(&self.chain).map_err(|it| unusable(&self.chain, it))?;
+        let key = tls::read_private_key(&self.key).map_err(|it| unusable(&self.key, it))?;
+        CertifiedKey::from_der(chain, key, &tls::provider()).map_err(|it| {
             unusable(
                 &self.key,
                 format_args!("it is not a key of {}: {it}", self.chain.display()),
@@ -119,22 +128,9 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-/// Returns at least one item.
-fn read_pem<T: PemObject>(path: &Path, expected: &str) -> Result<Vec<T>> {
-    let text = text::read_armored(path).map_err(|it| unusable(path, it))?;
-    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<T>, pem::Error>>() {
-        Ok(items) if items.is_empty() => Err(unusable(
-            path,
-            format_args!("it has no {expected} in PEM format"),
-        )),
-        Ok(items) => Ok(items),
-        // The parser's message quotes the file, which can be a key.
-        Err(_) => Err(unusable(path, "a PEM section is malformed or incomplete")),
-    }
-}
-
 fn unusable(path: &Path, cause: impl Display) -> Error {
-    Error::Options(format!("cannot use {}: {cause}", path.display()))
+    let path = text::without_secrets(&path.to_string_lossy());
+    Error::Options(format!("cannot use {path}: {cause}"))
 }
 
 #[cfg(test)]

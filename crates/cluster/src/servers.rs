@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::Event;
 use async_nats::connection::State;
 use async_nats::jetstream::Context;
+use async_nats::{Event, ServerInfo};
 use pelton_shard::log;
 
 use crate::error::{Error, Result};
-use crate::nats::{attempt_context, check_version, connect_options, host_of, parse_servers};
-use crate::options::Options;
+use crate::nats::{Connector, attempt_context, check_version, host_of};
 
 /// The time after which a server that has not answered is reported.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
@@ -47,11 +46,11 @@ impl Server {
 
 impl Servers {
     /// Connects in the background, and for as long as it takes.
-    pub(crate) async fn connect(options: &Options) -> Result<Servers> {
-        let (addresses, mut servers) = (parse_servers(options)?, Vec::new());
-        for address in &addresses {
+    pub(crate) async fn connect(connector: &Connector) -> Result<Servers> {
+        let mut servers = Vec::new();
+        for address in connector.servers() {
             let host = host_of(address);
-            let connect = connect_options(options, &addresses)?.event_callback(move |event| {
+            let connect = connector.options().event_callback(move |event| {
                 match event {
                     Event::Connected => log!(INFO, "nats_connection", "NATS: connected to {host}"),
                     Event::Disconnected => {
@@ -75,21 +74,19 @@ impl Servers {
 
     /// Returns the connected server of this name.
     pub(crate) fn find(&self, name: &str) -> Option<Server> {
-        self.connected()
-            .find(|it| it.client.server_info().server_name == name)
-            .cloned()
+        let (server, _) = self.connected().find(|(_, it)| it.server_name == name)?;
+        Some(server.clone())
     }
 
     /// Fails if a connected server is too old, since any of them can become a leader.
     pub(crate) fn check_versions(&self) -> Result<()> {
-        let mut infos = self
-            .connected()
-            .filter_map(|it| it.client.try_server_info());
-        infos.try_for_each(|it| check_version(&it.server_name, &it.version))
+        self.connected()
+            .try_for_each(|(_, it)| check_version(&it.server_name, &it.version))
     }
 
-    fn connected(&self) -> impl Iterator<Item = &Server> {
-        self.0.iter().filter(|it| it.jetstream().is_some())
+    fn connected(&self) -> impl Iterator<Item = (&Server, ServerInfo)> {
+        let connected = self.0.iter().filter(|it| it.jetstream().is_some());
+        connected.filter_map(|it| Some((it, it.client.try_server_info()?)))
     }
 }
 
@@ -99,6 +96,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::options::Options;
 
     /// Starts a server that only introduces itself, and returns its URL.
     async fn introduce(version: &'static str) -> String {
@@ -124,12 +122,11 @@ mod tests {
     #[tokio::test]
     async fn any_old_server_is_refused() {
         let servers = vec![introduce("2.15.0").await, introduce("2.12.1").await];
-        let servers = Servers::connect(&Options {
+        let connector = Connector::new(&Options {
             servers,
             ..Options::default()
-        })
-        .await
-        .unwrap();
+        });
+        let servers = Servers::connect(&connector.unwrap()).await.unwrap();
         while servers.find("2.15.0").and(servers.find("2.12.1")).is_none() {
             tokio::task::yield_now().await;
         }

@@ -15,7 +15,7 @@ use crate::bucket::Bucket;
 use crate::error::{Error, Result};
 use crate::joining::Joining;
 use crate::log::JetStream;
-use crate::nats::{Nats, RETRY_DELAY};
+use crate::nats::{Connector, Nats, RETRY_DELAY};
 use crate::objects::Objects;
 use crate::options::Options;
 use crate::servers::Servers;
@@ -59,9 +59,10 @@ impl Session {
     ) -> Result<Arc<Session>> {
         options.check()?;
         let store = Objects::new(&options.object_store)?;
-        let for_data = options.clone();
+        let connector = Connector::new(&options)?;
+        let for_data = connector.clone();
         let nats = run_on(&data.commits, async move { Nats::connect(&for_data).await });
-        let (control, nats) = tokio::try_join!(Nats::connect(&options), nats)?;
+        let (control, nats) = tokio::try_join!(Nats::connect(&connector), nats)?;
         let (id, started) = (unique_id(), Instant::now());
         let (changes, view) = watch::channel(View::new(id.clone(), started));
         let apply = move |key: &str, value: &[u8], revision| {
@@ -92,10 +93,9 @@ impl Session {
             view: &view,
         };
         let (shards, objects) = joining.join(&store, check).await?;
-        let for_data = options.clone();
         let servers = run_on(
             &data.commits,
-            async move { Servers::connect(&for_data).await },
+            async move { Servers::connect(&connector).await },
         )
         .await?;
         Ok(Arc::new(Session {

@@ -1,12 +1,15 @@
 //! Reads the text files that users supply, whichever editor or platform saved them, and escapes
-//! their text for terminals.
+//! their text for terminals and logs.
 //!
 //! Input is UTF-8, or UTF-16 with a byte order mark (the output of `>` in Windows PowerShell), with
 //! LF, CRLF or CR line endings. Output has LF line endings and no byte order mark.
 
-use std::{borrow::Cow, fs, io, path::Path};
+use std::{borrow::Cow, fs, io, ops::Range, path::Path};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Stands for a credential.
+pub const REDACTED: &str = "REDACTED";
 
 /// A file could not be read as text. The caller adds the path.
 #[derive(Debug, thiserror::Error)]
@@ -51,14 +54,12 @@ pub fn decode_lossy(bytes: &[u8]) -> String {
     normalize(to_unicode(bytes, char::REPLACEMENT_CHARACTER))
 }
 
-/// Reads a PEM file or the like, and trims its lines. Copied text is often indented, and the comments
+/// Decodes a PEM file or the like, and trims its lines. Copied text is often indented, and the comments
 /// between items can have any encoding.
-///
-/// # Errors
-/// If the file cannot be read.
-pub fn read_armored(path: &Path) -> io::Result<String> {
-    let text = decode_lossy(&fs::read(path)?);
-    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+#[must_use]
+pub fn decode_armored(bytes: &[u8]) -> String {
+    let text = decode_lossy(bytes);
+    text.lines().flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 /// The line of decoded text that contains the byte at `offset`, counted from 1.
@@ -91,6 +92,52 @@ pub fn printable(text: &str) -> Cow<'_, str> {
         }
     }
     escaped.into()
+}
+
+/// Hides the credentials that users give in place of a path or within an address: PEM sections, JSON Web
+/// Tokens, `data:` URLs, and the user and password of a URL. For messages that quote an argument.
+#[must_use]
+pub fn without_secrets(text: &str) -> String {
+    let mut text = text.to_owned();
+    if let Some(section) = pem_sections(&text) {
+        text.replace_range(section, REDACTED);
+    }
+    let words = text.split_inclusive(char::is_whitespace).map(|word| {
+        match user_info(word).or_else(|| encoded_secret(word)) {
+            Some(secret) => [&word[..secret.start], REDACTED, &word[secret.end..]].concat(),
+            None => word.to_owned(),
+        }
+    });
+    words.collect()
+}
+
+/// From the first section to the last. One that is cut off takes the rest of the text.
+fn pem_sections(text: &str) -> Option<Range<usize>> {
+    let after = |from: usize, mark: &str| Some(from + text[from..].find(mark)? + mark.len());
+    let (first, last) = (text.find("-----BEGIN")?, text.rfind("-----BEGIN")?);
+    let end = after(last, "-----END").and_then(|label| after(label, "-----"));
+    Some(first..end.unwrap_or(text.len()))
+}
+
+/// A password can have any character, so this goes by the last `@`.
+fn user_info(word: &str) -> Option<Range<usize>> {
+    let (before, _) = word.rsplit_once('@')?;
+    let (info, is_secret) = match before.split_once("://") {
+        // The name of a topic.
+        Some((scheme, _)) if scheme.ends_with("persistent") => return None,
+        Some((_, info)) => (info, info.contains(':') || !info.contains('/')),
+        None => (before.trim_start_matches(['\'', '"']), before.contains(':')),
+    };
+    is_secret.then_some(before.len() - info.len()..before.len())
+}
+
+fn encoded_secret(word: &str) -> Option<Range<usize>> {
+    // The header of a token is a JSON object.
+    let token = word.find("eyJ");
+    let token = token.filter(|&start| word[start..].matches('.').count() >= 2);
+    let start = token.or_else(|| Some(word.find("base64,")? + "base64,".len()))?;
+    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_.".contains(byte);
+    Some(start..start + word[start..].bytes().take_while(is_encoded).count())
 }
 
 fn to_unicode(bytes: &[u8], replacement: char) -> String {
@@ -152,6 +199,23 @@ mod tests {
     fn only_control_characters_are_escaped() {
         let escaped = printable("é\"\x1b[2J\n\u{9b}\u{202e}");
         assert_eq!(escaped, r#"é"\u{1b}[2J\n\u{9b}\u{202e}"#);
+    }
+
+    #[test]
+    fn credentials_are_hidden_and_names_are_kept() {
+        for (text, expected) in [
+            ("'nats://u:p@ss/é@a:1' found", "'nats://REDACTED@a:1' found"),
+            ("tls://token@a,tls://token@b", "tls://REDACTED@b"),
+            ("'user:password@a'", "'REDACTED@a'"),
+            ("from token:eyJh.eyJz.c2-_: no", "from token:REDACTED: no"),
+            ("data:;base64,c2Vj+/==: no", "data:;base64,REDACTED: no"),
+            ("-----BEGIN K-----\nAA\n-----END K-----: no", "REDACTED: no"),
+            ("load -----BEGIN K----- AA AA", "load REDACTED"),
+        ] {
+            assert_eq!(without_secrets(text), expected);
+        }
+        let names = "persistent://a/b/urn:me@c s3://bucket/a@b stall@2s keyJar.pem http://a:1\n";
+        assert_eq!(without_secrets(names), names);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use pelton_cluster::{Options, SEGMENT_BYTES, SHARDS_MAX};
 use pelton_server::ClusterName;
+use pelton_shard::text::{self, REDACTED};
 use serde::{Serialize, Serializer};
 
 use super::AdminArgs;
@@ -21,6 +22,7 @@ pub(crate) struct ClusterFlags {
     /// Object store for a cluster's backlog, s3://BUCKET/PREFIX; the AWS_* variables give its endpoint
     /// and credentials
     #[arg(long, value_name = "URL")]
+    #[serde(serialize_with = "without_keys")]
     pub(crate) object_store: Option<String>,
 
     /// Number of logical shards, which is fixed when the cluster is created; if unset, 12
@@ -49,13 +51,26 @@ pub(crate) struct ClusterFlags {
 }
 
 fn without_secrets<S: Serializer>(urls: &[String], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(urls.iter().map(|url| match url.rsplit_once('@') {
-        Some((before, host)) => {
-            let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
-            format!("{scheme}REDACTED@{host}")
+    serializer.collect_seq(urls.iter().enumerate().map(|(index, url)| {
+        // A comma in a password splits its URL.
+        let mut rest = urls[index + 1..]
+            .iter()
+            .take_while(|it| !it.contains("://"));
+        match url.rsplit_once('@') {
+            Some((before, host)) => {
+                let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
+                format!("{scheme}{REDACTED}@{host}")
+            }
+            None if rest.any(|it| it.contains('@')) => REDACTED.to_owned(),
+            None => url.clone(),
         }
-        None => url.clone(),
     }))
+}
+
+fn without_keys<S: Serializer>(url: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    url.as_deref()
+        .map(text::without_secrets)
+        .serialize(serializer)
 }
 
 impl ClusterFlags {

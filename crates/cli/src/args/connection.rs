@@ -10,11 +10,21 @@ use crate::outcome::{CliError, warn};
 #[command(next_help_heading = "Security")]
 pub(crate) struct SecurityArgs {
     /// Token file, for a server that requires authentication
-    #[arg(long, value_name = "FILE", env = "PELTON_TOKEN_FILE")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PELTON_TOKEN_FILE",
+        hide_env_values = true
+    )]
     token: Option<PathBuf>,
 
     /// Certificates to trust, PEM (default: the host's)
-    #[arg(long, value_name = "FILE", env = "PELTON_TLS_CA")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        env = "PELTON_TLS_CA",
+        hide_env_values = true
+    )]
     tls_ca: Option<PathBuf>,
 
     /// Client certificate chain, PEM
@@ -54,6 +64,7 @@ pub(crate) struct AdminArgs {
         long,
         value_name = "URL",
         env = "PELTON_ADMIN_URL",
+        hide_env_values = true,
         default_value = "http://127.0.0.1:8080"
     )]
     url: String,
@@ -75,7 +86,7 @@ impl AdminArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct PulsarArgs {
     /// Address of the server, pulsar:// or pulsar+ssl://
-    #[arg(long, value_name = "URL", env = "PELTON_URL", default_value = "pulsar://127.0.0.1:6650", value_parser = Address::pulsar)]
+    #[arg(long, value_name = "URL", env = "PELTON_URL", hide_env_values = true, default_value = "pulsar://127.0.0.1:6650", value_parser = Address::pulsar)]
     url: Address,
 
     #[command(flatten)]

@@ -6,6 +6,7 @@ mod certificate_versions;
 mod commands;
 mod files;
 mod hosts;
+mod secrets;
 
 use std::io::Read as _;
 use std::net::TcpStream;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::journal::Stream;
 use super::leader::Leader;
 use crate::error::{Error, Result};
-use crate::nats::{Nats, REPLICAS, check_stream};
+use crate::nats::{Nats, REPLICAS, check_stream, write_failure};
 use crate::options::is_disabled;
 use crate::servers::Servers;
 
@@ -104,7 +104,7 @@ impl Stream for JetStream {
         let sent = jetstream.send_publish(self.subject.clone(), publish);
         let ack = async { sent.await?.await }.await;
         let ack = ack.inspect_err(|_| self.leader.forget());
-        let ack = ack.map_err(|it| self.failed("append to", it))?;
+        let ack = ack.map_err(|it| self.failed("append to", write_failure(&it)))?;
         match ack.sequence == sequence || !self.is_fenced {
             true => Ok(()),
             false => Err(self.failed("append to", "it ignored the expected sequence")),

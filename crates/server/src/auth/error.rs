@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use pelton_shard::text::without_secrets;
+
 pub(super) const CERTIFICATE_VERSION: &str = "the certificate is X.509 version 1 or 2, but version 3 is required; \
     issue it again with an extension, for example by giving `openssl x509 -req` an -extfile with a subjectAltName";
 
@@ -11,7 +13,7 @@ pub(super) const CERTIFICATE_VERSION: &str = "the certificate is X.509 version 1
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each variant is described by its message")]
 pub enum ConfigError {
-    #[error("cannot load {}: {source}", path.display())]
+    #[error("cannot load {}: {source}", without_secrets(&path.to_string_lossy()))]
     File { path: PathBuf, source: FileError },
     #[error("TLS requires both --tls-cert and --tls-key")]
     IncompleteTls,
@@ -46,10 +48,8 @@ pub enum FileError {
         "line {0} is not user:hash with a valid bcrypt, SHA-crypt or apr1 hash; create it with `htpasswd -B`"
     )]
     PasswordLine(usize),
-    #[error("the PEM section that starts on line {0} is malformed or incomplete")]
-    PemSection(usize),
-    #[error("it contains no {0} in PEM format")]
-    MissingPem(&'static str),
+    #[error(transparent)]
+    Pem(#[from] pelton_tls::PemError),
     #[error(
         "a token secret of {len} bytes can be guessed; use at least {min}, or run `pelton token secret`"
     )]
@@ -60,8 +60,6 @@ pub enum FileError {
     KeyPair(#[source] rustls::Error),
     #[error("{CERTIFICATE_VERSION}")]
     CertificateVersion,
-    #[error(transparent)]
-    Tls(#[from] rustls::Error),
     #[error(transparent)]
     ClientVerifier(#[from] rustls::server::VerifierBuilderError),
 }

@@ -2,16 +2,15 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use pelton_tls as tls;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{CertificateError, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ServerConfig};
 
 use super::SecurityOptions;
 use super::error::{CERTIFICATE_VERSION, ConfigError, FileError};
-use super::files::{load, parse_pem};
 
 /// Returns `None` if TLS is not configured.
 pub(super) fn server_config(
@@ -22,40 +21,33 @@ pub(super) fn server_config(
         (None, None) if options.tls_client_ca.is_none() => return Ok(None),
         _ => return Err(ConfigError::IncompleteTls),
     };
-    #[expect(
-        deprecated,
-        reason = "the recommended provider, aws-lc, needs more than a C compiler to build"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls::provider());
     let client_verifier = match &options.tls_client_ca {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some(path) => load(path, |bytes| {
-            let mut roots = RootCertStore::empty();
-            for certificate in certificates(bytes)? {
-                roots.add(certificate)?;
-            }
-            let provider = Arc::clone(&provider);
-            Ok(WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?)
-        })?,
+        Some(path) => {
+            let roots = tls::read_roots(path).map_err(in_file(path))?;
+            WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
+                .build()
+                .map_err(in_file(path))?
+        }
     };
-    let key = load(key_path, |bytes| {
-        parse_pem(
-            bytes,
-            "unencrypted private key",
-            PrivateKeyDer::from_pem_slice,
-        )
-    })?;
-    load(cert_path, |bytes| {
-        ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(client_verifier)
-            .with_single_cert(certificates(bytes)?, key)
-            .map(Some)
-            .map_err(|error| match is_old_version(&error) {
-                true => FileError::CertificateVersion,
-                false => FileError::KeyPair(error),
-            })
-    })
+    let key = tls::read_private_key(key_path).map_err(in_file(key_path))?;
+    let chain = tls::read_certificates(cert_path).map_err(in_file(cert_path))?;
+    ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("the provider supports them")
+        .with_client_cert_verifier(client_verifier)
+        .with_single_cert(chain, key)
+        .map(Some)
+        .map_err(|error| match is_old_version(&error) {
+            true => FileError::CertificateVersion,
+            false => FileError::KeyPair(error),
+        })
+        .map_err(in_file(cert_path))
+}
+
+fn in_file<E: Into<FileError>>(path: &Path) -> impl FnOnce(E) -> ConfigError {
+    move |error| error.into().in_file(path)
 }
 
 /// Converts the error of a connection, with a remedy for a client certificate of an old version.
@@ -83,14 +75,4 @@ pub(crate) fn log_refused_certificate(error: &io::Error, peer: SocketAddr) {
 fn is_old_version(error: &rustls::Error) -> bool {
     matches!(error, rustls::Error::InvalidCertificate(CertificateError::Other(cause))
         if format!("{cause:?}").contains("UnsupportedCertVersion"))
-}
-
-fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    parse_pem(bytes, "certificate", |text| {
-        let chain: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
-        if chain.is_empty() {
-            return Err(pem::Error::NoItemsFound);
-        }
-        Ok(chain)
-    })
 }

@@ -3,14 +3,13 @@
 //! Parsing follows BER, a superset of DER, because some encoders write lengths that are not minimal.
 
 use jsonwebtoken::DecodingKey;
+use pelton_tls::{PemError, parse_public_key};
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer};
+use rustls::pki_types::CertificateDer;
 use yasna::tags::{TAG_IA5STRING, TAG_PRINTABLESTRING, TAG_UTF8STRING};
 use yasna::{ASN1Result, BERReader};
 
 use super::error::FileError;
-use super::files::parse_pem;
 
 const COMMON_NAME: &[u64] = &[2, 5, 4, 3];
 const RSA: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
@@ -19,10 +18,10 @@ const P256: &[u64] = &[1, 2, 840, 10_045, 3, 1, 7];
 
 /// Parses a public key in PEM, or in DER as written by `pulsar tokens create-key-pair`.
 pub(super) fn public_key(bytes: &[u8]) -> Result<DecodingKey, FileError> {
-    let key = match parse_pem(bytes, "public key", SubjectPublicKeyInfoDer::from_pem_slice) {
+    let key = match parse_public_key(bytes) {
         Ok(der) => decode_public_key(&der),
-        Err(FileError::MissingPem(_)) => decode_public_key(bytes),
-        Err(error) => return Err(error),
+        Err(PemError::Missing(_)) => decode_public_key(bytes),
+        Err(error) => return Err(error.into()),
     };
     key.ok_or(FileError::UnsupportedPublicKey)
 }

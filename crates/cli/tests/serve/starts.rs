@@ -14,6 +14,11 @@ pub(crate) fn serve_once(data: &Path, shards: &str) {
 }
 
 pub(crate) fn check_refused(data: &Path, flags: &[&str], expected: &str) {
+    let stderr = refusal(data, flags);
+    assert!(stderr.contains(expected), "{stderr}");
+}
+
+fn refusal(data: &Path, flags: &[&str]) -> String {
     // The timeout stops a server that starts unexpectedly.
     let out = Command::new("timeout")
         .args(["60", crate::binary()])
@@ -24,10 +29,8 @@ pub(crate) fn check_refused(data: &Path, flags: &[&str], expected: &str) {
         .output()
         .unwrap();
     let stderr = String::from_utf8_lossy(&out.stderr);
-    assert!(
-        !out.status.success() && stderr.contains(expected),
-        "{stderr}"
-    );
+    assert!(!out.status.success(), "{stderr}");
+    stderr.into_owned()
 }
 
 #[test]
@@ -61,6 +64,39 @@ fn fewer_shards_and_the_remedy_for_a_truncated_catalog_work() {
     let report = pelton::repair::repair(data.path()).unwrap();
     assert_eq!(report.server_store, Some("missing"));
     serve_once(data.path(), "2");
+}
+
+#[test]
+fn a_damaged_page_of_either_store_is_one_line_with_a_remedy() {
+    let data = tempfile::tempdir().expect("a directory");
+    serve_once(data.path(), "1");
+    for name in ["server.redb", "meta.redb"] {
+        let path = data.path().join(name);
+        let (intact, mut refused) = (std::fs::read(&path).unwrap(), 0);
+        let pages = intact.chunks(4_096).zip((0..).step_by(4_096));
+        for (_, at) in pages.filter(|(page, _)| page[0] != 0) {
+            let mut bytes = intact.clone();
+            bytes[at + 2..at + 64].fill(0xee);
+            std::fs::write(&path, bytes).unwrap();
+            let mut verify = Command::new(crate::binary());
+            let verified = verify.args(["log", "verify"]).arg(data.path()).output();
+            let verified = verified.unwrap();
+            assert!(!format!("{verified:?}").contains("panic"), "{verified:?}");
+            // The page may be one that is no longer used.
+            if !verified.status.success() {
+                refused += 1;
+                let stderr = refusal(data.path(), &[]);
+                let lines = stderr.lines().filter(|it| !it.contains(" INFO "));
+                let [line] = Vec::from_iter(lines)[..] else {
+                    panic!("{stderr}");
+                };
+                assert!(line.contains(&format!("{name}: damaged")), "{line}");
+                assert!(line.contains("`pelton log repair`"), "{line}");
+            }
+        }
+        assert!(refused >= 2, "{name}: {refused}");
+        std::fs::write(&path, intact).unwrap();
+    }
 }
 
 #[test]

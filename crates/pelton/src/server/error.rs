@@ -24,7 +24,7 @@ pub enum ServerError {
     #[error("{0}")]
     Security(String),
     /// `server.redb` in the data directory is lost, damaged or cannot be written.
-    #[error("cannot open server.redb (partitions, rights, policies, schemas): {0}")]
+    #[error("cannot open server.redb (partitions, rights, policies, schemas): {0}{remedy}", remedy = catalog_remedy(.0))]
     Catalog(#[source] io::Error),
     /// A thread or a listener cannot be started.
     #[error("cannot start the server: {0}")]
@@ -38,6 +38,15 @@ pub enum ServerError {
     /// This thread runs a shard, so it cannot wait for one.
     #[error("cannot start the server on a thread that runs a shard; start it on another thread")]
     WouldBlock,
+}
+
+fn catalog_remedy(cause: &io::Error) -> &'static str {
+    match cause.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof | io::ErrorKind::NotFound => {
+            "; restore it from a copy, or run `pelton log repair` and set those again"
+        }
+        _ => "",
+    }
 }
 
 impl ServerError {

@@ -122,7 +122,11 @@ impl Store {
             Store::Cluster(cluster) => (cluster.apply(writes), "try again"),
         };
         result.map_err(|error| {
-            let text = format!("cannot store the {table} record: {error}; {remedy}");
+            let mut text = format!("cannot store the {table} record: {error}");
+            // The error for a damaged file has its own.
+            if error.kind() != io::ErrorKind::InvalidData {
+                text = format!("{text}; {remedy}");
+            }
             Refusal::new(ServerError::Metadata, text)
         })
     }

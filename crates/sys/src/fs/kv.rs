@@ -1,8 +1,9 @@
 //! Local metadata: a small durable key-value store (redb) in one file.
 
+mod checked;
+
 use std::fmt;
 use std::io;
-use std::mem::ManuallyDrop;
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,6 +14,7 @@ use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
 };
 
+use self::checked::CheckedFile;
 use crate::fs::reserve::{Reserve, is_full};
 use crate::syscall::with_path;
 
@@ -28,7 +30,7 @@ struct Shared {
     path: PathBuf,
     opener: Opener,
     reserve: Reserve,
-    /// `None` if reopening after an error failed.
+    /// `None` after an error, until the file has been reopened.
     database: Mutex<Option<Database>>,
 }
 
@@ -52,13 +54,18 @@ impl Kv {
     /// `InvalidData` if the file is corrupt or not a store; it is left unchanged. Also fails on I/O
     /// errors or if another process has it open. The message includes the path.
     pub fn open(path: &Path) -> io::Result<Self> {
-        check(path)?;
+        if let Some(why) = find_damage(read_file("open metadata", path)?) {
+            let path = path.display();
+            let text =
+                format!("open metadata {path}: damaged, or not a Pelton metadata store ({why})");
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
         Self::open_with(path, |path| {
             let mut builder = redb::Builder::new();
             builder.set_cache_size(CACHE_BYTES);
             let mut options = super::file::private_file();
             options.read(true).write(true).create(true).truncate(false);
-            let file = redb::backends::FileBackend::new(options.open(path)?)?;
+            let file = CheckedFile::new(options.open(path)?)?;
             Ok(builder.create_with_backend(file)?)
         })
     }
@@ -91,20 +98,10 @@ impl Kv {
     /// Returns all pairs in key order.
     ///
     /// # Errors
-    /// If the store cannot be read.
+    /// If the store cannot be read; `InvalidData` if the file has been damaged since it was opened.
     pub fn load(&self) -> io::Result<Vec<(String, Vec<u8>)>> {
-        let open = self.0.lock();
-        let load = || -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
-            let database = open.as_ref().ok_or(redb::Error::PreviousIo)?;
-            let table = database.begin_read()?.open_table(META)?;
-            let mut pairs = Vec::new();
-            for pair in table.iter()? {
-                let (key, value) = pair?;
-                pairs.push((key.value().to_owned(), value.value().to_vec()));
-            }
-            Ok(pairs)
-        };
-        load().map_err(|error| io::Error::other(format!("read metadata: {error}")))
+        self.0
+            .access("read metadata", read_all, |it| read_all(it).ok())
     }
 
     /// Applies `writes` atomically and durably. Blocks for two syncs, so shards run it on the pool
@@ -115,7 +112,7 @@ impl Kv {
     ///
     /// # Errors
     /// If the commit fails. The store is unchanged and accepts writes again once the cause is
-    /// fixed.
+    /// fixed. `InvalidData` if the file has been damaged since it was opened.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
         let reserve = &self.0.reserve;
         let result = reserve.spend(|| self.commit(writes), || self.adds_key(writes));
@@ -143,28 +140,10 @@ impl Kv {
     }
 
     fn commit(&self, writes: &[KvWrite]) -> io::Result<()> {
-        let mut open = self.0.lock();
-        let with_context = |error| failed("write metadata", &self.0.path, &error);
-        let database = match open.take() {
-            Some(database) => database,
-            None => self.0.reopen().map_err(with_context)?,
-        };
-        let Err(error) = write(&database, writes) else {
-            *open = Some(database);
-            return Ok(());
-        };
-        // After an I/O error, redb rejects all operations until it is reopened. The failed
-        // transaction may then turn out to have committed.
-        drop(database);
-        *open = self.0.reopen().ok();
-        let done = open
-            .as_ref()
-            .is_some_and(|it| is_applied(it, writes).unwrap_or(false));
-        if done {
-            Ok(())
-        } else {
-            Err(with_context(error))
-        }
+        // A transaction that has failed may turn out to have committed.
+        let recover = |it: &Database| is_applied(it, writes).ok()?.then_some(());
+        self.0
+            .access("write metadata", |it| write(it, writes), recover)
     }
 }
 
@@ -173,9 +152,54 @@ impl Shared {
         self.database.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reopen(&self) -> Result<Database, redb::Error> {
-        (self.opener)(&self.path)
+    /// Runs `operation`. After an I/O error redb rejects all others, so the file is then reopened and
+    /// `recover` may still find the result.
+    fn access<T>(
+        &self,
+        what: &str,
+        operation: impl FnOnce(&Database) -> Result<T, redb::Error>,
+        recover: impl FnOnce(&Database) -> Option<T>,
+    ) -> io::Result<T> {
+        let mut open = self.lock();
+        let database = open.take().map_or_else(|| self.reopen(what), Ok)?;
+        let error = match operation(open.insert(database)) {
+            Ok(value) => return Ok(value),
+            Err(error) => failed(what, &self.path, &error),
+        };
+        *open = None;
+        match self.reopen(what) {
+            Ok(database) => recover(open.insert(database)).ok_or(error),
+            Err(damage) if damage.kind() == io::ErrorKind::InvalidData => Err(damage),
+            Err(_) => Err(error),
+        }
     }
+
+    fn reopen(&self, what: &str) -> io::Result<Database> {
+        let bytes = read_file(what, &self.path)?;
+        // Opening such a file would replace all records by an empty store.
+        let lost = bytes
+            .is_empty()
+            .then(|| "it is missing or empty".to_owned());
+        if let Some(why) = lost.or_else(|| find_damage(bytes)) {
+            let text = format!(
+                "{what} {}: damaged while in use ({why}); stop, then restore the directory from a \
+                 backup or run `pelton log repair`",
+                self.path.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        (self.opener)(&self.path).map_err(|error| failed(what, &self.path, &error))
+    }
+}
+
+fn read_all(database: &Database) -> Result<Vec<(String, Vec<u8>)>, redb::Error> {
+    let table = database.begin_read()?.open_table(META)?;
+    let mut pairs = Vec::new();
+    for pair in table.iter()? {
+        let (key, value) = pair?;
+        pairs.push((key.value().to_owned(), value.value().to_vec()));
+    }
+    Ok(pairs)
 }
 
 fn write(database: &Database, writes: &[KvWrite]) -> Result<(), redb::Error> {
@@ -222,36 +246,34 @@ impl fmt::Debug for Kv {
     }
 }
 
-/// Checks the integrity of an in-memory copy before redb can modify the file. On corruption, redb
-/// may panic or silently roll back to an earlier transaction.
-fn check(path: &Path) -> io::Result<()> {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) if bytes.is_empty() => return Ok(()),
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(with_path("open metadata", path, &error)),
-    };
-    let verify = move || -> Result<bool, DatabaseError> {
+/// A file that is missing counts as empty.
+fn read_file(what: &str, path: &Path) -> io::Result<Vec<u8>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        result => result.map_err(|error| with_path(what, path, &error)),
+    }
+}
+
+/// Checks a copy of a file, because redb changes even one that it then rejects. Returns what is wrong.
+fn find_damage(bytes: Vec<u8>) -> Option<String> {
+    if bytes.is_empty() {
+        return None;
+    }
+    let verify = move || -> Result<(), DatabaseError> {
         let copy = InMemoryBackend::new();
         copy.set_len(bytes.len() as u64)
             .and_then(|()| copy.write(0, &bytes))
             .map_err(redb::StorageError::from)?;
         drop(bytes);
-        // Do not drop during unwinding: a second panic would abort the process.
-        let mut database = ManuallyDrop::new(redb::Builder::new().create_with_backend(copy)?);
-        let intact = database.check_integrity();
-        drop(ManuallyDrop::into_inner(database));
-        intact
+        // A plain open decodes pages that it has not verified, and can panic on them.
+        let mut builder = redb::Builder::new();
+        builder.set_check_integrity_on_open(true);
+        builder.create_with_backend(copy).map(drop)
     };
-    let why = match catch_unwind(verify) {
-        Ok(Ok(true)) => return Ok(()),
-        Ok(Ok(false)) => "checksum mismatch".to_owned(),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => "redb cannot parse it".to_owned(),
-    };
-    let path = path.display();
-    let text = format!("open metadata {path}: damaged, or not a Pelton metadata store ({why})");
-    Err(io::Error::new(io::ErrorKind::InvalidData, text))
+    match catch_unwind(verify) {
+        Ok(result) => result.err().map(|error| error.to_string()),
+        Err(_) => Some("redb has panicked".to_owned()),
+    }
 }
 
 #[cfg(test)]
@@ -368,6 +390,53 @@ mod tests {
     }
 
     #[test]
+    fn a_store_has_one_user() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("meta.redb");
+        let _open = Kv::open(&path).expect("a new store");
+        Kv::open(&path).expect_err("it is locked");
+    }
+
+    #[test]
+    fn damage_to_an_open_store_is_reported_until_it_is_undone() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("meta.redb");
+        let kv = Kv::open(&path).expect("a new store");
+        // More than the cache holds.
+        let value = "v".repeat(1_000);
+        let writes = Vec::from_iter((0..6_000).map(|i| put(&format!("topic/{i:04}"), &value)));
+        kv.apply(&writes).expect("a write");
+        let pairs = kv.load().expect("a load");
+        let damages: [fn(&mut Vec<u8>); 4] = [
+            |bytes| bytes[4_096..].fill(0),
+            |bytes| bytes.chunks_mut(4_096).skip(1).for_each(|it| it[500] ^= 1),
+            |bytes| bytes.truncate(8_192),
+            Vec::clear,
+        ];
+        for (round, damage) in damages.into_iter().enumerate() {
+            let intact = std::fs::read(&path).expect("a file");
+            let mut bytes = intact.clone();
+            damage(&mut bytes);
+            std::fs::write(&path, &bytes).expect("a file");
+            let (read, write) = (|| kv.load().map(drop), || kv.apply(&writes));
+            let results = match round % 2 {
+                0 => [write(), read()],
+                _ => [read(), write()],
+            };
+            for result in results {
+                let error = result.expect_err("it is damaged");
+                assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
+                let text = error.to_string();
+                assert!(text.contains("meta.redb: damaged while in use"), "{text}");
+                assert!(text.ends_with("`pelton log repair`"), "{text}");
+                assert!(!text.contains("panicked"), "{text}");
+            }
+            std::fs::write(&path, &intact).expect("a file");
+            assert!(kv.load().expect("a load") == pairs, "round {round}");
+        }
+    }
+
+    #[test]
     fn foreign_file_is_rejected_with_its_path() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
@@ -413,6 +482,7 @@ mod tests {
                     refused += 1;
                     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
                     assert!(error.to_string().contains("meta.redb"), "{error}");
+                    assert!(!error.to_string().contains("panicked"), "round {round}");
                     assert_eq!(
                         std::fs::read(&path).expect("a file"),
                         bytes,

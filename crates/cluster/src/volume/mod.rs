@@ -18,7 +18,7 @@ use bytes::Bytes;
 use pelton_shard::broker::storage::{
     DiskDone, DiskError, DiskOp, DiskOpKind, PageBuf, Repair, SegmentId, SegmentInfo,
 };
-use pelton_shard::{Done, KvWrite, Table, Volume, log, reply};
+use pelton_shard::{Done, KvWrite, Table, Volume, reply};
 use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -76,15 +76,10 @@ impl ReplicatedVolume {
             lease_end: watch::Sender::new(None),
         }));
         volume.in_background(async move |it| {
-            if let Err(error) = it.0.packs.sweep(epoch).await {
-                log!(
-                    WARN,
-                    "sweep_failed",
-                    "unused objects stay until the next takeover: {error}"
-                );
-            }
+            let (packs, directories) = (&it.0.packs, &it.0.directories);
+            let names = packs.list().await;
+            tokio::join!(packs.sweep(epoch, &names), directories.maintain(&names));
         });
-        volume.in_background(async |it| it.0.directories.maintain().await);
         Ok(volume)
     }
 
@@ -164,14 +159,14 @@ impl ReplicatedVolume {
             .upload(part, Bytes::copy_from_slice(buffer.as_slice()))
             .await;
         self.append(Record::Part(part)).await?;
-        self.0.directories.on_packs_changed();
+        self.0.directories.on_stored(part, buffer.as_slice());
         Ok(buffer.len())
     }
 
     async fn remove(&self, file: u64) -> Result<()> {
         let parts = self.0.packs.parts(file);
         self.append(Record::Remove { file }).await?;
-        self.0.directories.on_packs_changed();
+        self.0.directories.on_removed();
         self.in_background(async move |it| {
             for part in parts {
                 it.0.packs.delete(&part.object()).await;

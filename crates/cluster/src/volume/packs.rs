@@ -73,10 +73,14 @@ impl Packs {
         persist(|| self.objects.delete(object)).await;
     }
 
-    /// Deletes what owners before `epoch` uploaded and did not record, or removed and did not delete.
-    /// No later owner can need those, so this is safe even after a fence.
-    pub(super) async fn sweep(&self, epoch: u64) -> Result<()> {
-        let names = self.objects.names().await?;
+    /// Returns the names of all of the shard's objects.
+    pub(super) async fn list(&self) -> Vec<String> {
+        persist(|| self.objects.names()).await
+    }
+
+    /// Deletes those of `names` that owners before `epoch` uploaded and did not record, or removed and
+    /// did not delete. No later owner can need those, so this is safe even after a fence.
+    pub(super) async fn sweep(&self, epoch: u64, names: &[String]) {
         let recorded = BTreeSet::from_iter(
             self.manifest
                 .borrow()
@@ -86,11 +90,10 @@ impl Packs {
                 .map(Part::object),
         );
         for name in names {
-            if Part::epoch_of(&name).is_some_and(|it| it < epoch) && !recorded.contains(&name) {
-                self.delete(&name).await;
+            if Part::epoch_of(name).is_some_and(|it| it < epoch) && !recorded.contains(name) {
+                self.delete(name).await;
             }
         }
-        Ok(())
     }
 }
 

@@ -30,12 +30,21 @@ const REQUESTS_IN_FLIGHT: usize = 64;
 /// The same while the shard is served, when uploads and consumers' reads matter more.
 const BACKGROUND_REQUESTS_IN_FLIGHT: usize = 4;
 
+/// The memory for directories that wait for their bundle. Any more are downloaded again.
+const KEPT_BYTES_MAX: usize = 2 << 20;
+
 /// The bytes of a pack from `offset` to its end.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Directory {
     last_part: Part,
     offset: u64,
     bytes: Bytes,
+}
+
+impl Directory {
+    fn is_intact(&self) -> bool {
+        has_pack_directory(&self.bytes, self.offset)
+    }
 }
 
 #[derive(Debug)]
@@ -44,6 +53,8 @@ pub(super) struct Directories {
     packs: Packs,
     /// By pack, until recovery is over.
     loaded: watch::Sender<BTreeMap<u64, Directory>>,
+    /// By pack, those that this owner has loaded or stored and that are in no bundle yet.
+    kept: watch::Sender<BTreeMap<u64, Directory>>,
     /// The groups whose bundles were complete at the takeover.
     bundled: BTreeSet<u64>,
     packs_changed: Notify,
@@ -80,9 +91,16 @@ impl Directories {
             .try_collect()
             .await?;
         loaded.extend(fetched.into_iter().map(|it| (it.last_part.file, it)));
+        let mut kept = BTreeMap::new();
+        for (file, directory) in &loaded {
+            if !bundled.contains(&(file / GROUP_NUMBERS)) && !keep(&mut kept, directory.clone()) {
+                break;
+            }
+        }
         Ok(Directories {
             objects,
             packs,
+            kept: watch::Sender::new(kept),
             loaded: watch::Sender::new(loaded),
             bundled,
             packs_changed: Notify::new(),
@@ -105,14 +123,31 @@ impl Directories {
             .send_if_modified(|it| !std::mem::take(it).is_empty());
     }
 
-    /// Must be called after a pack has been stored or removed.
-    pub(super) fn on_packs_changed(&self) {
+    /// Must be called after the log has recorded a part with these bytes.
+    pub(super) fn on_stored(&self, part: Part, bytes: &[u8]) {
+        // Only the last part of a pack has a directory.
+        let directory = pack_directory_offset(bytes).and_then(|offset| {
+            let bytes = bytes.get(offset.checked_sub(part.offset)? as usize..)?;
+            Some(Directory {
+                last_part: part,
+                offset,
+                bytes: Bytes::copy_from_slice(bytes),
+            })
+        });
+        if let Some(directory) = directory {
+            self.kept.send_if_modified(|kept| keep(kept, directory));
+        }
         self.packs_changed.notify_one();
     }
 
-    /// Keeps a bundle for each group but the last, which is still growing. Never returns.
-    pub(super) async fn maintain(&self) {
-        let names = persist(|| self.objects.names()).await;
+    /// Must be called after a pack has been removed.
+    pub(super) fn on_removed(&self) {
+        self.packs_changed.notify_one();
+    }
+
+    /// Keeps a bundle for each group but the last, which is still growing. `names` are the objects at
+    /// the takeover. Never returns.
+    pub(super) async fn maintain(&self, names: &[String]) {
         let group_of = |name: &String| name.strip_prefix(BUNDLE_PREFIX)?.parse().ok();
         let (mut stored, mut complete) = (
             BTreeSet::from_iter(names.iter().filter_map(group_of)),
@@ -132,22 +167,32 @@ impl Directories {
                     stored.insert(group);
                 }
             }
+            let is_needed = |file: &u64, _: &mut Directory| {
+                !complete.contains(&(file / GROUP_NUMBERS))
+                    && !self.packs.last_parts(*file..=*file, 1).is_empty()
+            };
+            self.kept.send_modify(|kept| kept.retain(is_needed));
             self.packs_changed.notified().await;
         }
     }
 
     async fn store_bundle(&self, group: u64) {
-        let parts = self.packs.last_parts(numbers(group), usize::MAX);
-        let fetched: Vec<_> = fetch_all(&self.packs, parts, BACKGROUND_REQUESTS_IN_FLIGHT)
+        let (mut directories, mut missing) = (Vec::new(), Vec::new());
+        for part in self.packs.last_parts(numbers(group), usize::MAX) {
+            match self.kept.borrow().get(&part.file) {
+                Some(kept) if kept.last_part == part && kept.is_intact() => {
+                    directories.push(kept.clone());
+                }
+                _ => missing.push(part),
+            }
+        }
+        let fetched: Vec<_> = fetch_all(&self.packs, missing, BACKGROUND_REQUESTS_IN_FLIGHT)
             .collect()
             .await;
-        let mut directories = Vec::new();
         for fetched in fetched {
             match fetched {
                 // A damaged copy would outlast the repair of its pack.
-                Ok(it) => {
-                    directories.extend(has_pack_directory(&it.bytes, it.offset).then_some(it))
-                }
+                Ok(it) => directories.extend(it.is_intact().then_some(it)),
                 // The pack may have been consumed meanwhile.
                 Err(error) => log!(INFO, "pack_not_bundled", "{error}"),
             }
@@ -155,6 +200,16 @@ impl Directories {
         let (name, bundle) = (bundle_name(group), encode(&directories));
         persist(|| self.objects.put(&name, bundle.clone())).await;
     }
+}
+
+/// Returns false if there is no room for it.
+fn keep(kept: &mut BTreeMap<u64, Directory>, directory: Directory) -> bool {
+    let bytes: usize = kept.values().map(|it| it.bytes.len()).sum();
+    let has_room = bytes + directory.bytes.len() <= KEPT_BYTES_MAX;
+    if has_room {
+        kept.insert(directory.last_part.file, directory);
+    }
+    has_room
 }
 
 /// Returns the groups that have packs.

@@ -52,9 +52,10 @@ impl Stores {
 
     /// Maintains the bundles until nothing is left to do, and returns their groups, counted from 0.
     async fn maintain(&self, directories: &Directories) -> Vec<u64> {
+        let before = self.packs.list().await;
+        let maintain = directories.maintain(&before);
         // The paused clock advances only when the task waits.
-        let _ =
-            tokio::time::timeout(std::time::Duration::from_secs(1), directories.maintain()).await;
+        let _ = tokio::time::timeout(std::time::Duration::from_secs(1), maintain).await;
         let names = self.objects.names().await.unwrap();
         let groups = names.iter().filter_map(|it| it.strip_prefix(BUNDLE_PREFIX));
         groups
@@ -134,5 +135,37 @@ async fn a_damaged_directory_is_not_bundled() {
         .await;
     assert_eq!(stores.maintain(&stores.load().await.unwrap()).await, [0]);
     stores.store(1, file, 1).await;
+    assert_has(&stores.load().await.unwrap(), file, &expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn directories_that_the_owner_has_loaded_or_stored_are_not_downloaded() {
+    let (stores, [loaded, stored]) = (Stores::new(), [FIRST + 1, FIRST + 3]);
+    let mut expected = vec![(loaded, stores.store(1, loaded, 1).await)];
+    let directories = stores.load().await.unwrap();
+    expected.push((stored, stores.store(2, stored, 2).await));
+    let pack = [&[0; PAGE_BYTES], &expected[1].1[..]].concat();
+    directories.on_stored(stores.packs.parts(stored)[0], &pack);
+    for file in [loaded, stored] {
+        stores.delete_object_of(file).await;
+    }
+    stores.store(2, FIRST + GROUP_NUMBERS + 1, 1).await;
+    assert_eq!(stores.maintain(&directories).await, [0]);
+    assert!(directories.kept.borrow().is_empty());
+    let next = stores.load().await.unwrap();
+    for (file, directory) in &expected {
+        assert_has(&next, *file, directory);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn directories_beyond_the_limit_are_downloaded() {
+    let (stores, file) = (Stores::new(), FIRST + 1);
+    let expected = stores.store(1, file, KEPT_BYTES_MAX / PAGE_BYTES + 1).await;
+    stores.store(1, file + GROUP_NUMBERS, 1).await;
+    let directories = stores.load().await.unwrap();
+    assert!(!directories.kept.borrow().contains_key(&file));
+    assert_eq!(stores.maintain(&directories).await, [0]);
+    stores.delete_object_of(file).await;
     assert_has(&stores.load().await.unwrap(), file, &expected);
 }

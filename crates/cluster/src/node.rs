@@ -194,11 +194,10 @@ async fn coordinate(session: Arc<Session>) {
             tokio::select! { _ = rounds.tick() => true, Ok(()) = view.changed() => false };
         let (changes, forgotten) = {
             let view = &*view.borrow_and_update();
+            balancer.observe(view);
             if !view.is_coordinator() {
-                balancer.suspend();
                 continue;
             }
-            balancer.forget_dead(view);
             let mut changes = assign(view, session.shards);
             if is_round && changes.is_empty() {
                 changes = balancer.plan(view, session.shards);

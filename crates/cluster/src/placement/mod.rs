@@ -83,16 +83,12 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    /// Must be called while this node is not the coordinator. If it was paused or cut off, it has missed
-    /// its own absence, and would otherwise not count as new when it returns.
-    pub(crate) fn suspend(&mut self) {
-        self.nodes.clear();
-    }
-
-    /// Must be called at every change of the view. A node can lose its shards and return between two
-    /// rounds, and must then count as new.
-    pub(crate) fn forget_dead(&mut self, view: &View) {
-        self.nodes.retain(|id| !view.is_dead(id));
+    /// Must be called at every change of the view, so that a node that has lost its shards counts as new
+    /// when it returns, even between two rounds. A coordinator that was paused or cut off has missed its
+    /// own absence, so it forgets all nodes while it is replaced.
+    pub(crate) fn observe(&mut self, view: &View) {
+        let is_coordinator = view.is_coordinator();
+        self.nodes.retain(|id| is_coordinator && !view.is_dead(id));
     }
 
     /// Plans one round, unless a shard is changing hands.

@@ -91,13 +91,14 @@ fn one_round_is_enough_although_the_shards_differ() {
     }
 }
 
-#[test]
-fn a_node_that_dies_and_returns_between_two_rounds_takes_its_share() {
+#[tokio::test(start_paused = true)]
+async fn a_node_that_dies_and_returns_between_two_rounds_takes_its_share() {
     let (mut view, mut balancer) = two_nodes(&BTreeMap::new());
     for ms in (500..=3_000).step_by(500) {
         view.beat("a", ms, BTreeMap::new());
     }
-    balancer.forget_dead(&view);
+    assert!(view.is_coordinator());
+    balancer.observe(&view);
     let changes = assign(&view, SHARDS);
     assert_eq!(carry_out(&mut view, changes), [12]);
     view.beat("b", 3_000, BTreeMap::new());
@@ -116,7 +117,13 @@ fn a_coordinator_that_was_replaced_takes_its_share_in_one_round() {
         .for_each(|id| view.beat(id, 0, BTreeMap::new()));
     let changes = balancer.plan(&view, SHARDS);
     assert_eq!(carry_out(&mut view, changes), [4, 4, 4]);
-    balancer.suspend();
+    // All nodes are live in this view, but it is not the coordinator's.
+    let mut replaced = View::new("b".into(), Instant::now());
+    for id in ["b", "a", "c"] {
+        replaced.beat(id, 0, BTreeMap::new());
+    }
+    assert!(!replaced.is_coordinator());
+    balancer.observe(&replaced);
     let mut heirs = ["b", "c"].into_iter().cycle();
     for shard in Vec::from_iter(view.owned()) {
         let owner = heirs.next().map(String::from);

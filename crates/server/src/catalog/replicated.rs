@@ -30,7 +30,7 @@ pub(super) struct Replicated {
     member: Member,
     /// The revisions of the shared records that the catalog holds in memory.
     revisions: RefCell<BTreeMap<String, u64>>,
-    /// The revision of the node's copy at the last load.
+    /// The revision of the node's copy up to which the catalog knows every change.
     loaded: Cell<Option<u64>>,
 }
 
@@ -50,7 +50,7 @@ impl Replicated {
         self.loaded.take();
     }
 
-    /// Returns whether a shared record has changed since the last load.
+    /// Returns whether another catalog has changed a shared record since the last load.
     pub(super) fn is_stale(&self) -> bool {
         self.loaded.get() != Some(self.member.cluster.records_revision())
     }
@@ -80,6 +80,7 @@ impl Replicated {
             .iter()
             .cloned()
             .partition(|it| topic_of_record(&it.key).is_some());
+        let mut known = self.loaded.get();
         for write in shared {
             let key = write.key.clone();
             let revision = self.revisions.borrow().get(&key).copied().unwrap_or(0);
@@ -88,6 +89,8 @@ impl Replicated {
                 .map_err(io::Error::other)?
                 .map_err(io::Error::other)?;
             self.revisions.borrow_mut().insert(key, revision);
+            // Revisions are consecutive, so a gap is somebody else's change.
+            known = known.map(|it| if it + 1 == revision { revision } else { it });
         }
         if !own.is_empty() {
             let (_, volume) = self
@@ -98,13 +101,93 @@ impl Replicated {
             wait_for(|done| volume.write_records(Table::Server, own, done))
                 .map_err(io::Error::other)?;
         }
+        // After a failure the catalog must load the changes that were made before it.
+        self.loaded.set(known);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use pelton_shard::cluster::{Cluster, ShardStatus, SharedRecords, Status};
+    use pelton_shard::{Done, ReplyFrom, reply};
+
     use super::*;
+
+    /// Counts writes, and refuses those that remove a record.
+    #[derive(Debug, Default)]
+    struct Revisions(AtomicU64);
+
+    impl Cluster for Revisions {
+        fn records(&self) -> SharedRecords {
+            SharedRecords::new()
+        }
+
+        fn records_revision(&self) -> u64 {
+            self.0.load(Ordering::Relaxed)
+        }
+
+        fn write_record(&self, write: KvWrite, _: u64) -> ReplyFrom<Result<u64, String>> {
+            let (to, from) = reply();
+            let revision = write
+                .value
+                .map(|_| self.0.fetch_add(1, Ordering::Relaxed) + 1);
+            to.send(revision.ok_or_else(|| "refused".to_owned()));
+            from
+        }
+
+        fn shards(&self) -> u32 {
+            unreachable!()
+        }
+
+        fn has_lease(&self) -> bool {
+            unreachable!()
+        }
+
+        fn status(&self) -> Status {
+            unreachable!()
+        }
+
+        fn shard_status(&self, _: u32) -> ShardStatus {
+            unreachable!()
+        }
+
+        fn call(&self, _: u32, _: Vec<u8>, _: Done<Result<Vec<u8>, String>>) {
+            unreachable!()
+        }
+
+        fn refresh_records(&self) -> ReplyFrom<Result<(), String>> {
+            unreachable!()
+        }
+    }
+
+    #[test]
+    fn only_changes_that_a_catalog_does_not_know_make_it_stale() {
+        let member = Member {
+            cluster: Arc::new(Revisions::default()),
+            shard: None,
+        };
+        let [own, other] = [member.clone(), member].map(Replicated::new);
+        let write = |value| KvWrite {
+            key: "tenant/a".into(),
+            value,
+        };
+        let put = || write(Some(vec![1]));
+        own.load();
+        own.apply(&[put(), put()]).unwrap();
+        assert!(!own.is_stale());
+
+        other.apply(&[put()]).unwrap();
+        own.apply(&[put()]).unwrap();
+        assert!(own.is_stale());
+
+        own.load();
+        own.apply(&[put(), write(None)]).unwrap_err();
+        assert!(own.is_stale());
+    }
 
     #[test]
     fn the_records_of_a_topic_go_with_it_except_its_permissions() {

@@ -5,7 +5,7 @@ use pelton_load::units;
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use ratatui::layout::Constraint::{Fill, Length};
-use ratatui::layout::{Layout, Rect};
+use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Style, Stylize as _};
 use ratatui::text::Line;
 use ratatui::widgets::{
@@ -17,6 +17,8 @@ use super::overview::{Overview, Subscription, Topic};
 const DEFAULT_NAMESPACE: &str = "persistent://public/default/";
 const PAGE_ROWS: usize = 10;
 const DETAIL_LINES: u16 = 5;
+/// Numbers make way for a name until it has this much room.
+const NAME_COLUMNS_MIN: u16 = 5;
 
 /// The action for a key press.
 #[derive(Debug, PartialEq, Eq)]
@@ -126,19 +128,19 @@ impl Screen {
         let [top, bottom, keys] =
             Layout::vertical([Fill(1), Length(extra * DETAIL_LINES), Length(extra)]).areas(area);
         let [header, shards, topics] = Layout::vertical(lines).spacing(1).areas(top);
-        self.header().render(header, buffer);
-        Widget::render(self.shards(), shards, buffer);
+        self.header(area.width).render(header, buffer);
+        Widget::render(self.shards(area.width), shards, buffer);
         // Until the user chooses a row, the selection stays on the first.
         let mut state = self
             .table
             .with_selected(self.table.selected().or(is_interactive.then_some(0)));
-        StatefulWidget::render(self.topics(), topics, buffer, &mut state);
+        StatefulWidget::render(self.topics(area.width), topics, buffer, &mut state);
         *self.table.offset_mut() = state.offset();
         self.details(state.selected()).render(bottom, buffer);
-        self.footer().render(keys, buffer);
+        self.footer(area.width).render(keys, buffer);
     }
 
-    fn header(&self) -> Paragraph<'static> {
+    fn header(&self, width: u16) -> Paragraph<'static> {
         let Overview {
             version,
             totals,
@@ -146,13 +148,15 @@ impl Screen {
             ..
         } = &self.overview;
         let title = match &self.error {
-            Some(error) => text(&format!("not updated: {error}")).red(),
-            None => text(&format!(
-                "pelton {version} at {}, {}",
-                self.url,
-                units::many(*topics_total, "topic")
-            ))
-            .bold(),
+            Some(error) => clipped(&format!("not updated: {error}"), width).red(),
+            None => {
+                let topics = units::many(*topics_total, "topic");
+                clipped(
+                    &format!("pelton {version} at {}, {topics}", self.url),
+                    width,
+                )
+                .bold()
+            }
         };
         let totals = format!(
             "in {}   out {}   backlog {}   stuck subscriptions {}",
@@ -161,10 +165,10 @@ impl Screen {
             units::count(totals.backlog_messages),
             units::count(totals.stuck_subscriptions),
         );
-        Paragraph::new(vec![title, totals.into()])
+        Paragraph::new(vec![title, clipped(&totals, width)])
     }
 
-    fn shards(&self) -> Table<'static> {
+    fn shards(&self, width: u16) -> Table<'static> {
         let time = |ns: Option<u64>| ns.map_or_else(|| "-".into(), units::duration);
         let rows = self.overview.shards.iter().map(|it| {
             let counts = [
@@ -175,17 +179,20 @@ impl Screen {
             let times = [&it.end_to_end, &it.turn, &it.sync]
                 .into_iter()
                 .flat_map(|it| [time(it.p50_ns), time(it.p99_ns)]);
-            Row::new(counts.into_iter().chain(times).map(number))
+            (
+                counts.into_iter().chain(times).map(number).collect(),
+                Style::new(),
+            )
         });
         let names = [
             "SHARD", "TOPICS", "BUSY", "ACK P50", "ACK P99", "TURN P50", "TURN P99", "SYNC P50",
             "SYNC P99",
         ];
-        Table::new(rows, [5, 7, 5, 8, 8, 8, 8, 8, 8].map(Length))
-            .header(Row::new(names.map(number)).bold())
+        let columns = [5, 7, 5, 8, 8, 8, 8, 8, 8].map(Length);
+        table(names.map(number), columns, rows.collect(), width)
     }
 
-    fn topics(&self) -> Table<'static> {
+    fn topics(&self, width: u16) -> Table<'static> {
         let rate = |per_s: f64| number(units::count(per_s.round() as u64));
         let rows = self
             .overview
@@ -199,21 +206,28 @@ impl Screen {
                         .unwrap_or(&topic.name),
                 );
                 let Some(it) = subscription else {
-                    return Row::new([name, text("-"), rate(topic.rate_in)]);
+                    return (vec![name, text("-"), rate(topic.rate_in)], Style::new());
                 };
                 let waits = Vec::from_iter(it.waits.iter().map(|wait| wait.kind.replace('_', " ")))
                     .join(", ");
                 let waits = text(&format!("{}{waits}", if it.stuck { "STUCK: " } else { "" }));
                 let backlog = number(units::count(it.backlog_messages));
-                let row = Row::new([
+                let cells = vec![
                     name,
                     text(&it.name),
                     rate(topic.rate_in),
                     rate(it.rate_out),
                     backlog,
                     waits,
-                ]);
-                if it.stuck { row.red() } else { row }
+                ];
+                (
+                    cells,
+                    if it.stuck {
+                        Style::new().red()
+                    } else {
+                        Style::new()
+                    },
+                )
             });
         let header = [
             text("TOPIC"),
@@ -223,12 +237,8 @@ impl Screen {
             number("BACKLOG"),
             text("WAITS FOR"),
         ];
-        Table::new(
-            rows,
-            [Fill(4), Fill(3), Length(9), Length(9), Length(10), Fill(4)],
-        )
-        .header(Row::new(header).bold())
-        .row_highlight_style(Style::new().reversed())
+        let columns = [Fill(4), Fill(3), Length(9), Length(9), Length(10), Fill(4)];
+        table(header, columns, rows.collect(), width).row_highlight_style(Style::new().reversed())
     }
 
     fn details(&self, selected: Option<usize>) -> Paragraph<'static> {
@@ -274,7 +284,7 @@ impl Screen {
             .block(Block::new().borders(Borders::TOP))
     }
 
-    fn footer(&self) -> Line<'static> {
+    fn footer(&self, width: u16) -> Line<'static> {
         let (shown, matched) = (
             self.overview.topics.len(),
             units::many(self.overview.topics_matched, "topic"),
@@ -283,16 +293,59 @@ impl Screen {
             (true, search) => text(&format!(
                 "search: {search}_   enter keeps it, esc clears it"
             )),
-            (false, "") => text(&format!(
-                "q quit   up/down select   / search   {shown} of {matched}"
-            ))
+            (false, "") => clipped(
+                &format!("q quit   up/down select   / search   {shown} of {matched}"),
+                width,
+            )
             .dim(),
-            (false, search) => text(&format!(
-                "q quit   esc clears the search {search:?}   {shown} of {matched}"
-            ))
+            (false, search) => clipped(
+                &format!("q quit   esc clears the search {search:?}   {shown} of {matched}"),
+                width,
+            )
             .dim(),
         }
     }
+}
+
+/// Lays out the leading columns that fit in `width`. A `Length` column holds numbers and is as wide as
+/// they need, because a number that is cut off reads as another.
+fn table<const N: usize>(
+    header: [Line<'static>; N],
+    mut columns: [Constraint; N],
+    rows: Vec<(Vec<Line<'static>>, Style)>,
+    width: u16,
+) -> Table<'static> {
+    let (mut shown, mut used) = (0, 0_u16);
+    for (index, column) in columns.iter_mut().enumerate() {
+        let needed = match column {
+            Length(length) => {
+                let cells = rows.iter().filter_map(|(cells, _)| cells.get(index));
+                *length = cells.fold(*length, |most, cell| most.max(cell.width() as u16));
+                *length
+            }
+            _ => NAME_COLUMNS_MIN,
+        };
+        if used + needed > width {
+            break;
+        }
+        (shown, used) = (index + 1, used + needed + 1);
+    }
+    let row =
+        |(cells, style): (Vec<_>, Style)| Row::new(cells.into_iter().take(shown)).style(style);
+    let header = row((header.into(), Style::new().bold()));
+    Table::new(rows.into_iter().map(row), columns.into_iter().take(shown)).header(header)
+}
+
+/// Ends a line that is too wide after a whole word, so that no number loses digits.
+fn clipped(line: &str, width: u16) -> Line<'static> {
+    let (mut kept, mut shown) = (line, text(line));
+    while shown.width() > width.into() && !kept.is_empty() {
+        kept = kept
+            .rsplit_once(' ')
+            .map_or("", |(start, _)| start.trim_end());
+        shown = text(&format!("{kept}…"));
+    }
+    shown
 }
 
 /// All text from the server passes through this.
@@ -302,4 +355,50 @@ fn text(text: &str) -> Line<'static> {
 
 fn number(value: impl AsRef<str>) -> Line<'static> {
     text(value.as_ref()).right_aligned()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the words on the screen that start with a digit or a comma.
+    fn numbers(width: u16) -> Vec<String> {
+        let latency = json!({ "p50Ns": 84_400_000, "p99Ns": 97_600_000 });
+        let overview = json!({
+            "topicsTotal": 1_234,
+            "totals": { "rateIn": 456.0, "rateOut": 789.0, "backlogMessages": 98_765_432_109_u64 },
+            "shards": [{ "topics": 1_234, "busyShare": 1.0, "endToEnd": latency, "turn": latency, "sync": latency }],
+            "topics": [{
+                "name": "t",
+                "rateIn": 12_345_678.0,
+                "subscriptions": [{ "name": "s", "rateOut": 789.0, "backlogMessages": 98_765_432_109_u64 }],
+            }],
+        });
+        let overview = serde_json::from_value(overview).unwrap();
+        let mut screen = Screen::new("url".into(), String::new(), overview);
+        let mut buffer = Buffer::empty(Rect::new(0, 0, width, screen.full_height()));
+        screen.render(buffer.area, &mut buffer, false);
+        let lines = buffer.content.chunks(width.into());
+        let lines = lines.map(|cells| String::from_iter(cells.iter().map(|cell| cell.symbol())));
+        let text = Vec::from_iter(lines).join(" ");
+        let words = text.split([' ', '…']).map(str::to_owned);
+        let is_numeric = |c: char| c.is_ascii_digit() || c == ',' || c == '.';
+        words.filter(|word| word.starts_with(is_numeric)).collect()
+    }
+
+    #[test]
+    fn no_width_cuts_digits_off() {
+        let whole = numbers(200);
+        for number in ["84.4", "12,345,678", "98,765,432,109"] {
+            assert!(whole.iter().any(|it| it == number), "{number}: {whole:?}");
+        }
+        for width in 1..120 {
+            for number in numbers(width) {
+                assert!(whole.contains(&number), "{number} at width {width}");
+            }
+        }
+        assert!(numbers(40).iter().any(|it| it == "84.4"));
+    }
 }

@@ -17,8 +17,12 @@ pub struct Point {
     pub start_s: f64,
     /// The length in seconds.
     pub seconds: f64,
+    /// The seconds of it with load, which leaves out drains and baselines. Rates cover only these.
+    pub loaded_s: f64,
     /// Messages published.
     pub sent: u64,
+    /// Messages that consumers received under load.
+    pub received: u64,
     /// Messages at its end that a subscription has yet to ack, counted once for each.
     pub backlog: u64,
     /// Latency of the messages that consumers received.
@@ -28,10 +32,10 @@ pub struct Point {
 }
 
 impl Point {
-    /// Returns false for the remainder at the end of a run, whose rates mean little.
+    /// Returns false for the remainder at the end of a run and for a drain, whose rates mean little.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.seconds >= 0.5
+        self.seconds >= 0.5 && self.loaded_s >= 0.25
     }
 
     pub(crate) fn end_s(&self) -> f64 {
@@ -39,11 +43,18 @@ impl Point {
     }
 
     pub(crate) fn sent_per_s(&self) -> f64 {
-        self.sent as f64 / self.seconds
+        self.per_s(self.sent)
     }
 
     pub(crate) fn received_per_s(&self) -> f64 {
-        self.end_to_end.count as f64 / self.seconds
+        self.per_s(self.received)
+    }
+
+    fn per_s(&self, messages: u64) -> f64 {
+        match self.loaded_s > 0.0 {
+            true => messages as f64 / self.loaded_s,
+            false => 0.0,
+        }
     }
 
     /// Formats a progress line.
@@ -95,6 +106,10 @@ pub(crate) struct Timeline {
     started_ns: u64,
     ends_ns: u64,
     published_before: u64,
+    /// The current interval's time and deliveries under load, up to the last pause.
+    loaded: (u64, u64),
+    /// The time and the interval's deliveries when the load resumed, or `None` during a pause.
+    resumed: Option<(u64, u64)>,
     end_to_end: Histogram,
     receipt: Histogram,
     points: Vec<Point>,
@@ -109,13 +124,15 @@ impl Timeline {
             started_ns: 0,
             ends_ns: u64::MAX,
             published_before: 0,
+            loaded: (0, 0),
+            resumed: None,
             end_to_end: Histogram::new(DIGITS),
             receipt: Histogram::new(DIGITS),
             points: Vec::new(),
         }
     }
 
-    /// Starts the first interval, unless that has happened.
+    /// Starts the first interval, unless that has happened, and ends a pause.
     pub(crate) fn start(&mut self, totals: Totals) {
         if self.origin_ns.is_none() {
             self.started_ns = self.clock.now_ns();
@@ -124,6 +141,29 @@ impl Timeline {
             self.published_before = totals.published;
             self.end_to_end.clear();
             self.receipt.clear();
+            (self.loaded, self.resumed) = ((0, 0), Some((self.started_ns, 0)));
+        }
+        self.resume();
+    }
+
+    /// Records that the load has stopped. What follows counts for latencies, but not for rates.
+    pub(crate) fn pause(&mut self) {
+        self.pause_at(self.clock.now_ns());
+    }
+
+    /// Returns whether there was load.
+    fn pause_at(&mut self, now_ns: u64) -> bool {
+        let Some((since_ns, received)) = self.resumed.take() else {
+            return false;
+        };
+        self.loaded.0 += now_ns.saturating_sub(since_ns);
+        self.loaded.1 += self.end_to_end.count() - received;
+        true
+    }
+
+    pub(crate) fn resume(&mut self) {
+        if self.resumed.is_none() {
+            self.resumed = Some((self.clock.now_ns(), self.end_to_end.count()));
         }
     }
 
@@ -153,9 +193,13 @@ impl Timeline {
         // Interval boundaries stay on whole seconds, and a late one is not followed by a sliver.
         self.ends_ns =
             origin_ns + (now_ns - origin_ns + INTERVAL_NS / 2).next_multiple_of(INTERVAL_NS);
+        self.resumed = self.pause_at(now_ns).then_some((now_ns, 0));
+        let (loaded_ns, received) = mem::take(&mut self.loaded);
         let point = Point {
             start_s: (started_ns - origin_ns) as f64 / 1e9,
             seconds: (now_ns - started_ns) as f64 / 1e9,
+            loaded_s: loaded_ns as f64 / 1e9,
+            received,
             sent: totals.published - mem::replace(&mut self.published_before, totals.published),
             backlog: totals.backlog,
             end_to_end: self.end_to_end.summary(),

@@ -201,3 +201,17 @@ fn a_report_does_not_replace_a_workload_file() {
     assert!(text(&out.stderr).contains("before --json"), "{out:?}");
     assert_eq!(fs::read_to_string(file).unwrap(), "rate = 10");
 }
+
+#[test]
+fn the_rates_over_time_leave_out_the_drain() {
+    let dir = tempfile::tempdir().unwrap();
+    // The consumer takes at most 100 messages a second, and the rest at once after the end.
+    let run = "run --durability memory --work 10ms --rate 2k --duration 1.9s --warm-up 0";
+    let log = text(&bench(&dir, run).stderr);
+    let rates = log
+        .lines()
+        .filter_map(|line| line.split_once("  received "));
+    let rates = Vec::from_iter(rates.map(|(_, rest)| rest.split_once("msg/s").unwrap().0.trim()));
+    let is_possible = |rate: &&str| rate.parse::<f64>().is_ok_and(|it| it < 200.0);
+    assert!(!rates.is_empty() && rates.iter().all(is_possible), "{log}");
+}

@@ -22,7 +22,7 @@ pub(crate) struct Measurements {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     nacked: u64,
-    timeline: Timeline,
+    pub(crate) timeline: Timeline,
 }
 
 impl Measurements {

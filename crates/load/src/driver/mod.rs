@@ -157,9 +157,13 @@ impl<'e> Driver<'e> {
     /// Sends and receives until `end_ns`, the end of the schedule or a stop request.
     pub(crate) fn run(&mut self, schedule: &mut Schedule, end_ns: u64) -> Result<(), LoadError> {
         self.consumers.start_work(self.now_ns());
+        self.measurements.timeline.resume();
         loop {
             let now_ns = self.now_ns();
             let is_over = now_ns >= end_ns || self.stop.load(Ordering::Relaxed);
+            if is_over {
+                self.measurements.timeline.pause();
+            }
             if is_over || schedule.next_ns(now_ns).is_none() {
                 return Ok(());
             }

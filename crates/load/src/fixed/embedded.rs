@@ -205,9 +205,11 @@ impl Client {
         end_ns: u64,
         mut send: impl FnMut(&mut Client, u64, u64) -> Result<bool, LoadError>,
     ) -> Result<(), LoadError> {
+        self.recorder.set_loaded(true);
         loop {
             let now_ns = self.clock.now_ns();
             if now_ns >= end_ns || self.stalled || self.stop.load(Ordering::Relaxed) {
+                self.recorder.set_loaded(false);
                 return Ok(());
             }
             let Some(due_ns) = schedule.next_ns(now_ns) else {

@@ -110,6 +110,15 @@ impl Recorder {
         }
     }
 
+    /// Records whether messages are being sent, because rates leave out the time in which none are.
+    pub(crate) fn set_loaded(&mut self, is_loaded: bool) {
+        self.flush();
+        match is_loaded {
+            true => self.timeline.resume(),
+            false => self.timeline.pause(),
+        }
+    }
+
     /// Returns the intervals since the first [`Recorder::reset`].
     pub(crate) fn finish_timeline(&mut self) -> Vec<Point> {
         self.flush();

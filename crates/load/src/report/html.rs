@@ -172,7 +172,10 @@ fn time_plots(timeline: &[Point]) -> impl Iterator<Item = String> {
     };
     let rate = |label, figure: fn(&Point) -> f64| {
         let whole = timeline.iter().filter(|it| it.is_whole());
-        Curve::new(label, whole.map(|it| (it.end_s(), figure(it))))
+        Curve::new(
+            label,
+            whole.map(|it| (it.start_s + it.loaded_s, figure(it))),
+        )
     };
     let latencies = vec![
         latency("end to end, p50", |it| it.end_to_end.p50),

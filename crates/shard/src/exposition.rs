@@ -3,7 +3,7 @@
 //! Each function takes the figures of every shard, by index. Topic and subscription series have
 //! Pulsar's names.
 
-use pelton_broker::{StorageStats, SubscriptionStats, Tokens, TopicStats};
+use pelton_broker::{Delivered, StorageStats, SubscriptionStats, Tokens, TopicStats};
 use pelton_metrics::{Kind, Page};
 use pelton_sys::{Kv, logging};
 
@@ -16,49 +16,52 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// Reads the value of a series.
 pub type Get<T> = fn(&T) -> u64;
 
+/// Reads the value of a topic's series.
+pub type GetOfTopic = fn(&TopicStats, Delivered) -> u64;
+
 /// The name, type, help text and value of each family that has a series per topic.
-pub const TOPIC_FAMILIES: [(&str, Kind, &str, Get<TopicStats>); 7] = [
+pub const TOPIC_FAMILIES: [(&str, Kind, &str, GetOfTopic); 7] = [
     (
         "pulsar_in_bytes_total",
         Kind::Counter,
         "Bytes published.",
-        |topic| topic.published_bytes,
+        |topic, _| topic.published_bytes,
     ),
     (
         "pulsar_out_bytes_total",
         Kind::Counter,
         "Bytes delivered.",
-        |topic| sum(topic, |sub| sub.delivered_bytes),
+        |_, delivered| delivered.bytes,
     ),
     (
         "pulsar_in_messages_total",
         Kind::Counter,
         "Messages published.",
-        |topic| topic.messages,
+        |topic, _| topic.messages,
     ),
     (
         "pulsar_out_messages_total",
         Kind::Counter,
         "Messages delivered.",
-        |topic| sum(topic, |sub| sub.delivered_messages),
+        |_, delivered| delivered.messages,
     ),
     (
         "pulsar_msg_backlog",
         Kind::Gauge,
         "Backlog in messages, summed over subscriptions.",
-        |topic| sum(topic, |sub| sub.backlog_messages),
+        |topic, _| sum(topic, |sub| sub.backlog_messages),
     ),
     (
         "pulsar_storage_size",
         Kind::Gauge,
         "Bytes of retained entries.",
-        |topic| topic.bytes,
+        |topic, _| topic.bytes,
     ),
     (
         "pulsar_storage_backlog_size",
         Kind::Gauge,
         "Bytes from the oldest unacked entry onward.",
-        |topic| {
+        |topic, _| {
             topic
                 .subscriptions
                 .iter()

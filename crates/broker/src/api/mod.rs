@@ -3,6 +3,7 @@
 mod ack_set;
 mod chunk;
 mod chunk_progress;
+mod delivered;
 mod event;
 mod migration;
 mod name;
@@ -20,6 +21,7 @@ mod waits;
 pub use ack_set::*;
 pub use chunk::CHUNK_PROPERTY;
 pub use chunk_progress::*;
+pub use delivered::*;
 pub use event::*;
 pub use migration::*;
 pub use name::*;

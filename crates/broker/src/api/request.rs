@@ -7,8 +7,8 @@ use pelton_storage::{Durability, Encoding, Position};
 
 use super::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, ConsumerId, ConsumerStats, CopyEnd,
-    CopyHead, CopyId, Explanation, Letter, Paged, Policy, ProducerId, Run, StorageStats, TopicId,
-    TopicStats, TopicSummary,
+    CopyHead, CopyId, Delivered, Explanation, Letter, Paged, Policy, ProducerId, Run, StorageStats,
+    TopicId, TopicStats, TopicSummary,
 };
 use crate::keys::{AssignError, KeyRange};
 
@@ -503,7 +503,8 @@ pub struct Subscribe {
     /// Lower numbers take precedence. Shared serves a level only while no consumer of a lower one
     /// is ready; Failover elects within the lowest.
     pub priority_level: i32,
-    /// The key assignment, for KeyShared only.
+    /// The key assignment of a KeyShared subscription. A non-durable Exclusive one skips the
+    /// entries outside the ranges, if there are any.
     pub key_shared: KeyShared,
     /// How it delays entries.
     pub delays: Delays,
@@ -597,14 +598,17 @@ pub enum Reply {
     Stats(Box<BrokerStats>),
     /// The subscriptions that are stalled or have a stalled consumer.
     Explain(Vec<Explanation>),
-    /// The statistics of some topics. Its token totals cover only those.
-    StatsPage(Box<Paged<BrokerStats>>),
+    /// The statistics of some topics, and their deliveries in the same order. Its token totals cover
+    /// only those.
+    StatsPage(Box<Paged<(BrokerStats, Vec<Delivered>)>>),
     /// The statistics of one topic.
     TopicStats {
         /// The shard that owns it.
         shard: u32,
         /// The statistics.
         stats: Box<TopicStats>,
+        /// Its deliveries.
+        delivered: Delivered,
     },
     /// Disk use and collection work.
     StorageStats(Box<StorageStats>),

@@ -5,8 +5,8 @@ use pelton_storage::SegmentId;
 
 use super::Broker;
 use crate::api::{
-    BrokerStats, ConsumerId, Explanation, Now, Paged, Reason, Reply, RequestId, Response, TopicId,
-    TopicStats, TopicSummary,
+    BrokerStats, ConsumerId, Delivered, Explanation, Now, Paged, Reason, Reply, RequestId,
+    Response, TopicId, TopicStats, TopicSummary,
 };
 use crate::ids::Port;
 use crate::topic::{HotTopic, Topic, TopicLoad};
@@ -21,9 +21,10 @@ impl Broker {
         self.stats_of(&Vec::from_iter(self.topics.iter()), true)
     }
 
-    pub(super) fn stats_page(&self, after: &str) -> Paged<BrokerStats> {
+    pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<Delivered>)> {
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
-        let content = self.stats_of(&content, after.is_empty());
+        let delivered = content.iter().map(|it| it.delivered(&self.subs)).collect();
+        let content = (self.stats_of(&content, after.is_empty()), delivered);
         Paged { content, next }
     }
 

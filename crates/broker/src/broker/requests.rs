@@ -228,6 +228,7 @@ impl Broker {
             Request::TopicStats { topic } => Ok(Some(Reply::TopicStats {
                 shard: self.options.shard,
                 stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
+                delivered: self.topics[topic].delivered(&self.subs),
             })),
             Request::StorageStats => {
                 let stats = StorageStats::of(&cx.log.stats());

@@ -1,9 +1,9 @@
-//! Per-topic load, for the balancer.
+//! Per-topic totals, and the load that the balancer takes from them.
 
 use pelton_storage::Log;
 
 use super::Topic;
-use crate::api::{Now, Reason, TopicId, Why};
+use crate::api::{Delivered, Now, Reason, TopicId, Why};
 use crate::context::Ctx;
 use crate::subscription::{Subscription, Subscriptions};
 
@@ -42,6 +42,8 @@ pub(super) struct Load {
     entries_in: u64,
     bytes_in: u64,
     handled_ns: u64,
+    /// The deliveries of the subscriptions that have ended.
+    ended: Delivered,
     /// The totals at the last report.
     reported: Totals,
     queued: bool,
@@ -66,6 +68,11 @@ impl Load {
         self.bytes_in = self.bytes_in.wrapping_add(body_bytes as u64);
     }
 
+    /// Keeps the deliveries of a subscription that ends in the topic's totals.
+    pub(super) fn keep_deliveries(&mut self, sub: &Subscription) {
+        self.ended = add_deliveries(self.ended, sub);
+    }
+
     pub(super) fn leave_shard(&mut self, id: TopicId, cx: &mut Ctx) {
         cx.scheduler.active.remove(&id);
         self.queued = false;
@@ -83,7 +90,20 @@ impl Load {
     }
 }
 
+fn add_deliveries(total: Delivered, sub: &Subscription) -> Delivered {
+    let (entries, messages, bytes) = sub.delivered();
+    Delivered {
+        entries: total.entries + entries.0,
+        messages: total.messages + messages.0,
+        bytes: total.bytes + bytes.0,
+    }
+}
+
 impl Topic {
+    pub(crate) fn delivered(&self, subs: &Subscriptions) -> Delivered {
+        self.subs_in(subs).fold(self.load.ended, add_deliveries)
+    }
+
     /// Includes the topic in the next load report.
     #[inline(always)]
     pub(crate) fn mark_active(&mut self, cx: &mut Ctx) {
@@ -94,23 +114,19 @@ impl Topic {
 
     /// Returns the load since the last call.
     pub(crate) fn take_load(&mut self, subs: &Subscriptions, log: &Log) -> TopicLoad {
-        let mut totals = Totals {
-            entries: self.load.entries_in,
+        let delivered = self.delivered(subs);
+        let totals = Totals {
+            entries: self.load.entries_in + delivered.entries,
             bytes_in: self.load.bytes_in,
-            bytes_out: 0,
+            bytes_out: delivered.bytes,
         };
-        for (entries, _, bytes) in self.subs_in(subs).map(Subscription::delivered) {
-            totals.entries += entries.0;
-            totals.bytes_out += bytes.0;
-        }
         self.load.queued = false;
         let reported = std::mem::replace(&mut self.load.reported, totals);
         TopicLoad {
             name: self.info.name.to_string(),
-            // The totals fall when a subscription is deleted.
-            entries: totals.entries.saturating_sub(reported.entries),
+            entries: totals.entries - reported.entries,
             bytes_in: totals.bytes_in - reported.bytes_in,
-            bytes_out: totals.bytes_out.saturating_sub(reported.bytes_out),
+            bytes_out: totals.bytes_out - reported.bytes_out,
             handled_ns: std::mem::take(&mut self.load.handled_ns),
             move_bytes: log.copy_bytes(self.info.slot),
         }

@@ -285,6 +285,7 @@ impl Topic {
     }
 
     pub(crate) fn delete_sub(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.load.keep_deliveries(&subs[id]);
         self.subs.retain(|&other| other != id);
         subs.delete(id, cx);
         self.account_for_messages();

@@ -1,9 +1,12 @@
 //! Statistics, explanations and metrics.
 
-use pelton_wire::commands::SubType;
+use std::collections::BTreeMap;
+
+use pelton_wire::commands::{SubType, Unsubscribe};
 use serde_json::{Value, json};
 
 use crate::client::Client;
+use crate::commands::ok;
 use crate::server::Server;
 
 const TOPIC: &str = "persistent://public/default/t";
@@ -193,4 +196,74 @@ fn a_consumer_that_stops_reading_is_unwritable_until_it_resumes() {
     }
     slow.ping();
     assert!(none_wait());
+}
+
+/// Returns every series of `/metrics` that may only grow, and the counters of topic `t`.
+fn counters(server: &Server) -> BTreeMap<String, f64> {
+    let (page, stats) = (
+        server.http("GET", "/metrics", "").1,
+        server.get(&format!("{PATH}/stats")),
+    );
+    let (mut all, mut grows) = (BTreeMap::new(), false);
+    for line in page.lines().filter(|line| !line.starts_with("# HELP ")) {
+        let (series, value) = line.rsplit_once(' ').unwrap();
+        if series.starts_with("# TYPE ") {
+            grows = value == "counter" || value == "histogram";
+        } else if grows {
+            all.insert(series.to_owned(), value.parse().unwrap());
+        }
+    }
+    let fields = stats.as_object().unwrap().iter();
+    let fields = fields.filter(|(name, _)| name.ends_with("Counter"));
+    all.extend(fields.map(|(name, value)| (name.clone(), value.as_f64().unwrap())));
+    all
+}
+
+#[test]
+fn no_counter_falls_when_clients_subscriptions_and_topics_leave() {
+    let server = Server::start(&["--shards=2", "--balance=false", "--durability=synced"]);
+    let out = format!(
+        r#"pulsar_out_messages_total{{cluster="pelton",namespace="public/default",topic="{TOPIC}"}}"#
+    );
+    let mut before = BTreeMap::new();
+    let mut check = |step: &str, delivered: f64| {
+        let now = counters(&server);
+        for (series, value) in &now {
+            assert!(
+                before.get(series).is_none_or(|it| it <= value),
+                "{series} fell after {step}"
+            );
+        }
+        assert_eq!([now[&out], now["msgOutCounter"]], [delivered; 2], "{step}");
+        before = now;
+    };
+    let mut client = server.backlog(SubType::Shared, 5);
+    server.post(
+        &format!("{PATH}/subscriptionDispatchRate"),
+        r#"{"dispatchThrottlingRateInMsg":4}"#,
+    );
+    check("the start", 0.0);
+    ok(&server, "consume t -n 5");
+    check("a reader", 5.0);
+    client.flow(2, 5);
+    (0..5).for_each(|_| drop(client.receive()));
+    ok(&server, "produce other x");
+    ok(&server, "consume other -n 1");
+    check("a consumer", 10.0);
+    server.update("DELETE", &format!("{PATH}/subscriptionDispatchRate"), "");
+    server.update(
+        "DELETE",
+        "/admin/v2/persistent/public/default/other?force=true",
+        "",
+    );
+    check("a deleted topic and rate", 10.0);
+    client.send(Unsubscribe {
+        consumer_id: 2,
+        ..Unsubscribe::default()
+    });
+    client.response(0).unwrap();
+    check("an unsubscribe", 10.0);
+    drop(client);
+    server.update("PUT", &format!("{PATH}/unload"), "");
+    check("a move", 10.0);
 }

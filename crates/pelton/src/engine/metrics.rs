@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pelton_shard::broker::Delivered;
 use pelton_shard::exposition::{self, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
 
 use super::Engine;
@@ -22,7 +23,7 @@ pub const PROMETHEUS_CONTENT_TYPE: &str = exposition::CONTENT_TYPE;
 pub struct EngineMetrics {
     /// By index, without their topics.
     shards: Vec<ShardStats>,
-    topics: BTreeMap<String, TopicStats>,
+    topics: BTreeMap<String, (TopicStats, Delivered)>,
     health: Vec<ShardHealth>,
     storage: Vec<StorageStats>,
     memory: Vec<MemoryStats>,
@@ -59,10 +60,10 @@ impl Engine {
         Pending::of_future(self.wait_policy(), async move {
             let mut shards = shards.await?;
             // Two shards may report a topic that moves, and Prometheus rejects duplicate series.
-            let topics = shards.iter_mut().flat_map(|it| it.broker.topics.drain(..));
-            let topics = topics.map(|topic| (topic.name.clone(), topic)).collect();
+            let topics = shards.iter_mut().flat_map(|it| it.take_topics());
+            let topics = topics.map(|topic| (topic.0.name.clone(), topic)).collect();
             Ok(EngineMetrics {
-                shards,
+                shards: shards.into_iter().map(|it| it.stats).collect(),
                 topics,
                 health,
                 storage: storage.await?,
@@ -88,7 +89,7 @@ impl EngineMetrics {
 
     /// Returns the statistics of each topic, by name. One that was moving may be missing.
     pub fn topics(&self) -> impl Iterator<Item = &TopicStats> {
-        self.topics.values()
+        self.topics.values().map(|(stats, _)| stats)
     }
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].
@@ -105,8 +106,8 @@ impl EngineMetrics {
         exposition::memory(&mut page, (0..).zip(&self.memory));
         for (name, kind, help, get) in TOPIC_FAMILIES {
             page.family(name, kind, help);
-            for topic in self.topics() {
-                page.number(&[("topic", &topic.name)], get(topic));
+            for (topic, delivered) in self.topics.values() {
+                page.number(&[("topic", &topic.name)], get(topic, *delivered));
             }
         }
         for (name, help, get) in SUBSCRIPTION_FAMILIES {

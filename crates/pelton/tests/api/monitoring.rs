@@ -150,3 +150,26 @@ fn subscriptions_are_listed_by_name_with_their_state() {
     let gone = topic.subscriptions();
     assert!(matches!(gone, Err(LookupError::TopicGone { .. })));
 }
+
+#[test]
+fn a_topic_keeps_the_deliveries_of_subscriptions_that_have_ended() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let mut producer = topic.producer().open().unwrap();
+    (0..3).for_each(|_| drop(producer.send("x").unwrap()));
+    receive(&mut consumer, 3);
+    let totals = || {
+        let text = engine.metrics().unwrap().to_prometheus();
+        let lines = text.lines().filter(|line| line.starts_with("pulsar_out_"));
+        Vec::from_iter(lines.map(str::to_owned))
+    };
+    let before = totals();
+    assert_eq!(before[1], r#"pulsar_out_messages_total{topic="t"} 3"#);
+    consumer.close().unwrap();
+    topic.unsubscribe("s").unwrap();
+    assert_eq!(totals(), before);
+    engine
+        .move_topic("t", 1 - topic.shard() as u32, "test")
+        .unwrap();
+    assert_eq!(totals(), before);
+}

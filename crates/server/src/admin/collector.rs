@@ -9,13 +9,16 @@ use std::collections::BTreeMap;
 
 use pelton_metrics::ShardMetrics;
 use pelton_shard::ShardStats;
-use pelton_shard::broker::TopicStats;
+use pelton_shard::broker::{Delivered, TopicStats};
 
 pub(super) use self::activity::{Activity, Flow, Snapshots};
 use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
+
+/// What a shard reports of a topic.
+pub(super) type Reported = (TopicStats, Delivered);
 
 /// The two newest samples of each shard and topic.
 #[derive(Debug, Default)]
@@ -57,15 +60,15 @@ impl Collector {
     pub(super) fn record_all(
         &mut self,
         now_ns: u64,
-        topics: impl Iterator<Item = (u32, TopicStats)>,
+        topics: impl Iterator<Item = (u32, Reported)>,
     ) -> Vec<Measured> {
         for history in self.topics.values_mut() {
             history.was_scanned = false;
         }
-        let measure = |(shard, stats): (u32, TopicStats)| {
-            let history = self.history(&stats.name);
+        let measure = |(shard, topic): (u32, Reported)| {
+            let history = self.history(&topic.0.name);
             history.was_scanned = true;
-            history.measure(now_ns, shard, stats)
+            history.measure(now_ns, shard, topic)
         };
         let measured = topics.map(measure).collect();
         self.topics.retain(|_, history| history.was_scanned);
@@ -74,7 +77,7 @@ impl Collector {
     }
 
     /// Records one topic, after discarding its samples that are too old for a current rate.
-    pub(super) fn record_topic(&mut self, now_ns: u64, shard: u32, stats: TopicStats) -> Measured {
+    pub(super) fn record_topic(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
         let is_stale = |sample: &Sample| now_ns > sample.at_ns() + 2 * SAMPLE_NS;
         // If nothing ever scans all topics, this is what forgets the deleted ones.
         if now_ns >= self.pruned_ns + SAMPLE_NS {
@@ -82,11 +85,11 @@ impl Collector {
             self.topics
                 .retain(|_, it| it.was_scanned || !it.samples.iter().flatten().all(is_stale));
         }
-        let history = self.history(&stats.name);
+        let history = self.history(&topic.0.name);
         for sample in &mut history.samples {
             sample.take_if(|sample| is_stale(sample));
         }
-        history.measure(now_ns, shard, stats)
+        history.measure(now_ns, shard, topic)
     }
 
     /// Returns the last 10 to 20 s of a shard's totals, provided that it is polled often.
@@ -108,16 +111,16 @@ impl Collector {
 }
 
 impl History {
-    /// Keeps `stats` as a sample if one is due.
-    fn measure(&mut self, now_ns: u64, shard: u32, stats: TopicStats) -> Measured {
+    /// Keeps the topic's statistics as a sample if one is due.
+    fn measure(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
         let [older, newer] = &mut self.samples;
         if newer
             .as_ref()
             .is_none_or(|it| now_ns >= it.at_ns() + SAMPLE_NS)
         {
-            *older = newer.replace(Sample::new(now_ns, stats.clone()));
+            *older = newer.replace(Sample::new(now_ns, topic.0.clone()));
         }
-        Measured::new(shard, now_ns, stats, self.samples.clone())
+        Measured::new(shard, now_ns, topic, self.samples.clone())
     }
 }
 
@@ -127,12 +130,13 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn topic(name: &str, messages: u64) -> TopicStats {
-        TopicStats {
+    fn topic(name: &str, messages: u64) -> Reported {
+        let stats = TopicStats {
             name: name.into(),
             messages,
             ..TopicStats::default()
-        }
+        };
+        (stats, Delivered::default())
     }
 
     #[test]

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId, TopicStats};
+use pelton_shard::port::ShardTotals;
 use pelton_shard::{Clock, Control, Ports, PushError, Router, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
 
-use super::collector::{Activity, Collector, Snapshots};
+use super::collector::{Activity, Collector, Reported, Snapshots};
 use super::compaction::Compactor;
 use super::detail::MetricsDetail;
 use super::measured::{Measured, RATE_NS_MIN};
@@ -183,16 +184,25 @@ impl Context {
 
     /// Returns a topic's shard and statistics, or `None` if it does not exist.
     pub(super) async fn topic_stats(&self, name: &str) -> Result<Option<(u32, TopicStats)>> {
+        let found = self.report_topic(name).await?;
+        Ok(found.map(|(shard, (stats, _))| (shard, stats)))
+    }
+
+    async fn report_topic(&self, name: &str) -> Result<Option<(u32, Reported)>> {
         let ask = async {
             let (shard, found) = self.find(name).await?;
             let request = broker::Request::TopicStats { topic: found.id };
             call(shard, request, Ports::None).await
         };
         match ask.await {
-            Ok(Reply::TopicStats { shard, mut stats }) => {
+            Ok(Reply::TopicStats {
+                shard,
+                mut stats,
+                delivered,
+            }) => {
                 self.qualify(&mut stats.name);
                 let logical = self.shared.member.as_ref().map(|it| it.shard_of(name));
-                Ok(Some((logical.unwrap_or(shard), *stats)))
+                Ok(Some((logical.unwrap_or(shard), (*stats, delivered))))
             }
             Ok(other) => Err(unexpected(&other)),
             Err(error) if error.is_not_found() => Ok(None),
@@ -206,9 +216,9 @@ impl Context {
         loop {
             let mut topics = Vec::new();
             for name in names {
-                if let Some((shard, stats)) = self.topic_stats(name).await? {
+                if let Some((shard, topic)) = self.report_topic(name).await? {
                     let mut collector = self.admin.collector.borrow_mut();
-                    topics.push(collector.record_topic(self.clock.now_ns(), shard, stats));
+                    topics.push(collector.record_topic(self.clock.now_ns(), shard, topic));
                 }
             }
             match topics.iter().map(Measured::wait_ns).max() {
@@ -247,15 +257,16 @@ impl Context {
         let mut shards = self
             .walk(|number, shard| self.shard_stats(number, shard))
             .await?;
-        let topics = shards.iter_mut().flat_map(|stats| {
-            let (shard, topics) = (stats.shard, std::mem::take(&mut stats.broker.topics));
-            topics.into_iter().map(move |mut topic| {
-                self.qualify(&mut topic.name);
+        let topics = shards.iter_mut().flat_map(|totals| {
+            let shard = totals.stats.shard;
+            totals.take_topics().map(move |mut topic| {
+                self.qualify(&mut topic.0.name);
                 (shard, topic)
             })
         });
         let mut collector = self.admin.collector.borrow_mut();
         let topics = collector.record_all(self.clock.now_ns(), topics);
+        let shards = shards.into_iter().map(|it| it.stats).collect();
         Ok(ServerStats { shards, topics })
     }
 
@@ -268,11 +279,11 @@ impl Context {
         stats
     }
 
-    async fn shard_stats(&self, number: u32, shard: &ShardHandle) -> Result<ShardStats> {
-        let mut stats = shard.totals().await?;
-        stats.shard = number;
-        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &stats);
-        Ok(stats)
+    async fn shard_stats(&self, number: u32, shard: &ShardHandle) -> Result<ShardTotals> {
+        let mut totals = shard.totals().await?;
+        totals.stats.shard = number;
+        (self.admin.collector.borrow_mut()).record_shard(self.clock.now_ns(), &totals.stats);
+        Ok(totals)
     }
 
     /// Returns the full names of all topics that clients can reach.

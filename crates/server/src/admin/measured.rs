@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
+use pelton_shard::broker::{ConsumerStats, Delivered, SubscriptionStats, TopicStats};
 
 /// The shortest interval that gives a meaningful rate.
 pub(super) const RATE_NS_MIN: u64 = 500_000_000;
@@ -44,6 +44,7 @@ pub(super) struct Measured {
     shard: u32,
     now_ns: u64,
     stats: TopicStats,
+    delivered: Delivered,
     /// The older one first.
     earlier: [Option<Sample>; 2],
 }
@@ -52,13 +53,14 @@ impl Measured {
     pub(super) fn new(
         shard: u32,
         now_ns: u64,
-        stats: TopicStats,
+        (stats, delivered): (TopicStats, Delivered),
         earlier: [Option<Sample>; 2],
     ) -> Measured {
         Measured {
             shard,
             now_ns,
             stats,
+            delivered,
             earlier,
         }
     }
@@ -69,6 +71,10 @@ impl Measured {
 
     pub(super) fn stats(&self) -> &TopicStats {
         &self.stats
+    }
+
+    pub(super) fn delivered(&self) -> Delivered {
+        self.delivered
     }
 
     /// Returns how much later the topic must be measured again to have rates.

@@ -8,7 +8,7 @@ use crate::endpoint::consumers::Consumers;
 use crate::endpoint::producers::Producers;
 use crate::mesh::message::MovePeer;
 use crate::observe::Period;
-use crate::port::{CloseReason, ReplyTo, RequestResult, ShardStats};
+use crate::port::{CloseReason, ReplyTo, RequestResult, ShardTotals};
 
 /// Pending requests by id. An id is reused after its reply.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) enum Pending {
     Stats {
         spare: Box<ShardMetrics>,
         period: Period,
-        reply: ReplyTo<Paged<ShardStats>>,
+        reply: ReplyTo<Paged<ShardTotals>>,
     },
     /// A dead letter from shard `origin`.
     DeadLetter { origin: u32, token: u64 },

@@ -62,6 +62,7 @@ pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use inline::{InlineEntry, InlineReceiver, InlineSender};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
+pub use pages::ShardTotals;
 pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub(crate) use ready::{ReadyBits, for_each_bit};
@@ -141,7 +142,7 @@ pub enum Control {
         /// Empty metrics.
         spare: Box<ShardMetrics>,
         /// The reply channel.
-        reply: ReplyTo<Paged<ShardStats>>,
+        reply: ReplyTo<Paged<ShardTotals>>,
     },
     /// Like [`Control::Stats`], but fills `spare` with the metrics since the shard started, and
     /// resets nothing.
@@ -149,7 +150,7 @@ pub enum Control {
         /// Empty metrics.
         spare: Box<ShardMetrics>,
         /// The reply channel.
-        reply: ReplyTo<Paged<ShardStats>>,
+        reply: ReplyTo<Paged<ShardTotals>>,
     },
 }
 

@@ -6,35 +6,61 @@
 //! Pages are copied, not kept, so that the shard reuses one page's memory. Otherwise its heap would
 //! grow by the whole result, and faulting that in and reclaiming it takes milliseconds of a turn.
 
-use pelton_broker::{BrokerStats, Explanation, Paged, Reply, Request, StorageStats, TopicSummary};
+use pelton_broker::{
+    BrokerStats, Delivered, Explanation, Paged, Reply, Request, StorageStats, TopicStats,
+    TopicSummary,
+};
 
 use super::memory::MemoryStats;
 use super::{Control, NoReply, Ports, PushError, ReplyTo, ShardHandle, ShardStats, reply};
+
+/// A shard's statistics, and the deliveries of its topics.
+#[derive(Debug)]
+pub struct ShardTotals {
+    /// The statistics.
+    pub stats: ShardStats,
+    /// In the order of the topics in `stats`.
+    pub(crate) delivered: Vec<Delivered>,
+}
+
+impl ShardTotals {
+    /// Removes the topics from the statistics, and returns each with its deliveries.
+    pub fn take_topics(&mut self) -> impl Iterator<Item = (TopicStats, Delivered)> + use<> {
+        let topics = std::mem::take(&mut self.stats.broker.topics);
+        topics.into_iter().zip(std::mem::take(&mut self.delivered))
+    }
+}
 
 impl ShardHandle {
     /// Adds the remaining topics to the reply to [`Control::Stats`].
     ///
     /// # Errors
     /// Fails if the shard stops.
-    pub async fn complete_stats(&self, first: Paged<ShardStats>) -> Result<ShardStats, NoReply> {
-        let (mut stats, mut next) = (first.content, first.next);
+    pub async fn complete_stats(&self, first: Paged<ShardTotals>) -> Result<ShardStats, NoReply> {
+        Ok(self.complete(first).await?.stats)
+    }
+
+    async fn complete(&self, first: Paged<ShardTotals>) -> Result<ShardTotals, NoReply> {
+        let (mut all, mut next) = (first.content, first.next);
         while let Some(after) = next {
             let Reply::StatsPage(page) = self.ask(Request::StatsPage { after }).await? else {
                 return Err(NoReply);
             };
             next = page.next;
-            append(&mut stats.broker, page.content);
+            let (broker, delivered) = page.content;
+            append(&mut all.stats.broker, broker);
+            all.delivered.extend_from_slice(&delivered);
         }
-        stats.notes.extend(damage_notes(&stats.broker));
-        Ok(stats)
+        all.stats.notes.extend(damage_notes(&all.stats.broker));
+        Ok(all)
     }
 
     /// Returns the statistics of every topic, and the metrics since the shard started. The first
     /// request is sent immediately.
-    pub fn totals(&self) -> impl Future<Output = Result<ShardStats, NoReply>> + use<> {
+    pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         let (shard, spare) = (self.clone(), Box::default());
         let first = self.call(|reply| Control::Totals { spare, reply });
-        async move { shard.complete_stats(first.await?).await }
+        async move { shard.complete(first.await?).await }
     }
 
     /// Lists every topic. One that is leaving the shard may be listed more than once. The first

@@ -11,7 +11,9 @@ use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
 use crate::observe::Period;
 use crate::port::memory::MemoryStats;
-use crate::port::{Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, Stamped};
+use crate::port::{
+    Control, PORTS_MAX, Ports, ReplyTo, RequestResult, ShardStats, ShardTotals, Stamped,
+};
 use crate::turn::Shard;
 
 /// The topics to explain.
@@ -105,7 +107,7 @@ impl Shard {
         &mut self,
         spare: Box<ShardMetrics>,
         period: Period,
-        reply: ReplyTo<Paged<ShardStats>>,
+        reply: ReplyTo<Paged<ShardTotals>>,
         now: Now,
     ) {
         let request = Request::StatsPage {
@@ -229,7 +231,10 @@ impl Shard {
             }) => {
                 if let Ok(Reply::StatsPage(page)) = result {
                     let Paged { content, next } = *page;
-                    let content = self.take_stats((spare, period), content, now);
+                    let content = ShardTotals {
+                        stats: self.take_stats((spare, period), content.0, now),
+                        delivered: content.1,
+                    };
                     reply.send(Paged { content, next });
                 }
             }

@@ -33,7 +33,7 @@ pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
         after: String::new(),
     };
     let rate = match call(&cx.shared().handles[0], request, Ports::None).await? {
-        Reply::StatsPage(page) => page.content.dispatch_rate,
+        Reply::StatsPage(page) => page.content.0.dispatch_rate,
         other => return Err(unexpected(&other)),
     };
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {

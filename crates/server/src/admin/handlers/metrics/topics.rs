@@ -150,7 +150,7 @@ impl Writer<'_> {
     async fn topics(&mut self) -> io::Result<()> {
         for (name, kind, help, get) in TOPIC_FAMILIES {
             self.per_topic((name, kind, help), |page, labels, topic| {
-                page.number(labels, get(topic.stats()));
+                page.number(labels, get(topic.stats(), topic.delivered()));
             })
             .await?;
         }

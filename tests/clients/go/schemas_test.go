@@ -78,6 +78,6 @@ func TestSchemaStrategiesAreEnforced(t *testing.T) {
 		equal(t, *must(admin.Schemas().TestCompatibilityWithPostSchemaPayload(topic.String(), upload))(t),
 			utils.IsCompatibility{IsCompatibility: true, SchemaCompatibilityStrategy: utils.SchemaCompatibilityStrategyForward})
 		newProducer(t, options)
-		equal(t, len(must(admin.Schemas().GetAllSchemas(topic.String()))(t)), 3)
+		equal(t, len(must(admin.Schemas().GetAllSchemas(topic.String()))(t)), 2)
 	}
 }

@@ -49,9 +49,39 @@ impl Strategy {
         }
     }
 
+    /// Returns whether the strategy compares definitions of this type with each other.
+    pub(super) fn compares(self, kind: SchemaType) -> bool {
+        use Strategy::{AlwaysCompatible, AlwaysIncompatible, Undefined};
+        is_avro(kind) && !matches!(self, Undefined | AlwaysCompatible | AlwaysIncompatible)
+    }
+
+    /// Like [`Strategy::check`] for the schema of a consumer, which only has to read.
+    pub(super) fn check_reader<'a>(
+        self,
+        schema: Definition<'_>,
+        versions: impl Iterator<Item = (u64, Definition<'a>)>,
+    ) -> Result<(), String> {
+        let rule = match self {
+            Strategy::Forward | Strategy::ForwardTransitive | Strategy::Full => Strategy::Backward,
+            Strategy::FullTransitive => Strategy::BackwardTransitive,
+            strategy => strategy,
+        };
+        self.apply(rule, schema, versions)
+    }
+
     /// Checks a new schema against the `earlier` versions, which are given newest first.
     pub(super) fn check<'a>(
         self,
+        schema: Definition<'_>,
+        earlier: impl Iterator<Item = (u64, Definition<'a>)>,
+    ) -> Result<(), String> {
+        self.apply(self, schema, earlier)
+    }
+
+    /// Checks by `rule`. A refusal names `self`, which is the strategy that was set.
+    fn apply<'a>(
+        self,
+        rule: Strategy,
         (kind, data): Definition<'_>,
         earlier: impl Iterator<Item = (u64, Definition<'a>)>,
     ) -> Result<(), String> {
@@ -65,7 +95,7 @@ impl Strategy {
             ));
         }
         let refuse = |cause: &str| format!("{STRATEGY_POLICY} is {}, and {cause}", json!(self));
-        let (is_backward, is_forward, versions) = match self {
+        let (is_backward, is_forward, versions) = match rule {
             Strategy::Undefined | Strategy::AlwaysCompatible => return Ok(()),
             Strategy::AlwaysIncompatible if earlier.peek().is_none() => return Ok(()),
             Strategy::AlwaysIncompatible => return Err(refuse("the topic has another schema")),
@@ -76,8 +106,7 @@ impl Strategy {
             Strategy::ForwardTransitive => (false, true, usize::MAX),
             Strategy::FullTransitive => (true, true, usize::MAX),
         };
-        // Clients describe all three in Avro's schema language.
-        if ![SchemaType::Avro, SchemaType::Json, SchemaType::Protobuf].contains(&kind) {
+        if !is_avro(kind) {
             return earlier.next().map_or(Ok(()), |_| {
                 Err(refuse(&format!(
                     "changes to a {kind:?} schema cannot be checked"
@@ -100,6 +129,11 @@ impl Strategy {
         }
         Ok(())
     }
+}
+
+/// Clients describe all three in Avro's schema language.
+fn is_avro(kind: SchemaType) -> bool {
+    [SchemaType::Avro, SchemaType::Json, SchemaType::Protobuf].contains(&kind)
 }
 
 fn parse(data: &[u8]) -> Result<Schema, String> {

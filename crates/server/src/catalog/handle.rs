@@ -84,7 +84,7 @@ impl Catalog {
         self.published.any_partitioned.load(Ordering::Acquire)
     }
 
-    /// Checks that a client may attach, registers its schema and returns the schema's version.
+    /// Checks that a producer may attach, registers its schema and returns the schema's version.
     /// `exists` is true if the topic exists or the client may create it.
     pub(crate) fn admit(
         &self,
@@ -105,17 +105,18 @@ impl Catalog {
         })
     }
 
-    /// Like [`Self::admit`], but only checks the schema.
-    pub(crate) fn admit_read_only(
+    /// Like [`Self::admit`], for a consumer. Its schema is checked, and with `may_register` becomes
+    /// the first one of an unused topic.
+    pub(crate) fn admit_consumer(
         &self,
         topic: TopicPath,
         exists: bool,
         schema: Option<StoredSchema>,
-    ) -> Pending<Option<u64>> {
+        may_register: bool,
+    ) -> Pending<()> {
         self.call(move |worker| {
             worker.admit_client(&topic, exists)?;
-            let strategy = worker.policies.schema_strategy(&topic);
-            schema.map_or(Ok(None), |it| worker.schemas.check(&topic, &it, strategy))
+            schema.map_or(Ok(()), |it| worker.admit_reader(&topic, it, may_register))
         })
     }
 

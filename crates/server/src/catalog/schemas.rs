@@ -10,7 +10,8 @@ use pelton_wire::{Schema, SchemaType, ServerError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::evolution::{Definition, Strategy};
+use super::Worker;
+use super::evolution::{Definition, STRATEGY_POLICY, Strategy};
 use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -114,6 +115,25 @@ impl Schemas {
         Ok(version)
     }
 
+    /// Checks that a consumer with this schema can read a topic that has one.
+    fn check_reader(
+        &self,
+        path: &TopicPath,
+        schema: &StoredSchema,
+        strategy: Strategy,
+    ) -> Result<(), Refusal> {
+        let mut versions = self.live(&path.parent).peekable();
+        let current = versions.peek().map(|&(version, _)| version);
+        if let Some(version) = self.version_of(path, schema, strategy)
+            && (Some(version) == current || !strategy.compares(schema.schema_type()))
+        {
+            return Ok(());
+        }
+        let versions = versions.map(|(n, it)| (n, it.definition()));
+        (strategy.check_reader(schema.definition(), versions))
+            .map_err(|text| Refusal::new(ServerError::IncompatibleSchema, text))
+    }
+
     /// Returns the version of a schema, registering it if it is new.
     pub(super) fn register(
         &mut self,
@@ -182,6 +202,42 @@ impl Schemas {
         store.put(TABLE, &key(topic, version), &schema)?;
         self.0.entry(topic.to_owned()).or_default().push(schema);
         Ok(version as u64)
+    }
+}
+
+impl Worker {
+    /// Checks the schema of a consumer. It says nothing about stored data, so it is registered only
+    /// as the first one of an unused topic.
+    pub(super) fn admit_reader(
+        &mut self,
+        path: &TopicPath,
+        schema: StoredSchema,
+        may_register: bool,
+    ) -> Result<(), Refusal> {
+        let strategy = self.policies.schema_strategy(path);
+        if self.schemas.live(&path.parent).next().is_some() {
+            return self.schemas.check_reader(path, &schema, strategy);
+        }
+        // A schema applies to all partitions.
+        let count = self.partitions.count(&path.parent);
+        let topics = match may_register && self.partitions.contains(path) {
+            true => TopicPath::parse(&path.parent)?.partitions(0..count),
+            false => vec![path.clone()],
+        };
+        match self.shards.is_any_written(&topics)? {
+            true if strategy == Strategy::AlwaysCompatible => Ok(()),
+            true => Err(Refusal::new(
+                ServerError::IncompatibleSchema,
+                format!(
+                    "topic {} has messages or producers without a schema: subscribe without one, upload it, or set {STRATEGY_POLICY} to ALWAYS_COMPATIBLE",
+                    path.parent
+                ),
+            )),
+            false if may_register => {
+                (self.schemas.register(&self.store, path, schema, strategy)).map(drop)
+            }
+            false => self.schemas.check(path, &schema, strategy).map(drop),
+        }
     }
 }
 

@@ -117,6 +117,15 @@ impl Shards {
         }
     }
 
+    /// Returns whether any of the topics has a producer or has had a message.
+    pub(super) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
+        let found = self.find(topics)?.into_iter();
+        let requests = found.map(|(path, found)| (path, Request::TopicStats { topic: found.id }));
+        Ok(self.run(requests)?.iter().flatten().any(|reply| {
+            matches!(reply, Reply::TopicStats { stats, .. } if stats.producers > 0 || stats.messages > 0)
+        }))
+    }
+
     /// Creates a durable subscription on each topic that lacks it.
     pub(super) fn subscribe(
         &self,

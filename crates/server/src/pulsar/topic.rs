@@ -29,12 +29,21 @@ pub(crate) struct Topic {
 pub(crate) struct OpenOptions {
     pub(crate) schema: Option<StoredSchema>,
     pub(crate) may_create: bool,
-    pub(crate) may_register_schema: bool,
+    pub(crate) role: Role,
+}
+
+/// What a client opens a topic for.
+pub(crate) enum Role {
+    Producer,
+    /// With `may_register`, its schema becomes the first one of an unused topic.
+    Consumer {
+        may_register: bool,
+    },
 }
 
 impl Topic {
     /// Checks the client's schema, opens or creates the topic and applies its policies. Also returns
-    /// the schema's version.
+    /// the version of a producer's schema.
     pub(crate) async fn open(
         shared: &Shared,
         path: &TopicPath,
@@ -125,7 +134,7 @@ pub(crate) async fn find(shared: &Shared, path: &TopicPath) -> Result<Option<Dur
     }
 }
 
-/// Checks a topic name and schema against the catalog, and returns the schema's version.
+/// Checks a topic name and schema against the catalog, and returns the version of a producer's.
 async fn admit(
     shared: &Shared,
     path: &TopicPath,
@@ -136,11 +145,14 @@ async fn admit(
         return Ok(None);
     }
     let (path, schema) = (path.clone(), options.schema);
-    let reply = match options.may_register_schema {
-        true => shared.catalog.admit(path, exists, schema),
-        false => shared.catalog.admit_read_only(path, exists, schema),
-    };
-    reply.await?
+    let catalog = &shared.catalog;
+    match options.role {
+        Role::Producer => catalog.admit(path, exists, schema).await?,
+        Role::Consumer { may_register } => {
+            let reply = catalog.admit_consumer(path, exists, schema, may_register);
+            reply.await?.map(|()| None)
+        }
+    }
 }
 
 /// Returns a client's schema, unless its type stands for "no schema".

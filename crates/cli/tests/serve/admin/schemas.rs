@@ -147,3 +147,113 @@ fn a_consume_only_role_cannot_set_a_schema() {
     produce(&mut producer, "t", SchemaType::String).unwrap();
     assert!(subscribe(2).unwrap_err().contains("IncompatibleSchema"));
 }
+
+/// Returns an Avro record of integers. The field `c` has a default.
+fn record(fields: &str) -> String {
+    let field = |name: char| match name {
+        'c' => json!({ "name": "c", "type": "int", "default": 0 }),
+        _ => json!({ "name": name, "type": "int" }),
+    };
+    let fields = Vec::from_iter(fields.chars().map(field));
+    json!({ "type": "record", "name": "R", "fields": fields }).to_string()
+}
+
+fn subscribe(it: &Fixture, topic: &str, schema: Option<Schema<'_>>) -> Result<(), String> {
+    let mut client = it.client();
+    client.send(Subscribe {
+        topic,
+        subscription: "s",
+        sub_type: SubType::Shared,
+        schema,
+        ..Subscribe::default()
+    });
+    client.response(0)
+}
+
+#[test]
+fn the_schema_of_a_consumer_is_checked_but_not_registered() {
+    let it = Fixture::start();
+    let set = |strategy| {
+        it.run(&format!(
+            r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "{strategy}""#
+        ))
+    };
+    let attach = |is_producer: bool, fields: &str| {
+        let definition = record(fields);
+        let schema = Some(Schema {
+            schema_type: SchemaType::Avro,
+            schema_data: definition.as_bytes(),
+            ..Schema::default()
+        });
+        if !is_producer {
+            return subscribe(&it, "t", schema);
+        }
+        let mut client = it.client();
+        client.send(Producer {
+            topic: "t",
+            schema,
+            ..Producer::default()
+        });
+        client.response(0)
+    };
+    let (producer, consumer) = (
+        |fields| attach(true, fields),
+        |fields| attach(false, fields),
+    );
+    set("BACKWARD");
+    producer("ab").unwrap();
+    consumer("a").unwrap();
+    assert_eq!(it.get(PATH)["data"], record("ab"));
+    producer("abc").unwrap();
+    assert_eq!(it.get(PATH)["version"], 1);
+    // A consumer only reads, whichever way the schema may change.
+    for strategy in ["FORWARD", "FULL_TRANSITIVE", "BACKWARD"] {
+        set(strategy);
+        consumer("a").unwrap();
+        let error = consumer("abd").unwrap_err();
+        assert!(
+            error.starts_with("IncompatibleSchema") && error.contains(strategy),
+            "{error}"
+        );
+    }
+    // Having been the topic's schema does not make it able to read the current one.
+    producer("a").unwrap();
+    assert!(
+        consumer("ab")
+            .unwrap_err()
+            .contains("cannot read data of version 2")
+    );
+    set("ALWAYS_COMPATIBLE");
+    subscribe(&it, "t", schema(SchemaType::Int32)).unwrap();
+    assert_eq!(it.get(PATH)["data"], record("a"));
+}
+
+#[test]
+fn a_consumer_sets_the_first_schema_only_of_an_unused_topic() {
+    let it = Fixture::start();
+    let path = |topic| format!("GET /admin/v2/schemas/public/default/{topic}/schema");
+    let int32 = |topic| subscribe(&it, topic, schema(SchemaType::Int32));
+    it.run("PUT p/partitions 2");
+    for topic in ["t", "p-partition-1"] {
+        it.subscribe(topic);
+        it.publish(topic, 1);
+    }
+    let mut attached = it.client();
+    attached.produce("u", 1, "raw").unwrap();
+    for (topic, parent) in [("t", "t"), ("p-partition-0", "p"), ("u", "u")] {
+        let error = int32(topic).unwrap_err();
+        assert!(
+            error.starts_with("IncompatibleSchema") && error.contains("without a schema"),
+            "{error}"
+        );
+        it.expect(404, &path(parent));
+    }
+    produce(&mut it.client(), "t", SchemaType::String).unwrap();
+    int32("unused").unwrap();
+    assert_eq!(it.expect(200, &path("unused"))["type"], "INT32");
+    it.run(&format!(
+        r#"PUT {NAMESPACE}/schemaCompatibilityStrategy "ALWAYS_COMPATIBLE""#
+    ));
+    int32("u").unwrap();
+    it.expect(404, &path("u"));
+}

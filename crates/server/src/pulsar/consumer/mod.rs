@@ -26,7 +26,7 @@ use pelton_wire::commands::{
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call, call_with};
-use super::topic::{OpenOptions, Topic, declared_schema};
+use super::topic::{OpenOptions, Role, Topic, declared_schema};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::registry::{Claim, ConsumerKey, OwnerRequest};
@@ -287,7 +287,9 @@ impl Consumers {
         let options = OpenOptions {
             schema: declared_schema(command.schema),
             may_create: command.force_topic_creation(),
-            may_register_schema: write_access.is_ok(),
+            role: Role::Consumer {
+                may_register: write_access.is_ok(),
+            },
         };
         let shared = Arc::clone(&cx.shared);
         self.tasks.start(async move {

@@ -20,7 +20,7 @@ use super::close::CloseReason;
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call, call_with};
-use super::topic::{OpenOptions, Topic, declared_schema};
+use super::topic::{OpenOptions, Role, Topic, declared_schema};
 use super::transport::Outbox;
 use crate::auth::Right;
 use crate::catalog::ProducerPermit;
@@ -324,7 +324,7 @@ impl Producers {
         let options = OpenOptions {
             schema: declared_schema(command.schema),
             may_create: true,
-            may_register_schema: true,
+            role: Role::Producer,
         };
         let shared = Arc::clone(&cx.shared);
         self.tasks

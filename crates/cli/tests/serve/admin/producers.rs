@@ -1,9 +1,11 @@
 //! Publish rates and producer limits.
 
+use std::io::Write as _;
+use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use pelton_wire::MessageMetadata;
-use pelton_wire::commands::{CloseProducer, Command};
+use pelton_wire::commands::{CloseProducer, Command, SubType};
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE, wait_until};
@@ -131,4 +133,60 @@ fn simultaneous_producers_fill_the_limit_exactly() {
     }
     let admitted = clients.iter_mut().flat_map(|client| client.response(0));
     assert_eq!(admitted.count(), 3);
+}
+
+/// Returns a producer that has used up its topic's rate for hours, and is the only one allowed.
+fn in_debt(it: &Fixture, topic: &str) -> Client {
+    it.subscribe(topic);
+    it.run(&format!("POST {topic}/publishRate {}", rate(-1, 1)));
+    it.run(&format!("POST {topic}/maxProducers 1"));
+    let mut client = producer(it, topic, "p");
+    client.publish(1, 0, &[0; 10_000]);
+    client.receipt(0);
+    client
+}
+
+#[test]
+fn a_throttled_connection_that_closes_frees_its_place_and_its_subscription() {
+    let it = Fixture::start();
+    for (topic, fills_socket) in [("t", false), ("u", true)] {
+        let mut client = in_debt(&it, topic);
+        client
+            .subscribe(topic, "own", SubType::Exclusive, 2)
+            .unwrap();
+        client.publish(1, 1, b"held");
+        // The end of the stream then stays in the client's kernel, behind the data.
+        client.stream.set_nonblocking(true).unwrap();
+        while fills_socket
+            && client
+                .stream
+                .write_all(&send_frame(1, 2, &[0; 1_000]))
+                .is_ok()
+        {}
+        assert!(refusal(&it, topic).contains("max producers"));
+        // Closing with unread input would reset the connection.
+        while matches!(
+            std::io::Read::read(&mut client.stream, &mut [0; 1_000]),
+            Ok(1..)
+        ) {}
+        drop(client);
+        wait_until(|| it.client().produce(topic, 1, "next").is_ok());
+        wait_until(|| {
+            it.get(&format!("{topic}/stats"))["subscriptions"]["own"]["consumers"] == json!([])
+        });
+        assert_eq!(it.backlog(topic), 1);
+    }
+}
+
+#[test]
+fn a_throttled_connection_that_only_stops_sending_gets_its_receipts() {
+    let it = Fixture::start();
+    let mut client = in_debt(&it, "t");
+    client.publish(1, 1, b"held");
+    client.stream.shutdown(Shutdown::Write).unwrap();
+    for _ in 0..2 {
+        client.expect("PING", |it| matches!(it, Command::Ping(_)).then_some(()));
+    }
+    it.run("DELETE t/publishRate");
+    client.receipt(1);
 }

@@ -182,7 +182,25 @@ impl Connection {
                 frames += self.handle_input(cx)?;
             }
         }
+        if self.pause.is_some() && frames == 0 {
+            self.probe_peer(now_ns);
+        }
         Ok(frames)
+    }
+
+    /// Pings a paused connection whose peer may have closed it. One that has only shut down its sending
+    /// side survives that. A short pause is waited out, so that the last acks of a client still count.
+    #[cold]
+    fn probe_peer(&mut self, now_ns: u64) {
+        let is_due = match self.pause {
+            Some(Pause::Quota { .. }) => {
+                self.transport.take_close_event() || self.keep_alive.is_due_if_throttled(now_ns)
+            }
+            _ => self.keep_alive.is_stalled() && self.transport.take_close_event(),
+        };
+        if is_due && self.is_connected() {
+            self.ping(now_ns);
+        }
     }
 
     fn handle_input(&mut self, cx: &mut Context) -> Result<usize, CloseReason> {
@@ -373,9 +391,9 @@ impl Connection {
             return Err(CloseReason::WriteTimeout);
         }
         self.check_memory(cx)?;
-        let is_ping_due = self
-            .keep_alive
-            .poll(interval_ns, self.pause.is_some(), now_ns)?;
+        // Some clients accept no PING before CONNECTED.
+        let is_paused = self.pause.is_some() && self.is_connected();
+        let is_ping_due = self.keep_alive.poll(interval_ns, is_paused, now_ns)?;
         if is_ping_due {
             self.ping(now_ns);
         }
@@ -501,6 +519,7 @@ impl Connection {
         }
         self.abandon(cx);
         self.producers.close_all(Closing::Quiet);
+        self.producers.release_permits();
         (self.input, self.pause) = (Input::default(), None);
         self.linger = Some(Linger::new(cx.now.mono_ns));
         true

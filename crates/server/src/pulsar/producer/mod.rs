@@ -489,6 +489,13 @@ impl Producers {
         }
     }
 
+    /// Stops counting the producers toward their topics' limits. They must be closing.
+    pub(crate) fn release_permits(&mut self) {
+        for producer in self.open.values_mut() {
+            producer.permit = ProducerPermit::default();
+        }
+    }
+
     /// Redirects the producers whose topics have moved. Returns `true` if there were any.
     pub(crate) fn follow_moves(&mut self, session: &mut Session, cx: &Context) -> bool {
         let mut any = false;

@@ -27,6 +27,8 @@ pub(crate) struct Transport {
     is_writable: bool,
     /// True once an event has reported the end of the input, which only a read confirms.
     is_input_closed: bool,
+    /// True from such an event until [`Transport::take_close_event`].
+    has_close_event: bool,
     /// When writes stopped making progress.
     stalled_ns: Option<u64>,
 }
@@ -38,6 +40,7 @@ impl Transport {
             is_readable: true,
             is_writable: true,
             is_input_closed: false,
+            has_close_event: false,
             stalled_ns: None,
         }
     }
@@ -54,6 +57,12 @@ impl Transport {
         self.is_readable |= ready.readable;
         self.is_writable |= ready.writable;
         self.is_input_closed |= ready.closed;
+        self.has_close_event |= ready.closed;
+    }
+
+    /// Returns `true` if an event has reported the end of the input or an error since the last call.
+    pub(crate) fn take_close_event(&mut self) -> bool {
+        std::mem::take(&mut self.has_close_event)
     }
 
     pub(crate) fn is_readable(&self) -> bool {

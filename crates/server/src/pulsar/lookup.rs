@@ -85,7 +85,10 @@ impl Lookups {
         session: &mut Session,
         cx: &Context,
     ) {
-        match session.authorize(command.namespace, Right::ANY, cx) {
+        let namespace = command.namespace;
+        let parsed = Namespace::parse(namespace)
+            .map_err(|error| Refusal::not_allowed(format!("namespace {namespace:?}: {error}")));
+        match parsed.and_then(|_| session.authorize(namespace, Right::ANY, cx)) {
             Ok(()) => self.scan(
                 command.request_id,
                 Listing::new(command, cx.now.mono_ns),
@@ -196,6 +199,7 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
         }
         Ok(advertised.lookup(listener, cx.shared.router.shard_of(&path.name)))
     });
+    let error = location.as_ref().err().map(|it| session.report(it));
     session.send(match &location {
         Ok(location) => LookupResponse {
             broker_service_url: location.url,
@@ -210,7 +214,7 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
         Err(refusal) => LookupResponse {
             response: Some(LookupOutcome::Failed),
             request_id,
-            error: Some(refusal.code),
+            error,
             message: Some(&refusal.text),
             ..LookupResponse::default()
         },
@@ -273,12 +277,13 @@ async fn existing_partition_count(shared: &Shared, path: TopicPath) -> Result<u3
 
 fn send_partitions(request_id: u64, result: Result<u32, Refusal>, session: &mut Session) {
     let refusal = result.as_ref().err();
+    let error = refusal.map(|it| session.report(it));
     session.send(PartitionedMetadataResponse {
         partitions: result.as_ref().ok().copied(),
         request_id,
         // Clients treat an absent outcome as a failure.
         response: Some(refusal.map_or(MetadataOutcome::Success, |_| MetadataOutcome::Failed)),
-        error: refusal.map(|refusal| refusal.code),
+        error,
         message: refusal.map(|refusal| refusal.text.as_str()),
     });
 }
@@ -305,9 +310,10 @@ fn send_schema(request_id: u64, found: Option<VersionedSchema>, session: &mut Se
 }
 
 fn refuse_schema(request_id: u64, refusal: &Refusal, session: &mut Session) {
+    let error_code = Some(session.report(refusal));
     session.send(GetSchemaResponse {
         request_id,
-        error_code: Some(refusal.code),
+        error_code,
         error_message: Some(&refusal.text),
         ..GetSchemaResponse::default()
     });
@@ -318,9 +324,10 @@ fn send_version(request_id: u64, result: Result<Option<u64>, Refusal>, session: 
     let bytes = |version: &Option<u64>| version.map_or(Vec::new(), |it| it.to_be_bytes().into());
     let version = result.as_ref().ok().map(bytes);
     let refusal = result.as_ref().err();
+    let error_code = refusal.map(|it| session.report(it));
     session.send(GetOrCreateSchemaResponse {
         request_id,
-        error_code: refusal.map(|refusal| refusal.code),
+        error_code,
         error_message: refusal.map(|refusal| refusal.text.as_str()),
         schema_version: version.as_deref(),
     });

@@ -1,6 +1,10 @@
 //! A name that one interface accepts works on all of them.
 
-use pelton_wire::commands::{Producer, SubType};
+use pelton_wire::ServerError;
+use pelton_wire::commands::{
+    Command, GetOrCreateSchema, GetTopicsOfNamespace, Lookup, PartitionedMetadata, Producer,
+    SubType,
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
@@ -147,4 +151,93 @@ fn a_producer_cannot_recreate_partitions_of_a_deleted_topic() {
     assert!(is_refused(&it));
     it.run("POST t/partitions 4");
     it.publish("t-partition-3", 1);
+}
+
+/// NotAllowed is the one code for this that no client retries.
+#[test]
+fn a_refused_name_gets_a_final_error_and_a_log_line() {
+    let server = Server::start(&["--default-partitions=2"]);
+    let mut client = crate::client::Client::connected(&server);
+    let peer = client.peer();
+    let mut check = |command: Command<'_>, cause: &str| {
+        client.send(command);
+        let code = client.expect("a response", |response| match response {
+            Command::Error(it) => Some(Some(it.error)),
+            Command::LookupResponse(it) => Some(it.error),
+            Command::PartitionedMetadataResponse(it) => Some(it.error),
+            Command::GetOrCreateSchemaResponse(it) => Some(it.error_code),
+            _ => Some(None),
+        });
+        assert_eq!(code, Some(ServerError::NotAllowed), "{command:?}");
+        server.expect_log(&[&peer, cause]);
+    };
+    let (long, schema_type) = ("n".repeat(600), pelton_wire::SchemaType::String);
+    let schema = pelton_wire::Schema {
+        schema_type,
+        ..Default::default()
+    };
+    let subscribe = |topic, subscription| pelton_wire::commands::Subscribe {
+        topic,
+        subscription,
+        ..Default::default()
+    };
+    for (topic, cause) in [
+        ("t ", "whitespace"),
+        ("a\tb", "control character"),
+        (&*long, "too long"),
+        ("a/b", "not a name"),
+    ] {
+        check(
+            Producer {
+                topic,
+                ..Default::default()
+            }
+            .into(),
+            cause,
+        );
+        check(subscribe(topic, "s").into(), cause);
+        check(
+            GetOrCreateSchema {
+                topic,
+                schema,
+                ..Default::default()
+            }
+            .into(),
+            cause,
+        );
+    }
+    check(
+        PartitionedMetadata {
+            topic: &long,
+            ..Default::default()
+        }
+        .into(),
+        "too long",
+    );
+    check(
+        Lookup {
+            topic: "a/b",
+            ..Default::default()
+        }
+        .into(),
+        "not a name",
+    );
+    check(
+        GetTopicsOfNamespace {
+            namespace: "a/b ",
+            ..Default::default()
+        }
+        .into(),
+        "not a name",
+    );
+    check(subscribe("t", "s ").into(), "whitespace");
+    check(
+        Producer {
+            topic: "t",
+            producer_name: Some(&long),
+            ..Default::default()
+        }
+        .into(),
+        "producer name",
+    );
 }

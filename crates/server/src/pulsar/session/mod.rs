@@ -17,8 +17,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pelton_shard::broker::Request;
-use pelton_wire::NO_ID;
+use pelton_shard::log;
 use pelton_wire::commands::{CloseConsumer, CloseProducer, Command, Error, Success};
+use pelton_wire::{NO_ID, ServerError};
 
 use super::context::Context;
 use super::tasks::call;
@@ -175,11 +176,34 @@ impl Session {
     }
 
     pub(crate) fn refuse(&mut self, request_id: u64, refusal: &Refusal) {
+        let error = self.report(refusal);
         self.send(Error {
             request_id,
-            error: refusal.code,
+            error,
             message: &refusal.text,
         });
+    }
+
+    /// Returns the code to send for a refusal. Logs those that the client must correct, because some
+    /// clients show only the code.
+    #[cold]
+    pub(crate) fn report(&self, refusal: &Refusal) -> ServerError {
+        let code = match refusal.code {
+            // The C++ client and those built on it retry this one until they time out.
+            ServerError::InvalidTopicName => ServerError::NotAllowed,
+            code @ (ServerError::NotAllowed
+            | ServerError::IncompatibleSchema
+            | ServerError::ConsumerAssign) => code,
+            code => return code,
+        };
+        log!(
+            WARN,
+            "request_refused",
+            "refused a request of {}: {}",
+            self.peer,
+            refusal.text
+        );
+        code
     }
 
     /// Refuses a PRODUCER or SUBSCRIBE, and releases the commands that waited for it.

@@ -8,7 +8,7 @@ use self::rotation::Rotation;
 use crate::api::{KeyShared, Policy, RequestError, Subscribe, SubscriptionKind};
 use crate::consumer::{Consumer, Consumers};
 use crate::ids::Port;
-use crate::keys::{KeyOrder, Owners, Ring, Split, Sticky};
+use crate::keys::{KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
 
 pub(crate) use election::Step;
 
@@ -17,10 +17,18 @@ const ENTRIES_ALONE: u64 = 100;
 
 #[derive(Debug)]
 pub(crate) enum Selector {
-    Exclusive(Option<u32>),
+    Exclusive(Sole),
     Failover(Box<Election>),
     Shared(Rotation),
     KeyShared(Box<KeyOrder>),
+}
+
+/// The consumer of an Exclusive subscription.
+#[derive(Debug)]
+pub(crate) struct Sole {
+    slot: Option<u32>,
+    /// The key hashes that a reader wants, or none for all.
+    ranges: Box<[KeyRange]>,
 }
 
 impl Default for Selector {
@@ -38,7 +46,14 @@ impl Selector {
         policy: &Policy,
     ) -> Self {
         match first.kind {
-            SubscriptionKind::Exclusive => Selector::Exclusive(None),
+            SubscriptionKind::Exclusive => Selector::Exclusive(Sole {
+                slot: None,
+                // A durable subscription would lose the other keys for its later consumers.
+                ranges: match first.durable {
+                    true => Box::default(),
+                    false => first.key_shared.ranges.as_slice().into(),
+                },
+            }),
             SubscriptionKind::Failover => {
                 let options = election_options(policy);
                 let election = Election::new(topic, partition, options);
@@ -77,6 +92,15 @@ impl Selector {
             && order.is_out_of_order() == mode.allow_out_of_order_delivery
     }
 
+    /// Returns the key hashes of a reader that wants only some.
+    #[inline]
+    pub(crate) fn reader_ranges(&self) -> Option<&[KeyRange]> {
+        match self {
+            Selector::Exclusive(sole) if !sole.ranges.is_empty() => Some(&sole.ranges),
+            _ => None,
+        }
+    }
+
     /// Assigns hash ranges to a new Key_Shared consumer, or fails if they are taken.
     pub(crate) fn assign_keys(
         &mut self,
@@ -97,7 +121,7 @@ impl Selector {
     pub(crate) fn join(&mut self, consumer: &Consumer, now_ns: u64) -> Step {
         let slot = consumer.id().slot;
         match self {
-            Self::Exclusive(active) => *active = Some(slot),
+            Self::Exclusive(sole) => sole.slot = Some(slot),
             Self::Failover(election) => {
                 return election.join(slot, consumer.name(), consumer.priority_level(), now_ns);
             }
@@ -122,7 +146,7 @@ impl Selector {
     pub(crate) fn remove(&mut self, Port(slot): Port, consumer: &mut Consumer) {
         let listed = consumer.set_listed(false);
         match self {
-            Selector::Exclusive(active) => *active = None,
+            Selector::Exclusive(sole) => sole.slot = None,
             Selector::Shared(rotation) if listed => {
                 rotation.remove(slot, consumer.priority_level());
             }
@@ -134,7 +158,7 @@ impl Selector {
     /// Returns the active consumer of an Exclusive or Failover subscription.
     pub(crate) fn active(&self) -> Option<Port> {
         match self {
-            Selector::Exclusive(active) => active.map(Port),
+            Selector::Exclusive(sole) => sole.slot.map(Port),
             Selector::Failover(election) => election.active().map(Port),
             Selector::Shared(_) | Selector::KeyShared(_) => None,
         }
@@ -156,8 +180,8 @@ impl Selector {
             })
         };
         match self {
-            Selector::Exclusive(active) => {
-                let slot = (*active)?;
+            Selector::Exclusive(sole) => {
+                let slot = sole.slot?;
                 is_ready(slot).then_some((Port(slot), ENTRIES_ALONE))
             }
             Selector::Failover(election) => {

@@ -109,6 +109,7 @@ impl Subscription {
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
+            Undeliverable::OtherKey => self.skip_other_key(ordinal, cx),
             // No consumer has missed it, so it is no dead letter.
             Undeliverable::Late if self.is_compaction() => {
                 self.discard(ordinal..ordinal + 1, Removal::Late, cx)
@@ -123,6 +124,16 @@ impl Subscription {
                 }
             }
         }
+    }
+
+    /// Moves a reader past an entry that it has not asked for, which counts as neither acked nor lost.
+    fn skip_other_key(&mut self, ordinal: u64, cx: &mut Ctx) {
+        let messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
+        self.stats.count_skipped(messages.into());
+        self.stats.samples.remove(&(ordinal..ordinal + 1));
+        self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
+        self.cursor.forget(ordinal..ordinal + 1);
+        self.after_acks(cx);
     }
 
     fn count_late(&self, ordinal: u64, cx: &mut Ctx) {

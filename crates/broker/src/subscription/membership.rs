@@ -71,6 +71,9 @@ impl Subscription {
         if is_first {
             self.retry_unreadable(&cx.log);
             self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
+            if self.dispatcher.selector.reader_ranges().is_some() {
+                self.enable_timing();
+            }
             self.dispatcher.kind = request.kind;
             self.compacted = request.read_compacted.then(Compacted::default);
             self.dispatcher.reorders = Reorders::of(&request);

@@ -26,10 +26,17 @@ impl Subscription {
                 end: self.cursor.read() + 1,
                 state: State::Unread,
             };
+            if self.is_other_key(next.ordinal, &cx.log) {
+                self.advance(1, cx.log.messages(self.slot(), next.ordinal).unwrap_or(0));
+                continue;
+            }
             let picked = match &mut self.dispatcher.selector {
                 Selector::KeyShared(order) => {
                     let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
                     ready_owner(order, next, hash, &mut cx.consumers).map(|owner| (owner, 1))
+                }
+                selector if selector.reader_ranges().is_some() => {
+                    (selector.pick(&mut cx.consumers, 1)).map(|(port, _)| (port, 1))
                 }
                 selector => selector.pick(&mut cx.consumers, entries_per_turn),
             };

@@ -255,6 +255,10 @@ impl Subscription {
             };
             let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
             let is_discarded = is_expired || self.reads.damaged().contains(&ordinal);
+            if is_discarded && passed >= LOOK_BACK_ENTRIES_MAX && ordinal < self.cursor.read() {
+                // Dispatch has delivered whatever comes before.
+                break;
+            }
             if !is_discarded || passed >= LOOK_BACK_ENTRIES_MAX {
                 // The request has loaded only the last page.
                 let messages = view.and_then(|it| it.kept_end(ordinal));

@@ -2,9 +2,10 @@
 //!
 //! Only the log's index is consulted, so the decision costs no permits or reads.
 
-use pelton_storage::Hints;
+use pelton_storage::{Hints, Log};
 
 use super::Subscription;
+use super::key_shared::hash_of;
 use crate::api::Policy;
 use crate::context::Ctx;
 
@@ -23,6 +24,8 @@ pub(super) enum Undeliverable {
     /// Past its delivery deadline.
     Late,
     Damaged,
+    /// Outside the reader's key ranges.
+    OtherKey,
 }
 
 /// The times at which an entry becomes undeliverable. `u64::MAX` means never.
@@ -76,7 +79,7 @@ impl Timing {
 }
 
 impl Subscription {
-    /// Turns on the checks for delivery times, deadlines and TTL.
+    /// Turns on the checks for delivery times, deadlines, TTL and a reader's key ranges.
     pub(crate) fn enable_timing(&mut self) {
         self.dispatcher.timed = true;
     }
@@ -89,7 +92,20 @@ impl Subscription {
         let Some(hints) = cx.log.hints(self.slot(), ordinal) else {
             return Timing::Due;
         };
+        if self.is_other_key(ordinal, &cx.log) {
+            return Timing::Undeliverable(Undeliverable::OtherKey);
+        }
         Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
+    }
+
+    /// Returns whether the consumer is a reader whose key ranges exclude the entry.
+    #[inline]
+    pub(super) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {
+        let ranges = self.dispatcher.selector.reader_ranges();
+        ranges.is_some_and(|ranges| {
+            let hash = hash_of(log, self.slot(), ordinal);
+            !ranges.iter().any(|range| range.contains(hash))
+        })
     }
 
     /// Counts up to `most` consecutive due entries, given that the one at `first` is due.

@@ -23,6 +23,7 @@ mod embedded;
 mod end_to_end;
 mod failures;
 mod faults;
+mod fields;
 mod hostile;
 mod limits;
 mod memory;

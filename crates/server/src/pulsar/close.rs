@@ -16,6 +16,8 @@ pub(crate) enum CloseReason {
     Malformed(#[from] ProtocolError),
     #[error("authentication failed: {0}")]
     Unauthenticated(#[from] AuthError),
+    #[error("CONNECT has an original principal, but proxy roles are not supported")]
+    ProxyRole,
     #[error("credentials expired")]
     CredentialsExpired,
     #[error("received a command before CONNECT")]

@@ -28,9 +28,12 @@ pub(crate) fn subscribe_options(
         _ => (habit, false),
     };
     let (ordered, sticky) = [(true, false), (true, true), (false, false)][habit / 4 % 3];
+    let durable = !reader ^ (kind == 16);
+    // The model has no readers that filter by key.
+    let sticky = sticky && (durable || KINDS[habit % 4] != SubscriptionKind::Exclusive);
     SubscribeOptions {
         kind: KINDS[habit % 4],
-        durable: !reader ^ (kind == 16),
+        durable,
         name: format!("c{}", who % 5),
         priority: [0, 0, 0, 1, -1][usize::from(who / 5 % 5)],
         keys: KeyShared {

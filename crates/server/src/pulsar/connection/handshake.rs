@@ -99,6 +99,14 @@ impl Handshake {
             self.complete(session, cx);
             return Ok(());
         }
+        // The proxy's client would get the rights of the proxy.
+        if command.original_principal.is_some_and(|it| !it.is_empty())
+            || command
+                .original_auth_data
+                .is_some_and(|it| !it.0.is_empty())
+        {
+            return Err(CloseReason::ProxyRole);
+        }
         self.phase = Phase::Authenticating;
         self.verify(None, command.auth_data, socket, cx)
     }

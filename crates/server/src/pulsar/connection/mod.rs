@@ -502,8 +502,12 @@ impl Connection {
 
     /// Starts to close. Returns `true` if the connection lingers, and `false` if it can be dropped now.
     pub(crate) fn begin_close(&mut self, reason: &CloseReason, cx: &mut Context) -> bool {
-        if let CloseReason::Unauthenticated(error) = reason {
-            let text = format!("Unable to authenticate: {error}");
+        let text = match reason {
+            CloseReason::Unauthenticated(error) => Some(format!("Unable to authenticate: {error}")),
+            CloseReason::ProxyRole => Some(format!("Unable to authenticate: {reason}")),
+            _ => None,
+        };
+        if let Some(text) = text {
             self.session
                 .refuse(NO_ID, &Refusal::new(ServerError::Authentication, text));
             let _ = self.transport.write(self.session.out(), cx.now.mono_ns);

@@ -4,8 +4,9 @@ use std::cell::OnceCell;
 use std::rc::Rc;
 
 use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind};
+use pelton_shard::log;
 use pelton_wire::NO_ID;
-use pelton_wire::commands::{Ack, AckResponse, AckType};
+use pelton_wire::commands::{Ack, AckResponse, AckType, ValidationError};
 
 use super::position::{ack_set, position};
 use super::subscribe::Subscription;
@@ -35,11 +36,13 @@ impl AckReceipt {
     /// Sends ACK_RESPONSE if the client asked for one.
     #[inline]
     pub(super) fn send(&self, session: &mut Session) {
+        // Most clients ask for no response, and would never learn of this.
+        let error = self.refusal.get().map(|it| session.report(it));
         if self.request_id.is_some() {
             session.send(AckResponse {
                 consumer_id: self.consumer_id,
                 request_id: self.request_id,
-                error: self.refusal.get().map(|it| it.code),
+                error,
                 message: self.refusal.get().map(|it| it.text.as_str()),
                 ..AckResponse::default()
             });
@@ -49,7 +52,7 @@ impl AckReceipt {
 
 /// Returns `false` if an ACK is valid but has no effect on this kind of subscription.
 pub(super) fn validate(ack: &Ack<'_>, kind: SubscriptionKind) -> Result<bool, Refusal> {
-    if ack.txnid_most_bits.is_some() {
+    if ack.txnid_most_bits.is_some() || ack.txnid_least_bits.is_some_and(|bits| bits != 0) {
         return Err(Refusal::not_allowed("Transactions are not enabled."));
     }
     match ack.ack_type {
@@ -58,6 +61,22 @@ pub(super) fn validate(ack: &Ack<'_>, kind: SubscriptionKind) -> Result<bool, Re
             "a cumulative ack takes one message id",
         )),
         AckType::Cumulative => Ok(kind.is_single()),
+    }
+}
+
+/// Logs an ack by which a client gives up a message that it cannot read.
+#[cold]
+pub(super) fn log_discarded(ack: &Ack<'_>, cause: ValidationError, subscription: &Subscription) {
+    let Subscription { topic, name, .. } = subscription;
+    for id in ack.message_id {
+        log!(
+            WARN,
+            "message_discarded",
+            "subscription {name:?} of {:?}: a consumer discarded entry {}:{}: {cause:?}",
+            topic.name(),
+            id.ledger_id,
+            id.entry_id
+        );
     }
 }
 

@@ -196,6 +196,9 @@ impl Consumers {
             if !acks::validate(ack, consumer.subscription().kind)? {
                 return Ok(false);
             }
+            if let Some(cause) = ack.validation_error {
+                acks::log_discarded(ack, cause, consumer.subscription());
+            }
             // A confirmed ack uses the data lane too, so that a later nack cannot overtake it.
             if consumer.ack(ack) {
                 self.is_lane_full = true;

@@ -19,6 +19,8 @@ pub(super) fn ack_set(id: &MessageId<'_>) -> Box<[u64]> {
 
 /// Returns the start for an id. It includes the entry: the client drops messages it does not want.
 pub(super) fn start_at(id: &MessageId<'_>) -> InitialPosition {
+    // The id of a chunked message is that of its last chunk.
+    let id = &id.first_chunk_message_id.into_iter().next().unwrap_or(*id);
     match (id.ledger_id, id.entry_id) {
         (NO_ID, _) => InitialPosition::Earliest,
         (ledger, NO_ID) => InitialPosition::At(Position { ledger, entry: 0 }),

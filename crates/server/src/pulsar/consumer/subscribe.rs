@@ -71,6 +71,11 @@ impl Opening {
                 "read_compacted requires a persistent topic and an Exclusive or Failover consumer",
             ));
         }
+        if command.replicate_subscription_state == Some(true) {
+            return Err(Refusal::not_allowed(
+                "replicate_subscription_state needs geo-replication, which is not supported",
+            ));
+        }
         let (key, registry) = (ConsumerKey(command.consumer_id), &cx.shared.registry);
         let (claim, other) =
             registry.claim_consumer(&path.name, command.subscription, session.owner(key))?;
@@ -135,22 +140,31 @@ fn initial_position(command: &Subscribe<'_>, now_ms: u64) -> InitialPosition {
 }
 
 fn key_shared(command: &Subscribe<'_>) -> Result<KeyShared, Refusal> {
-    let (Some(meta), SubType::KeyShared) = (&command.key_shared_meta, command.sub_type) else {
+    let Some(meta) = &command.key_shared_meta else {
         return Ok(KeyShared::default());
     };
     let refusal = |text: &str| Refusal::new(ServerError::ConsumerAssign, text);
     let mut ranges = Vec::new();
-    if meta.key_shared_mode == KeySharedMode::Sticky {
-        for range in meta.hash_ranges {
-            let range = KeyRange::new(range.start.into(), range.end.into());
-            ranges.push(range.map_err(|error| refusal(&error.to_string()))?);
-        }
-        if ranges.is_empty() {
-            return Err(refusal("a sticky consumer needs at least one range"));
-        }
+    for range in meta.hash_ranges {
+        let range = KeyRange::new(range.start.into(), range.end.into());
+        ranges.push(range.map_err(|error| refusal(&error.to_string()))?);
     }
-    Ok(KeyShared {
-        ranges,
-        allow_out_of_order_delivery: meta.allow_out_of_order_delivery(),
-    })
+    let is_sticky = meta.key_shared_mode == KeySharedMode::Sticky;
+    match command.sub_type {
+        SubType::KeyShared if is_sticky && ranges.is_empty() => {
+            Err(refusal("a sticky consumer needs at least one range"))
+        }
+        SubType::KeyShared if is_sticky || ranges.is_empty() => Ok(KeyShared {
+            ranges,
+            allow_out_of_order_delivery: meta.allow_out_of_order_delivery(),
+        }),
+        SubType::Exclusive if !command.durable() => Ok(KeyShared {
+            ranges,
+            ..KeyShared::default()
+        }),
+        _ if ranges.is_empty() => Ok(KeyShared::default()),
+        _ => Err(Refusal::not_allowed(
+            "key hash ranges require a reader or a sticky Key_Shared consumer",
+        )),
+    }
 }

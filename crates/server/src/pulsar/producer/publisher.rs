@@ -26,13 +26,33 @@ pub(super) type Parsed<'a> = Result<Entry<'a>, InvalidSend>;
 /// Parses the content of a SEND. The outer error is a framing error, which closes the connection.
 pub(super) fn parse<'a>(send: &Send<'_>, content: &'a [u8]) -> Result<Parsed<'a>, ProtocolError> {
     match Entry::decode(content) {
-        Ok(_) if send.txnid_most_bits.is_some() => Ok(Err(InvalidSend::Transaction)),
+        Ok(Entry { ref metadata, .. }) if is_transactional(send, metadata) => {
+            Ok(Err(InvalidSend::Transaction))
+        }
+        Ok(Entry { ref metadata, .. }) if is_from_replicator(send, metadata) => {
+            Ok(Err(InvalidSend::Replication))
+        }
         Err(ProtocolError::Checksum { .. }) => Ok(Err(InvalidSend::Checksum)),
         Err(
             ProtocolError::Protobuf(_) | ProtocolError::Missing(_) | ProtocolError::MessageCount(_),
         ) => Ok(Err(InvalidSend::Metadata)),
         entry => entry.map(Ok),
     }
+}
+
+/// Some encoders write the default, 0, for fields that are not set.
+#[inline]
+fn is_transactional(send: &Send<'_>, metadata: &MessageMetadata<'_>) -> bool {
+    let bits = send.txnid_least_bits.unwrap_or(0)
+        | metadata.txnid_most_bits.unwrap_or(0)
+        | metadata.txnid_least_bits.unwrap_or(0);
+    send.txnid_most_bits.is_some() || bits != 0
+}
+
+/// Consumers would take a marker for a message, and an entry cannot be stored under a given id.
+#[inline]
+fn is_from_replicator(send: &Send<'_>, metadata: &MessageMetadata<'_>) -> bool {
+    send.marker() || metadata.marker_type.unwrap_or(0) != 0 || send.message_id.is_some()
 }
 
 /// A producer's ring, and the SENDs in it.

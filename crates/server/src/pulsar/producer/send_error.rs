@@ -63,6 +63,7 @@ impl ClientKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum InvalidSend {
     Transaction,
+    Replication,
     Checksum,
     Metadata,
 }
@@ -71,6 +72,10 @@ impl InvalidSend {
     pub(super) fn describe(self) -> (ServerError, &'static str) {
         match self {
             InvalidSend::Transaction => (NotAllowed, "Transactions are not enabled."),
+            InvalidSend::Replication => (
+                NotAllowed,
+                "markers and chosen message ids need geo-replication, which is not supported",
+            ),
             InvalidSend::Checksum => (Checksum, "checksum mismatch"),
             InvalidSend::Metadata => (NotAllowed, "malformed metadata or invalid message count"),
         }

@@ -203,24 +203,29 @@ fn every_crate_ships_the_license() {
     expect_none(&findings, "every crate must link to the root's LICENSE:");
 }
 
+/// Returns which of `crates` a package compiles with only these features.
+fn compiles<const N: usize>(package: &str, features: &str, crates: [&str; N]) -> [bool; N] {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline", "--package", package, "--edges=no-dev"]);
+    cargo.args(["--prefix=none", "--no-default-features"]);
+    cargo.args(["--features", features]);
+    let output = cargo.current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{output:?}");
+    let tree = String::from_utf8(output.stdout).expect("text");
+    crates.map(|name| tree.lines().any(|it| it.split(' ').next() == Some(name)))
+}
+
+#[test]
+fn only_their_features_compile_the_server_and_the_terminal_ui() {
+    let crates = ["pelton-server", "pelton-cluster", "ratatui"];
+    assert_eq!(compiles("pelton-cli", "", crates), [false; 3]);
+    assert_eq!(compiles("pelton-cli", "default", crates), [true; 3]);
+}
+
 #[test]
 fn only_their_features_compile_the_network_crates() {
-    let compiled = |features: &str| {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["tree", "--offline", "--package=pelton", "--edges=no-dev"]);
-        cargo.args(["--prefix=none", "--features", features]);
-        let output = cargo.current_dir(root()).output().expect("cargo runs");
-        assert!(output.status.success(), "{output:?}");
-        let tree = String::from_utf8(output.stdout).expect("text");
-        [
-            "tokio ",
-            "hyper ",
-            "rustls ",
-            "async-nats ",
-            "object_store ",
-        ]
-        .map(|name| tree.lines().any(|it| it.starts_with(name)))
-    };
+    let crates = ["tokio", "hyper", "rustls", "async-nats", "object_store"];
+    let compiled = |features| compiles("pelton", features, crates);
     assert_eq!(compiled("stream"), [false; 5]);
     assert_eq!(compiled("server"), [true, true, true, false, false]);
     assert_eq!(compiled("cluster"), [true; 5]);

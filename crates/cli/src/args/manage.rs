@@ -10,7 +10,7 @@ use pelton_load::parse;
 
 use super::connection::AdminArgs;
 use super::messages::Start;
-use super::values::{Topic, at_least_1, namespace, partitions, positive_duration};
+use super::values::{Topic, at_least_1, namespace, partitions};
 
 /// The flags of every subcommand.
 #[derive(Debug, clap::Args)]
@@ -191,6 +191,7 @@ impl SkipCount {
 
 /// Keys: up and down select a row, / searches, q quits. If standard output is not a terminal, it
 /// prints one screen and exits.
+#[cfg(feature = "top")]
 #[derive(Debug, clap::Args)]
 pub(crate) struct Top {
     /// Shows only the topics and subscriptions whose name contains this
@@ -198,7 +199,7 @@ pub(crate) struct Top {
     pub(crate) search: Option<String>,
 
     /// Time between updates
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = positive_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = super::values::positive_duration)]
     pub(crate) interval: Duration,
 
     #[command(flatten)]

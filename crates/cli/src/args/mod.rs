@@ -1,14 +1,17 @@
 //! The command line.
 
 pub(crate) mod bench;
+#[cfg(feature = "server")]
 pub(crate) mod cluster;
 pub(crate) mod connection;
 pub(crate) mod cpus;
 pub(crate) mod flow;
 pub(crate) mod manage;
 pub(crate) mod messages;
+#[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;
+#[cfg(feature = "server")]
 pub(crate) mod token;
 pub(crate) mod values;
 pub(crate) mod workload;
@@ -18,12 +21,15 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand, ValueEnum};
 use pelton_load::{DiskDriver, parse};
 
+use crate::outcome::CliError;
 pub(crate) use bench::{Bench, BenchCommand};
 pub(crate) use connection::AdminArgs;
 pub(crate) use cpus::{Cpus, Idle, Shards};
 pub(crate) use flow::Flow;
+#[cfg(feature = "server")]
 pub(crate) use serve::Serve;
 pub(crate) use simulate::Simulate;
+#[cfg(feature = "server")]
 pub(crate) use token::{Token, TokenCommand};
 
 /// A message dispatch engine with durable topics and exact flow control.
@@ -32,6 +38,20 @@ pub(crate) use token::{Token, TokenCommand};
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+/// Returns an error if the command line names a command that this build leaves out.
+pub(crate) fn check_features() -> Result<(), CliError> {
+    let name = std::env::args_os().nth(1).unwrap_or_default();
+    let feature = match name.to_str() {
+        Some("cluster" | "serve" | "token") if !cfg!(feature = "server") => "server",
+        Some("top") if !cfg!(feature = "top") => "top",
+        _ => return Ok(()),
+    };
+    Err(CliError::Usage(format!(
+        "`pelton {}` needs the feature `{feature}`; build without --no-default-features",
+        name.display()
+    )))
 }
 
 const AFTER_HELP: &str = "\
@@ -60,6 +80,7 @@ pub(crate) enum Command {
     /// Checks the host; exits with 1 if a requirement is not met
     Check(Check),
     /// Shows the state of a cluster, or imports a data directory into a new one
+    #[cfg(feature = "server")]
     Cluster(Box<cluster::Cluster>),
     /// Prints a completion script, e.g. for `source <(pelton completions bash)`
     Completions {
@@ -75,6 +96,7 @@ pub(crate) enum Command {
     /// Sends messages to a server's topic
     Produce(messages::Produce),
     /// Serves Apache Pulsar clients until SIGTERM or Ctrl-C
+    #[cfg(feature = "server")]
     Serve(Box<Serve>),
     /// Simulates a load-balancing strategy and shows its moves
     ///
@@ -84,8 +106,10 @@ pub(crate) enum Command {
     /// Lists, creates, moves and deletes a server's subscriptions
     Subscriptions(manage::Subscriptions),
     /// Creates signing secrets and authentication tokens
+    #[cfg(feature = "server")]
     Token(Token),
     /// Shows a server's shards, topics and subscriptions live
+    #[cfg(feature = "top")]
     Top(manage::Top),
     /// Lists, inspects, creates and deletes a server's topics
     Topics(manage::Topics),

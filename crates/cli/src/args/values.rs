@@ -34,6 +34,7 @@ pub(super) fn positive_duration(text: &str) -> Result<Duration, String> {
     duration.ok_or_else(|| "expected a duration above 0".into())
 }
 
+#[cfg(feature = "server")]
 pub(super) fn whole_seconds(text: &str) -> Result<u64, String> {
     let with_unit = || {
         parse::duration(text)
@@ -60,7 +61,7 @@ pub(super) fn positive_bytes(text: &str) -> Result<u64, String> {
 }
 
 pub(super) fn partitions(text: &str) -> Result<u32, String> {
-    let max = pelton_server::PARTITIONS_MAX;
+    let max = pelton_shard::partition::PARTITIONS_MAX;
     let partitions = parse::count(text).ok().filter(|&it| it <= max);
     partitions.ok_or_else(|| format!("expected an integer from 0 to {max}"))
 }

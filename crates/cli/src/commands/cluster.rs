@@ -6,9 +6,10 @@ use pelton_client::Method;
 use pelton_cluster::{Import, LOG_BYTES, SHARDS_DEFAULT};
 use pelton_server::{Limits, engine_options, topic_of_record};
 use pelton_shard::broker::storage::Options as LogOptions;
-use pelton_shard::cluster::{NodeStatus, ShardStatus, Status, logical_shard};
+use pelton_shard::cluster::{NodeStatus, Status, logical_shard};
 use pelton_shard::{EngineOptions, Idle, KvWrite, Split};
 
+use super::explain::shard_table;
 use crate::args::AdminArgs;
 use crate::args::cluster::{ClusterCommand, Import as ImportArgs};
 use crate::columns::table;
@@ -59,28 +60,6 @@ fn node_table(status: &Status) -> String {
     table(
         ["node", "state", ">shards", ">load", "url", "admin"],
         status.nodes.iter().map(row),
-    )
-}
-
-pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
-    let row = |it: &ShardStatus| {
-        let state = match (it.is_serving, &it.error) {
-            (true, _) => "serving".to_owned(),
-            (_, Some(error)) => format!("failed: {error}"),
-            _ => "not served".to_owned(),
-        };
-        [
-            it.shard.to_string(),
-            it.owner.clone().unwrap_or_else(|| "-".to_owned()),
-            it.epoch.to_string(),
-            it.sequence.to_string(),
-            format!("{} ms", it.replication_lag_ms),
-            state,
-        ]
-    };
-    table(
-        [">shard", "owner", ">epoch", ">sequence", ">lag", "state"],
-        shards.iter().map(row),
     )
 }
 

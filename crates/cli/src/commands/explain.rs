@@ -6,6 +6,7 @@ use pelton_shard::cluster::ShardStatus;
 use serde::Deserialize;
 
 use crate::args::Explain;
+use crate::columns::table;
 use crate::outcome::{CliError, json_line, print};
 
 #[derive(Debug, Deserialize)]
@@ -79,7 +80,7 @@ fn render(report: &Report) -> String {
         text += "nothing waits\n";
     }
     if !report.logical_shards.is_empty() {
-        text += &format!("\n{}", super::cluster::shard_table(&report.logical_shards));
+        text += &format!("\n{}", shard_table(&report.logical_shards));
     }
     text
 }
@@ -98,4 +99,26 @@ mod tests {
         let line = "t  a  Shared\n    no_permits           for 2.5 s: ask for more\n";
         assert_eq!(render(&report), format!("{line}t  b  Exclusive\n"));
     }
+}
+
+pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
+    let row = |it: &ShardStatus| {
+        let state = match (it.is_serving, &it.error) {
+            (true, _) => "serving".to_owned(),
+            (_, Some(error)) => format!("failed: {error}"),
+            _ => "not served".to_owned(),
+        };
+        [
+            it.shard.to_string(),
+            it.owner.clone().unwrap_or_else(|| "-".to_owned()),
+            it.epoch.to_string(),
+            it.sequence.to_string(),
+            format!("{} ms", it.replication_lag_ms),
+            state,
+        ]
+    };
+    table(
+        [">shard", "owner", ">epoch", ">sequence", ">lag", "state"],
+        shards.iter().map(row),
+    )
 }

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
+#[cfg(feature = "server")]
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod explain;
@@ -10,10 +11,13 @@ pub(crate) mod flow;
 pub(crate) mod log;
 pub(crate) mod messages;
 pub(crate) mod repair;
+#[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;
 pub(crate) mod subscriptions;
+#[cfg(feature = "server")]
 pub(crate) mod token;
+#[cfg(feature = "top")]
 pub(crate) mod top;
 mod topic_stats;
 pub(crate) mod topics;

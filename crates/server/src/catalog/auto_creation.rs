@@ -1,10 +1,10 @@
 //! Whether and how a client's first use of a name creates a topic.
 
+use pelton_shard::partition::PARTITIONS_MAX;
 use pelton_wire::ServerError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::partitions::PARTITIONS_MAX;
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 

@@ -45,7 +45,6 @@ pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use link::{Link, LinkClaim};
 pub(crate) use namespaces::{TenantChange, check_deletable};
-pub use partitions::PARTITIONS_MAX;
 pub(crate) use policies::Settings;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use producers::ProducerPermit;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use pelton_shard::broker::{Resource, check_name};
-use pelton_shard::partition::{self, CountError};
+use pelton_shard::partition::{self, CountError, PARTITIONS_MAX};
 use pelton_wire::ServerError;
 
 use super::store::{Snapshot, Store};
@@ -12,9 +12,6 @@ use crate::error::Refusal;
 use crate::topic::TopicPath;
 
 const TABLE: &str = "partitions";
-
-/// The largest partition count. Clients open a producer or consumer for each partition.
-pub const PARTITIONS_MAX: u32 = 1_000;
 
 /// Partition counts by full topic name. A count never decreases until its topic is deleted.
 ///

@@ -6,6 +6,9 @@ use std::collections::BTreeSet;
 use pelton_broker::storage::Durability;
 use pelton_broker::{FoundTopic, Request, RequestError, Resource, check_name};
 
+/// The server's largest partition count. Clients open a producer or consumer for each partition.
+pub const PARTITIONS_MAX: u32 = 1_000;
+
 /// Returns the name of a partition of `topic`.
 #[must_use]
 pub fn name(topic: &str, index: u32) -> String {

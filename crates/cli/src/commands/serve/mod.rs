@@ -1,6 +1,8 @@
 //! `pelton serve`: runs a server until it receives a stop signal.
 
+mod config;
 mod node;
+mod signals;
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -18,16 +20,15 @@ use pelton_shard::{
 };
 
 use crate::args::{Durability, Serve, Shards};
-use crate::config;
 use crate::logging::{self, LogFormat};
 use crate::outcome::{CliError, print};
-use crate::signals::{Signal, Signals};
+use signals::{Signal, Signals};
 
 /// The time for connections to drain, and then for the engine to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
-    let serve = &config::load_serve(flags)?;
+    let serve = &config::load(flags)?;
     if serve.print_config {
         return print(&config::to_toml(serve)?);
     }

@@ -6,10 +6,10 @@ use pelton_cluster::{Node, Options};
 use pelton_server::ClusterServer;
 use pelton_shard::{EngineOptions, Idle, MemoryOptions, SERVER_FILE, create_private_dir, log};
 
+use super::signals::Signals;
 use super::{SHUTDOWN_TIMEOUT, bind, describe_open_error, engine_of, urls_of, wait_for_stop};
 use crate::args::{Durability, Serve, Shards};
 use crate::outcome::{CliError, print};
-use crate::signals::Signals;
 
 pub(super) fn serve_until_signal(
     serve: &Serve,

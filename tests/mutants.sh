@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Breaks the core one line at a time and expects the simulator to notice: each mutant of
-# tests/mutants/*.txt must fail within the seeds of `cargo test -p pelton-tests --test sim`.
+# tests/mutants/*.txt must fail within the seeds of `.ci/run simulations`.
 # `bash tests/mutants.sh [NAME...]` runs all or the named ones, in a copy of the workspace; with
 # MUTANTS_EVERY=N every Nth of them.
 set -euo pipefail
@@ -11,7 +11,7 @@ trap 'rm -rf "$copy"' EXIT
 git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$copy"
 # As a test of the simulator's own crate: no mutant has the shard and the API built again.
 install -D tests/sim/main.rs "$copy/crates/sim/tests/sim.rs"
-export CARGO_PROFILE_DEV_DEBUG=false
+export CARGO_PROFILE_DEV_DEBUG=false PELTON_SIM_SEEDS=${PELTON_SIM_SEEDS:-2000}
 # One target directory for all, so that each mutant rebuilds only what it changes.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/target}/mutants CARGO_TERM_COLOR=never RUST_BACKTRACE=0
 survivors=()

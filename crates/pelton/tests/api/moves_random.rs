@@ -33,7 +33,7 @@ fn random_migrations_preserve_delivery_guarantees() {
     let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
     let seeds = match number("PELTON_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("PELTON_SIM_SEEDS").unwrap_or(100),
+        None => 0..number("PELTON_SIM_SEEDS").unwrap_or(10),
     };
     let failed = seeds.filter(|&seed| catch_unwind(|| run(seed)).is_err());
     let failed: Vec<u64> = failed.take(20).collect();

@@ -57,6 +57,16 @@ pub(crate) struct DeadEntry {
     pub(crate) reason: DeadReason,
     /// The policy at the time, used if the dead-letter policy is removed before the copy is stored.
     pub(crate) policy: Arc<Policy>,
+    /// Set once the entry is copied as a part of its chunked message.
+    pub(crate) chunk: Option<ChunkCopy>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChunkCopy {
+    /// The message's key in its subscription.
+    pub(crate) message: u64,
+    /// Replaces [`crate::Chunk::message`] in the copy.
+    pub(crate) name: u64,
 }
 
 /// The failed attempts to append one copy. Times are monotonic.
@@ -224,6 +234,7 @@ mod tests {
             ordinal: 3,
             reason: DeadReason::Rejected,
             policy: Arc::default(),
+            chunk: None,
         });
         for factor in [1, 2, 4] {
             let (token, _) = outbox.peek().unwrap();

@@ -1,9 +1,9 @@
-//! Decompression of Pulsar payloads.
+//! Compression of Pulsar payloads.
 
 use std::borrow::Cow;
-use std::io::{ErrorKind, Read};
+use std::io::{ErrorKind, Read, Write as _};
 
-use pelton_wire::{Compression, MessageMetadata};
+use pelton_wire::{Compression, Entry, MessageMetadata};
 
 use crate::error::{DecodeError, check_size};
 
@@ -56,6 +56,29 @@ pub fn decompress<'a>(
     Err(DecodeError::corrupt(format_args!(
         "decompressing {compression:?} failed: {why}"
     )))
+}
+
+/// Compresses `bytes` in the format of the payload of `like`.
+pub(crate) fn compress<'a>(bytes: &'a [u8], like: &Entry<'_>) -> Option<Cow<'a, [u8]>> {
+    let compressed = match check(&like.metadata).ok()? {
+        Compression::None => return Some(bytes.into()),
+        Compression::Lz4 => lz4_flex::block::compress(bytes),
+        Compression::Zlib => {
+            let mut encoder = flate2::write::ZlibEncoder::new(Vec::new(), Default::default());
+            encoder.write_all(bytes).ok()?;
+            encoder.finish().ok()?
+        }
+        Compression::Zstd => {
+            ruzstd::encoding::compress_to_vec(bytes, ruzstd::encoding::CompressionLevel::Fastest)
+        }
+        Compression::Snappy if like.payload.starts_with(SNAPPY_STREAM) => {
+            let mut encoder = snap::write::FrameEncoder::new(Vec::new());
+            encoder.write_all(bytes).ok()?;
+            encoder.into_inner().ok()?
+        }
+        Compression::Snappy => snap::raw::Encoder::new().compress_vec(bytes).ok()?,
+    };
+    Some(compressed.into())
 }
 
 fn block<E: ToString>(

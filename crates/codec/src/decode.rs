@@ -79,9 +79,10 @@ impl Decoder {
     ) -> Result<Option<Decoded>, DecodeError> {
         let entry = Entry::decode_trusted(stored.body).map_err(DecodeError::corrupt)?;
         let metadata = &entry.metadata;
-        let Some(chunk) = metadata.chunk() else {
+        let Some(mut chunk) = metadata.chunk() else {
             return convert(stored, metadata, entry.payload).map(Some);
         };
+        chunk.uuid = stored.copy_uuid().unwrap_or(chunk.uuid);
         compression::check(metadata)?;
         check_size(metadata.total_chunk_msg_size.unwrap_or(0).max(0) as usize)?;
         let failures = &mut self.failures;

@@ -6,11 +6,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pelton_broker::Properties;
 use pelton_wire::{
-    Entry, KeyValue, MESSAGE_BYTES_MAX, MessageMetadata, SingleMessageMetadata, TopicName, Values,
-    encode_entry, push_single,
+    Entry, KeyValue, MessageMetadata, SingleMessageMetadata, TopicName, Values, encode_entry,
+    push_single,
 };
 
 use crate::native::{Frame, count_frames};
+use crate::stored::REASON_PROPERTY;
 use crate::{DecodeError, Stored};
 
 /// The producer name of the library's entries. The log keeps only a hash of the real one.
@@ -34,22 +35,67 @@ pub enum Content {
 /// If the body is not the number of frames that its metadata gives.
 #[inline(always)]
 pub fn to_pulsar(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<Content, DecodeError> {
-    if stored.is_native() {
-        from_native(stored, out).map(|()| Content::Converted)
-    } else if stored.annotations.is_empty() {
-        Ok(Content::Stored)
+    to_pulsar_within(stored, usize::MAX, out)
+}
+
+/// Like [`to_pulsar`], but omits annotations that would take the content beyond `bytes_max`, since
+/// a client could then not read the entry at all.
+///
+/// # Errors
+/// See [`to_pulsar`].
+#[inline(always)]
+pub fn to_pulsar_within(
+    stored: Stored<'_>,
+    bytes_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<Content, DecodeError> {
+    if !stored.annotations.is_empty() {
+        annotated(stored, bytes_max, out)
+    } else if stored.is_native() {
+        from_native(stored, &[], 0, out).map(|()| Content::Converted)
     } else {
-        Ok(annotate(stored, out).map_or(Content::Stored, |()| Content::Converted))
+        Ok(Content::Stored)
     }
 }
 
+#[cold]
+fn annotated(
+    stored: Stored<'_>,
+    bytes_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<Content, DecodeError> {
+    let annotations = dead_letter_annotations(stored.annotations);
+    // An entry of the library can exceed the limit by itself, and some clients accept it.
+    let bytes_max = Some(bytes_max).filter(|&it| stored.body.len() <= it || !stored.is_native());
+    let attempts = [
+        (&annotations[..], REPEATED_BYTES_MAX),
+        (&annotations[..], 0),
+        (&[], 0),
+    ];
+    for (added, repeated_bytes_max) in attempts {
+        if stored.is_native() {
+            from_native(stored, added, repeated_bytes_max, out)?;
+        } else if annotations.is_empty() || annotate(stored, added, out).is_none() {
+            return Ok(Content::Stored);
+        }
+        if bytes_max.is_none_or(|max| out.len() <= max) {
+            break;
+        }
+    }
+    Ok(Content::Converted)
+}
+
 #[inline(never)]
-fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError> {
+fn from_native(
+    stored: Stored<'_>,
+    annotations: &[(&str, Cow<'_, str>)],
+    repeated_bytes_max: usize,
+    out: &mut Vec<u8>,
+) -> Result<(), DecodeError> {
     let meta = stored.meta;
     let (first, _) = Frame::split(stored.body)
         .filter(|_| count_frames(stored.body) == Some(meta.messages as usize))
         .ok_or_else(|| DecodeError::corrupt("its messages do not match their count"))?;
-    let annotations = dead_letter_annotations(stored.annotations);
     let (key, mut properties) = (first.key.map(TextKey::new), Vec::new());
     // As in a batch from a client, the key of the entry is that of its first message.
     let metadata = MessageMetadata {
@@ -63,7 +109,7 @@ fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError>
     };
     out.clear();
     if meta.messages == 1 {
-        merge(own_properties(&first), &annotations, &mut properties);
+        merge(own_properties(&first), annotations, &mut properties);
         let metadata = MessageMetadata {
             properties: Values::new(&properties),
             event_time: nonzero(first.event_time_ms),
@@ -72,11 +118,11 @@ fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError>
         encode_entry(&metadata, out, |out| out.extend_from_slice(first.payload));
         return Ok(());
     }
-    // Clients read properties from each message. The ack set among the annotations grows with the
-    // batch, so repeating them takes quadratic space, and a large batch has them only once.
+    // Clients read properties from each message. That takes too much space in a large batch, which
+    // has the annotations only once.
     let repeated_bytes = stored.annotations.len() * meta.messages as usize;
-    let (of_each, of_batch) = match repeated_bytes <= REPEATED_BYTES_MAX {
-        true => (&annotations[..], Vec::new()),
+    let (of_each, of_batch) = match repeated_bytes <= repeated_bytes_max {
+        true => (annotations, Vec::new()),
         false => (
             &[][..],
             annotations
@@ -109,32 +155,29 @@ fn from_native(stored: Stored<'_>, out: &mut Vec<u8>) -> Result<(), DecodeError>
     Ok(())
 }
 
-/// Re-encodes a Pulsar dead letter. Returns `None` for other entries, or if the result would be too
-/// large.
-#[cold]
-fn annotate(stored: Stored<'_>, out: &mut Vec<u8>) -> Option<()> {
-    let annotations = dead_letter_annotations(stored.annotations);
-    annotations.first()?;
+/// Re-encodes a Pulsar dead letter. Returns `None` if it is malformed.
+fn annotate(
+    stored: Stored<'_>,
+    annotations: &[(&str, Cow<'_, str>)],
+    out: &mut Vec<u8>,
+) -> Option<()> {
     let entry = Entry::decode_trusted(stored.body).ok()?;
     let (own, mut properties) = (entry.metadata.properties.into_iter(), Vec::new());
-    merge(own, &annotations, &mut properties);
+    merge(own, annotations, &mut properties);
     let metadata = MessageMetadata {
         properties: Values::new(&properties),
+        uuid: stored.copy_uuid().or(entry.metadata.uuid),
         ..entry.metadata
     };
     out.clear();
     encode_entry(&metadata, out, |out| out.extend_from_slice(entry.payload));
-    if out.len() > MESSAGE_BYTES_MAX as usize {
-        *out = Vec::new();
-        return None;
-    }
     Some(())
 }
 
 /// Returns the annotations if they are those of a dead letter, with its origin named as clients do.
 fn dead_letter_annotations(annotations: &[u8]) -> Vec<(&str, Cow<'_, str>)> {
     let annotations = Properties::of(annotations);
-    if annotations.get("PELTON_REASON").is_none() {
+    if annotations.get(REASON_PROPERTY).is_none() {
         return Vec::new();
     }
     let with_full_name =

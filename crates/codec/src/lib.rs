@@ -11,6 +11,7 @@ mod compression;
 mod decode;
 mod encode;
 mod error;
+mod letter;
 pub mod native;
 mod properties;
 mod stored;
@@ -19,7 +20,8 @@ mod tests;
 
 pub use compression::decompress;
 pub use decode::{Decoded, Decoder};
-pub use encode::{Content, to_pulsar};
+pub use encode::{Content, to_pulsar, to_pulsar_within};
 pub use error::{DECODED_BYTES_MAX, DecodeError};
+pub use letter::remove_acked;
 pub use properties::MessageProperties;
 pub use stored::{Stored, pulsar_publish_time};

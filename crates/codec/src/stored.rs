@@ -1,9 +1,13 @@
 //! A stored entry, and which format it is in.
 
 use pelton_broker::storage::{Encoding, EntryBuf, EntryMeta};
+use pelton_broker::{CHUNK_PROPERTY, Properties};
 use pelton_wire::Entry;
 
 use crate::native::count_frames;
+
+/// The annotation that every dead letter has.
+pub(crate) const REASON_PROPERTY: &str = "PELTON_REASON";
 
 /// An entry as the log holds it.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +45,14 @@ impl<'a> Stored<'a> {
             Encoding::Pulsar => false,
             Encoding::Unknown => !looks_like_pulsar(self.body),
         }
+    }
+
+    /// Returns the UUID that replaces the stored one, if this is a chunk of a dead letter. It tells
+    /// apart the copies of one message.
+    pub(crate) fn copy_uuid(&self) -> Option<&'a str> {
+        let annotations = Properties::of(self.annotations);
+        annotations.get(REASON_PROPERTY)?;
+        annotations.get(CHUNK_PROPERTY)?.split(':').next()
     }
 }
 

@@ -205,6 +205,63 @@ fn a_large_dead_letter_has_its_annotations_once() {
 }
 
 #[test]
+fn annotations_give_way_to_the_size_limit() {
+    let pulsar = Owned::pulsar(MessageMetadata::default(), &[0; 900]);
+    for mut entry in [pulsar, Owned::native(&[plain(&[0; 90]); 10])] {
+        let bare = match entry.stored().is_native() {
+            true => entry.for_client().body,
+            false => entry.body.clone(),
+        };
+        push_property(&mut entry.annotations, "PELTON_REASON", "rejected");
+        let within = |bytes_max| {
+            let mut out = Vec::new();
+            crate::to_pulsar_within(entry.stored(), bytes_max, &mut out).unwrap();
+            out
+        };
+        assert_eq!(within(bare.len()), bare);
+        let once = within(bare.len() + 40);
+        let properties = Entry::decode(&once).unwrap().metadata.properties;
+        assert_eq!(properties.into_iter().count(), 1);
+    }
+}
+
+#[test]
+fn acked_messages_leave_a_batch_of_any_compression() {
+    for codec in CODECS.into_iter().chain([Compression::None]) {
+        let mut batch = Vec::new();
+        for payload in [b"a", b"b", b"c"] {
+            push_single(&SingleMessageMetadata::default(), payload, &mut batch);
+        }
+        let metadata = MessageMetadata {
+            num_messages_in_batch: Some(3),
+            compression: Some(codec as i32),
+            uncompressed_size: Some(batch.len() as u32),
+            ..MessageMetadata::default()
+        };
+        let like = Owned::pulsar(metadata, b"").body;
+        let payload = crate::compression::compress(&batch, &Entry::decode(&like).unwrap());
+        let mut letter = pelton_broker::Letter {
+            topic: String::new(),
+            durability: pelton_broker::storage::Durability::Memory,
+            initial_subscription: String::new(),
+            messages: 3,
+            key_hash: 0,
+            properties: Vec::new(),
+            body: Owned::pulsar(metadata, &payload.unwrap()).body,
+            encoding: Encoding::Pulsar,
+        };
+        push_property(&mut letter.properties, "PELTON_ACK_SET", "5");
+        crate::remove_acked(&mut letter);
+        assert!(letter.properties.is_empty());
+        let stored = Entry::decode(&letter.body).unwrap().metadata;
+        assert_eq!(stored.payload_compression(), Some(codec));
+        let copy = Owned::new(Encoding::Pulsar, letter.messages, letter.body);
+        let decoded = copy.decode().unwrap();
+        assert_eq!(frames(&decoded.body), [plain(b"a"), plain(b"c")]);
+    }
+}
+
+#[test]
 fn a_malformed_native_entry_is_not_sent_to_a_client() {
     let whole = Owned::native(&[plain(b"a"), plain(b"b")]);
     for length in 0..whole.body.len() {

@@ -26,6 +26,12 @@ pub(crate) enum Call {
     /// Returns a [`Listing`].
     Topics,
     Letter(RemoteLetter),
+    /// Returns the version of a dead letter's schema, registering it if it is new.
+    ImportSchema {
+        topic: String,
+        /// As the catalog stores it.
+        schema: serde_json::Value,
+    },
     /// Changes all topics of a namespace. `query` is that of the admin request.
     Namespace {
         name: String,

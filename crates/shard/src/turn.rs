@@ -22,6 +22,7 @@
 mod control;
 mod effects;
 mod input;
+mod letters;
 mod respell;
 mod wait;
 
@@ -116,7 +117,8 @@ impl Shard {
             consumers: Consumers::new(links.consumer_slots),
             leases: Leases::new(&links.shared),
             requests: Requests::default(),
-            frontend: FrontendHost::default(),
+            // Only the engine of a server reads the publish times of clients.
+            frontend: FrontendHost::new(broker.entry_format().publish_time.is_some()),
             observer,
             shutdown: None,
             migrations: Migrations::new(links.shared.index),
@@ -208,17 +210,25 @@ impl Shard {
     #[inline(never)]
     fn poll_frontend(&mut self, now: Now, work: &mut TurnWork) {
         let result = self.frontend.poll(&mut self.parker, now);
-        self.record_frontend(result, work);
+        self.record_frontend(result, now, work);
     }
 
     #[inline(never)]
     fn flush_frontend(&mut self, now: Now, work: &mut TurnWork) {
         let result = self.frontend.flush(now);
-        self.record_frontend(result, work);
+        self.record_frontend(result, now, work);
     }
 
     #[inline]
-    fn record_frontend(&mut self, result: Result<u32, FrontendPanicked>, work: &mut TurnWork) {
+    fn record_frontend(
+        &mut self,
+        result: Result<u32, FrontendPanicked>,
+        now: Now,
+        work: &mut TurnWork,
+    ) {
+        if self.frontend.holds_letters() {
+            self.send_held_letters(now, work);
+        }
         match result {
             Ok(items) => work.resident += items,
             Err(error) => {

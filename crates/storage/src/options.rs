@@ -55,7 +55,7 @@ pub struct Options {
     pub index_bytes: u64,
     /// Size of the collector's buffer; a multiple of 4 KiB.
     pub collect_bytes: u32,
-    /// Maximum size of an entry's properties and body.
+    /// Maximum size of an entry's body.
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
     pub ack_delay_ns: u64,

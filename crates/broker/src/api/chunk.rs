@@ -20,6 +20,10 @@ impl Chunk {
         properties
     }
 
+    pub(crate) fn is_last(self) -> bool {
+        self.id >= self.count.get() - 1
+    }
+
     #[cold]
     pub(crate) fn read(properties: &[u8]) -> Option<Chunk> {
         let mut parts = Properties::of(properties).get(CHUNK_PROPERTY)?.split(':');

@@ -2,7 +2,7 @@
 
 use pelton_flow::DispatchRate;
 
-use super::Retention;
+use super::{Letter, Retention};
 
 /// The engine settings that a core needs.
 #[derive(Clone, Copy, Debug)]
@@ -47,9 +47,11 @@ impl Default for Options {
 /// Reads the producer's publish time from a body, in Unix milliseconds.
 pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
 
-/// What the core reads from entry bodies. By default they are opaque.
+/// What the engine knows about entry bodies. By default they are opaque.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntryFormat {
     /// The time used for seeks. Defaults to the time at which an entry was stored.
     pub publish_time: Option<PublishTimeFn>,
+    /// Removes the acked messages from the batch of a dead letter, if it can.
+    pub remove_acked: Option<fn(&mut Letter)>,
 }

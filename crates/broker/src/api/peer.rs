@@ -5,6 +5,8 @@ use std::sync::Arc;
 use pelton_flow::{DispatchRate, Lease, LeaseRequest, Limits, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
 
+use super::{AckSet, Properties};
+
 /// A copy of an entry for a dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Letter {
@@ -15,7 +17,7 @@ pub struct Letter {
     /// A subscription created at the earliest position before the append, so that the letter is
     /// retained.
     pub initial_subscription: String,
-    /// Messages in `body`, including acked ones.
+    /// Messages in `body`, including those that [`ACK_SET_PROPERTY`] shows to be acked.
     pub messages: u32,
     /// Hash of the entry's key, 0 without one.
     pub key_hash: u32,
@@ -25,6 +27,20 @@ pub struct Letter {
     pub body: Vec<u8>,
     /// The format of `body`.
     pub encoding: Encoding,
+}
+
+/// The property of a letter that lists the unacked messages of its batch, if others are acked. Its
+/// value is the words of an [`AckSet`] in hexadecimal, separated by commas.
+pub const ACK_SET_PROPERTY: &str = "PELTON_ACK_SET";
+
+impl AckSet {
+    /// Reads the [`ACK_SET_PROPERTY`] of an entry with this many messages.
+    #[must_use]
+    pub fn of_letter(messages: u32, properties: &[u8]) -> Option<AckSet> {
+        let words = Properties::of(properties).get(ACK_SET_PROPERTY)?.split(',');
+        let words = words.map(|word| u64::from_str_radix(word, 16).ok());
+        Some(AckSet::of(messages, &words.collect::<Option<Vec<_>>>()?))
+    }
 }
 
 /// A message between shards about a limit, delivered in order. Without a [`LimitKey`] it refers to

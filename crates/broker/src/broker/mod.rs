@@ -257,6 +257,12 @@ impl Broker {
         self.cx.is_poisoned()
     }
 
+    /// Returns what the engine knows about entry bodies.
+    #[must_use]
+    pub fn entry_format(&self) -> crate::EntryFormat {
+        self.options.format
+    }
+
     /// Returns the log, for its statistics.
     #[must_use]
     pub fn log(&self) -> &Log {

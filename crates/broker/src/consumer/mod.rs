@@ -54,7 +54,10 @@ pub(crate) struct Consumer {
     open: bool,
     unwritable_ns: Option<u64>,
     end_notified: bool,
+    /// The held messages that count towards the unacked caps.
     unacked: u64,
+    /// The held chunks that do not.
+    uncapped: u64,
     average: Average,
     activity: Activity,
     /// Permits revoked by seeks.
@@ -83,6 +86,7 @@ impl Consumer {
             unwritable_ns: None,
             end_notified: false,
             unacked: 0,
+            uncapped: 0,
             average: Average::default(),
             activity: Activity::default(),
             revoked_permits: 0,
@@ -115,6 +119,10 @@ impl Consumer {
     }
 
     pub(crate) fn unacked(&self) -> u64 {
+        self.unacked.wrapping_add(self.uncapped)
+    }
+
+    pub(crate) fn capped_unacked(&self) -> u64 {
         self.unacked
     }
 
@@ -156,7 +164,7 @@ impl Consumer {
 
     /// Revokes the remaining permits, including any debt.
     pub(crate) fn close(mut self) {
-        debug_assert_eq!(self.unacked, 0, "closed with unacked messages");
+        debug_assert_eq!(self.unacked(), 0, "closed with unacked messages");
         let _revoked = self.account.revoke();
     }
 
@@ -230,6 +238,15 @@ impl Consumer {
     pub(crate) fn add_unacked(&mut self, messages: u64, cap: &Cap) {
         self.unacked += messages;
         self.apply_cap(cap);
+    }
+
+    pub(crate) fn add_uncapped(&mut self) {
+        self.uncapped += 1;
+    }
+
+    /// Turns an uncapped chunk into an ordinary message that is about to be removed.
+    pub(crate) fn recap(&mut self) {
+        (self.uncapped, self.unacked) = (self.uncapped - 1, self.unacked + 1);
     }
 
     /// Returns true if this unblocks the consumer.

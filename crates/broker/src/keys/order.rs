@@ -15,7 +15,7 @@ use crate::keys::{AssignError, Change, KeyRange, Owners};
 
 /// The owners, holders and waiting entries of one Key_Shared subscription.
 ///
-/// A hash has a 48-byte state while it has held or waiting entries, found through a 128 KiB table.
+/// A hash has a 56-byte state while it has held or waiting entries, found through a 128 KiB table.
 /// States are recycled, so holding and releasing entries does not allocate in the steady state.
 #[derive(Debug)]
 pub struct KeyOrder {
@@ -54,6 +54,8 @@ struct HashState {
     replay: u32,
     /// Entries blocked by the current drain.
     refused: u32,
+    /// The owner does not change while this is positive.
+    pins: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,12 +210,33 @@ impl KeyOrder {
         for change in changes.iter().filter(|_| busy) {
             for hash in change.range.first..=change.range.last {
                 if let Some(at) = self.find(hash) {
-                    self.unlist_all(hash);
-                    self.states[at].owner = change.new;
-                    self.list_all(hash);
+                    self.reassign(at, change.new);
                 }
             }
         }
+    }
+
+    fn reassign(&mut self, at: usize, owner: Option<u32>) {
+        let HashState { hash, pins, .. } = self.states[at];
+        if pins == 0 {
+            self.unlist_all(hash);
+            self.states[at].owner = owner;
+            self.list_all(hash);
+        }
+    }
+
+    /// Keeps a hash with its owner until [`Self::unpin`], which must follow if that owner leaves.
+    /// A consumer with a part of a chunked message could otherwise never drain the hash.
+    pub(crate) fn pin(&mut self, hash: u16) {
+        let at = self.find_or_add(hash);
+        self.states[at].pins += 1;
+    }
+
+    pub(crate) fn unpin(&mut self, hash: u16) {
+        let at = self.find(hash).expect("a pinned hash has a state");
+        self.states[at].pins -= 1;
+        self.reassign(at, self.owners.owner(hash));
+        self.drop_if_idle(hash);
     }
 
     // Per-entry operations.
@@ -448,7 +471,7 @@ impl KeyOrder {
 
     fn drop_if_idle(&mut self, hash: u16) {
         let state = self.state(hash);
-        if state.pending == 0 && state.waiting == 0 {
+        if state.pending == 0 && state.waiting == 0 && state.pins == 0 {
             self.free
                 .push(std::mem::take(&mut self.index[usize::from(hash)]));
         }

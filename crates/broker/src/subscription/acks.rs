@@ -42,6 +42,7 @@ impl Subscription {
         // Acks usually come in order, and only these parts track single entries.
         let tracks_entries = self.cursor.has_partial()
             || !self.redeliveries.is_empty()
+            || !self.dispatcher.chunks.messages.is_empty()
             || matches!(self.dispatcher.selector, Selector::KeyShared(_));
         if !tracks_entries
             && ordinals.start == self.floor()
@@ -85,6 +86,7 @@ impl Subscription {
                 }
             }
             self.redeliveries.forget(ordinal);
+            self.dispatcher.chunks.messages.forget(ordinal);
             self.stats.count_acked(messages.into());
             self.cursor.finish_ack(ordinal);
         }
@@ -185,7 +187,7 @@ impl Subscription {
         }
         let whole = unacked.iter().all(|&word| word == 0);
         let end = last + u64::from(whole);
-        if cx.dead_letters.is_empty() {
+        if cx.dead_letters.is_empty() && self.dispatcher.chunks.messages.is_empty() {
             self.ack(self.floor()..end, cx);
         } else {
             // A dead letter may pin the floor for a long time, so each entry is visited once.
@@ -325,6 +327,7 @@ impl Subscription {
             }
             self.stats.count_skipped(messages);
             self.redeliveries.forget(ordinal);
+            self.dispatcher.chunks.messages.forget(ordinal);
             rest.start = end;
         }
         self.cursor.forget(ordinals);

@@ -12,11 +12,13 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 
-/// Decides whether the subscription and its consumers are blocked. `unacked` is the sum over all
-/// its consumers.
+/// Decides whether the subscription and its consumers are blocked. `unacked` and `uncapped` are
+/// sums over all its consumers.
 #[derive(Debug, Default)]
 pub(super) struct Backpressure {
     unacked: u64,
+    /// Held chunks that count towards no cap, and are not in `unacked`.
+    uncapped: u64,
     /// True at the cap or under a hold.
     blocked: bool,
     consumer_cap: Cap,
@@ -118,6 +120,17 @@ impl Backpressure {
         self.blocked = self.cap.blocks(self.blocked, self.unacked);
     }
 
+    pub(super) fn add_uncapped(&mut self, consumer: &mut Consumer) {
+        consumer.add_uncapped();
+        self.uncapped += 1;
+    }
+
+    /// Turns an uncapped chunk into an ordinary message that is about to be removed.
+    pub(super) fn recap(&mut self, consumer: &mut Consumer) {
+        consumer.recap();
+        (self.uncapped, self.unacked) = (self.uncapped - 1, self.unacked + 1);
+    }
+
     #[inline(always)]
     fn remove(&mut self, consumer: &mut Consumer, messages: u64) {
         self.unacked -= messages;
@@ -154,7 +167,7 @@ impl Backpressure {
 impl Subscription {
     #[inline]
     pub(crate) fn unacked(&self) -> u64 {
-        self.backpressure.unacked
+        (self.backpressure.unacked).wrapping_add(self.backpressure.uncapped)
     }
 
     /// Returns the unacked messages that count towards the engine's limit.
@@ -162,7 +175,7 @@ impl Subscription {
         if self.dispatcher.kind.is_single() {
             0
         } else {
-            self.unacked()
+            self.backpressure.unacked
         }
     }
 
@@ -179,6 +192,9 @@ impl Subscription {
     #[inline(always)]
     pub(super) fn release_held(&mut self, port: Port, ordinal: u64, messages: u64, cx: &mut Ctx) {
         let holder = &mut cx.consumers[port];
+        if !self.dispatcher.chunks.messages.is_empty() {
+            self.on_chunk_released(ordinal, holder);
+        }
         self.backpressure.remove(holder, messages);
         match &mut self.dispatcher.selector {
             Selector::Failover(election) => {
@@ -222,9 +238,10 @@ impl Subscription {
     #[cold]
     pub(crate) fn check_ack_ranges(&mut self, cx: &mut Ctx) {
         let limit = self.policy.managed_ledger_max_unacked_ranges_to_persist;
+        let exempt = self.compacted_ranges() + self.dispatcher.chunks.ack_gaps();
         // Unread holes are delivered first, since nothing else would fill them.
         let full = limit > 0
-            && self.cursor.ack_ranges() >= limit.saturating_add(self.compacted_ranges())
+            && self.cursor.ack_ranges() >= limit.saturating_add(exempt)
             && !self.cursor.has_unread_holes();
         if full != self.backpressure.has_too_many_ranges() {
             let since_ns = full.then_some(cx.now.mono_ns);

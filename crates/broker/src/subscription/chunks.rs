@@ -1,8 +1,16 @@
-//! Routes all chunks of a message to the Shared consumer that received the first.
+//! Treats the chunks of a message as one message.
 //!
-//! A chunk is recognized by its properties, so only once it is in memory. If its consumer is not
-//! ready, it is parked and other entries overtake it. Waking that consumer unparks its oldest
-//! chunk, and each delivered chunk unparks the next.
+//! - They go to one consumer. On a Shared subscription, a chunk whose consumer is not ready is parked
+//!   and other entries overtake it. Waking that consumer unparks its oldest chunk, and each delivered
+//!   chunk unparks the next. On a Key_Shared subscription, the key stays with that consumer.
+//! - A client cannot ack a chunk before it has them all, so only the chunk that completes a message
+//!   counts towards the unacked limits.
+//! - They are returned together and share one redelivery count.
+//!
+//! A chunk is recognized by its properties, so only once it is in memory.
+
+mod dead;
+mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,27 +18,27 @@ use std::ops::Range;
 use pelton_metrics::Counter;
 use pelton_storage::{EntryBuf, Log};
 
+use self::messages::{Fate, INCOMPLETE_MAX, Messages};
 use super::Subscription;
 use super::dispatch::{Candidate, OfferOutcome};
+use super::key_shared::hash_of;
 use super::window::State;
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
+use crate::scheduler::DueQueue;
+use crate::selector::Selector;
 
-/// The number of messages whose consumer is remembered. The oldest is evicted first.
-const MESSAGES_MAX: usize = 10_000;
-
-/// The consumers of chunked messages. `firsts` is the inverse of `owners`, and `parked_by_owner` of
-/// `parked`.
+/// The chunked messages of a subscription. `parked_by_owner` is the inverse of `parked`.
 #[derive(Debug, Default)]
 pub(super) struct Chunks {
-    /// The consumer's port and the first chunk's ordinal, by message.
-    owners: BTreeMap<u64, (Port, u64)>,
-    firsts: BTreeMap<u64, u64>,
+    pub(super) messages: Messages,
     /// The consumer's port, by ordinal.
     parked: BTreeMap<u64, Port>,
     parked_by_owner: BTreeSet<(Port, u64)>,
+    /// Dead letters that may still wait for chunks.
+    rechecks: DueQueue,
 }
 
 impl Chunks {
@@ -38,21 +46,19 @@ impl Chunks {
         self.parked.len() as u64
     }
 
-    fn own(&mut self, message: u64, port: Port, first: u64) {
-        self.disown(message);
-        if self.owners.len() == MESSAGES_MAX
-            && let Some((_, oldest)) = self.firsts.pop_first()
-        {
-            self.owners.remove(&oldest);
-        }
-        self.owners.insert(message, (port, first));
-        self.firsts.insert(first, message);
+    pub(super) fn next_due_ns(&self) -> Option<u64> {
+        self.rechecks.next_due()
     }
 
-    fn disown(&mut self, message: u64) {
-        if let Some((_, first)) = self.owners.remove(&message) {
-            self.firsts.remove(&first);
-        }
+    /// Returns how many gaps between acks may be chunks that cannot be acked until more is read.
+    pub(super) fn ack_gaps(&self) -> u64 {
+        self.messages.unfinished_entries().min(INCOMPLETE_MAX)
+    }
+
+    /// Returns the entries of the message of which `ordinal` is a chunk.
+    pub(super) fn entries_with(&self, ordinal: u64) -> Option<Vec<u64>> {
+        let message = self.messages.get(self.messages.key_at(ordinal)?)?;
+        Some(message.entries().collect())
     }
 
     fn park(&mut self, ordinal: u64, owner: Port) {
@@ -78,11 +84,11 @@ impl Chunks {
 }
 
 impl Subscription {
-    /// Returns an entry's chunk information, if it affects routing.
+    /// Returns the chunk that an entry is, if any.
     #[inline]
-    pub(super) fn chunk_at(&self, block: &EntryBuf, slot: u32) -> Option<Chunk> {
-        let has_properties = block.meta(slot).properties_bytes > 0;
-        if !has_properties || self.dispatcher.kind != SubscriptionKind::Shared {
+    pub(super) fn chunk_at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
+        let meta = block.meta(slot);
+        if meta.properties_bytes == 0 || meta.messages != 1 {
             return None;
         }
         Chunk::read(block.properties(slot))
@@ -93,24 +99,33 @@ impl Subscription {
     #[inline(never)]
     pub(super) fn check_chunk(
         &mut self,
-        log: &Log,
         chunk: Chunk,
         ordinal: u64,
         port: Port,
-        now_ns: u64,
+        cx: &mut Ctx,
     ) -> Option<OfferOutcome> {
-        if chunk.id == 0 {
-            return None;
-        }
         // An unreadable entry may be an earlier chunk of the same message.
-        if self.reads.unreadable().range(..ordinal).next().is_some() {
-            return Some(self.wait_for_retry(log, ordinal, now_ns));
+        if chunk.id > 0 && self.reads.unreadable().range(..ordinal).next().is_some() {
+            return Some(self.wait_for_retry(&cx.log, ordinal, cx.now.mono_ns));
         }
-        let &(owner, first) = self.dispatcher.chunks.owners.get(&chunk.message)?;
-        // Once the first chunk is acked or has expired, the rest are ordinary entries.
-        if self.cursor.state(first) == State::Acked {
-            return None;
+        let messages = &mut self.dispatcher.chunks.messages;
+        let key = messages.find(chunk, ordinal)?;
+        let message = messages.get(key)?;
+        let (first, holder) = (message.entries().next()?, message.holder());
+        let is_live = matches!(message.fate, Fate::Live);
+        self.redeliveries.inherit(ordinal, first);
+        if !is_live {
+            messages.add(chunk, ordinal);
+            self.withdraw(ordinal, cx);
+            self.copy_if_final(key, cx);
+            return Some(OfferOutcome::Parked);
         }
+        if self.cursor.state(first) == State::RedeliveryDelay {
+            messages.add(chunk, ordinal);
+            self.join_redelivery_delay(ordinal, &cx.log);
+            return Some(OfferOutcome::Parked);
+        }
+        let owner = holder.filter(|_| self.dispatcher.kind == SubscriptionKind::Shared)?;
         (owner != port || self.follows_parked_chunk(ordinal, owner))
             .then_some(OfferOutcome::ChunkOf(owner))
     }
@@ -139,14 +154,53 @@ impl Subscription {
         first.is_some_and(|first| first < ordinal)
     }
 
+    /// Records that `consumer` holds a chunk. Returns true if that is free of the unacked limits.
     #[cold]
-    pub(super) fn on_chunk_delivered(&mut self, chunk: Chunk, ordinal: u64, port: Port) {
-        if chunk.id + 1 == chunk.count.get() {
-            self.dispatcher.chunks.disown(chunk.message);
-        } else if chunk.id == 0 {
-            self.dispatcher.chunks.own(chunk.message, port, ordinal);
+    pub(super) fn on_chunk_delivered(
+        &mut self,
+        chunk: Chunk,
+        ordinal: u64,
+        consumer: &mut Consumer,
+        log: &Log,
+    ) -> bool {
+        let messages = &mut self.dispatcher.chunks.messages;
+        let (key, is_uncapped) = messages.hold(chunk, ordinal, consumer.port());
+        if let Selector::KeyShared(order) = &mut self.dispatcher.selector
+            && let Some(message) = messages.get_mut(key)
+        {
+            let hash = hash_of(log, self.info.topic.slot, ordinal);
+            if message.is_incomplete() {
+                order.pin(hash);
+            }
+            let pinned = message.is_incomplete().then_some(hash);
+            if let Some(hash) = std::mem::replace(&mut message.pinned, pinned) {
+                order.unpin(hash);
+            }
         }
-        self.unpark_chunk(port);
+        if is_uncapped {
+            self.backpressure.add_uncapped(consumer);
+        }
+        self.unpark_chunk(consumer.port());
+        is_uncapped
+    }
+
+    /// Prepares the release of a held entry, if it is a chunk.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn on_chunk_released(&mut self, ordinal: u64, holder: &mut Consumer) {
+        let messages = &mut self.dispatcher.chunks.messages;
+        let Some((key, was_uncapped)) = messages.release(ordinal) else {
+            return;
+        };
+        if was_uncapped {
+            self.backpressure.recap(holder);
+        }
+        if let Some(hash) = messages.get_mut(key).and_then(|it| it.pinned.take())
+            && let Selector::KeyShared(order) = &mut self.dispatcher.selector
+        {
+            order.unpin(hash);
+            self.backpressure.request_pass();
+        }
     }
 
     /// Counts the messages whose last chunk is in `slots`.
@@ -158,9 +212,7 @@ impl Subscription {
         slots: Range<u32>,
     ) {
         let chunks = slots.filter_map(|slot| Chunk::read(block.properties(slot)));
-        let messages = chunks
-            .filter(|chunk| chunk.id == chunk.count.get() - 1)
-            .count() as u64;
+        let messages = chunks.filter(|chunk| chunk.is_last()).count() as u64;
         self.stats.count_chunked(messages);
         consumer.count_chunked(messages);
     }
@@ -172,15 +224,11 @@ impl Subscription {
         }
     }
 
-    /// Releases the messages of a closed consumer to whichever consumer next receives their first
-    /// chunk.
+    /// Unparks all chunks of a consumer that has closed or returned a chunk. They follow whichever
+    /// consumer next receives the first chunk of their message.
     pub(super) fn release_chunks(&mut self, port: Port) {
         while self.dispatcher.chunks.first_of(port).is_some() {
             self.unpark_chunk(port);
         }
-        let owners = &mut self.dispatcher.chunks.owners;
-        owners.retain(|_, &mut (owner, _)| owner != port);
-        let firsts = &mut self.dispatcher.chunks.firsts;
-        firsts.retain(|_, message| owners.contains_key(message));
     }
 }

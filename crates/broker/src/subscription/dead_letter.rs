@@ -9,8 +9,8 @@ use super::stats::Removal;
 use super::table::Subscriptions;
 use super::window::State;
 use crate::api::{
-    CHUNK_PROPERTY, DeadLetter, Effect, Letter, NAME_BYTES_MAX, Properties, Reason, Why,
-    push_property,
+    ACK_SET_PROPERTY, AckSet, Chunk, DeadLetter, Effect, Letter, NAME_BYTES_MAX, Policy,
+    Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
@@ -22,6 +22,9 @@ impl Subscriptions {
         cx.dead_letters.requeue_due(cx.now.mono_ns);
         while let Some((token, entry)) = cx.dead_letters.peek() {
             let outcome = self[entry.sub].send_letter(token, &entry, cx);
+            if let (SendOutcome::Obsolete, Some(chunk)) = (&outcome, entry.chunk) {
+                self[entry.sub].on_chunk_copied(chunk.message, cx);
+            }
             if !cx.dead_letters.advance(token, outcome, cx.now.mono_ns) {
                 break;
             }
@@ -39,7 +42,9 @@ impl Subscriptions {
         } else if let Some(entry) = cx.dead_letters.complete(token) {
             cx.metrics.count(entry.reason.counter());
             let (sub, ordinal) = (&mut self[entry.sub], entry.ordinal);
-            if sub.cursor.state(ordinal) == State::DeadLettering {
+            if let Some(chunk) = entry.chunk {
+                sub.on_chunk_copied(chunk.message, cx);
+            } else if sub.cursor.state(ordinal) == State::DeadLettering {
                 sub.discard(ordinal..ordinal + 1, Removal::DeadLettered, cx);
             }
         }
@@ -62,12 +67,17 @@ impl Subscription {
             waiting => self.unlist(&cx.log, ordinal, waiting),
         }
         self.cursor.set_state(ordinal, State::DeadLettering);
-        cx.dead_letters.push(DeadEntry {
+        let entry = DeadEntry {
             sub: self.info.id,
             ordinal,
             reason,
             policy: Arc::clone(&self.policy),
-        });
+            chunk: None,
+        };
+        match self.dispatcher.chunks.messages.key_at(ordinal) {
+            Some(message) => self.dead_letter_message(message, &entry, cx),
+            None => cx.dead_letters.push(entry),
+        }
         self.schedule(cx);
     }
 
@@ -95,10 +105,14 @@ impl Subscription {
             }
             return SendOutcome::Waiting;
         };
+        // An entry that has missed its deadline may be read here for the first time.
+        if let (None, Some(chunk)) = (entry.chunk, Self::chunk_at(&block, at)) {
+            let message = self.dispatcher.chunks.messages.add(chunk, ordinal);
+            self.dead_letter_message(message, entry, cx);
+            return SendOutcome::Obsolete;
+        }
         // A refused copy is retried after later ones, and clients discard chunks that are out of order.
-        if Properties::of(block.properties(at))
-            .get(CHUNK_PROPERTY)
-            .is_some()
+        if entry.chunk.is_some()
             && let Some(wait) = cx
                 .dead_letters
                 .wait_for_earlier(token, entry.sub, cx.now.mono_ns)
@@ -121,8 +135,12 @@ impl Subscription {
     fn letter(&self, entry: &DeadEntry, block: &EntryBuf, at: u32) -> Letter {
         let (ordinal, reason) = (entry.ordinal, entry.reason);
         let (origin_topic, meta) = (&self.info.topic, block.meta(at));
-        let policy = self.dead_letter_policy(entry);
-        let mut properties = block.properties(at).to_vec();
+        let policy = self.dead_letter_policy(&entry.policy);
+        let mut properties = Vec::new();
+        if let Some((chunk, copy)) = Self::chunk_at(block, at).zip(entry.chunk) {
+            let message = copy.name;
+            properties.extend(Chunk { message, ..chunk }.properties());
+        }
         let mut add = |name, value: &str| push_property(&mut properties, name, value);
         add("REAL_TOPIC", &origin_topic.name);
         add("REAL_SUBSCRIPTION", &self.info.name);
@@ -139,10 +157,17 @@ impl Subscription {
         add("PELTON_REDELIVERY_COUNT", &count);
         if let Some(set) = self.cursor.partial(ordinal) {
             let words = set.words().iter().map(|word| format!("{word:016x}"));
-            add("PELTON_ACK_SET", &words.collect::<Vec<_>>().join(","));
+            add(ACK_SET_PROPERTY, &words.collect::<Vec<_>>().join(","));
+        }
+        // The entry may be a dead letter itself.
+        let own = Properties::of(block.properties(at));
+        for (name, value) in Vec::from_iter(own).into_iter().rev() {
+            if Properties::of(&properties).get(name).is_none() {
+                push_property(&mut properties, name, value);
+            }
         }
         Letter {
-            topic: self.dead_letter_topic(entry),
+            topic: self.dead_letter_topic(&entry.policy),
             durability: origin_topic.durability,
             initial_subscription: policy.initial_subscription.clone(),
             messages: meta.messages,
@@ -153,9 +178,36 @@ impl Subscription {
         }
     }
 
+    /// Acks the messages of a dead letter that were acked in its original batch. Returns false if no
+    /// others are left.
+    #[cold]
+    pub(super) fn inherit_acks(
+        &mut self,
+        ordinal: u64,
+        block: &EntryBuf,
+        at: u32,
+        cx: &mut Ctx,
+    ) -> bool {
+        let messages = block.meta(at).messages;
+        let Some(original) = AckSet::of_letter(messages, block.properties(at)) else {
+            return true;
+        };
+        let partial = self.cursor.partial(ordinal).cloned();
+        let mut set = partial.unwrap_or_else(|| AckSet::full(messages));
+        let acked = set.merge(original.words());
+        if set.left() == 0 {
+            self.ack(ordinal..ordinal + 1, cx);
+            return false;
+        }
+        if acked > 0 {
+            self.ack_part(ordinal, set, acked, cx);
+        }
+        true
+    }
+
     /// Prefers the current policy, which may correct the topic name.
-    fn dead_letter_policy<'a>(&'a self, entry: &'a DeadEntry) -> &'a DeadLetter {
-        let (current, original) = (&self.policy.dead_letter, &entry.policy.dead_letter);
+    fn dead_letter_policy<'a>(&'a self, original: &'a Policy) -> &'a DeadLetter {
+        let (current, original) = (&self.policy.dead_letter, &original.dead_letter);
         current
             .as_ref()
             .or(original.as_ref())
@@ -163,8 +215,8 @@ impl Subscription {
     }
 
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    fn dead_letter_topic(&self, entry: &DeadEntry) -> String {
-        if let Some(name) = &self.dead_letter_policy(entry).topic {
+    pub(super) fn dead_letter_topic(&self, original: &Policy) -> String {
+        if let Some(name) = &self.dead_letter_policy(original).topic {
             return name.clone();
         }
         let origin = &self.info.topic;
@@ -186,12 +238,13 @@ impl Subscription {
                     return self.read_failed(entry.ordinal, cx);
                 };
                 let why = Why::DeadLetterBlocked {
-                    topic: self.dead_letter_topic(entry),
+                    topic: self.dead_letter_topic(&entry.policy),
                     error: failure.error.clone(),
                     attempt: failure.attempts,
                     retry_in_ms: cx.now.ms_until(failure.retry_ns),
                 };
                 Some(cx.now.reason(failure.since_ns, why))
             })
+            .or_else(|| self.dead_chunks_reason(cx))
     }
 }

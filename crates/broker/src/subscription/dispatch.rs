@@ -55,7 +55,7 @@ pub(super) enum OfferOutcome {
     Pending,
     /// The entry has to be fetched.
     OnDisk,
-    /// The entry waits for a read retry while others overtake it.
+    /// The entry was set aside, as for a read retry, and others overtake it.
     Parked,
     /// The entry is a chunk that belongs to the consumer at this port.
     ChunkOf(Port),
@@ -186,19 +186,20 @@ impl Subscription {
             bytes: meta.bytes.into(),
             ..Taken::default()
         };
-        self.debit(&taken, consumer, cx.now.mono_ns);
+        self.debit(&taken, taken.messages, consumer, cx.now.mono_ns);
         cx.metrics.plan(1);
         true
     }
 
-    /// Charges a delivery to the consumer's permits and the unacked caps.
+    /// Charges a delivery to the consumer's permits, and `capped` of its messages to the unacked
+    /// caps.
     #[inline(always)]
-    fn debit(&mut self, taken: &Taken, consumer: &mut Consumer, now_ns: u64) {
+    fn debit(&mut self, taken: &Taken, capped: u32, consumer: &mut Consumer, now_ns: u64) {
         let messages = Messages(u64::from(taken.messages));
         let entries = u64::from(taken.count);
         self.reads.end_wait();
         consumer.spend(messages, taken.bytes, now_ns);
-        self.backpressure.add(consumer, messages.0);
+        self.backpressure.add(consumer, capped.into());
         self.stats
             .count_delivered(entries, messages.0, taken.bytes, now_ns);
         consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
@@ -349,30 +350,35 @@ impl Subscription {
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
-        let chunk = self.chunk_at(&block, first_slot);
-        if let Some(chunk) = chunk
-            && let Some(outcome) = self.check_chunk(&cx.log, chunk, ordinal, port, cx.now.mono_ns)
-        {
-            return outcome;
+        let mut chunk = None;
+        if block.meta(first_slot).properties_bytes > 0 {
+            chunk = Self::chunk_at(&block, first_slot);
+            if let Some(outcome) = chunk.and_then(|it| self.check_chunk(it, ordinal, port, cx)) {
+                return outcome;
+            }
+            if !self.inherit_acks(ordinal, &block, first_slot, cx) {
+                return OfferOutcome::Parked;
+            }
         }
 
         let consumer = &mut cx.consumers[port];
         let permits = consumer.account().available();
         let mut budget = Budget::new(permits, Entries(wanted), Bytes(pass.bytes_left))
-            .with_headroom(self.backpressure.headroom(consumer.unacked()));
+            .with_headroom(self.backpressure.headroom(consumer.capped_unacked()));
         if let Some(allowance) = &pass.allowance {
             budget = budget.with_tokens(allowance);
         }
         let taken = self.take(candidate, &block, first_slot, found, budget, port);
 
-        self.debit(&taken, consumer, cx.now.mono_ns);
-        let entries = u64::from(taken.count);
+        let mut capped = taken.messages;
         if taken.has_properties {
             self.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
             if let Some(chunk) = chunk {
-                self.on_chunk_delivered(chunk, ordinal, port);
+                capped -= u32::from(self.on_chunk_delivered(chunk, ordinal, consumer, &cx.log));
             }
         }
+        self.debit(&taken, capped, consumer, cx.now.mono_ns);
+        let entries = u64::from(taken.count);
         if let Some(allowance) = &mut pass.allowance {
             allowance.spend(
                 Entries(entries),
@@ -430,8 +436,10 @@ impl Subscription {
         for meta in metas {
             if meta.properties_bytes > 0 {
                 taken.has_properties = true;
-                if taken.count > 0 && self.chunk_at(block, first_slot + taken.count).is_some() {
-                    break; // A chunk may belong to another consumer.
+                // `offer` has to examine a chunk, and a batch that may have inherited acks.
+                let is_chunk = || Self::chunk_at(block, first_slot + taken.count).is_some();
+                if taken.count > 0 && (meta.messages > 1 || is_chunk()) {
+                    break;
                 }
             }
             let (messages, bytes) = (messages_of(meta), u64::from(meta.payload_bytes()));

@@ -102,7 +102,7 @@ impl Subscription {
         let consumer = &cx.consumers[port];
         let mut budget = Pass::new(&self.policy)
             .budget(consumer.account().available())
-            .with_headroom(self.backpressure.headroom(consumer.unacked()));
+            .with_headroom(self.backpressure.headroom(consumer.capped_unacked()));
         if let Some(allowance) = allowance {
             budget = budget.with_tokens(allowance);
         }

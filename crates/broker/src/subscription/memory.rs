@@ -1,7 +1,7 @@
 //! Dispatch while unread deliveries fill their part of the memory budget.
 //!
 //! Small entries keep flowing in short passes. Large ones wait, except that a consumer which has
-//! acked all it was given may use a reserve. So stalled consumers do not stop those that work. An
+//! acked all that it can may use a reserve. So stalled consumers do not stop those that work. An
 //! application that asks for an entry always gets it: it may need more before it acks any.
 
 use super::Subscription;
@@ -41,7 +41,7 @@ impl Subscription {
             return true;
         }
         let (slot, now_ns, consumer) = (self.slot(), cx.now.mono_ns, &cx.consumers[port]);
-        let is_working = consumer.unacked() == 0 && consumer.last_active_ns().1 != 0;
+        let is_working = consumer.capped_unacked() == 0 && consumer.last_active_ns().1 != 0;
         let earlier = self.reads.set_withheld(None);
         if consumer.account().is_asking() || cx.log.admit_delivery(slot, ordinal, is_working) {
             pass.limit_bytes(PASS_BYTES_MAX);

@@ -349,6 +349,7 @@ impl Subscription {
         };
         let deadlines = [
             self.redeliveries.next_due_ns(),
+            self.dispatcher.chunks.next_due_ns(),
             election,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
@@ -369,6 +370,7 @@ impl Subscription {
             self.apply_election(step, cx);
         }
         self.release_redeliveries(now_ns, &cx.log);
+        self.copy_abandoned(cx);
         self.arm_timer(cx);
         self.schedule(cx);
     }

@@ -74,6 +74,13 @@ impl Redeliveries {
         }
     }
 
+    /// Gives a chunk without a timer the history of the first chunk of its message.
+    pub(super) fn inherit(&mut self, ordinal: u64, first: u64) {
+        if let Some(&history) = self.entries.get(&first) {
+            self.entries.insert(ordinal, history);
+        }
+    }
+
     /// Counts a nack and starts its delay. Returns false if there is no delay.
     fn nack(
         &mut self,
@@ -134,7 +141,7 @@ impl Subscription {
         self.redeliveries.count(ordinal)
     }
 
-    /// Takes an entry back. Ignored unless the consumer at `port` holds it.
+    /// Takes an entry back, with the other chunks of its message. Ignored unless the consumer at `port` holds it.
     pub(super) fn nack(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
@@ -142,7 +149,12 @@ impl Subscription {
         if !self.dispatcher.reorders.nacks && matches!(why, Return::Nacked { .. }) {
             return self.nack_all(port, cx);
         }
-        self.take_back(port, ordinal, why, cx);
+        let chunks = self.dispatcher.chunks.entries_with(ordinal);
+        for &entry in chunks.as_deref().unwrap_or(&[ordinal]) {
+            if self.cursor.state(entry) == State::Held(port) {
+                self.take_back(port, entry, why, cx);
+            }
+        }
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
@@ -173,11 +185,21 @@ impl Subscription {
         }
     }
 
-    fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
+    /// Accounts for an entry that its consumer has not acked, and returns its messages. The caller
+    /// sets its new state.
+    pub(super) fn return_held(&mut self, port: Port, ordinal: u64, cx: &mut Ctx) -> u32 {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
+        if self.dispatcher.chunks.messages.key_at(ordinal).is_some() {
+            self.release_chunks(port);
+        }
+        messages
+    }
+
+    fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
+        let messages = self.return_held(port, ordinal, cx);
         let dead = match &self.policy.dead_letter {
             _ if why == Return::Rejected => Some(DeadReason::Rejected),
             Some(policy) if self.dispatcher.reorders.nacks => {
@@ -210,6 +232,15 @@ impl Subscription {
         if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);
         }
+    }
+
+    /// Makes a chunk wait for the redelivery delay that it has inherited.
+    pub(super) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
+        self.unlist(log, ordinal, self.cursor.state(ordinal));
+        let due_ns = self.redeliveries.entries[&ordinal].due_ns;
+        self.redeliveries.timers.arm(due_ns, ordinal);
+        self.cursor.set_state(ordinal, State::RedeliveryDelay);
+        self.update_key(log, ordinal, KeyOrder::insert_delayed);
     }
 
     /// Queues the entries whose redelivery delay ends by `until_ns`.

@@ -125,7 +125,7 @@ impl Subscription {
         let capacity = |slot: Port| {
             let consumer = cx.consumers.get(slot);
             consumer.map_or(0, |consumer| {
-                let headroom = self.backpressure.headroom(consumer.unacked());
+                let headroom = self.backpressure.headroom(consumer.capped_unacked());
                 match consumer.listed() {
                     true => consumer.account().available().min(headroom).max(0),
                     false => 0,

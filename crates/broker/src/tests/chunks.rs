@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use pelton_storage::Durability;
+use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
-use super::world::World;
-use crate::{Chunk, ConsumerId};
+use super::world::{DeadLetterMode, World};
+use crate::{Chunk, ConsumerId, Event, Options, SubscriptionKind, Why};
 
 fn world(consumers: u32) -> (World, Vec<ConsumerId>) {
     let mut world = World::new();
@@ -154,5 +154,261 @@ proptest! {
         let stats = world.stats();
         prop_assert_eq!(stats.unacked_messages, chunks.len() as u64);
         prop_assert_eq!(stats.replay_entries, 0);
+    }
+}
+
+/// The properties of the chunks that the world has sent as dead letters.
+fn letters(world: &World) -> Vec<Chunk> {
+    let chunks = world.letters.iter().map(|it| Chunk::read(&it.1.properties));
+    chunks.flatten().collect()
+}
+
+/// Confirms the dead letters in flight one by one, and returns their chunk ids.
+fn confirm_letters(world: &mut World) -> Vec<u32> {
+    let mut ids = Vec::new();
+    while let Some(chunk) = letters(world).first() {
+        ids.push(chunk.id);
+        let (token, _) = world.letters.remove(0);
+        let stored = Ok(());
+        world.send(Event::DeadLettered { token, stored });
+        world.settle();
+    }
+    ids
+}
+
+fn with_dead_letters(mut world: World, more: &str) -> (World, ConsumerId) {
+    world.config.capped = true;
+    world.dead_letter_mode = DeadLetterMode::Holds;
+    let consumer = world.attach(0);
+    world.policy_of(&format!(r#"{{"deadLetter":{{}}{more}}}"#));
+    (world, consumer)
+}
+
+fn reject(world: &mut World, index: usize) {
+    let (consumer, position, ..) = world.got[index];
+    world.send(Event::Reject { consumer, position });
+    world.settle();
+}
+
+#[test]
+fn no_chunk_is_acked_until_all_copies_are_stored() {
+    let (mut world, c) = with_dead_letters(World::with(Durability::Synced), "");
+    (0..3).for_each(|id| publish(&mut world, 7, id, 3));
+    world.flow(c, 10);
+    reject(&mut world, 1);
+    for stored in [Ok(()), Ok(()), Err("no room".to_owned())] {
+        let (token, _) = world.letters.remove(0);
+        world.send(Event::DeadLettered { token, stored });
+        world.settle();
+    }
+    world.pass_ns(1_000_000_000);
+    assert_eq!(world.stats().backlog_messages, 3);
+    let first = letters(&world)[0];
+
+    let mut after = World::reopen(world.disk, Durability::Synced);
+    after.at_ms(5_000);
+    let (mut world, c) = with_dead_letters(after, "");
+    assert_eq!(world.flow(c, 10), 3);
+    reject(&mut world, 2);
+    assert!(![7, first.message].contains(&letters(&world)[0].message));
+    assert_eq!(confirm_letters(&mut world), [0, 1, 2]);
+    assert_eq!(world.stats().backlog_messages, 0);
+}
+
+#[test]
+fn a_dead_letter_waits_for_its_chunks_until_they_are_abandoned() {
+    let (mut world, c) = with_dead_letters(World::new(), "");
+    (0..2).for_each(|id| publish(&mut world, 7, id, 3));
+    world.flow(c, 1);
+    reject(&mut world, 0);
+    // Its second chunk is unread, so it may still be completed.
+    world.pass_until_ms(3_600_000);
+    assert_eq!(letters(&world), []);
+    let is_blocked = |it: &(u64, Why)| matches!(it.1, Why::DeadLetterBlocked { .. });
+    assert!(world.why().iter().any(is_blocked));
+    assert_eq!(world.flow(c, 10), 0);
+    assert_eq!(confirm_letters(&mut world), [0, 1]);
+
+    publish(&mut world, 8, 0, 2);
+    world.settle();
+    reject(&mut world, 1);
+    world.pass_until_ms(4_190_000);
+    assert_eq!(letters(&world), []);
+    world.pass_until_ms(4_220_000);
+    assert_eq!(confirm_letters(&mut world), [0]);
+    assert_eq!(world.stats().backlog_messages, 0);
+}
+
+#[test]
+fn a_late_chunk_takes_the_delivered_ones_to_the_dead_letter_topic() {
+    let policy = r#","deadlineAction":"deadLetter","maxDeliveryLagMillis":50"#;
+    let (mut world, c) = with_dead_letters(World::new(), policy);
+    (0..3).for_each(|id| publish(&mut world, 7, id, 3));
+    world.flow(c, 1);
+    world.pass_until_ms(5_000);
+    assert_eq!(confirm_letters(&mut world), [0, 1, 2]);
+    assert_eq!(world.stats().backlog_messages, 0);
+}
+
+#[test]
+fn no_chunk_overtakes_the_backoff_of_an_earlier_one() {
+    let (mut world, c) = world(1);
+    publish(&mut world, 7, 0, 2);
+    world.flow(c[0], 10);
+    let (consumer, position, ..) = world.got.remove(0);
+    world.send(Event::Nack {
+        consumer,
+        position,
+        delay_ns: Some(1_000_000),
+    });
+    publish(&mut world, 7, 1, 2);
+    assert_eq!(world.settle(), 0);
+    world.pass_ns(1_000_000);
+    let got = world.got.iter().map(|it| (it.1.entry, it.3));
+    assert_eq!(Vec::from_iter(got), [(0, 1), (1, 1)]);
+}
+
+#[test]
+fn incomplete_messages_count_towards_the_limit_once_there_are_many() {
+    let (mut world, c) = world(1);
+    world.policy_of(r#"{"maxUnackedMessagesPerConsumer":3}"#);
+    (0..100).for_each(|message| publish(&mut world, message, 0, 2));
+    assert_eq!(world.flow(c[0], 1_000), 32 + 3);
+}
+
+#[test]
+fn the_engine_limit_does_not_hold_a_subscription_for_an_incomplete_message() {
+    let mut world = World::in_memory(Options {
+        max_unacked_messages: 2,
+        ..Options::default()
+    });
+    let c = world.attach(0);
+    world.flow(c, 100);
+    for id in 0..5 {
+        publish(&mut world, 7, id, 5);
+        assert_eq!(world.pass_ns(3_000_000_000), 1);
+    }
+}
+
+#[test]
+fn acks_between_chunks_do_not_fill_the_limit_on_ack_ranges() {
+    for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Shared] {
+        let mut world = World::new();
+        let c = world.try_attach(0, kind).unwrap();
+        world.policy_of(r#"{"managedLedgerMaxUnackedRangesToPersist":2}"#);
+        world.flow(c, 100);
+        for id in 0..5 {
+            publish(&mut world, 7, id, 6);
+            world.publish(1, 1);
+            assert_eq!(world.pass_ns(3_000_000_000), 2);
+            world.ack(c, world.got.last().unwrap().1);
+            world.settle();
+            world.broker.run_watchdog(world.now);
+        }
+    }
+}
+
+/// Clients that reassemble messages, and settle only whole ones.
+#[derive(Default)]
+struct Clients {
+    /// The message and chunk id of each entry.
+    entries: Vec<(u64, u32)>,
+    partial: BTreeMap<(ConsumerId, u64), Vec<Position>>,
+    whole: Vec<(ConsumerId, u64, Vec<Position>)>,
+}
+
+impl Clients {
+    fn receive(&mut self, world: &mut World) {
+        for (consumer, position, ..) in std::mem::take(&mut world.got) {
+            let (message, id) = self.entries[position.entry as usize];
+            let chunks = self.partial.entry((consumer, message)).or_default();
+            assert_eq!(chunks.len(), id as usize, "message {message}");
+            chunks.push(position);
+            if id + 1 == CHUNKS {
+                self.whole.push((consumer, message, std::mem::take(chunks)));
+            }
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn every_message_is_acked_or_dead_lettered_whole_under_any_limit(
+        (mode, per_consumer, per_subscription) in (0u8..3, 1usize..4, 1usize..5),
+        steps in prop::collection::vec((0u8..10, 0u32..3, 0u32..3), 1..150),
+    ) {
+        let mut world = World::new();
+        world.config.capped = true;
+        world.dead_letter_mode = DeadLetterMode::Holds;
+        if mode > 0 {
+            world.config.kind = SubscriptionKind::KeyShared;
+            world.config.key_shared.allow_out_of_order_delivery = mode == 2;
+        }
+        let mut c = [0, 1, 2].map(|slot| world.attach(slot));
+        world.policy_of(&format!(
+            r#"{{"maxUnackedMessagesPerConsumer":{per_consumer},
+                "maxUnackedMessagesPerSubscription":{per_subscription},
+                "keySharedLookAheadMsgInReplayThresholdPerSubscription":2,
+                "deadLetter":{{"maxRedeliverCount":1,"maxDeliveries":3}}}}"#
+        ));
+        let (mut clients, mut sent) = (Clients::default(), [0u32; MESSAGES as usize]);
+        let mut send = |world: &mut World, clients: &mut Clients, lane: u64, only_rest: bool| {
+            let next = &mut sent[lane as usize];
+            let (message, id) = (lane + MESSAGES * u64::from(*next / CHUNKS), *next % CHUNKS);
+            if id > 0 || !only_rest {
+                *next += 1;
+                clients.entries.push((message, id));
+                let count = NonZeroU32::new(CHUNKS).unwrap();
+                world.publish_with(|entry| {
+                    entry.chunk = Some(Chunk { message, id, count });
+                    entry.key_hash = 1 + (message % 3) as u32 * 20_011;
+                });
+            }
+        };
+        let mut acked = 0;
+        for (what, who, which) in steps {
+            match what {
+                0..4 => send(&mut world, &mut clients, what.into(), false),
+                4 | 5 => drop(world.flow(c[who as usize], which + 1)),
+                6..9 if clients.whole.is_empty() => {}
+                6..9 => {
+                    let index = who as usize % clients.whole.len();
+                    let (consumer, _, chunks) = clients.whole.remove(index);
+                    if what == 6 {
+                        chunks.into_iter().for_each(|it| world.ack(consumer, it));
+                        acked += 1;
+                    } else {
+                        world.nack(consumer, chunks[which as usize]);
+                    }
+                }
+                _ => {
+                    clients.whole.retain(|it| it.0 != c[who as usize]);
+                    world.close(c[who as usize]);
+                    c[who as usize] = world.attach(who);
+                }
+            }
+            world.settle();
+            clients.receive(&mut world);
+            prop_assert!(clients.whole.len() <= per_subscription);
+            for id in c {
+                prop_assert!(clients.whole.iter().filter(|it| it.0 == id).count() <= per_consumer);
+            }
+        }
+        for lane in (0..MESSAGES).chain(0..MESSAGES) {
+            send(&mut world, &mut clients, lane, true);
+        }
+        for id in c {
+            world.flow(id, 10_000);
+        }
+        clients.receive(&mut world);
+        while let Some((consumer, _, chunks)) = clients.whole.pop() {
+            chunks.into_iter().for_each(|it| world.ack(consumer, it));
+            acked += 1;
+            world.settle();
+            clients.receive(&mut world);
+        }
+        let dead = clients.entries.len() / CHUNKS as usize - acked;
+        prop_assert_eq!(confirm_letters(&mut world), [0, 1, 2].repeat(dead));
+        prop_assert_eq!(world.stats().backlog_messages, 0);
     }
 }

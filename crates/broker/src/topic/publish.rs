@@ -8,9 +8,9 @@ use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
 use super::table::Topics;
 use crate::api::{
-    BacklogPolicy, Chunk, ChunkAction, Effect, Handled, Letter, MESSAGES_PER_ENTRY_MAX, Numbered,
-    Outcome, ProducerId, Publish, Receipts, RecentChunks, Refusal, RequestError, Resource, StopOn,
-    TopicId,
+    AckSet, BacklogPolicy, Chunk, ChunkAction, Effect, Handled, Letter, MESSAGES_PER_ENTRY_MAX,
+    Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks, Refusal, RequestError,
+    Resource, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -304,7 +304,11 @@ impl Topic {
         {
             return Err(Rejection::Duplicate);
         }
-        match (self.check_quota(subs, cx), producer.stop_on()) {
+        // No consumer could ack the stored chunks of a message that a quota has cut off.
+        let continues = entry.chunk.is_some_and(|it| it.id > 0)
+            && matches!(chunk, Some(ChunkAction::Track { .. }));
+        let exceeded = self.check_quota(subs, cx).filter(|_| !continues);
+        match (exceeded, producer.stop_on()) {
             (None, _) => {}
             (Some(BacklogPolicy::ProducerRequestHold), StopOn::Never) => {
                 return Err(Rejection::Held);
@@ -406,10 +410,11 @@ impl Topic {
             ))
         };
         self.check_open()?;
-        if self.check_quota(subs, cx).is_some() {
+        let chunk = Chunk::read(&letter.properties);
+        if chunk.is_none_or(|it| it.id == 0) && self.check_quota(subs, cx).is_some() {
             return refuse("is at its backlog quota: the append will be retried");
         }
-        let entry = NewEntry {
+        let mut entry = NewEntry {
             body: &letter.body,
             encoding: letter.encoding,
             messages: letter.messages,
@@ -419,7 +424,16 @@ impl Topic {
             properties: &letter.properties,
             ..NewEntry::default()
         };
-        let appended = match cx.log.append(self.info.slot, &entry, cx.now.mono_ns) {
+        let mut appended = cx.log.append(self.info.slot, &entry, cx.now.mono_ns);
+        // A body can fill the largest buffer. The message then matters more than its origin.
+        if matches!(appended, Err(Refused::TooLarge))
+            && chunk.is_none()
+            && AckSet::of_letter(letter.messages, &letter.properties).is_none()
+        {
+            entry.properties = &[];
+            appended = cx.log.append(self.info.slot, &entry, cx.now.mono_ns);
+        }
+        let appended = match appended {
             Ok(appended) => appended,
             Err(Refused::Poisoned) => {
                 cx.check_log()?;

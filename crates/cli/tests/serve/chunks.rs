@@ -1,5 +1,7 @@
 //! Chunked messages.
 
+mod whole;
+
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::SubType;
 

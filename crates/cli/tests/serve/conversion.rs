@@ -1,5 +1,7 @@
 //! Messages between the library and clients. Most tests open one directory with each in turn.
 
+mod letters;
+
 use std::io::Write as _;
 use std::sync::mpsc;
 

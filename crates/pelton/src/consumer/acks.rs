@@ -158,10 +158,11 @@ impl Acker {
         });
     }
 
-    /// Releases an entry, or the chunks of a message.
+    /// Releases an entry, or the chunks of a message. The broker returns all chunks with any one, so
+    /// a second item could return the message again after its redelivery.
     pub(super) fn release(&self, entries: &[Position]) {
         let consumer = self.id;
-        for &position in entries {
+        if let Some(&position) = entries.last() {
             self.push(Data::Release { consumer, position });
         }
     }

@@ -228,7 +228,7 @@ impl IntoMessages {
     pub(super) fn new(mut delivery: Delivery, spare: &mut Option<Arc<Tally>>) -> IntoMessages {
         let (mut wanted, mut tally, mut left) = (None, None, delivery.message_count());
         if delivery.batch_messages() > 1 {
-            wanted = unprocessed(delivery.take_part(), delivery.entry());
+            wanted = delivery.take_part();
             left = (wanted.as_ref()).map_or(delivery.batch_messages(), AckSet::left);
             let fresh = Tally {
                 unsettled: left.into(),
@@ -254,23 +254,6 @@ impl IntoMessages {
     pub(super) fn delivery(&self) -> Option<&Delivery> {
         self.delivery.as_ref()
     }
-}
-
-/// Returns the messages of a batch that are left to process, unless that is all of them.
-///
-/// A dead letter is a copy of the whole batch, and records which messages were not acknowledged. If
-/// only others remain, which acks by index can cause, those are returned, so that it can be settled.
-fn unprocessed(unacked: Option<AckSet>, entry: Entry<'_>) -> Option<AckSet> {
-    let Some(dead) = entry.properties().get("PELTON_ACK_SET") else {
-        return unacked;
-    };
-    let words = dead.split(',').map(|word| u64::from_str_radix(word, 16));
-    let words: Vec<_> = words.map(|word| word.unwrap_or(u64::MAX)).collect();
-    let mut dead = AckSet::of(entry.batch_messages(), &words);
-    if let Some(unacked) = &unacked {
-        dead.merge(unacked.words());
-    }
-    (dead.left() > 0).then_some(dead).or(unacked)
 }
 
 impl Iterator for IntoMessages {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use pelton_shard::broker::EntryFormat;
 use pelton_shard::{EngineOptions, StallTraces, World, auto_shards, default_shards};
 
 use super::{Driver, Engine};
@@ -34,6 +35,10 @@ impl Builder {
         Builder {
             options: EngineOptions {
                 dir,
+                format: EntryFormat {
+                    remove_acked: Some(pelton_codec::remove_acked),
+                    ..EntryFormat::default()
+                },
                 ..EngineOptions::default()
             },
             shards: ShardCount::Default,

@@ -167,3 +167,58 @@ fn a_dead_letter_outlives_a_restart_and_its_original_does_not() {
     assert_eq!(payloads, (0..100).collect::<Vec<_>>());
     assert!(consumer.try_recv().unwrap().is_none());
 }
+
+#[test]
+fn an_entry_of_the_maximum_size_can_be_a_dead_letter() {
+    let dir = tempfile::tempdir().unwrap();
+    // The limit is that of the option, of a segment, and of a memory topic's largest buffer.
+    let limits = [
+        (Engine::in_memory().entry_bytes_max(1_000), true),
+        (small(dir.path()), true),
+        (Engine::in_memory().memory_backlog_bytes(128 << 10), false),
+    ];
+    for (builder, has_room_for_origin) in limits {
+        let engine = builder.open().unwrap();
+        let (topic, mut consumer) = shared(&engine, "t", "s");
+        topic.set_policy(&policy(0)).unwrap();
+        let (_, mut dead) = shared(&engine, "t-s-DLQ", "dlq");
+        let mut producer = topic.producer().open().unwrap();
+        let bytes = vec![7; 128 << 10];
+        let mut lengths = (1..bytes.len()).rev();
+        let largest = lengths.find(|&it| producer.send(&bytes[..it]).is_ok());
+        consumer.recv().unwrap().reject();
+        let letter = dead.recv_message_timeout(LONG).unwrap().expect("a letter");
+        assert!(letter.payload() == &bytes[..largest.unwrap()]);
+        assert_eq!(letter.property("REAL_TOPIC").is_some(), has_room_for_origin);
+    }
+}
+
+#[test]
+fn a_dead_letter_holds_only_the_unacked_messages_of_its_batch() {
+    let engine = memory();
+    let (topic, mut consumer) = shared(&engine, "t", "s");
+    topic.set_policy(&policy(0)).unwrap();
+    let (_, mut dead) = shared(&engine, "t-s-DLQ", "dlq");
+    let messages = ["a", "b", "c"].map(|it| Message::from(it).key(it.as_bytes()));
+    (topic.producer().open().unwrap().send_batch(messages)).unwrap();
+    let [a, b, c] = [(); 3].map(|()| consumer.recv_message().unwrap());
+    a.ack();
+    b.reject();
+    c.reject();
+    let letter = dead.recv_timeout(LONG).unwrap().expect("a letter");
+    assert_eq!(Vec::from_iter(letter.messages()), messages[1..]);
+    assert_eq!(letter.key_hash(), pelton::key_hash(b"b"));
+}
+
+#[test]
+fn dead_letters_reach_the_subscribers_of_a_partitioned_topic() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let partitioned = engine.topic("t-s-DLQ").open_partitioned(3).unwrap();
+    let mut dead = partitioned.subscribe("all", |it| it).unwrap();
+    let (topic, mut consumer) = shared(&engine, "t", "s");
+    topic.set_policy(&policy(0)).unwrap();
+    topic.producer().open().unwrap().send("bad").unwrap();
+    consumer.recv().unwrap().reject();
+    let (_, letter) = dead.recv_timeout(LONG).unwrap().expect("a letter");
+    assert_eq!(letter.payload(), b"bad");
+}

@@ -144,6 +144,11 @@ impl Node {
             Call::Schema { topic, version } => {
                 json!(catalog.schema(TopicPath::parse(&topic)?, version).await??)
             }
+            Call::ImportSchema { topic, schema } => {
+                let topic = TopicPath::parse(&topic)?;
+                let schema = serde_json::from_value(schema).map_err(|_| invalid())?;
+                json!(catalog.import_schema(topic, schema).await??)
+            }
             Call::Topics => json!(Listing {
                 topics: cx.topic_names().await.map_err(failed)?,
                 partitioned: catalog.partitioned_topics().await??,

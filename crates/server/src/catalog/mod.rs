@@ -11,6 +11,7 @@ mod expiry;
 mod handle;
 mod inactivity;
 mod intents;
+mod letters;
 mod library;
 mod lifecycle;
 mod link;

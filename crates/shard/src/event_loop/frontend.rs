@@ -1,16 +1,22 @@
 //! Runs the [`Frontend`] of a shard and isolates its panics.
 
+use std::collections::BTreeMap;
 use std::io;
 
-use pelton_broker::Now;
+use pelton_broker::storage::Encoding;
+use pelton_broker::{Letter, Now, Properties};
+use pelton_wire::{Entry, MessageMetadata, encode_entry};
 
 use crate::event_loop::idle::Parker;
 use crate::port::{Frontend, FrontendFactory, catch_panic};
 
 /// The installed frontend, if any. One that panics is dropped, which closes its sockets.
-#[derive(Default)]
 pub(crate) struct FrontendHost {
     frontend: Option<Box<dyn Frontend>>,
+    /// True for the engine of a server, which starts before its frontends and stops after them.
+    is_expected: bool,
+    /// The dead letters whose schemas it is importing, by token.
+    letters: BTreeMap<u64, Box<Letter>>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -18,9 +24,20 @@ pub(crate) struct FrontendHost {
 pub(crate) struct FrontendPanicked;
 
 impl FrontendHost {
+    pub(crate) fn new(is_expected: bool) -> FrontendHost {
+        FrontendHost {
+            frontend: None,
+            is_expected,
+            letters: BTreeMap::new(),
+        }
+    }
+
     /// Builds a frontend and replaces the current one with it.
     pub(crate) fn install(&mut self, factory: FrontendFactory, parker: &Parker) -> io::Result<()> {
-        self.frontend = Some(factory.build(parker.sockets()?)?);
+        let frontend = self.frontend.insert(factory.build(parker.sockets()?)?);
+        for (&token, letter) in &self.letters {
+            import_schema(frontend.as_mut(), token, letter);
+        }
         Ok(())
     }
 
@@ -55,6 +72,38 @@ impl FrontendHost {
         self.frontend.as_ref()?.next_deadline_ns()
     }
 
+    /// Keeps a dead letter until its topic has its schema, or returns it if it need not wait.
+    pub(crate) fn hold_letter(&mut self, token: u64, letter: Box<Letter>) -> Option<Box<Letter>> {
+        let has_schemas = self.is_expected || self.is_installed();
+        if !has_schemas || schema_version(&letter).is_none() {
+            return Some(letter);
+        }
+        if let Some(frontend) = &mut self.frontend {
+            import_schema(frontend.as_mut(), token, &letter);
+        }
+        self.letters.insert(token, letter);
+        None
+    }
+
+    #[inline(always)]
+    pub(crate) fn holds_letters(&self) -> bool {
+        !self.letters.is_empty()
+    }
+
+    /// Removes a held letter that can be stored now, or whose import has failed.
+    pub(crate) fn next_letter(&mut self) -> Option<(u64, Result<Box<Letter>, String>)> {
+        let Some(frontend) = &mut self.frontend else {
+            let (token, _) = self.letters.pop_first()?;
+            return Some((token, Err("the server has stopped".to_owned())));
+        };
+        let (token, imported) = frontend.next_imported()?;
+        let mut letter = self.letters.remove(&token)?;
+        if let Ok(Some(version)) = imported {
+            set_schema_version(&mut letter, version);
+        }
+        Some((token, imported.map(|_| letter)))
+    }
+
     #[inline]
     fn call(&mut self, f: impl FnOnce(&mut dyn Frontend) -> u32) -> Result<u32, FrontendPanicked> {
         let Some(frontend) = &mut self.frontend else {
@@ -65,4 +114,34 @@ impl FrontendHost {
             FrontendPanicked
         })
     }
+}
+
+fn import_schema(frontend: &mut dyn Frontend, token: u64, letter: &Letter) {
+    let origin = Properties::of(&letter.properties).get("REAL_TOPIC");
+    let version = schema_version(letter).expect("a held letter has a schema");
+    frontend.import_schema(token, origin.unwrap_or_default(), version, &letter.topic);
+}
+
+/// Returns the version of the schema with which a client wrote a letter, on its original topic.
+fn schema_version(letter: &Letter) -> Option<u64> {
+    let entry =
+        (letter.encoding == Encoding::Pulsar).then(|| Entry::decode_trusted(&letter.body))?;
+    let version = entry.ok()?.metadata.schema_version?;
+    Some(u64::from_be_bytes(version.try_into().ok()?))
+}
+
+/// Replaces the [`schema_version`] of a letter that has one.
+fn set_schema_version(letter: &mut Letter, version: u64) {
+    let Ok(entry) = Entry::decode_trusted(&letter.body) else {
+        return;
+    };
+    let (version, mut body) = (version.to_be_bytes(), Vec::new());
+    let metadata = MessageMetadata {
+        schema_version: Some(&version),
+        ..entry.metadata
+    };
+    encode_entry(&metadata, &mut body, |out| {
+        out.extend_from_slice(entry.payload)
+    });
+    letter.body = body;
 }

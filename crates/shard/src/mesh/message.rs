@@ -33,7 +33,17 @@ pub(crate) enum Redirected {
         origin: u32,
         token: u64,
         letter: Box<Letter>,
+        hop: LetterHop,
     },
+}
+
+/// The topic that a dead letter tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LetterHop {
+    /// The first partition of its topic, if that has any.
+    FirstPartition,
+    /// Its topic, which is created if necessary.
+    Named,
 }
 
 /// Identifies a migration among those of its source shard.

@@ -8,11 +8,10 @@ pub(crate) mod message;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_broker::Letter;
 use pelton_metrics::{Counter, Counters};
 use pelton_rings::{Receiver, Sender, spsc};
 
-use crate::mesh::message::{MoveMessage, MovePeer, PeerMessage, Redirected};
+use crate::mesh::message::{MoveMessage, MovePeer, PeerMessage};
 use crate::port::{ForwardReply, Forwards, Shared, Stamped};
 
 const MESH_CONTROL_SLOTS: usize = 128;
@@ -116,15 +115,6 @@ impl Outbox {
 
     pub(crate) fn reply_forward(&mut self, reply: ForwardReply) {
         self.send(reply.origin, PeerMessage::ForwardReply(reply));
-    }
-
-    pub(crate) fn send_dead_letter(&mut self, to: u32, token: u64, letter: Box<Letter>) {
-        let item = Redirected::DeadLetter {
-            origin: self.shard,
-            token,
-            letter,
-        };
-        self.send(to, PeerMessage::Redirected(item));
     }
 
     pub(crate) fn reply_dead_letter(&mut self, to: u32, token: u64, stored: Result<(), String>) {

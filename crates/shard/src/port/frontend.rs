@@ -31,6 +31,12 @@ pub trait Frontend {
     fn is_finished(&self) -> bool {
         false
     }
+
+    /// Starts to give the topic `to` a version of the schema of `from`, for the dead letter `token`.
+    fn import_schema(&mut self, token: u64, from: &str, version: u64, to: &str);
+
+    /// Returns a token whose import has ended, and the new version if there was such a schema.
+    fn next_imported(&mut self) -> Option<(u64, Result<Option<u64>, String>)>;
 }
 
 /// Builds a [`Frontend`] on the shard's thread.

@@ -66,6 +66,10 @@ impl Frontend for Panics {
         assert_ne!(*self, Panics::InDeadline, "this panic is part of the test");
         None
     }
+    fn import_schema(&mut self, _: u64, _: &str, _: u64, _: &str) {}
+    fn next_imported(&mut self) -> Option<(u64, Result<Option<u64>, String>)> {
+        None
+    }
 }
 
 #[test]

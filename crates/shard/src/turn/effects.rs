@@ -112,7 +112,7 @@ impl Shard {
     }
 
     #[inline(never)]
-    fn flush_outbox(&mut self, now: Now, work: &mut TurnWork) {
+    pub(super) fn flush_outbox(&mut self, now: Now, work: &mut TurnWork) {
         // Entries forwarded to local topics are queued here and published in the next turn.
         while let Some(message) = self.outbox.pop_loopback() {
             work.data += 1;
@@ -183,12 +183,7 @@ impl Shard {
                 }
                 self.backend.submit_meta(op, now.mono_ns);
             }
-            Effect::DeadLetter { token, letter } => {
-                if let Some(letter) = self.backend.send_letter(token, letter) {
-                    let owner = self.routes.shard_of(&letter.topic);
-                    self.outbox.send_dead_letter(owner, token, letter);
-                }
-            }
+            Effect::DeadLetter { token, letter } => self.send_letter(token, letter),
             Effect::Limit { to, message } => self.outbox.send(to, PeerMessage::Limit(message)),
             Effect::Active { consumer, active } => self.consumers.set_active(consumer, active),
             Effect::Stages { spent_ns, samples } => {

@@ -1,11 +1,10 @@
 //! Feeds backend completions, inbox items and peer messages to the broker.
 
-use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, Request, probe};
+use pelton_broker::{Broker, Event, Handled, Now, ProducerId, Publish, probe};
 use pelton_metrics::Counter;
 
 use crate::backend::BackendDone;
 use crate::event_loop::inbox::{Input, Item};
-use crate::event_loop::requests::Pending;
 use crate::mesh::message::{PeerMessage, Redirected};
 use crate::migration::locations::Location;
 use crate::port::{Data, FailureKind, TurnWork};
@@ -239,19 +238,6 @@ impl Shard {
         }
     }
 
-    #[cold]
-    fn on_letter_reply(&mut self, token: u64, stored: Result<(), String>, now: Now) {
-        if let Err(error) = &stored {
-            self.shared.monitor.report(
-                FailureKind::DeadLetterFailed,
-                format_args!("failed to store a dead letter: {error}"),
-            );
-        }
-        let _ = self
-            .broker
-            .handle(Event::DeadLettered { token, stored }, now);
-    }
-
     /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.
     fn on_redirected(&mut self, mut item: Redirected, now: Now) {
         self.respell_item(&mut item);
@@ -273,11 +259,8 @@ impl Shard {
                 origin,
                 token,
                 letter,
-            } => {
-                let pending = Pending::DeadLetter { origin, token };
-                self.requests
-                    .submit(&mut self.broker, Request::DeadLetter(letter), pending, now);
-            }
+                hop,
+            } => self.receive_letter(origin, token, letter, hop, now),
         }
     }
 }

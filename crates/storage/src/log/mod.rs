@@ -165,7 +165,11 @@ impl Log {
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        if entry.payload_bytes() > self.options.entry_bytes_max as usize {
+        let bytes_max = self.options.entry_bytes_max as usize;
+        // Properties are the engine's own, so they must not make an accepted body too large.
+        if entry.payload_bytes() > bytes_max
+            && (entry.body.len() > bytes_max || entry.payload_bytes() > PAYLOAD_BYTES_MAX)
+        {
             return Err(Refused::TooLarge);
         }
         if self.topics.durability(slot).is_stored() {

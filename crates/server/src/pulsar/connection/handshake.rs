@@ -192,6 +192,7 @@ impl Handshake {
 
     fn complete(&mut self, session: &mut Session, cx: &Context) {
         self.phase = Phase::Connected;
+        session.limit_messages(cx.shared.limits.message_bytes_max);
         session.send(Connected {
             server_version: SERVER_VERSION,
             protocol_version: Some(session.client().protocol_version()),

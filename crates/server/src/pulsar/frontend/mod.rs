@@ -1,6 +1,7 @@
 //! Serves a shard's connections: accepts and reads at the start of a turn, and writes at its end.
 
 mod addresses;
+mod letters;
 mod listeners;
 mod owner_calls;
 mod table;
@@ -28,6 +29,7 @@ use super::close::CloseReason;
 use super::connection::{Connection, SHUTDOWN_GRACE_NS};
 use super::context::Context;
 use super::scanner::Scanner;
+use super::tasks::{Pass, Tasks};
 use super::transport::{READ_BYTES, Socket};
 use crate::registry::ConnectionKey;
 use crate::state::{Shared, count};
@@ -94,6 +96,8 @@ struct PulsarFrontend {
     connections: ConnectionTable,
     owner_calls: OwnerCalls,
     transfers: Transfers,
+    /// The imports of schemas for dead letters, with their tokens.
+    imports: Tasks<(u64, Result<Option<u64>, String>)>,
     wakes: Arc<WakeSet>,
     /// The keys woken in this turn, sorted.
     woken: Vec<ConnectionKey>,
@@ -130,6 +134,7 @@ impl PulsarFrontend {
             connections: ConnectionTable::default(),
             owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
             transfers,
+            imports: Tasks::new(&wakes.waker(own_key(shared))),
             cx,
             wakes,
             woken: Vec::new(),
@@ -513,5 +518,17 @@ impl Frontend for PulsarFrontend {
 
     fn is_finished(&self) -> bool {
         self.shutdown_ns.is_some() && self.connections.len() == 0 && !self.cx.has_cleanup()
+    }
+
+    fn import_schema(&mut self, token: u64, from: &str, version: u64, to: &str) {
+        let (shared, from, to) = (Arc::clone(&self.cx.shared), from.to_owned(), to.to_owned());
+        self.imports.push(async move {
+            let imported = letters::import_schema(&shared, &from, version, &to).await;
+            (token, imported.map_err(|it| it.text))
+        });
+    }
+
+    fn next_imported(&mut self) -> Option<(u64, Result<Option<u64>, String>)> {
+        self.imports.next(&mut Pass::default())
     }
 }

@@ -102,6 +102,11 @@ impl Session {
         }
     }
 
+    /// Sets the size limit that the client is told.
+    pub(crate) fn limit_messages(&mut self, bytes: u32) {
+        self.out.limit_messages(bytes);
+    }
+
     pub(crate) fn id(&self) -> ConnectionId {
         self.id
     }

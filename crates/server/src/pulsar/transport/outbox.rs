@@ -5,7 +5,7 @@ use std::io::{self, IoSlice};
 use std::mem;
 use std::sync::Arc;
 
-use pelton_codec::{Content, DecodeError, Stored, to_pulsar};
+use pelton_codec::{Content, DecodeError, Stored, to_pulsar_within};
 use pelton_shard::broker::storage::EntryBuf;
 use pelton_wire::Command;
 
@@ -18,6 +18,9 @@ pub(crate) const HIGH_WATER_BYTES: usize = 1 << 20;
 /// Bodies of at least this size are written from the log's memory. Copying a smaller one costs less
 /// than another slice in the vectored write.
 const ZERO_COPY_BYTES_MIN: usize = 8 * 1024;
+
+/// An upper bound on the bytes before the content of a MESSAGE that has no ack set.
+const COMMAND_BYTES_MAX: usize = 128;
 
 /// Slices per vectored write.
 const SLICES_MAX: usize = 64;
@@ -57,9 +60,17 @@ pub(crate) struct Outbox {
     head: Vec<u8>,
     /// Its content, if that had to be converted.
     converted: Vec<u8>,
+    /// The largest content that fits the client's frames.
+    content_bytes_max: Option<usize>,
 }
 
 impl Outbox {
+    /// Sets the size limit that the client was told.
+    pub(crate) fn limit_messages(&mut self, bytes: u32) {
+        let frame_bytes = pelton_wire::frame_bytes_max(bytes) as usize;
+        self.content_bytes_max = Some(frame_bytes - COMMAND_BYTES_MAX);
+    }
+
     /// Returns the number of bytes not yet written.
     pub(crate) fn len(&self) -> usize {
         self.batch_bytes + self.reply_bytes()
@@ -98,7 +109,8 @@ impl Outbox {
         slot: u32,
     ) -> Result<(), DecodeError> {
         let stored = Stored::at(block, slot);
-        let (body, content) = (stored.body, to_pulsar(stored, &mut self.converted)?);
+        let (body, bytes_max) = (stored.body, self.content_bytes_max.unwrap_or(usize::MAX));
+        let content = to_pulsar_within(stored, bytes_max, &mut self.converted)?;
         let converted = (content == Content::Converted).then(|| mem::take(&mut self.converted));
         let content = converted.as_deref().unwrap_or(body);
         self.head.clear();

@@ -1,0 +1,89 @@
+//! Prepares dead letters and carries them to their topic.
+
+use pelton_broker::{Event, Letter, Now, Request};
+
+use crate::event_loop::requests::Pending;
+use crate::mesh::message::{LetterHop, PeerMessage, Redirected};
+use crate::port::{FailureKind, TurnWork};
+use crate::turn::Shard;
+
+/// Makes a topic's name that of its first partition.
+const FIRST_PARTITION: &str = "-partition-0";
+
+impl Shard {
+    /// Starts to store a letter of this shard's broker.
+    #[cold]
+    pub(super) fn send_letter(&mut self, token: u64, mut letter: Box<Letter>) {
+        if let Some(remove_acked) = self.broker.entry_format().remove_acked {
+            remove_acked(&mut letter);
+        }
+        if let Some(letter) = self.frontend.hold_letter(token, letter) {
+            self.route_letter(token, letter);
+        }
+    }
+
+    /// Sends on the letters that have waited for their schema.
+    #[cold]
+    pub(super) fn send_held_letters(&mut self, now: Now, work: &mut TurnWork) {
+        while let Some((token, letter)) = self.frontend.next_letter() {
+            match letter {
+                Ok(letter) => self.route_letter(token, letter),
+                Err(error) => self.on_letter_reply(token, Err(error), now),
+            }
+        }
+        // The turn may have flushed it already.
+        self.flush_outbox(now, work);
+    }
+
+    /// A letter tries the first partition first, because a topic of the plain name would be hidden
+    /// from the subscribers of partitions. All letters take the same hops, which keeps their order.
+    fn route_letter(&mut self, token: u64, letter: Box<Letter>) {
+        if let Some(mut letter) = self.backend.send_letter(token, letter) {
+            letter.topic.push_str(FIRST_PARTITION);
+            self.forward_letter(self.shared.index, token, letter, LetterHop::FirstPartition);
+        }
+    }
+
+    fn forward_letter(&mut self, origin: u32, token: u64, letter: Box<Letter>, hop: LetterHop) {
+        let owner = self.routes.shard_of(&letter.topic);
+        let item = Redirected::DeadLetter {
+            origin,
+            token,
+            letter,
+            hop,
+        };
+        self.outbox.send(owner, PeerMessage::Redirected(item));
+    }
+
+    /// Handles a letter whose topic would belong to this shard.
+    #[cold]
+    pub(super) fn receive_letter(
+        &mut self,
+        origin: u32,
+        token: u64,
+        mut letter: Box<Letter>,
+        hop: LetterHop,
+        now: Now,
+    ) {
+        if hop == LetterHop::FirstPartition && !self.broker.has_topic(&letter.topic) {
+            (letter.topic).truncate(letter.topic.len() - FIRST_PARTITION.len());
+            return self.forward_letter(origin, token, letter, LetterHop::Named);
+        }
+        let pending = Pending::DeadLetter { origin, token };
+        self.requests
+            .submit(&mut self.broker, Request::DeadLetter(letter), pending, now);
+    }
+
+    #[cold]
+    pub(super) fn on_letter_reply(&mut self, token: u64, stored: Result<(), String>, now: Now) {
+        if let Err(error) = &stored {
+            self.shared.monitor.report(
+                FailureKind::DeadLetterFailed,
+                format_args!("failed to store a dead letter: {error}"),
+            );
+        }
+        let _ = self
+            .broker
+            .handle(Event::DeadLettered { token, stored }, now);
+    }
+}

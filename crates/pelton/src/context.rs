@@ -8,6 +8,7 @@ use crate::link::Link;
 use crate::pending::Pending;
 use crate::port::{LogOptions, Ports, Reply, Request, ShardHandle, TopicId};
 use crate::shards::Shards;
+use crate::wait::WaitPolicy;
 use crate::{Clock, Durability};
 
 /// An upper bound on the segment space needed in addition to the body of one entry.
@@ -78,6 +79,10 @@ impl TopicContext {
     #[inline]
     pub(crate) fn shards(&self) -> &Shards {
         &self.engine.shards
+    }
+
+    pub(crate) fn wait_policy(&self) -> WaitPolicy {
+        self.shards().wait_policy()
     }
 
     /// Returns the topic's current owner.

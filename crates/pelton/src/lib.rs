@@ -158,7 +158,8 @@
 //! send that is dropped before it completes has sent nothing.
 //!
 //! A thread that runs a shard cannot wait for it. Inside a handler, and on the thread that owns a
-//! [`Driver`], a call that would block returns a `WouldBlock` error instead.
+//! [`Driver`], a call that would block returns a `WouldBlock` error instead, and has done
+//! nothing. Only `close`, which consumes its handle, still closes it.
 //!
 //! ## Cooperative yielding
 //!

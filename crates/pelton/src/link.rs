@@ -14,10 +14,6 @@ pub(crate) struct Link(());
 
 #[cfg(not(feature = "server"))]
 impl Link {
-    pub(crate) fn was_claimed(&self) -> bool {
-        false
-    }
-
     pub(crate) fn database(&self) -> Option<pelton_shard::Kv> {
         None
     }

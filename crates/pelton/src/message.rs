@@ -164,8 +164,9 @@ impl<'a> Message<'a> {
     /// duplicate unless its id is higher than all earlier ids under the same producer name. A
     /// duplicate is not stored: its receipt resolves to
     /// [`Position::NOWHERE`](crate::Position::NOWHERE) once the original is durable. Deduplication
-    /// survives restarts, crashes and acknowledgment of the original. For a batch, the lowest id is
-    /// checked and the highest is recorded.
+    /// survives restarts, crashes and acknowledgment of the original. A batch that has both
+    /// duplicates and other messages is refused. A producer without a
+    /// [name](crate::ProducerBuilder::name) is compared only with its own earlier sends.
     ///
     /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of
     /// that producer fail with the same error, so that resending them keeps their order. This ends

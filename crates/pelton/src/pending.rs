@@ -133,10 +133,18 @@ impl<T> Pending<T> {
     }
 }
 
-impl<T, E> Pending<Result<T, E>> {
-    /// Blocks for the result, or returns `would_block` on a thread that runs a shard.
-    pub(crate) fn wait_or(self, would_block: E) -> Result<T, E> {
-        self.wait().unwrap_or(Err(would_block))
+impl WaitPolicy {
+    /// Sends a request with `begin`, and blocks for its result. On a thread that runs a shard, returns
+    /// `would_block` without calling `begin`, because a request cannot be taken back.
+    pub(crate) fn call<T, E>(
+        self,
+        would_block: E,
+        begin: impl FnOnce() -> Pending<Result<T, E>>,
+    ) -> Result<T, E> {
+        if !self.may_block() {
+            return Err(would_block);
+        }
+        begin().wait().unwrap_or(Err(would_block))
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, ConsumerId, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
-    OpenedProducer, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    OpenedProducer, Overlap, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,

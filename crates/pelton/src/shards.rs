@@ -48,11 +48,6 @@ impl Shards {
         self.owners.of(topic)
     }
 
-    /// Returns whether `topic` was stored when the engine was opened.
-    pub(crate) fn was_stored(&self, topic: &str) -> bool {
-        self.owners.was_stored(topic)
-    }
-
     #[inline]
     pub(crate) fn wait_policy(&self) -> WaitPolicy {
         self.wait

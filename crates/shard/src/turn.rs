@@ -23,6 +23,7 @@ mod control;
 mod effects;
 mod input;
 mod letters;
+mod names;
 mod respell;
 mod wait;
 
@@ -291,6 +292,9 @@ impl Shard {
             &self.outbox,
             now.mono_ns,
         );
+        if shutdown.has_stalled(self.broker.is_quiescent(), self.observer.entries_total()) {
+            self.inbox.producers_mut().refuse_blocked();
+        }
     }
 
     #[inline(always)]
@@ -356,12 +360,13 @@ impl Shard {
             // On failure the mark stored at startup remains, which is still a valid lower bound.
             let _ = high_water::store(kv, self.shared.index, self.broker.log().synced_sequence());
         }
+        let abandoned = self.inbox.producers().abandoned();
         let mut report = ShardReport {
             shard: self.shared.index,
-            clean,
+            clean: clean && abandoned == 0,
             drained_entries: shutdown
                 .map_or(0, |it| it.drained_entries(self.observer.entries_total())),
-            refused_entries,
+            refused_entries: refused_entries + abandoned,
             unknown_entries: self.inbox.producers().pending_receipts(),
             returned_control,
             returned_data,

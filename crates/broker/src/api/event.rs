@@ -264,6 +264,20 @@ pub struct Numbered {
     /// One past the highest [`Publish::sequence`] whose failure the application had seen when it
     /// sent this entry; 0 if it had seen none.
     pub failures_seen: u64,
+    /// What happens to a batch that has duplicates and other messages.
+    pub overlap: Overlap,
+}
+
+/// The treatment of a batch whose first sequence id is a duplicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overlap {
+    /// The whole batch is a duplicate, as in Pulsar, whose clients would resend a refused batch
+    /// forever.
+    Duplicate,
+    /// It is refused unless all of its ids are duplicates.
+    Refuse,
+    /// It is always refused, because it has messages without an id.
+    HasUnnumbered,
 }
 
 impl Numbered {
@@ -274,6 +288,7 @@ impl Numbered {
             first,
             last,
             failures_seen: u64::MAX,
+            overlap: Overlap::Duplicate,
         }
     }
 
@@ -466,6 +481,8 @@ pub enum Refusal {
     DelayTooLong,
     /// The backlog quota is exceeded.
     BacklogQuota,
+    /// Some messages of the batch are duplicates, and others are not.
+    PartlyDuplicate,
 }
 
 /// Whether the log accepts publishes.

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use pelton_storage::{Encoding, Log};
 
 use super::Topic;
+use super::dedup::SequenceScope;
 use super::publish::Producers;
 use super::refusals::Barrier;
 use crate::api::{
@@ -21,6 +22,7 @@ pub(crate) struct Producer {
     topic: TopicId,
     /// The hash of its name, stored with each entry.
     name_hash: u64,
+    scope: SequenceScope,
     encoding: Encoding,
     fenced: bool,
     stop_on: StopOn,
@@ -40,6 +42,14 @@ impl Producer {
 
     pub(super) fn name_hash(&self) -> u64 {
         self.name_hash
+    }
+
+    pub(super) fn scope(&self) -> SequenceScope {
+        self.scope
+    }
+
+    pub(super) fn record_stored(&mut self, numbered: Numbered) {
+        self.scope.record_stored(numbered);
     }
 
     pub(super) fn encoding(&self) -> Encoding {
@@ -248,6 +258,7 @@ impl Topic {
             id,
             topic: self.info.id,
             name_hash,
+            scope: SequenceScope::new(&request.name, id),
             encoding: request.encoding,
             fenced: false,
             stop_on: request.stop_on,

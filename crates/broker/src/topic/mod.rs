@@ -4,6 +4,7 @@
 
 mod access;
 mod compaction;
+mod dedup;
 mod expiry;
 mod export;
 mod load;

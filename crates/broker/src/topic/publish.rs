@@ -4,6 +4,7 @@ use pelton_storage::{Durability, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
 use super::access::Producer;
+use super::dedup::Duplicates;
 use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
 use super::table::Topics;
@@ -126,7 +127,7 @@ impl Producers {
         cx: &mut Ctx,
     ) -> Handled {
         let producer = &mut self.by_port[id];
-        let (topic, name_hash) = (&mut topics[producer.topic()], producer.name_hash());
+        let (topic, scope) = (&mut topics[producer.topic()], producer.scope());
         let chunk = match topic.check_publish(producer, entry, subs, cx) {
             Ok(chunk) => chunk,
             Err(Rejection::Held) => return Handled::Held,
@@ -158,7 +159,8 @@ impl Producers {
             return self.on_append_failed(id, entry, error, topics, subs, cx);
         }
         if let Some(numbered) = numbered {
-            topic.gate.refused.remove(name_hash, numbered);
+            topic.gate.refused.remove(scope.key(), numbered);
+            self.by_port[id].record_stored(numbered);
         }
         Handled::Taken
     }
@@ -299,10 +301,18 @@ impl Topic {
         if (numbered.is_some() || chunk.is_some()) && self.is_stored() && cx.is_poisoned() {
             return refuse(Refusal::Poisoned);
         }
-        if chunk == Some(ChunkAction::Duplicate)
-            || numbered.is_some_and(|it| self.is_duplicate(name_hash, it, cx))
-        {
+        if chunk == Some(ChunkAction::Duplicate) {
             return Err(Rejection::Duplicate);
+        }
+        match numbered.map(|it| self.duplicates(producer.scope(), it, &cx.log)) {
+            None | Some(Duplicates::None) => {}
+            Some(Duplicates::All) => return Err(Rejection::Duplicate),
+            Some(Duplicates::Some(new)) => {
+                if let Some(new) = new {
+                    self.gate.refused.insert(producer.scope().key(), new);
+                }
+                return refuse(Refusal::PartlyDuplicate);
+            }
         }
         // No consumer could ack the stored chunks of a message that a quota has cut off.
         let continues = entry.chunk.is_some_and(|it| it.id > 0)
@@ -326,12 +336,6 @@ impl Topic {
         entry.numbered.filter(|_| self.policy.deduplication_enabled)
     }
 
-    fn is_duplicate(&self, name_hash: u64, numbered: Numbered, cx: &Ctx) -> bool {
-        let highest = cx.log.last_sequence(self.info.slot, name_hash);
-        highest.is_some_and(|highest| numbered.first <= highest)
-            && !self.gate.refused.contains(name_hash, numbered)
-    }
-
     /// Keeps later entries from overtaking a refused one, and its resend from being dropped.
     fn prepare_for_resend(
         &mut self,
@@ -340,7 +344,7 @@ impl Topic {
         why: Refusal,
         cx: &Ctx,
     ) {
-        let name_hash = producer.name_hash();
+        let scope = producer.scope();
         let deduplicates = self.policy.deduplication_enabled;
         let is_transient = matches!(why, Refusal::DiskFull | Refusal::BacklogQuota);
         let stops = match producer.stop_on() {
@@ -352,9 +356,9 @@ impl Topic {
             self.stop_producer(producer);
         }
         if let Some(numbered) = entry.numbered.filter(|_| deduplicates)
-            && !self.is_duplicate(name_hash, numbered, cx)
+            && self.duplicates(scope, numbered, &cx.log) == Duplicates::None
         {
-            self.gate.refused.insert(name_hash, numbered);
+            self.gate.refused.insert(scope.key(), numbered);
             if is_transient {
                 let barrier = Barrier::new(why, entry.sequence, numbered, cx.now.mono_ns);
                 producer.raise_barrier(barrier);

@@ -55,6 +55,11 @@ impl RefusedSequences {
         range.is_some_and(|(_, last)| numbered.highest() <= last)
     }
 
+    pub(crate) fn overlaps(&self, producer: u64, numbered: Numbered) -> bool {
+        let range = self.at_or_before(producer, numbered.highest());
+        range.is_some_and(|(_, last)| numbered.first <= last)
+    }
+
     pub(crate) fn insert(&mut self, producer: u64, numbered: Numbered) {
         let (mut first, mut last) = (numbered.first, numbered.highest());
         while let Some((from, to)) = self.at_or_before(producer, last.saturating_add(1))

@@ -187,9 +187,11 @@ fn the_library_sees_the_partitions_of_the_admin_api_and_adds_to_them() {
             ports.update("PUT", &format!("{TOPICS}/t/subscription/s"), "");
             ports.update("POST", &format!("{TOPICS}/t/messageTTL"), "60");
             ports.update("PUT", &format!("{TOPICS}/plain"), "");
-            ports.client().produce("stray-partition-0", 1, "p").unwrap();
         });
         shared.library(|engine| {
+            engine.topic(full("stray-partition-0")).open().unwrap();
+            let past = engine.topic("t-partition-2").open().unwrap_err();
+            assert!(past.to_string().contains("no such partition"), "{past}");
             let plain = engine.topic("t").open().unwrap_err().to_string();
             assert!(plain.contains("it has partitions"), "{plain}");
             let split = engine.topic("plain").open_partitioned(2).unwrap_err();
@@ -203,6 +205,59 @@ fn the_library_sees_the_partitions_of_the_admin_api_and_adds_to_them() {
             let new = format!("{TOPICS}/t-partition-2");
             assert_eq!(ports.get(&format!("{new}/messageTTL?applied=true")), 60);
             assert_eq!(ports.get(&format!("{new}/subscriptions")), json!(["s"]));
+        });
+    });
+}
+
+#[test]
+fn clients_create_no_partition_that_no_count_covers() {
+    Shared::each_way(|shared| {
+        let assert_refused = |ports: &Ports, topic: &str| {
+            let mut client = ports.client();
+            for name in [
+                topic.to_owned(),
+                full(topic),
+                format!("non-{}", full(topic)),
+            ] {
+                let produced = client.produce(&name, 1, "p");
+                for result in [produced, client.subscribe(&name, "s", SubType::Shared, 2)] {
+                    assert!(result.unwrap_err().contains("TopicNotFound"), "{name}");
+                }
+            }
+            let policy = json!({ "topic": topic }).to_string();
+            for (method, path, body) in [
+                ("PUT", format!("{TOPICS}/{topic}/subscription/s"), ""),
+                ("POST", format!("{NAMESPACE}/deadLetter"), &policy),
+            ] {
+                assert_eq!(ports.http(method, &path, body).0, 404, "{path}");
+            }
+        };
+        shared.server(|ports| {
+            assert_refused(ports, "t-partition-2");
+            ports
+                .client()
+                .subscribe("t", "s", SubType::Shared, 1)
+                .unwrap();
+            assert_refused(ports, "t-partition-0");
+            assert_refused(ports, "t-partition-2");
+        });
+        shared.library(|engine| {
+            assert_eq!(names(engine), [full("t")]);
+            engine.topic("p").open_partitioned(2).unwrap();
+            // As clients could in earlier releases.
+            engine.topic(full("old-partition-2")).open().unwrap();
+        });
+        shared.server(|ports| {
+            assert_refused(ports, "p-partition-2");
+            let mut client = ports.client();
+            client.produce("old", 3, "p").unwrap();
+            client
+                .subscribe("old-partition-2", "s", SubType::Shared, 2)
+                .unwrap();
+            client.produce("old-partition-2", 1, "p").unwrap();
+            client.flow(2, 1);
+            client.publish(1, 0, b"m");
+            assert_eq!(client.receive(), b"m");
         });
     });
 }

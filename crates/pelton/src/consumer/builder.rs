@@ -188,7 +188,7 @@ impl SubscribeBuilder {
     /// Fails if the options are invalid, or conflict with the subscription's other consumers.
     pub fn open(self) -> Result<Consumer, SubscribeError> {
         let would_block = self.error(Failure::WouldBlock);
-        self.begin().wait_or(would_block)
+        self.topic.wait_policy().call(would_block, || self.begin())
     }
 
     /// The non-blocking form of [`SubscribeBuilder::open`].
@@ -272,7 +272,9 @@ impl SubscribeBuilder {
         handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
     ) -> Result<HandlerGuard, SubscribeError> {
         let would_block = self.error(Failure::WouldBlock);
-        self.begin_handler(handler).wait_or(would_block)
+        self.topic
+            .wait_policy()
+            .call(would_block, || self.begin_handler(handler))
     }
 
     /// The non-blocking form of [`SubscribeBuilder::handler`].

@@ -357,8 +357,10 @@ impl Consumer {
     /// Fails if the engine is closed or the log has failed. Some entries may then be redelivered.
     pub fn flush_acks(&mut self) -> Result<(), AckError> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
-        self.begin_flush_acks()
-            .wait_or(AckError::new(topic, subscription, Failure::WouldBlock))
+        self.topic.wait_policy().call(
+            AckError::new(topic, subscription, Failure::WouldBlock),
+            || self.begin_flush_acks(),
+        )
     }
 
     /// The non-blocking form of [`Consumer::flush_acks`].
@@ -379,7 +381,7 @@ impl Consumer {
     /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects.
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         let cursor = Cursor::new(&self.topic, &self.subscription);
-        cursor.wait(cursor.seek(to.into()))
+        cursor.wait(|it| it.seek(to.into()))
     }
 
     /// The non-blocking form of [`Consumer::seek`].

@@ -74,9 +74,10 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn wait<T>(
         &self,
-        pending: Pending<Result<T, PositionError>>,
+        begin: impl FnOnce(&Self) -> Pending<Result<T, PositionError>>,
     ) -> Result<T, PositionError> {
-        pending.wait_or(self.to_error()(Failure::WouldBlock))
+        let would_block = self.to_error()(Failure::WouldBlock);
+        self.topic.wait_policy().call(would_block, || begin(self))
     }
 
     fn to_error(&self) -> impl FnOnce(Failure) -> PositionError + use<> {

@@ -168,7 +168,7 @@ impl Reader {
         } = &self.consumer;
         let cursor = Cursor::new(topic, subscription);
         let LastPosition { last, mark_delete } =
-            cursor.wait(cursor.last_position(End::Deliverable))?;
+            cursor.wait(|it| it.last_position(End::Deliverable))?;
         // The reader's acks may not have reached the shard yet.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
         // An entry may have been dispatched and trimmed during the request.

@@ -30,11 +30,8 @@ impl Engine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn backup(&self, to: impl Into<PathBuf>) -> Result<BackupReport, BackupError> {
-        // Checked first, because a backup that has started continues without its caller.
-        if !self.wait_policy().may_block() {
-            return Err(BackupError::WouldBlock);
-        }
-        self.begin_backup(to).wait_or(BackupError::WouldBlock)
+        self.wait_policy()
+            .call(BackupError::WouldBlock, || self.begin_backup(to))
     }
 
     /// The non-blocking form of [`Engine::backup`]. Dropping the result does not cancel the backup.

@@ -44,8 +44,9 @@ impl<'e> Balance<'e> {
     /// # Errors
     /// Fails if the balancer is unavailable or this thread runs a shard.
     pub fn plan(&self) -> Result<Outlook, BalanceError> {
-        let pending = self.begin_plan();
-        pending.wait_or(BalanceError::WouldBlock)
+        self.engine
+            .wait_policy()
+            .call(BalanceError::WouldBlock, || self.begin_plan())
     }
 
     /// The non-blocking form of [`Balance::plan`].
@@ -89,8 +90,9 @@ impl<'e> Balance<'e> {
     /// # Errors
     /// Fails if the balancer is unavailable or this thread runs a shard.
     pub fn history(&self) -> Result<Vec<TopicMoved>, BalanceError> {
-        let pending = self.begin_history();
-        pending.wait_or(BalanceError::WouldBlock)
+        self.engine
+            .wait_policy()
+            .call(BalanceError::WouldBlock, || self.begin_history())
     }
 
     /// The non-blocking form of [`Balance::history`].
@@ -122,6 +124,9 @@ impl<'e> Balance<'e> {
     /// Returns [`BalanceError::NotMoved`] if the migration fails. The topic is then pinned to its
     /// current shard.
     pub fn pin_to(&self, topic: &str, shard: u32) -> Result<(), BalanceError> {
+        if !self.engine.wait_policy().may_block() {
+            return Err(BalanceError::WouldBlock);
+        }
         self.pin(topic)?;
         // A round trip ensures that the pin is applied and any earlier plan has finished.
         self.history()?;

@@ -30,7 +30,8 @@ impl Engine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn topics(&self) -> Result<Vec<TopicSummary>, StatsError> {
-        self.begin_topics().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_topics())
     }
 
     /// The non-blocking form of [`Engine::topics`].

@@ -14,7 +14,8 @@ impl Engine {
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn memory(&self) -> Result<Vec<MemoryStats>, StatsError> {
-        self.begin_memory().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_memory())
     }
 
     /// The non-blocking form of [`Engine::memory`].

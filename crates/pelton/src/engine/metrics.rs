@@ -49,7 +49,8 @@ impl Engine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn metrics(&self) -> Result<EngineMetrics, StatsError> {
-        self.begin_metrics().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_metrics())
     }
 
     /// The non-blocking form of [`Engine::metrics`].

@@ -139,7 +139,8 @@ impl Engine {
     /// Fails if the topic does not exist or still has producers or consumers.
     pub fn delete_topic(&self, name: &str) -> Result<(), DeleteError> {
         let would_block = DeleteError::new("topic", name.to_owned(), Failure::WouldBlock);
-        self.begin_delete_topic(name).wait_or(would_block)
+        self.wait_policy()
+            .call(would_block, || self.begin_delete_topic(name))
     }
 
     /// The non-blocking form of [`Engine::delete_topic`].
@@ -161,8 +162,9 @@ impl Engine {
     /// Fails if the change cannot be stored.
     pub fn set_dispatch_rate(&self, rate: DispatchRate) -> Result<(), RateError> {
         let of = ENGINE.to_owned();
-        let pending = self.begin_set_dispatch_rate(rate);
-        pending.wait_or(RateError::WouldBlock { of })
+        self.wait_policy().call(RateError::WouldBlock { of }, || {
+            self.begin_set_dispatch_rate(rate)
+        })
     }
 
     /// The non-blocking form of [`Engine::set_dispatch_rate`].
@@ -182,7 +184,8 @@ impl Engine {
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn stats(&self) -> Result<EngineStats, StatsError> {
-        self.begin_stats().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_stats())
     }
 
     /// The non-blocking form of [`Engine::stats`].
@@ -196,7 +199,8 @@ impl Engine {
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn storage_stats(&self) -> Result<Vec<StorageStats>, StatsError> {
-        self.begin_storage_stats().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_storage_stats())
     }
 
     /// The non-blocking form of [`Engine::storage_stats`].
@@ -226,7 +230,8 @@ impl Engine {
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn explain(&self) -> Result<Vec<Explanation>, StatsError> {
-        self.begin_explain().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_explain())
     }
 
     /// The non-blocking form of [`Engine::explain`].
@@ -334,8 +339,10 @@ impl Engine {
         reason: &str,
     ) -> Result<MoveRecord, MoveError> {
         let topic = name.to_owned();
-        self.begin_move_topic(name, to_shard, reason)
-            .wait_or(MoveError::WouldBlock { topic })
+        self.wait_policy()
+            .call(MoveError::WouldBlock { topic }, || {
+                self.begin_move_topic(name, to_shard, reason)
+            })
     }
 
     /// The non-blocking form of [`Engine::move_topic`].

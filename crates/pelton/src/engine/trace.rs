@@ -22,7 +22,8 @@ impl Engine {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn trace(&self) -> Result<Option<Trace>, StatsError> {
-        self.begin_trace().wait_or(StatsError::WouldBlock)
+        self.wait_policy()
+            .call(StatsError::WouldBlock, || self.begin_trace())
     }
 
     /// The non-blocking form of [`Engine::trace`].

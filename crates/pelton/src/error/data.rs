@@ -255,6 +255,13 @@ pub enum ReceiptError {
          Driver::run_until, or another thread"
     )]
     WouldBlock,
+    /// Not stored: some messages of the batch are [duplicates](crate::Message::sequence), and others
+    /// are not.
+    #[error(
+        "storing an entry failed: its batch has both duplicates and new messages; send the \
+         messages one by one, or only those after the last stored sequence"
+    )]
+    PartlyDuplicate,
 }
 
 /// An error receiving an entry.

@@ -76,8 +76,8 @@ macro_rules! request_error {
             /// The engine is closed.
             #[error("{} failed: {}", format_args!($action), super::request::ENGINE_CLOSED)]
             EngineClosed { $($(#[$field_doc])* $field: $type,)+ },
-            /// Waiting would deadlock, because this thread runs a shard. The request may still take
-            /// effect. See [blocking and async calls](crate#blocking-and-async-calls).
+            /// Waiting would deadlock, because this thread runs a shard. The call has done
+            /// nothing. See [blocking and async calls](crate#blocking-and-async-calls).
             #[error("{} would deadlock: {}", format_args!($action), super::request::WOULD_DEADLOCK)]
             WouldBlock { $($(#[$field_doc])* $field: $type,)+ },
             /// The request was refused for another reason.

@@ -2,7 +2,7 @@
 
 use crate::Clock;
 use crate::message::{Message, key_hash};
-use crate::port::{Numbered, ProducerSignal, PublishExtras};
+use crate::port::{Numbered, Overlap, ProducerSignal, PublishExtras};
 
 #[derive(Default)]
 pub(super) struct EntryAttributes {
@@ -10,6 +10,8 @@ pub(super) struct EntryAttributes {
     pub(super) key_hash: u32,
     pub(super) intended_ns: u64,
     extras: Option<PublishExtras>,
+    /// The messages that have a sequence id.
+    numbered: u32,
 }
 
 impl EntryAttributes {
@@ -21,6 +23,7 @@ impl EntryAttributes {
             key_hash: key.map_or(0, key_hash),
             intended_ns,
             extras: None,
+            numbered: 0,
         }
     }
 
@@ -28,6 +31,7 @@ impl EntryAttributes {
     #[inline(always)]
     pub(super) fn add(&mut self, message: &Message<'_>, clock: &Clock) {
         if message.has_extras() {
+            self.numbered += u32::from(message.sequence.is_some());
             let extras = self.extras.unwrap_or_default();
             self.extras = Some(combine(extras, *message, self.messages == 1, clock));
         } else if let Some(extras) = &mut self.extras {
@@ -40,6 +44,10 @@ impl EntryAttributes {
         let mut extras = self.extras?;
         if let Some(numbered) = &mut extras.numbered {
             numbered.failures_seen = signal.failures_seen();
+            numbered.overlap = match self.numbered < self.messages {
+                true => Overlap::HasUnnumbered,
+                false => Overlap::Refuse,
+            };
         }
         Some(extras)
     }

@@ -42,7 +42,7 @@ impl ProducerBuilder {
     /// Sets the producer's name, which is empty by default and need not be unique.
     ///
     /// A hash of the name is stored with each entry. [Deduplication](crate::Message::sequence) is
-    /// per name.
+    /// per name; without one, it ends with the producer.
     pub fn name(mut self, name: impl Into<String>) -> ProducerBuilder {
         self.name = name.into();
         self
@@ -81,7 +81,9 @@ impl ProducerBuilder {
     /// topic does not accept entries.
     pub fn open(self) -> Result<Producer, ProducerError> {
         let topic = self.topic.name.clone();
-        self.begin().wait_or(ProducerError::WouldBlock { topic })
+        self.topic
+            .wait_policy()
+            .call(ProducerError::WouldBlock { topic }, || self.begin())
     }
 
     /// The non-blocking form of [`ProducerBuilder::open`].

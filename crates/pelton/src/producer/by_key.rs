@@ -22,8 +22,9 @@ impl Producer {
     /// atomically, but the call as a whole is not. The grouping allocates.
     ///
     /// # Errors
-    /// Fails like [`Producer::send_batch`]. If any batch is invalid, nothing is sent. After other
-    /// errors, earlier batches stay queued, and [`Producer::sent`] counts them.
+    /// Fails like [`Producer::send_batch`]. If any batch is invalid, or the call would block a thread
+    /// that runs a shard, nothing is sent. After other errors, earlier batches stay queued, and
+    /// [`Producer::sent`] counts them.
     ///
     /// # Examples
     /// ```
@@ -42,7 +43,17 @@ impl Producer {
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Vec<Receipt>, SendError> {
         let messages = self.group_by_key(messages.into_iter().map(Into::into).collect())?;
-        batches(&messages).map(|it| self.send_batch(it)).collect()
+        if self.waiter.may_block() {
+            return batches(&messages).map(|it| self.send_batch(it)).collect();
+        }
+        // This thread cannot wait between two batches, so all are admitted together.
+        let fits = self.has_room()? && self.handle.free_slots() >= batches(&messages).count();
+        if !fits || !self.handle.poll_memory(None) {
+            let topic = self.topic.name.clone();
+            return Err(SendError::WouldBlock { topic });
+        }
+        let send = |batch| self.queue_batch(batch, true);
+        batches(&messages).map(send).collect()
     }
 
     /// Like [`Producer::send_batch_by_key`], but waits asynchronously while the queue is full.

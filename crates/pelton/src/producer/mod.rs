@@ -237,21 +237,39 @@ impl Producer {
         &mut self,
         messages: impl IntoIterator<Item = M>,
     ) -> Result<Receipt, SendError> {
+        self.queue_batch(messages, false)
+    }
+
+    /// With `is_admitted`, the queue must have a free slot, and the memory limit is not checked.
+    #[inline(always)]
+    fn queue_batch<'m, M: Into<Message<'m>>>(
+        &mut self,
+        messages: impl IntoIterator<Item = M>,
+        is_admitted: bool,
+    ) -> Result<Receipt, SendError> {
         let mut batch = std::mem::take(&mut self.batch);
         batch.clear();
         let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
         self.batch = batch;
-        let receipt = attributes.and_then(|it| self.push_batch(&it));
+        let receipt = attributes.and_then(|it| self.push_batch(&it, is_admitted));
         if self.batch.capacity() > BODY_KEPT_MAX {
             self.batch = Vec::new();
         }
         receipt
     }
 
-    fn push_batch(&mut self, attributes: &EntryAttributes) -> Result<Receipt, SendError> {
+    fn push_batch(
+        &mut self,
+        attributes: &EntryAttributes,
+        is_admitted: bool,
+    ) -> Result<Receipt, SendError> {
         let (len, capacity) = (self.batch.len(), self.batch.capacity());
         let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
-        self.wait_for_room(if is_worth_swapping { capacity } else { len })?;
+        let bytes = if is_worth_swapping { capacity } else { len };
+        match is_admitted {
+            true => self.handle.reserve_admitted(bytes),
+            false => self.wait_for_room(bytes)?,
+        }
         self.push(attributes, |batch, body| body.take_from(batch));
         self.handle.notify();
         Ok(self.receipt())

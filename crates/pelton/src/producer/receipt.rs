@@ -125,6 +125,7 @@ fn outcome(
         ReceiptState::Refused(Refusal::Fenced) => Err(ReceiptError::Fenced),
         ReceiptState::Refused(Refusal::DelayTooLong) => Err(ReceiptError::DelayTooLong),
         ReceiptState::Refused(Refusal::BacklogQuota) => Err(ReceiptError::BacklogQuota),
+        ReceiptState::Refused(Refusal::PartlyDuplicate) => Err(ReceiptError::PartlyDuplicate),
     })
 }
 

@@ -3,13 +3,13 @@
 use pelton_shard::broker::FoundTopic;
 
 use super::{PartitionedTopic, Topic};
-use crate::Durability;
 use crate::context::{EngineContext, TopicContext};
 use crate::error::{Failure, TopicError};
 use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
 use crate::port::{Ports, Reply, Request};
+use crate::{Durability, InitialPosition};
 
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
 #[derive(Debug)]
@@ -45,11 +45,15 @@ impl TopicBuilder {
     ///
     /// # Errors
     /// Fails if the name is invalid, or if the durability differs from the existing topic's or
-    /// needs a data directory that the engine lacks. Returns [`TopicError::Refused`] if the name is
-    /// that of a partitioned topic that a server, or another spelling of the name, has created.
+    /// needs a data directory that the engine lacks. Returns [`TopicError::Refused`] instead of
+    /// creating a topic that the subscribers of another would miss: `orders` if that has partitions,
+    /// or `orders-partition-2` if `orders` has fewer or none.
     pub fn open(self) -> Result<Topic, TopicError> {
         let name = self.name.clone();
-        self.begin().wait_or(TopicError::WouldBlock { name })
+        self.engine
+            .shards
+            .wait_policy()
+            .call(TopicError::WouldBlock { name }, || self.begin())
     }
 
     /// Opens a topic with the given number of partitions, creating any that are missing.
@@ -59,9 +63,9 @@ impl TopicBuilder {
     /// position.
     ///
     /// # Errors
-    /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if a
-    /// server or another spelling of the name has created the topic without partitions. If a
-    /// partition fails to open, those created before it remain.
+    /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if
+    /// the topic exists without partitions. If a partition fails to open, those created before it
+    /// remain.
     pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
         let name = self.name.clone();
         // The library stores no partition count, so it probes for a partition past the last one.
@@ -77,24 +81,27 @@ impl TopicBuilder {
                 return Err(TopicError::new(name, Failure::Refused(error)));
             }
         }
-        let existing = (0..partitions).filter_map(|index| self.find_partition(index).transpose());
-        let inherited = existing.collect::<Result<Inherited, _>>()?;
-        if inherited.first().is_none()
-            && self
-                .wait(self.find(name.clone()))?
-                .is_some_and(|plain| plain.name != name)
-        {
-            let why =
-                "it exists without partitions, and its clients would not see them; use open".into();
-            return Err(TopicError::Refused { name, why });
-        }
+        let existing = (0..partitions).map(|index| self.find_partition(index));
+        let existing = existing.collect::<Result<Vec<_>, _>>()?;
+        let count = existing.iter().take_while(|it| it.is_some()).count();
+        let inherited = Inherited::from_iter(existing.iter().flatten().cloned());
         let open = |index| {
             let name = partition::name(&name, index);
             let request = inherited.create_request(&name, self.durability, true);
-            self.create(name.clone(), request)
-                .wait_or(TopicError::WouldBlock { name })
+            self.wait(|| self.create(name, request))
         };
-        let partitions = (0..partitions).map(open).collect::<Result<_, _>>()?;
+        let partitions = (0..partitions).map(open).collect::<Result<Vec<_>, _>>()?;
+        // Topics that already had the name of a new partition.
+        let new = partitions.iter().zip(&existing).skip(count);
+        for (topic, _) in new.filter(|(_, found)| found.is_some()) {
+            for subscription in inherited.subscriptions() {
+                let created = topic.create_subscription(subscription, InitialPosition::Earliest);
+                created.map_err(|error| TopicError::Refused {
+                    name: name.clone(),
+                    why: error.to_string(),
+                })?;
+            }
+        }
         if let Some(handled) = self.engine.link.opened(&name) {
             // An error means that the server has stopped.
             let _ = handled.wait();
@@ -129,37 +136,54 @@ impl TopicBuilder {
     /// The non-blocking form of [`TopicBuilder::open`].
     pub fn begin(self) -> Pending<Result<Topic, TopicError>> {
         let (link, name) = (self.engine.link.clone(), self.name.clone());
-        let (wait, first) = (self.engine.shards.wait_policy(), partition::name(&name, 0));
-        // Most engines have never had a server, and need no lookup.
-        let opened = match link.was_claimed() || self.engine.shards.was_stored(&first) {
-            true => Pending::of_future(wait, self.open_unless_partitioned(first)),
-            false => self.create_plain(),
+        let wait = self.engine.shards.wait_policy();
+        let opened = match partition::parse(&name) {
+            Some((parent, index)) => {
+                Pending::of_future(wait, self.open_partition(parent.to_owned(), index))
+            }
+            None => self.create_plain(),
         };
         then_report(wait, opened, move || link.opened(&name))
     }
 
-    /// A program has always been able to use one spelling both with and without partitions. But a
-    /// new topic beside the partitions of clients would take messages that none of them receives.
-    async fn open_unless_partitioned(self, first: String) -> Result<Topic, TopicError> {
+    /// Opens a partition by its name. A program may create partitions this way, unless
+    /// `open_partitioned` or a server has set their count: no subscriber would read one past that.
+    async fn open_partition(self, parent: String, index: u32) -> Result<Topic, TopicError> {
         let name = self.name.clone();
-        if self
-            .find(first.clone())
+        let [own, first, next] = [index, 0, index.saturating_add(1)]
+            .map(|index| self.find(partition::name(&parent, index)));
+        if own.await?.is_some() {
+            return self.create_plain().await;
+        }
+        if let Some(next) = next.await?.filter(|it| it.is_partition) {
+            // It was deleted, and producers still route to it.
+            let request = Inherited::from_iter([next]).create_request(&name, self.durability, true);
+            return self.create(name, request).await;
+        }
+        // A server creates partitions under their full names, and does not mark them.
+        if first
             .await?
-            .is_some_and(|found| found.name != first)
-            && self.find(name.clone()).await?.is_none()
+            .is_some_and(|it| it.is_partition || it.name.contains("://"))
         {
-            let why = "it has partitions; use partition_count and open_partitioned".into();
+            let why = format!("{parent:?} has no such partition; add it with open_partitioned");
             return Err(TopicError::Refused { name, why });
         }
         self.create_plain().await
     }
 
-    fn wait<T>(&self, pending: Pending<Result<T, TopicError>>) -> Result<T, TopicError> {
-        pending.wait_or(TopicError::new(self.name.clone(), Failure::WouldBlock))
+    fn wait<T>(
+        &self,
+        begin: impl FnOnce() -> Pending<Result<T, TopicError>>,
+    ) -> Result<T, TopicError> {
+        let name = self.name.clone();
+        self.engine
+            .shards
+            .wait_policy()
+            .call(TopicError::WouldBlock { name }, begin)
     }
 
     fn find_partition(&self, index: u32) -> Result<Option<Box<FoundTopic>>, TopicError> {
-        self.wait(self.find(partition::name(&self.name, index)))
+        self.wait(|| self.find(partition::name(&self.name, index)))
     }
 
     fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {

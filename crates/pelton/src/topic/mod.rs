@@ -79,8 +79,11 @@ impl Topic {
     /// Same as [`ProducerBuilder::open`].
     pub fn forwarder(&self) -> Result<Forwarder, ProducerError> {
         let topic = self.inner.name.clone();
-        self.begin_forwarder()
-            .wait_or(ProducerError::WouldBlock { topic })
+        self.inner
+            .wait_policy()
+            .call(ProducerError::WouldBlock { topic }, || {
+                self.begin_forwarder()
+            })
     }
 
     /// The non-blocking form of [`Topic::forwarder`].
@@ -104,7 +107,7 @@ impl Topic {
     /// poisoned. The cursor is then unchanged.
     pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         let cursor = Cursor::new(&self.inner, subscription);
-        cursor.wait(cursor.seek(to.into()))
+        cursor.wait(|it| it.seek(to.into()))
     }
 
     /// The non-blocking form of [`Topic::seek`].
@@ -123,7 +126,7 @@ impl Topic {
     /// Fails if the subscription does not exist.
     pub fn last_position(&self, subscription: &str) -> Result<LastPosition, PositionError> {
         let cursor = Cursor::new(&self.inner, subscription);
-        cursor.wait(cursor.last_position(End::Stored))
+        cursor.wait(|it| it.last_position(End::Stored))
     }
 
     /// The non-blocking form of [`Topic::last_position`].
@@ -144,8 +147,11 @@ impl Topic {
     /// Fails if the topic is non-persistent or deleted, or the change cannot be stored.
     pub fn terminate(&self) -> Result<(), TerminateError> {
         let topic = self.inner.name.clone();
-        self.begin_terminate()
-            .wait_or(TerminateError::WouldBlock { topic })
+        self.inner
+            .wait_policy()
+            .call(TerminateError::WouldBlock { topic }, || {
+                self.begin_terminate()
+            })
     }
 
     /// The non-blocking form of [`Topic::terminate`].
@@ -172,8 +178,11 @@ impl Topic {
         rate: Option<DispatchRate>,
     ) -> Result<(), RateError> {
         let of = self.describe(subscription);
-        let pending = self.begin_set_subscription_dispatch_rate(subscription, rate);
-        pending.wait_or(RateError::WouldBlock { of })
+        self.inner
+            .wait_policy()
+            .call(RateError::WouldBlock { of }, || {
+                self.begin_set_subscription_dispatch_rate(subscription, rate)
+            })
     }
 
     /// The non-blocking form of [`Topic::set_subscription_dispatch_rate`].
@@ -201,8 +210,11 @@ impl Topic {
     /// Fails if the subscription does not exist or the change cannot be stored.
     pub fn set_paused(&self, subscription: &str, paused: bool) -> Result<(), PauseError> {
         let of = self.describe(subscription);
-        let pending = self.begin_set_paused(subscription, paused);
-        pending.wait_or(PauseError::WouldBlock { of })
+        self.inner
+            .wait_policy()
+            .call(PauseError::WouldBlock { of }, || {
+                self.begin_set_paused(subscription, paused)
+            })
     }
 
     /// The non-blocking form of [`Topic::set_paused`].
@@ -231,8 +243,11 @@ impl Topic {
     /// Fails if the subscription does not exist or still has consumers.
     pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
         let (what, name) = ("subscription", subscription.to_owned());
-        let pending = self.begin_unsubscribe(subscription);
-        pending.wait_or(DeleteError::WouldBlock { what, name })
+        self.inner
+            .wait_policy()
+            .call(DeleteError::WouldBlock { what, name }, || {
+                self.begin_unsubscribe(subscription)
+            })
     }
 
     /// The non-blocking form of [`Topic::unsubscribe`].

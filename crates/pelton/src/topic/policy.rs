@@ -13,8 +13,9 @@ impl Topic {
     /// Fails if the topic was deleted.
     pub fn policy(&self) -> Result<Policy, LookupError> {
         let topic = self.inner.name.clone();
-        self.begin_policy()
-            .wait_or(LookupError::WouldBlock { topic })
+        self.inner
+            .wait_policy()
+            .call(LookupError::WouldBlock { topic }, || self.begin_policy())
     }
 
     /// The non-blocking form of [`Topic::policy`].
@@ -99,8 +100,11 @@ impl Topic {
     /// effect.
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
         let topic = self.inner.name.clone();
-        let pending = self.begin_set_policy(policy);
-        pending.wait_or(PolicyError::WouldBlock { topic })
+        self.inner
+            .wait_policy()
+            .call(PolicyError::WouldBlock { topic }, || {
+                self.begin_set_policy(policy)
+            })
     }
 
     /// The non-blocking form of [`Topic::set_policy`].

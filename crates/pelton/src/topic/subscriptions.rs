@@ -33,8 +33,10 @@ impl Topic {
         initial: InitialPosition,
     ) -> Result<(), SubscribeError> {
         let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
-        self.begin_create_subscription(subscription, initial)
-            .wait_or(SubscribeError::new(topic, name, Failure::WouldBlock))
+        self.inner.wait_policy().call(
+            SubscribeError::new(topic, name, Failure::WouldBlock),
+            || self.begin_create_subscription(subscription, initial),
+        )
     }
 
     /// The non-blocking form of [`Topic::create_subscription`].
@@ -60,8 +62,11 @@ impl Topic {
     /// Fails if the topic was deleted.
     pub fn subscriptions(&self) -> Result<Vec<SubscriptionStats>, LookupError> {
         let topic = self.inner.name.clone();
-        self.begin_subscriptions()
-            .wait_or(LookupError::WouldBlock { topic })
+        self.inner
+            .wait_policy()
+            .call(LookupError::WouldBlock { topic }, || {
+                self.begin_subscriptions()
+            })
     }
 
     /// The non-blocking form of [`Topic::subscriptions`].

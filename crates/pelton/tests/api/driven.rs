@@ -1,11 +1,13 @@
 //! Engines driven by the calling thread.
 
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use pelton::{
-    Clock, Consumer, Delivery, Driver, Durability, Engine, Message, Pending, ReceiptError,
-    RecvError, SubscriptionKind, Topic, TopicError, Verdict,
+    Clock, Consumer, Delivery, DispatchRate, Driver, Durability, Engine, InitialPosition, Message,
+    Pending, Policy, ProducerAccess, ReceiptError, RecvError, SendError, SubscriptionKind, Topic,
+    TopicError, Verdict,
 };
 
 use crate::common::small;
@@ -63,6 +65,112 @@ fn blocking_calls_on_the_driver_thread_return_would_block() {
     driver.run_until(pending).unwrap();
     assert!(receipt.wait().is_ok(), "a completed receipt does not block");
     consumer.recv().unwrap().ack();
+}
+
+/// Makes the blocking calls that change something, which must all refuse to wait.
+fn make_blocking_calls(engine: &Engine, topic: &Topic) {
+    let (rate, name) = (DispatchRate::messages_per_second(1), topic.name());
+    let policy = Policy {
+        message_ttl_seconds: 1,
+        ..Policy::default()
+    };
+    let fencing = topic
+        .producer()
+        .access(ProducerAccess::ExclusiveWithFencing);
+    let errors = [
+        format!("{:?}", engine.delete_topic("doomed")),
+        format!("{:?}", engine.topic("new").open()),
+        format!("{:?}", engine.topic("parts").open_partitioned(2)),
+        format!("{:?}", engine.set_dispatch_rate(rate)),
+        format!(
+            "{:?}",
+            engine.move_topic(name, 1 - topic.shard() as u32, "")
+        ),
+        format!("{:?}", engine.stats()),
+        format!("{:?}", topic.set_paused("s", true)),
+        format!(
+            "{:?}",
+            topic.set_subscription_dispatch_rate("s", Some(rate))
+        ),
+        format!("{:?}", topic.seek("s", InitialPosition::Latest)),
+        format!("{:?}", topic.unsubscribe("s")),
+        format!(
+            "{:?}",
+            topic.create_subscription("a", InitialPosition::Latest)
+        ),
+        format!("{:?}", topic.subscribe("b").open()),
+        format!("{:?}", topic.subscribe("c").handler(|_| Verdict::Ack)),
+        format!("{:?}", topic.set_policy(&policy)),
+        format!("{:?}", topic.update_policy(|it| it.message_ttl_seconds = 1)),
+        format!("{:?}", fencing.open()),
+        format!("{:?}", topic.terminate()),
+    ];
+    for error in errors {
+        assert!(error.starts_with("Err(WouldBlock"), "{error}");
+    }
+}
+
+#[test]
+fn a_call_that_would_block_has_done_nothing() {
+    for is_in_handler in [false, true] {
+        let world = Engine::simulated(1);
+        let (engine, mut driver) = world.open_with_shards(2).unwrap();
+        let engine = Arc::new(engine);
+        let [topic, source, _] = ["t", "source", "doomed"]
+            .map(|name| driver.run_until(engine.topic(name).begin()).unwrap());
+        drop(driver.run_until(topic.subscribe("s").begin()).unwrap());
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        driver.run_until(producer.send("kept").unwrap()).unwrap();
+        let (shard, (done, is_done)) = (topic.shard(), std::sync::mpsc::channel());
+        let (inner, target) = (Arc::clone(&engine), topic.clone());
+        let calls = move || {
+            make_blocking_calls(&inner, &target);
+            done.send(()).unwrap();
+            Verdict::Ack
+        };
+        let _guard = if is_in_handler {
+            let handler = source.subscribe("h").begin_handler(move |_| calls());
+            let guard = driver.run_until(handler).unwrap();
+            let mut trigger = driver.run_until(source.producer().begin()).unwrap();
+            trigger.send("now").unwrap();
+            Some(guard)
+        } else {
+            let _ = calls();
+            None
+        };
+        driver.run_for(Duration::from_secs(5));
+        is_done.try_recv().unwrap();
+
+        let topics = driver.run_until(engine.begin_topics()).unwrap();
+        let names = Vec::from_iter(topics.iter().map(|it| it.name.as_str()));
+        assert_eq!(
+            (names, topic.shard()),
+            (vec!["doomed", "source", "t"], shard)
+        );
+        assert_eq!(
+            driver.run_until(topic.begin_policy()),
+            Ok(Policy::default())
+        );
+        let all = driver.run_until(topic.begin_subscriptions()).unwrap();
+        let states = all.iter().map(|it| (it.backlog_messages, it.paused));
+        assert_eq!(Vec::from_iter(states), [(1, false)]);
+        driver.run_until(producer.send("open").unwrap()).unwrap();
+    }
+}
+
+#[test]
+fn batches_by_key_that_would_block_send_nothing() {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().queue(2).begin()).unwrap();
+    let messages = |keys: &'static [u8]| keys.chunks(1).map(|it| Message::new(it).key(it));
+    let error = producer.send_batch_by_key(messages(b"abc")).unwrap_err();
+    assert!(matches!(error, SendError::WouldBlock { .. }), "{error}");
+    assert_eq!(producer.sent(), 0);
+    assert_eq!(
+        producer.send_batch_by_key(messages(b"aba")).unwrap().len(),
+        2
+    );
 }
 
 #[test]

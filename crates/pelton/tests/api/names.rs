@@ -1,6 +1,6 @@
 //! The spellings of a topic's name.
 
-use pelton::{DeadLetter, DeleteError, Engine, Policy, Why};
+use pelton::{DeadLetter, DeleteError, Durability, Engine, Policy, TopicError, Why};
 
 const SPELLINGS: [&str; 3] = ["t", "public/default/t", "persistent://public/default/t"];
 
@@ -55,23 +55,101 @@ fn every_spelling_follows_a_topic_through_moves_and_restarts() {
     }
 }
 
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(opened: Result<T, TopicError>, cause: &str) {
+    let error = opened.unwrap_err();
+    let is_refused = matches!(&error, TopicError::Refused { why, .. } if why.contains(cause));
+    assert!(is_refused, "{error}");
+}
+
 #[test]
-fn a_program_can_still_use_one_name_with_and_without_partitions() {
-    let dir = tempfile::tempdir().unwrap();
-    open(&dir).topic("t").open_partitioned(1).unwrap();
-    let engine = open(&dir);
+fn a_name_with_partitions_gets_no_topic_beside_them() {
+    for created in SPELLINGS {
+        let dir = tempfile::tempdir().unwrap();
+        for _restart in 0..2 {
+            let engine = open(&dir);
+            engine.topic(created).open_partitioned(2).unwrap();
+            for name in SPELLINGS {
+                let open = |suffix| engine.topic(format!("{name}{suffix}")).open();
+                assert_refused(open(""), "it has partitions");
+                assert_refused(open("-partition-2"), "no such partition");
+                assert_refused(open("-partition-7"), "no such partition");
+                open("-partition-0").unwrap();
+                open("-partition-1").unwrap();
+            }
+            assert_eq!(names(&engine).len(), 2);
+        }
+    }
+}
+
+#[test]
+fn a_name_without_partitions_gets_none() {
+    for created in SPELLINGS {
+        let dir = tempfile::tempdir().unwrap();
+        open(&dir).topic(created).open().unwrap();
+        let engine = open(&dir);
+        for name in SPELLINGS {
+            assert_refused(engine.topic(name).open_partitioned(2), "without partitions");
+            for index in [0, 2] {
+                let partition = engine.topic(format!("{name}-partition-{index}"));
+                assert_refused(partition.open(), "without partitions");
+            }
+        }
+        assert_eq!(names(&engine), [created]);
+    }
+}
+
+#[test]
+fn a_name_is_free_again_after_a_deletion_or_a_failed_open() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let stored = || engine.topic("t").durability(Durability::Synced);
+    stored().open_partitioned(1).unwrap_err();
     engine.topic("t").open().unwrap();
-    engine.topic("u").open().unwrap();
-    engine.topic("u").open_partitioned(1).unwrap();
-    assert_eq!(names(&engine).len(), 4);
+    engine.delete_topic(SPELLINGS[2]).unwrap();
+    stored().open().unwrap_err();
+    let topic = engine.topic("t").open_partitioned(1).unwrap();
+    let to = 1 - topic.partitions()[0].shard() as u32;
+    engine.move_topic("t-partition-0", to, "test").unwrap();
+    assert_refused(engine.topic("t").open(), "it has partitions");
+    engine.delete_topic("t-partition-0").unwrap();
+    engine.topic("t").open().unwrap();
+}
+
+#[test]
+fn of_two_opens_that_race_with_and_without_partitions_one_wins() {
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, start) = (open(&dir), std::sync::Barrier::new(2));
+    for number in 0..20 {
+        let topic = || {
+            start.wait();
+            engine.topic(format!("t{number}"))
+        };
+        std::thread::scope(|scope| {
+            let plain = scope.spawn(|| topic().open().is_ok());
+            assert_ne!(topic().open_partitioned(2).is_ok(), plain.join().unwrap());
+        });
+    }
 }
 
 #[test]
 fn a_topic_does_not_dead_letter_into_another_spelling_of_itself() {
-    let engine = Engine::in_memory().open().unwrap();
+    assert_letter_is_blocked(&Engine::in_memory().open().unwrap(), SPELLINGS[2]);
+}
+
+#[test]
+fn a_dead_letter_creates_no_partition() {
+    for target in ["dead-partition-2", "public/default/other-partition-0"] {
+        let engine = Engine::in_memory().shards(2).open().unwrap();
+        engine.topic("dead").open_partitioned(2).unwrap();
+        assert_letter_is_blocked(&engine, target);
+        assert_eq!(names(&engine).len(), 3);
+    }
+}
+
+fn assert_letter_is_blocked(engine: &Engine, target: &str) {
     let topic = engine.topic("t").open().unwrap();
     let dead_letter = Some(DeadLetter {
-        topic: Some(SPELLINGS[2].to_owned()),
+        topic: Some(target.to_owned()),
         ..DeadLetter::default()
     });
     let policy = Policy {
@@ -84,6 +162,7 @@ fn a_topic_does_not_dead_letter_into_another_spelling_of_itself() {
     consumer.recv().unwrap().reject();
     loop {
         assert!(consumer.try_recv().unwrap().is_none(), "it came back");
+        assert_eq!(topic.subscriptions().unwrap()[0].dead_lettered_messages, 0);
         let all = engine.explain().unwrap();
         let mut reasons = all.iter().flat_map(|it| &it.reasons);
         if reasons.any(|it| matches!(it.why, Why::DeadLetterBlocked { .. })) {

@@ -176,3 +176,24 @@ fn a_whole_topic_limit_survives_moves_and_a_power_cut() {
         world.cut_power(driver);
     }
 }
+
+#[test]
+fn a_deleted_partition_that_is_opened_by_name_has_the_subscriptions_of_the_next() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    drop(topic.subscribe("s", |it| it).unwrap());
+    engine.delete_topic("t-partition-0").unwrap();
+    let first = engine.topic("t-partition-0").open().unwrap();
+    assert_eq!(first.subscriptions().unwrap().len(), 1);
+}
+
+#[test]
+fn a_topic_that_already_had_the_name_of_a_new_partition_gets_the_subscriptions() {
+    let engine = memory();
+    let stray = engine.topic("t-partition-3").open().unwrap();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    drop(topic.subscribe("s", |it| it).unwrap());
+    engine.topic("t-partition-3").open().unwrap();
+    engine.topic("t").open_partitioned(4).unwrap();
+    assert_eq!(stray.subscriptions().unwrap().len(), 1);
+}

@@ -1,8 +1,8 @@
 //! Producer access modes and deduplication.
 
 use pelton::{
-    BacklogPolicy, Message, Policy, Position, ProducerAccess, ProducerError, ReceiptError,
-    SendError,
+    BacklogPolicy, Message, Policy, Position, Producer, ProducerAccess, ProducerError,
+    ReceiptError, SendError,
 };
 
 use crate::common::{LONG, memory, receive, small, subscribed};
@@ -127,4 +127,61 @@ fn a_program_may_continue_after_a_refusal_and_resend_later() {
     assert_ne!(send(1).unwrap(), Position::NOWHERE);
     assert_eq!(send(1), Ok(Position::NOWHERE));
     assert_eq!(receive(&mut consumer, 3), [[0], [2], [1]]);
+}
+
+/// Sends a batch in which each message is its own sequence id, except that 0 has none.
+fn send_numbers(producer: &mut Producer, numbers: &[u8]) -> Result<Position, ReceiptError> {
+    let messages = numbers.chunks(1).map(|it| match it[0] {
+        0 => Message::new(it),
+        number => Message::new(it).sequence(number.into()),
+    });
+    producer.send_batch(messages).unwrap().wait()
+}
+
+#[test]
+fn a_batch_of_duplicates_and_new_messages_is_refused() {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, is_restarted) in [("p", false), ("", false), ("p", true)] {
+        let engine = small(directory.path()).open().unwrap();
+        let (topic, mut consumer) = subscribed_synced(&engine);
+        topic.set_policy(&deduplicates()).unwrap();
+        let mut producer = topic.producer().name(name).open().unwrap();
+        let mut send = |numbers: &[u8]| send_numbers(&mut producer, numbers);
+        let assert_mixed = |receipt: Result<_, ReceiptError>| {
+            assert!(receipt.unwrap_err().to_string().contains("duplicates"));
+        };
+        if is_restarted {
+            assert_mixed(send(&[3, 4]));
+            continue;
+        }
+        send(&[1]).unwrap();
+        assert_mixed(send(&[1, 2]));
+        assert_mixed(send(&[1, 0]));
+        // A higher sequence does not turn the refused one into a duplicate.
+        send(&[3]).unwrap();
+        assert_mixed(send(&[1, 2]));
+        send(&[2]).unwrap();
+        assert_eq!(send(&[1, 2, 3]), Ok(Position::NOWHERE));
+        assert_eq!(receive(&mut consumer, 3), [[1], [3], [2]]);
+        consumer.flush_acks().unwrap();
+    }
+}
+
+#[test]
+fn unnamed_producers_do_not_share_their_sequences() {
+    let directory = tempfile::tempdir().unwrap();
+    for last_sequence in [None, Some(1)] {
+        let engine = small(directory.path()).shards(2).open().unwrap();
+        let (topic, mut consumer) = subscribed_synced(&engine);
+        topic.set_policy(&deduplicates()).unwrap();
+        for mut producer in [(); 2].map(|()| topic.producer().open().unwrap()) {
+            assert_eq!(producer.last_sequence(), last_sequence);
+            assert_ne!(send_numbers(&mut producer, &[1]), Ok(Position::NOWHERE));
+            let to = 1 - topic.shard() as u32;
+            engine.move_topic("t", to, "test").unwrap();
+            assert_eq!(send_numbers(&mut producer, &[1]), Ok(Position::NOWHERE));
+        }
+        assert_eq!(receive(&mut consumer, 2), [[1], [1]]);
+        consumer.flush_acks().unwrap();
+    }
 }

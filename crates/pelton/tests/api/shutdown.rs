@@ -3,9 +3,10 @@
 
 use std::sync::mpsc;
 
-use pelton::{Engine, SendError, Verdict};
+use pelton::{BacklogPolicy, Durability, Engine, Policy, SendError, SubscriptionKind, Verdict};
 
 use crate::common::{LONG, memory, receive, small};
+use crate::fixture::Fixture;
 
 /// Shuts down and asserts that no shard outlived the deadline.
 fn stop(engine: &Engine) {
@@ -137,4 +138,53 @@ fn the_engine_can_be_dropped_inside_a_handler() {
         std::thread::yield_now();
     }
     drop(guard);
+}
+
+/// Queues ten sends, of which a quota admits two, and shuts down.
+fn shut_down_at_a_quota(action: BacklogPolicy, is_held_before: bool, is_dropped: bool) {
+    let mut it = Fixture::new(Durability::Synced);
+    let _consumer = it.join(SubscriptionKind::Shared, |it| it);
+    let mut policy = Policy::default();
+    (policy.backlog_quota.limit_size, policy.backlog_quota.policy) = (1_500, action);
+    it.set_policy(&policy);
+    let receipts = [(); 10].map(|()| it.producer.send([0; 1_000]).unwrap());
+    if is_held_before {
+        it.settle();
+    }
+    let _kept = (!is_dropped).then_some(it.producer);
+    let report = it.driver.shutdown(LONG).unwrap();
+    assert_eq!(receipts.iter().filter(|it| it.wait().is_ok()).count(), 2);
+    assert_eq!((report.clean, report.refused_entries), (false, 8));
+}
+
+#[test]
+fn a_shutdown_that_gives_up_held_sends_is_not_clean() {
+    for (is_held_before, is_dropped) in [(true, false), (true, true), (false, false)] {
+        shut_down_at_a_quota(
+            BacklogPolicy::ProducerRequestHold,
+            is_held_before,
+            is_dropped,
+        );
+    }
+}
+
+#[test]
+fn a_shutdown_whose_queued_sends_are_refused_is_not_clean() {
+    shut_down_at_a_quota(BacklogPolicy::ProducerException, false, false);
+}
+
+#[test]
+fn a_shutdown_stores_the_sends_that_wait_for_the_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = Engine::builder(directory.path()).segment_bytes(4 << 20);
+    let (engine, mut driver) = builder.tail_bytes(1 << 20).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let body = vec![0; 200_000];
+    let sends = std::iter::from_fn(|| producer.try_send(&body).ok());
+    let receipts = Vec::from_iter(sends.take(200));
+    assert!(receipts.len() > 20);
+    let report = driver.shutdown(LONG).unwrap();
+    assert!(receipts.iter().all(|it| it.wait().is_ok()), "{report:?}");
+    assert!(report.clean, "{report:?}");
 }

@@ -107,9 +107,11 @@ impl Worker {
                 Ok(Outcome::Exists)
             }
             Operation::Create => {
-                // A tombstone stops automatic creation only.
-                if !self.partitions.is_orphan(topic) {
-                    self.admit(topic, true)?;
+                // Only an operator may give a topic the name of a partition that no count covers.
+                let has_count = self.partitions.count(&topic.parent) > 0;
+                match self.admit(topic, true) {
+                    Err(it) if it.code == ServerError::TopicNotFound && !has_count => {}
+                    admitted => admitted?,
                 }
                 self.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
                 Ok(Outcome::Done)
@@ -220,7 +222,7 @@ impl Worker {
             return self.repair(&topic.parent);
         }
         match self.partitions.admit(topic, exists) {
-            // A topic stays usable when a partitioned topic later claims its name.
+            // The library and earlier releases can create a topic that is named like a partition.
             Err(_) if self.shards.exists(topic)? => Ok(()),
             admitted => admitted,
         }
@@ -276,7 +278,10 @@ impl Worker {
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
     pub(super) fn check_dead_letter(&self, scope: &str, policy: &Value) -> Result<(), Refusal> {
         if let Some(Ok(topic)) = policy["topic"].as_str().map(TopicPath::parse) {
-            return self.partitions.admit(&topic, true);
+            return match self.partitions.admit(&topic, true) {
+                Err(_) if topic.partition.is_some() && self.shards.exists(&topic)? => Ok(()),
+                admitted => admitted,
+            };
         }
         let mut partitioned = self
             .partitions

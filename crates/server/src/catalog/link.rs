@@ -19,7 +19,6 @@ pub struct Link(Arc<State>);
 #[derive(Debug, Default)]
 struct State {
     is_claimed: AtomicBool,
-    was_claimed: AtomicBool,
     jobs: ArcSwap<Weak<Sender<Job>>>,
     database: ArcSwap<Weak<Kv>>,
 }
@@ -32,15 +31,8 @@ impl Link {
     /// Returns `None` while another server has the engine.
     #[must_use]
     pub fn claim(&self) -> Option<LinkClaim> {
-        self.0.was_claimed.store(true, Ordering::Release);
         let is_taken = self.0.is_claimed.swap(true, Ordering::AcqRel);
         (!is_taken).then(|| LinkClaim(self.clone()))
-    }
-
-    /// Returns whether a server may have created topics since the engine was opened.
-    #[must_use]
-    pub fn was_claimed(&self) -> bool {
-        self.0.was_claimed.load(Ordering::Acquire)
     }
 
     /// Returns the server's open database, for a backup.

@@ -15,8 +15,7 @@ const TABLE: &str = "partitions";
 
 /// Partition counts by full topic name. A count never decreases until its topic is deleted.
 ///
-/// A count of 0 is the tombstone of a deleted topic. Without it, a producer that still has the old
-/// count would recreate partitions that no subscriber of the topic reads.
+/// A deleted topic keeps a count of 0.
 #[derive(Debug, Default)]
 pub(super) struct Partitions {
     stored: BTreeMap<String, u32>,
@@ -59,11 +58,6 @@ impl Partitions {
         self.counts.keys().filter(|topic| self.count(topic) > 0)
     }
 
-    /// Whether `path` is a partition of a deleted topic.
-    pub(super) fn is_orphan(&self, path: &TopicPath) -> bool {
-        path.partition.is_some() && self.counts.get(&path.parent) == Some(&0)
-    }
-
     /// Whether `path` is a partition that the library has added, and no stored count covers.
     pub(super) fn is_from_library(&self, path: &TopicPath) -> bool {
         let added = self.stored_count(&path.parent)..self.count(&path.parent);
@@ -86,7 +80,7 @@ impl Partitions {
 
     /// Checks that clients may attach to a topic.
     ///
-    /// Fails for the parent of partitions, a partition beyond the count and a missing topic.
+    /// Fails for the parent of partitions, a partition that no count covers and a missing topic.
     pub(super) fn admit(&self, path: &TopicPath, exists: bool) -> Result<(), Refusal> {
         let name = &path.name;
         if self.count(name) > 0 {
@@ -94,20 +88,17 @@ impl Partitions {
                 "topic {name} has partitions; use one of them, such as {name}-partition-0"
             )));
         }
-        let partitions = match path.partition {
-            Some(_) => self.count(&path.parent),
-            None => 0,
+        let text = match (path.partition, self.count(&path.parent)) {
+            _ if self.contains(path) => return Ok(()),
+            (None, _) if exists => return Ok(()),
+            (None, _) => format!("topic {name} does not exist"),
+            (Some(_), 0) => format!(
+                "topic {name} does not exist: {} has no partitions; create them first",
+                path.parent
+            ),
+            (Some(_), count) => format!("topic {} has {count} partitions", path.parent),
         };
-        match self.contains(path) || (exists && partitions == 0 && !self.is_orphan(path)) {
-            true => Ok(()),
-            false => {
-                let text = match partitions {
-                    0 => format!("topic {name} does not exist"),
-                    _ => format!("topic {} has {partitions} partitions", path.parent),
-                };
-                Err(Refusal::new(ServerError::TopicNotFound, text))
-            }
-        }
+        Err(Refusal::new(ServerError::TopicNotFound, text))
     }
 
     /// Checks that a topic may have this many partitions.
@@ -146,7 +137,7 @@ impl Partitions {
         Ok(partitions)
     }
 
-    /// Leaves a tombstone for a topic whose partitions have been deleted.
+    /// Records that a topic's partitions have been deleted.
     pub(super) fn remove(&mut self, store: &Store, path: &TopicPath) -> Result<(), Refusal> {
         self.put(store, path, 0)
     }
@@ -193,7 +184,7 @@ mod tests {
         partitions.remove(&store, &path("t")).unwrap();
         let stored = Partitions::load(&store.snapshot().unwrap()).unwrap();
         assert_eq!((stored.count(topic), stored.topics().count()), (0, 0));
-        assert!(stored.is_orphan(&path("t-partition-1")));
+        assert!(stored.admit(&path("t-partition-1"), true).is_err());
     }
 
     #[test]
@@ -210,10 +201,8 @@ mod tests {
             admit("t-partition-2", true),
             Err(ServerError::TopicNotFound)
         );
-        // Without a partitioned parent, the suffix has no special meaning.
-        assert_eq!(admit("u-partition-2", true), Ok(()));
         assert_eq!(
-            admit("u-partition-2", false),
+            admit("u-partition-2", true),
             Err(ServerError::TopicNotFound)
         );
         assert_eq!(admit("u", true), Ok(()));

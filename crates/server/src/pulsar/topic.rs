@@ -141,7 +141,8 @@ async fn admit(
     exists: bool,
     options: OpenOptions,
 ) -> Result<Option<u64>, Refusal> {
-    if exists && options.schema.is_none() && !shared.catalog.any_partitioned() {
+    let is_plain = path.partition.is_none() && !shared.catalog.any_partitioned();
+    if exists && options.schema.is_none() && is_plain {
         return Ok(None);
     }
     let (path, schema) = (path.clone(), options.schema);

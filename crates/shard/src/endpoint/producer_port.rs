@@ -357,7 +357,7 @@ impl ProducerPort {
 
     /// Refuses the waiting entries and returns their number. Bounded even if the handle keeps
     /// publishing.
-    pub(super) fn refuse_remaining(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
+    pub(super) fn refuse_queued(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
         self.limit(0);
         let Some(id) = self.id else { return 0 };
         let capacity = match &self.source {
@@ -367,11 +367,17 @@ impl ProducerPort {
         let count = (0..=capacity)
             .take_while(|_| self.pop(id, &mut |_, _| Handled::Taken, refused) != Popped::Empty)
             .count();
+        count as u64
+    }
+
+    /// Like [`ProducerPort::refuse_queued`], and also gives up the receipts of forwarded entries.
+    pub(super) fn refuse_remaining(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
+        let count = self.refuse_queued(refused);
         // These may have been stored, but without a receipt their source must be redelivered.
         if let Source::Forward { replies, .. } = &mut self.source {
             refused.extend(replies.drain(..));
         }
-        count as u64
+        count
     }
 }
 

@@ -22,6 +22,10 @@ pub(crate) struct Producers {
     refused: Vec<ForwardReply>,
     log_state: Option<(ProducerState, Option<String>)>,
     stopping: bool,
+    /// Set once the shutdown no longer waits for the broker to have room.
+    refuses_blocked: bool,
+    /// Entries that were queued when the shutdown began, and have been refused since.
+    abandoned: u64,
 }
 
 impl Producers {
@@ -33,6 +37,8 @@ impl Producers {
             refused: Vec::new(),
             log_state: None,
             stopping: false,
+            refuses_blocked: false,
+            abandoned: 0,
         }
     }
 
@@ -206,8 +212,11 @@ impl Producers {
                     count += 1;
                     break Popped::LastEntry;
                 }
-                // A shutdown does not wait for consumers to make room.
-                Popped::Blocked if self.stopping => port.limit(0),
+                Popped::Blocked if self.refuses_blocked => {
+                    self.abandoned += port.refuse_queued(&mut self.refused);
+                    count += 1;
+                    break Popped::LastEntry;
+                }
                 Popped::Blocked => {
                     self.blocked.push(slot);
                     break Popped::Blocked;
@@ -317,6 +326,20 @@ impl Producers {
             }
         }
         self.blocked.clear();
+    }
+
+    /// From now on, a producer whose next entry has no room gets all its entries refused.
+    pub(crate) fn refuse_blocked(&mut self) {
+        self.refuses_blocked = true;
+    }
+
+    /// Counts entries that the broker has refused after the shutdown was requested.
+    pub(crate) fn count_abandoned(&mut self, entries: u32) {
+        self.abandoned += u64::from(entries);
+    }
+
+    pub(crate) fn abandoned(&self) -> u64 {
+        self.abandoned
     }
 
     pub(crate) fn is_drained(&self) -> bool {

@@ -22,6 +22,8 @@ pub(crate) enum Pending {
     Request {
         reply: ReplyTo<RequestResult>,
         change: PortChange,
+        /// The topic that the request may create or delete.
+        topic: Option<String>,
     },
     Stats {
         spare: Box<ShardMetrics>,
@@ -29,7 +31,11 @@ pub(crate) enum Pending {
         reply: ReplyTo<Paged<ShardTotals>>,
     },
     /// A dead letter from shard `origin`.
-    DeadLetter { origin: u32, token: u64 },
+    DeadLetter {
+        origin: u32,
+        token: u64,
+        topic: Option<String>,
+    },
     /// A step in copying a topic to this shard.
     Import(MovePeer),
     /// A request of the shard itself; the reply is ignored.
@@ -66,8 +72,15 @@ impl Requests {
         reply: ReplyTo<RequestResult>,
         value: Reply,
     ) {
-        let change = PortChange::None;
-        broker.queue_reply(self.insert(Pending::Request { reply, change }), value);
+        let (change, topic) = (PortChange::None, None);
+        broker.queue_reply(
+            self.insert(Pending::Request {
+                reply,
+                change,
+                topic,
+            }),
+            value,
+        );
     }
 
     pub(crate) fn remove(&mut self, id: RequestId) -> Option<Pending> {

@@ -7,8 +7,9 @@
 //! Stopped:  the rest is refused, the backend shuts down, handles are closed
 //! ```
 //!
-//! The drain covers the entries counted at its start, so a fast producer cannot prolong it. An
-//! abort or an expired deadline skips to the last phase.
+//! The drain covers the entries counted at its start, so a fast producer cannot prolong it. It
+//! waits for the disk to make room for them, but not for consumers. An abort or an expired deadline
+//! skips to the last phase.
 
 use pelton_broker::Broker;
 
@@ -20,7 +21,8 @@ use crate::port::StopRequest;
 pub struct ShardReport {
     /// Index of the shard.
     pub shard: u32,
-    /// Whether every accepted entry is as durable as promised and the log is marked clean.
+    /// Whether every entry that was queued when the shutdown began is as durable as promised, and
+    /// the log is marked clean.
     pub clean: bool,
     /// Entries accepted from producer rings after the shutdown began.
     pub drained_entries: u64,
@@ -47,6 +49,8 @@ pub(crate) struct Shutdown {
     /// The broker was closed in this turn. The next turn submits the resulting disk operations.
     just_closed: bool,
     entries_at_start: u64,
+    /// The entries accepted up to the previous turn, if all of them had their receipts then.
+    settled_entries: Option<u64>,
     clean: bool,
 }
 
@@ -65,6 +69,7 @@ impl Shutdown {
             phase: Phase::Draining,
             just_closed: false,
             entries_at_start,
+            settled_entries: None,
             clean: false,
         }
     }
@@ -100,6 +105,12 @@ impl Shutdown {
         if now_ns >= request.deadline_ns {
             self.phase = Phase::Stopped;
         }
+    }
+
+    /// Returns true if a whole turn has accepted no entry, although none awaited its receipt.
+    pub(crate) fn has_stalled(&mut self, is_settled: bool, entries_total: u64) -> bool {
+        let settled = is_settled.then_some(entries_total);
+        std::mem::replace(&mut self.settled_entries, settled) == settled && is_settled
     }
 
     /// Returns true if the shutdown can progress without an external event.

@@ -122,7 +122,8 @@ impl ExitGuard {
 pub struct ShutdownReport {
     /// The reports of the shards that exited normally, in order.
     pub shards: Vec<ShardReport>,
-    /// Whether every accepted entry is as durable as promised, on all shards.
+    /// Whether every entry that was queued when the shutdown began is as durable as promised, on all
+    /// shards. A send that races with the shutdown may still be refused, as its receipt shows.
     pub clean: bool,
     /// Shards whose thread panicked.
     pub panicked: Vec<u32>,

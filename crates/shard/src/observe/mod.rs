@@ -206,7 +206,9 @@ impl Observer {
             Outcome::Refused(Refusal::Fenced) => Counter::RefusedFenced,
             Outcome::Refused(Refusal::DelayTooLong) => Counter::RefusedDelay,
             Outcome::Refused(Refusal::BacklogQuota) => Counter::RefusedBacklog,
-            Outcome::Refused(Refusal::Malformed) | Outcome::Unknown => return,
+            Outcome::Refused(Refusal::Malformed | Refusal::PartlyDuplicate) | Outcome::Unknown => {
+                return;
+            }
         };
         self.counters().add(counter, u64::from(receipts.count));
     }

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use pelton_broker::{Explanation, Reason, Why};
+use pelton_broker::{Explanation, Reason, Request, RequestError, Why};
 
+use super::taken::TakenNames;
 use crate::names::Twins;
 use crate::port::ShardHandle;
 
@@ -95,13 +96,6 @@ impl Owners {
         self.at(self.routes.shard_of(topic))
     }
 
-    /// Returns whether the topic was stored when the engine was opened.
-    #[must_use]
-    pub fn was_stored(&self, topic: &str) -> bool {
-        let routes = &self.routes;
-        routes.initial.contains_key(&*routes.twins.key(topic))
-    }
-
     /// Returns the shard with this index.
     ///
     /// # Panics
@@ -121,6 +115,7 @@ pub(crate) struct Routes {
     twins: Twins,
     initial: BTreeMap<Box<str>, u32>,
     moved: MovedTopics,
+    taken: TakenNames,
     /// Topics ever detached from a shard. Equals `arrivals` while none is in transit.
     departures: AtomicU64,
     arrivals: AtomicU64,
@@ -130,9 +125,11 @@ impl Routes {
     pub(crate) fn new(shards: u32, initial: BTreeMap<Box<str>, u32>) -> Routes {
         let twins = Twins::among(initial.keys().map(|name| &**name));
         let by_key = |(name, shard): (Box<str>, u32)| (twins.key(&name).into(), shard);
+        let initial = BTreeMap::from_iter(initial.into_iter().map(by_key));
         Routes {
             shards,
-            initial: initial.into_iter().map(by_key).collect(),
+            taken: TakenNames::new(initial.keys().cloned().collect()),
+            initial,
             twins,
             moved: MovedTopics::default(),
             departures: AtomicU64::new(0),
@@ -143,6 +140,16 @@ impl Routes {
     /// Returns the other spellings of a topic's name.
     pub(crate) fn aliases(&self, topic: &str) -> Vec<String> {
         self.twins.aliases(topic)
+    }
+
+    /// See [`TakenNames::take`].
+    pub(crate) fn take_name(&self, topic: &str, request: &Request) -> Result<(), RequestError> {
+        let is_letter = matches!(request, Request::DeadLetter(_));
+        self.taken.take(topic, is_letter, &self.twins)
+    }
+
+    pub(crate) fn set_name_taken(&self, topic: &str, is_taken: bool) {
+        self.taken.set(&self.twins.key(topic), is_taken);
     }
 
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {

@@ -16,7 +16,8 @@ pub fn name(topic: &str, index: u32) -> String {
 }
 
 /// Returns the topic and index that [`name`] turns into `partition`, if there are any.
-pub(crate) fn parse(partition: &str) -> Option<(&str, u32)> {
+#[must_use]
+pub fn parse(partition: &str) -> Option<(&str, u32)> {
     let (topic, index) = partition.rsplit_once("-partition-")?;
     let index = index.parse().ok()?;
     (name(topic, index) == partition).then_some((topic, index))

@@ -121,6 +121,11 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.ring.has_room()
     }
 
+    /// Returns the number of pushes that will succeed.
+    pub fn free_slots(&mut self) -> usize {
+        self.ring.free()
+    }
+
     /// Like [`ProducerHandle::has_room`], but registers `waker` if the ring is full.
     #[inline]
     pub fn poll_room(&mut self, waker: &Waker) -> bool {

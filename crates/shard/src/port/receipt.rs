@@ -70,7 +70,7 @@ const STORED: u32 = 1;
 const UNKNOWN: u32 = 2;
 const REFUSED: u32 = 3;
 const REFUSED_LAST: u32 = REFUSED + REFUSALS.len() as u32 - 1;
-const REFUSALS: [Refusal; 10] = [
+const REFUSALS: [Refusal; 11] = [
     Refusal::DiskFull,
     Refusal::NoSegment,
     Refusal::Poisoned,
@@ -81,6 +81,7 @@ const REFUSALS: [Refusal; 10] = [
     Refusal::Fenced,
     Refusal::DelayTooLong,
     Refusal::BacklogQuota,
+    Refusal::PartlyDuplicate,
 ];
 
 impl ReceiptPage {

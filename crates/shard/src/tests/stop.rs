@@ -109,7 +109,9 @@ fn shutdown_hang_producer_blocked_on_a_full_ring_is_released() {
     is_blocked.recv_timeout(TIMEOUT).unwrap();
     let report = runtime.shutdown(TIMEOUT, false);
     assert!(
-        report.clean,
+        !report.clean
+            && report.shards[0].refused_entries == 8
+            && report.took_ns < crate::nanos(TIMEOUT),
         "a stop does not wait for consumers: {report:?}"
     );
     let states = thread.join().unwrap();

@@ -156,6 +156,10 @@ impl Shard {
         if opens && self.shutdown.is_some() {
             return; // Dropping the reply tells the caller that the engine is stopping.
         }
+        let topic = match self.take_name(&request) {
+            Ok(topic) => topic,
+            Err(error) => return reply.send(Err(error)),
+        };
         self.migrations.locations().localize(&mut request);
         ports.set_home(self.shared.index);
         let change = match (&mut request, ports) {
@@ -203,7 +207,11 @@ impl Shard {
         self.requests.submit(
             &mut self.broker,
             request,
-            Pending::Request { reply, change },
+            Pending::Request {
+                reply,
+                change,
+                topic,
+            },
             now,
         );
     }
@@ -220,7 +228,12 @@ impl Shard {
             _ => {}
         }
         match self.requests.remove(id) {
-            Some(Pending::Request { reply, change }) => {
+            Some(Pending::Request {
+                reply,
+                change,
+                topic,
+            }) => {
+                self.settle_name(topic);
                 change.apply(&result, self.inbox.producers_mut(), &mut self.consumers);
                 reply.send(result);
             }
@@ -238,7 +251,12 @@ impl Shard {
                     reply.send(Paged { content, next });
                 }
             }
-            Some(Pending::DeadLetter { origin, token }) => {
+            Some(Pending::DeadLetter {
+                origin,
+                token,
+                topic,
+            }) => {
+                self.settle_name(topic);
                 let stored = result.map(drop).map_err(|error| error.to_string());
                 self.outbox.reply_dead_letter(origin, token, stored);
             }

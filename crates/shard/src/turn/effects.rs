@@ -252,9 +252,13 @@ impl Shard {
 
     #[inline(always)]
     pub(super) fn complete_receipts(&mut self, mut receipts: Receipts) {
-        let full = Outcome::Refused(Refusal::DiskFull);
-        if receipts.outcome == full && self.backend.segment_error().is_some() {
-            receipts.outcome = Outcome::Refused(Refusal::NoSegment);
+        if let Outcome::Refused(why) = &mut receipts.outcome {
+            if *why == Refusal::DiskFull && self.backend.segment_error().is_some() {
+                *why = Refusal::NoSegment;
+            }
+            if self.shared.stop.requested().is_some() {
+                self.inbox.producers_mut().count_abandoned(receipts.count);
+            }
         }
         self.observer.record_receipts(&receipts);
         self.inbox

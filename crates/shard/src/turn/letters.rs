@@ -69,9 +69,21 @@ impl Shard {
             (letter.topic).truncate(letter.topic.len() - FIRST_PARTITION.len());
             return self.forward_letter(origin, token, letter, LetterHop::Named);
         }
-        let pending = Pending::DeadLetter { origin, token };
-        self.requests
-            .submit(&mut self.broker, Request::DeadLetter(letter), pending, now);
+        let request = Request::DeadLetter(letter);
+        match self.take_name(&request) {
+            Ok(topic) => {
+                let pending = Pending::DeadLetter {
+                    origin,
+                    token,
+                    topic,
+                };
+                self.requests
+                    .submit(&mut self.broker, request, pending, now);
+            }
+            Err(error) => self
+                .outbox
+                .reply_dead_letter(origin, token, Err(error.to_string())),
+        }
     }
 
     #[cold]

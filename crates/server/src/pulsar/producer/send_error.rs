@@ -109,6 +109,7 @@ pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str
                 "the message is too large, or the batch has over 100,000 messages",
             ),
             Refusal::Malformed => (NotAllowed, "the message is malformed"),
+            Refusal::PartlyDuplicate => (NotAllowed, "a part of the batch is a duplicate"),
             Refusal::DelayTooLong => (
                 NotAllowed,
                 "the delivery delay is longer than the topic's policy allows",

@@ -1,0 +1,30 @@
+//! Keeps the engine's set of taken names in step with this shard's topics.
+
+use pelton_broker::{Request, RequestError};
+
+use crate::turn::Shard;
+
+impl Shard {
+    /// Takes the name of the topic that a request would create. Returns the name to pass to
+    /// [`Shard::settle_name`] with the reply.
+    pub(super) fn take_name(&self, request: &Request) -> Result<Option<String>, RequestError> {
+        let name = match request {
+            Request::OpenTopic { name, .. } | Request::CreateTopic { name, .. } => name,
+            Request::DeadLetter(letter) => &letter.topic,
+            Request::DeleteTopic { name } => return Ok(Some(name.clone())),
+            _ => return Ok(None),
+        };
+        if !self.broker.has_topic(name) {
+            self.routes.take_name(name, request)?;
+        }
+        Ok(Some(name.clone()))
+    }
+
+    /// Frees a name whose topic was deleted or could not be created.
+    pub(super) fn settle_name(&self, name: Option<String>) {
+        if let Some(name) = name {
+            self.routes
+                .set_name_taken(&name, self.broker.has_topic(&name));
+        }
+    }
+}

@@ -4,6 +4,7 @@
 #   run.sh               every scenario; REPEAT=20 runs each 20 times
 #   run.sh SCENARIO...   only these; `run.sh list` names them
 #   run.sh bench         speed beside its targets, and `bench_packs` takeovers with many packs; both need a release build
+#   run.sh freeze        writes a fixture for `compat`; see crates/cluster/tests/README.md
 #   run.sh up            a cluster of three nodes to try out, until Ctrl-C
 #   run.sh infra         only NATS and SeaweedFS, until Ctrl-C
 #

@@ -58,6 +58,18 @@ impl Disk {
         self.shell.as_ref().map(enter).unwrap_or_default()
     }
 
+    /// Runs a shell command in the root of this file system.
+    pub(super) fn execute(&self, command: &str) {
+        let launcher = self.launcher();
+        let words = Vec::from_iter(launcher.split_whitespace().chain(["sh", "-c"]));
+        let status = Command::new(words[0])
+            .args(&words[1..])
+            .arg(format!(r#"cd "$DIR" && {command}"#))
+            .env("DIR", self.path())
+            .status();
+        assert!(status.unwrap().success(), "`{command}` failed");
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.is_full
     }

@@ -2,7 +2,8 @@
 
 use pelton_wire::commands::Send;
 use pelton_wire::{
-    MessageMetadata, SingleMessageMetadata, encode_before, encode_entry_before, push_single,
+    MessageMetadata, SchemaType, SingleMessageMetadata, encode_before, encode_entry_before,
+    push_single,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -12,6 +13,35 @@ pub(super) enum Layout {
     Chunks(i32),
 }
 
+/// An Avro record with one optional field, so that all schemas are compatible.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Schema {
+    /// Names the field.
+    pub(super) number: u64,
+    /// On the topic to which it was uploaded.
+    pub(super) version: u64,
+}
+
+impl Schema {
+    pub(super) fn definition(number: u64) -> String {
+        let field = format!(r#"{{"name":"f{number}","type":"int","default":0}}"#);
+        format!(r#"{{"type":"record","name":"R","fields":[{field}]}}"#)
+    }
+
+    /// Calls `send` with what a client declares.
+    pub(super) fn declare(
+        schema: Option<Schema>,
+        send: impl FnOnce(Option<pelton_wire::Schema<'_>>),
+    ) {
+        let definition = schema.map(|it| Schema::definition(it.number));
+        send(definition.as_ref().map(|it| pelton_wire::Schema {
+            schema_data: it.as_bytes(),
+            schema_type: SchemaType::Avro,
+            ..pelton_wire::Schema::default()
+        }));
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message {
     /// Unique in a run, and increasing in send order. It travels as the event time.
@@ -19,6 +49,7 @@ pub(super) struct Message {
     pub(super) layout: Layout,
     /// Approximate size of each chunk or batched message.
     pub(super) bytes: usize,
+    pub(super) schema: Option<Schema>,
 }
 
 impl Message {
@@ -53,12 +84,14 @@ impl Message {
     /// Its SEND frames.
     pub(super) fn frames(&self, producer_name: &str, sequence_id: u64) -> Vec<Vec<u8>> {
         let uuid = format!("{producer_name}-{sequence_id}");
+        let version = self.schema.map(|it| it.version.to_be_bytes());
         let frame = |(index, payload): (i32, Vec<u8>)| {
             let mut metadata = MessageMetadata {
                 producer_name,
                 sequence_id,
                 publish_time: 4_000_000_000_000 + self.id,
                 event_time: Some(self.id),
+                schema_version: version.as_ref().map(|it| &it[..]),
                 ..MessageMetadata::default()
             };
             match self.layout {

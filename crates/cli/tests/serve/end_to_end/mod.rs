@@ -1,11 +1,14 @@
-//! Seeded end-to-end test of the real server: every receipted message reaches every subscription
-//! that existed when it was sent, intact and in order, unless a policy or an operator removed it.
+//! Seeded end-to-end test of the real server. Every subscription can read every receipted message
+//! that was sent while it existed: whole, with its schema, and either in order on the topic or on its
+//! dead-letter topic. Only a policy, an operator or a restore may remove one. No position ever names
+//! two messages.
 //!
-//! A seed fixes the steps: sends, admin operations, a full disk, disconnects and kills. It does not
-//! fix the server's timing, so a failing seed may need several runs to fail again.
+//! A seed fixes the steps: sends, admin operations, a full disk, disconnects, kills and restores. It
+//! does not fix the server's timing, so a failing seed may need several runs to fail again.
 //!
 //! `PELTON_E2E_SEEDS=N` runs N seeds. `PELTON_E2E_SEED=N` runs seed N, or starts at N if both are set.
 
+mod check;
 mod connection;
 mod consumer;
 mod disk;

@@ -2,7 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::message::{Layout, Message};
+use super::message::Message;
+
+/// Events of a message on which checks depend.
+pub(super) const NACKED: &str = "nacked";
+pub(super) const DISCARDED: &str = "receipted after a restored backup";
+
+/// The ledger and entry id of an entry.
+pub(super) type Position = (u64, u64);
 
 struct Sent {
     message: Message,
@@ -11,38 +18,68 @@ struct Sent {
     events: Vec<&'static str>,
 }
 
-/// Every message of a run, by id.
+/// Every message of a run.
 #[derive(Default)]
-pub(super) struct History(Vec<Sent>);
+pub(super) struct History {
+    /// By id.
+    sent: Vec<Sent>,
+    /// The messages with a receipt for any entry since the last backup began.
+    since_backup: BTreeSet<u64>,
+    /// The message that each position of each topic first named. Deletions and restores do not change it.
+    positions: BTreeMap<(String, Position), u64>,
+}
 
 impl History {
     pub(super) fn next_id(&self) -> u64 {
-        self.0.len() as u64
+        self.sent.len() as u64
     }
 
-    pub(super) fn create(&mut self, topic: &str, layout: Layout, bytes: usize) -> Message {
-        let message = Message {
-            id: self.next_id(),
-            layout,
-            bytes,
-        };
-        self.0.push(Sent {
+    pub(super) fn add(&mut self, topic: &str, message: Message) {
+        assert_eq!(message.id, self.next_id());
+        self.sent.push(Sent {
             message,
             topic: Some(topic.to_owned()),
             events: Vec::new(),
         });
-        message
+    }
+
+    pub(super) fn message(&self, id: u64) -> Message {
+        self.sent[id as usize].message
     }
 
     pub(super) fn note(&mut self, id: u64, event: &'static str) {
-        let events = &mut self.0[id as usize].events;
-        if !events.contains(&event) {
-            events.push(event);
+        if !self.has(id, event) {
+            self.sent[id as usize].events.push(event);
         }
     }
 
+    pub(super) fn has(&self, id: u64, event: &'static str) -> bool {
+        self.sent[id as usize].events.contains(&event)
+    }
+
+    pub(super) fn on_receipt(&mut self, id: u64) {
+        self.since_backup.insert(id);
+    }
+
+    pub(super) fn on_backup(&mut self) {
+        self.since_backup.clear();
+    }
+
+    /// Returns the messages that the backup may lack, wholly or in part.
+    pub(super) fn on_restore(&mut self) -> BTreeSet<u64> {
+        let discarded = std::mem::take(&mut self.since_backup);
+        discarded.iter().for_each(|&id| self.note(id, DISCARDED));
+        discarded
+    }
+
+    /// Returns the message that a position first named.
+    pub(super) fn name(&mut self, topic: &str, position: Position, id: u64) -> u64 {
+        let key = (topic.to_owned(), position);
+        *self.positions.entry(key).or_insert(id)
+    }
+
     pub(super) fn on_deleted(&mut self, topic: &str) {
-        for sent in &mut self.0 {
+        for sent in &mut self.sent {
             sent.topic.take_if(|name| name == topic);
         }
     }
@@ -53,8 +90,9 @@ impl History {
         topic: &str,
         payloads: &[Vec<u8>],
     ) -> Result<(), &'static str> {
-        let sent = &self.0[id as usize];
-        if sent.topic.as_deref() != Some(topic) {
+        let sent = &self.sent[id as usize];
+        let is_letter = is_dead_letter_topic(topic) && self.has(id, NACKED);
+        if sent.topic.as_deref() != Some(topic) && !is_letter {
             Err("message of another or a deleted topic")
         } else if sent.message.payloads() != payloads {
             Err("corrupt payload")
@@ -64,9 +102,13 @@ impl History {
     }
 
     pub(super) fn describe(&self, id: u64) -> String {
-        let sent = &self.0[id as usize];
+        let sent = &self.sent[id as usize];
         format!("{:?} {:?}", sent.message, sent.events)
     }
+}
+
+pub(super) fn is_dead_letter_topic(topic: &str) -> bool {
+    topic.ends_with("-DLQ")
 }
 
 /// The obligations of one subscription of one partition.
@@ -76,6 +118,8 @@ pub(super) struct Oracle {
     required: BTreeSet<u64>,
     /// Messages delivered since the consumer last subscribed, by producer.
     delivered: BTreeMap<String, BTreeSet<u64>>,
+    /// How often each message was nacked.
+    nacks: BTreeMap<u64, u32>,
     is_ordered: bool,
     deduplicates: bool,
 }
@@ -88,6 +132,25 @@ impl Oracle {
     /// A policy or an operator may remove everything that was sent so far.
     pub(super) fn excuse_all(&mut self) {
         self.required.clear();
+    }
+
+    pub(super) fn excuse(&mut self, ids: &BTreeSet<u64>) {
+        self.required.retain(|id| !ids.contains(id));
+    }
+
+    pub(super) fn excuse_nacked(&mut self) {
+        self.required.retain(|id| !self.nacks.contains_key(id));
+    }
+
+    pub(super) fn nacks(&self, id: u64) -> u32 {
+        self.nacks.get(&id).copied().unwrap_or(0)
+    }
+
+    pub(super) fn on_nacked(&mut self, id: u64) {
+        *self.nacks.entry(id).or_default() += 1;
+        for delivered in self.delivered.values_mut() {
+            delivered.remove(&id);
+        }
     }
 
     pub(super) fn required(&self) -> &BTreeSet<u64> {

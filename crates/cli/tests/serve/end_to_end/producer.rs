@@ -6,7 +6,8 @@ use pelton_wire::NO_ID;
 use pelton_wire::commands::{self, Command};
 
 use super::connection::{Connection, JAVA, State};
-use super::message::Message;
+use super::message::{Message, Schema};
+use super::topic::Target;
 use super::world::Context;
 
 struct Pending {
@@ -54,7 +55,7 @@ impl Producer {
         self.pending.is_empty()
     }
 
-    pub(super) fn poll(&mut self, topic: &str, cx: &mut Context) {
+    pub(super) fn poll(&mut self, topic: Target<'_>, cx: &mut Context) {
         let mut connection = std::mem::take(&mut self.connection);
         if cx.may_open && !self.is_flushed() {
             connection.connect(&cx.address, self.client_version);
@@ -75,7 +76,7 @@ impl Producer {
         &mut self,
         connection: &mut Connection,
         command: Command<'_>,
-        topic: &str,
+        topic: Target<'_>,
         cx: &mut Context,
     ) {
         let is_ready = connection.state() == State::Ready;
@@ -89,10 +90,14 @@ impl Producer {
             }
             Command::SendReceipt(receipt) => match self.pending.front() {
                 Some(oldest) if receipt.sequence_id == oldest.sequence => {
-                    let is_stored = receipt.message_id.is_some_and(|id| id.entry_id != NO_ID);
+                    let stored = receipt.message_id.filter(|id| id.entry_id != NO_ID);
+                    if let Some(id) = stored {
+                        cx.name(topic.name, (id.ledger_id, id.entry_id), oldest.id);
+                    }
+                    cx.history.on_receipt(oldest.id);
                     cx.note(
                         oldest.id,
-                        if is_stored {
+                        if stored.is_some() {
                             "receipted"
                         } else {
                             "receipted as a duplicate"
@@ -130,17 +135,20 @@ impl Producer {
         }
     }
 
-    fn open(&mut self, connection: &mut Connection, topic: &str, cx: &Context) {
+    fn open(&mut self, connection: &mut Connection, topic: Target<'_>, cx: &Context) {
         if !cx.may_open {
             return connection.close();
         }
         connection.set_state(State::Opening);
-        connection.send(commands::Producer {
-            topic,
-            request_id: self.epoch,
-            producer_name: Some(self.name),
-            epoch: Some(self.epoch),
-            ..commands::Producer::default()
+        Schema::declare(topic.schema, |schema| {
+            connection.send(commands::Producer {
+                topic: topic.name,
+                schema,
+                request_id: self.epoch,
+                producer_name: Some(self.name),
+                epoch: Some(self.epoch),
+                ..commands::Producer::default()
+            })
         });
         self.epoch += 1;
     }

@@ -5,40 +5,72 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use pelton_wire::commands::SubType;
+use serde_json::{Value, json};
 
+use super::check::{DRAIN, QUOTA, check};
 use super::connection::{Connection, State};
-use super::consumer::{Consumer, Options};
-use super::message::Layout;
+use super::consumer::{Acks, Consumer, Options};
+use super::message::{Layout, Schema};
 use super::topic::Topic;
-use super::world::{Counts, SIZES, World};
+use super::world::{Counts, MESSAGE_BYTES_MAX, SEGMENT_BYTES, World};
 
 const STEPS_PER_RUN: usize = 30;
 const PARTITIONS_MAX: usize = 4;
 const SUBSCRIPTIONS_MAX: usize = 3;
-const QUOTA: &str = "backlogQuota?backlogQuotaType=destination_storage";
-const DRAIN: Options = Options {
-    kind: SubType::Exclusive,
-    leaves_holes: false,
-};
+const LARGE_MESSAGE: usize = MESSAGE_BYTES_MAX / 4 * 3;
 
 type Action = fn(&mut Step<'_>);
 
 /// Name, weight and action of each kind of step.
-const KINDS: [(&str, usize, Action); 14] = [
+const KINDS: [(&str, usize, Action); 16] = [
     ("consume", 6, |step| step.restart_consumer()),
     ("disconnect", 5, |step| step.disconnect()),
     ("kill", 2, |step| step.world.kill()),
     ("restart", 1, |step| step.world.restart()),
+    ("unload", 3, |step| step.unload()),
+    ("skip", 1, |step| step.skip()),
+    ("policy", 4, |step| step.set_policy()),
     ("fill disk", 2, |step| step.fill_disk()),
     ("free disk", 2, |step| step.world.free_disk()),
     ("raise partitions", 2, |step| step.raise_partitions()),
     ("subscribe", 2, |step| step.subscribe()),
     ("unsubscribe", 1, |step| step.unsubscribe()),
-    ("skip", 1, |step| step.skip()),
     ("delete topic", 1, |step| step.delete_topic()),
-    ("unload", 3, |step| step.unload()),
-    ("policy", 2, |step| step.set_policy()),
     ("quota", 2, |step| step.set_quota()),
+    ("schema", 1, |step| step.upload_schema()),
+    ("back up", 2, |step| step.back_up_and_restore()),
+];
+
+/// This many of the first kinds change nothing in a [`Topic`], so that it stays true when they are undone.
+const UNDOABLE_KINDS: usize = 7;
+
+const DEAD_LETTER: (&str, &str) = (
+    "deadLetter",
+    r#"{"maxRedeliverCount":1,"initialSubscription":"letters"}"#,
+);
+
+/// Policies that must not cost a message.
+const POLICIES: [(&str, &str); 11] = [
+    (
+        "retention",
+        r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":1}"#,
+    ),
+    ("messageTTL", "86400"),
+    (
+        "dispatchRate",
+        r#"{"dispatchThrottlingRateInMsg":5000,"burstInMsg":10}"#,
+    ),
+    (
+        "subscriptionDispatchRate",
+        r#"{"dispatchThrottlingRateInByte":10000000,"burstInByte":5000}"#,
+    ),
+    ("publishRate", r#"{"publishThrottlingRateInMsg":50}"#),
+    ("dispatcherMaxReadBatchSize", "2"),
+    ("maxUnackedMessagesOnConsumer", "1"),
+    ("maxUnackedMessagesOnConsumer", "4"),
+    ("maxUnackedMessagesOnConsumer", "20"),
+    ("maxUnackedMessagesOnSubscription", "3"),
+    DEAD_LETTER,
 ];
 
 /// Runs one seed, and panics if the server breaks a guarantee.
@@ -58,75 +90,21 @@ pub(super) fn run(seed: u64) -> Counts {
         .flat_map(|kind| vec![kind; KINDS[kind].1])
         .collect();
     for index in 0..world.topics.len() {
-        Step::new(world, index, rng.fork()).create_topic();
+        Step::new(world, index, chunks, rng.fork()).create_topic();
     }
     for _ in 0..STEPS_PER_RUN {
         let (index, kind) = (
             rng.usize(..world.topics.len()),
             *rng.choice(&weighted).unwrap(),
         );
-        let mut step = Step::new(world, index, rng.fork());
-        step.send(chunks);
+        let mut step = Step::new(world, index, chunks, rng.fork());
+        step.send();
         if enabled[kind] {
-            let (name, _, action) = KINDS[kind];
-            let partition = step.partition_name();
-            step.world.trace(&format!("{name}: {partition}"));
-            step.world.cx.counts.add(name);
-            action(&mut step);
+            step.act(kind);
         }
     }
-    check(world, rng.u8(..3) == 0);
+    check(world, &mut rng);
     std::mem::take(&mut world.cx.counts)
-}
-
-/// Waits for every receipt, drains every subscription, and checks that nothing is missing.
-fn check(world: &mut World, kills_first: bool) {
-    world.trace("final check");
-    world.free_disk();
-    for index in 0..world.topics.len() {
-        let path = format!("{}/{QUOTA}", world.topics[index].name);
-        world.require("DELETE", &path, "", &[204]);
-        world.topics[index].evicts = false;
-    }
-    world.wait("receipts", |world| {
-        world.topics.iter().all(Topic::is_flushed)
-    });
-    if kills_first {
-        world.kill();
-    }
-    consumers(world).for_each(|it| it.restart(Some(DRAIN)));
-    world.wait("consumers", |world| {
-        consumers(world).all(|it| it.connection.state() == State::Ready)
-    });
-    // A last message marks the end of each partition, so that a loss shows without a timeout.
-    let markers = world.cx.history.next_id();
-    for topic in &mut world.topics {
-        for partition in 0..topic.partitions.len() {
-            topic.send(partition, 0, Layout::Single, 0, &mut world.cx);
-        }
-    }
-    world.wait("deliveries", |world| {
-        consumers(world).all(|it| it.oracle.required().last() < Some(&markers))
-    });
-    for topic in &world.topics {
-        for partition in &topic.partitions {
-            for (subscription, consumer) in &partition.consumers {
-                let lost = consumer.oracle.required();
-                if let Some(&first) = lost.first() {
-                    let (name, deduplicates) = (&partition.name, topic.deduplicates);
-                    panic!(
-                        "lost {} in {name} {subscription} (deduplication {deduplicates}), first {}",
-                        lost.len(),
-                        world.cx.history.describe(first)
-                    );
-                }
-            }
-        }
-    }
-}
-
-fn consumers(world: &mut World) -> impl Iterator<Item = &mut Consumer> {
-    world.topics.iter_mut().flat_map(Topic::consumers)
 }
 
 /// One step, aimed at one partition of one topic.
@@ -134,18 +112,28 @@ struct Step<'a> {
     world: &'a mut World,
     index: usize,
     partition: usize,
+    chunks: bool,
     rng: Rng,
 }
 
 impl Step<'_> {
-    fn new(world: &mut World, index: usize, mut rng: Rng) -> Step<'_> {
+    fn new(world: &mut World, index: usize, chunks: bool, mut rng: Rng) -> Step<'_> {
         let partition = rng.usize(..world.topics[index].partitions.len().max(1));
         Step {
             world,
             index,
             partition,
+            chunks,
             rng,
         }
+    }
+
+    fn act(&mut self, kind: usize) {
+        let (name, _, action) = KINDS[kind];
+        let partition = self.partition_name();
+        self.world.trace(&format!("{name}: {partition}"));
+        self.world.cx.counts.add(name);
+        action(self);
     }
 
     fn topic(&mut self) -> &mut Topic {
@@ -178,10 +166,10 @@ impl Step<'_> {
     }
 
     /// Sends a burst, which is often still in flight when the step's action follows.
-    fn send(&mut self, chunks: bool) {
+    fn send(&mut self) {
         for _ in 0..self.rng.u8(1..7) {
             let layout = match self.rng.u8(..5) {
-                0 | 1 if chunks => Layout::Chunks(self.rng.i32(2..7)),
+                0 | 1 if self.chunks => Layout::Chunks(self.rng.i32(2..7)),
                 2 => Layout::Batch(self.rng.i32(1..5)),
                 _ => Layout::Single,
             };
@@ -205,19 +193,29 @@ impl Step<'_> {
         self.world.cx.may_open = true;
     }
 
+    /// Chooses how a consumer behaves, or that it is stopped.
+    fn options(&mut self) -> Option<Options> {
+        let shared = self
+            .rng
+            .choice([SubType::Shared, SubType::KeyShared])
+            .unwrap();
+        let choices = [
+            (SubType::Exclusive, Acks::Each),
+            (SubType::Exclusive, Acks::WithHoles),
+            (SubType::Exclusive, Acks::Cumulative),
+            (SubType::Exclusive, Acks::Cumulative),
+            (shared, Acks::Each),
+            (shared, Acks::WithHoles),
+            (shared, Acks::WithNacks),
+            (shared, Acks::WithNacks),
+        ];
+        let (kind, acks) = self.rng.choice(choices).unwrap();
+        (self.rng.u8(..4) > 0).then_some(Options { kind, acks })
+    }
+
     fn restart_consumer(&mut self) {
         self.finish_opening();
-        let kinds = [
-            SubType::Exclusive,
-            SubType::Exclusive,
-            SubType::Shared,
-            SubType::KeyShared,
-        ];
-        let options = Options {
-            kind: self.rng.choice(kinds).unwrap(),
-            leaves_holes: self.rng.bool(),
-        };
-        let options = (self.rng.u8(..4) > 0).then_some(options);
+        let options = self.options();
         if let Some((name, consumer)) = self.consumer() {
             consumer.restart(options);
             let line = format!("  {name} {options:?}");
@@ -237,12 +235,12 @@ impl Step<'_> {
     fn fill_disk(&mut self) {
         self.world
             .disk
-            .fill(self.rng.choice([0, SIZES.segment / 2]).unwrap());
+            .fill(self.rng.choice([0, SEGMENT_BYTES / 2]).unwrap());
         let (index, producer) = (self.index, self.rng.usize(..2));
         let refusals = self.world.cx.counts.get("refused");
         let is_refused = |world: &World| world.cx.counts.get("refused") > refusals;
-        for _ in 0..4 * SIZES.segment / SIZES.large_message {
-            let large = self.rng.usize(SIZES.large_message / 2..SIZES.large_message);
+        for _ in 0..4 * SEGMENT_BYTES / LARGE_MESSAGE {
+            let large = self.rng.usize(LARGE_MESSAGE / 2..LARGE_MESSAGE);
             self.queue(producer, Layout::Single, large);
             self.queue(producer, Layout::Single, 10);
             let try_ping = self
@@ -279,6 +277,15 @@ impl Step<'_> {
             ..Topic::default()
         };
         self.topic().grow(count.max(1));
+        for (policy, value) in [DEAD_LETTER, self.rng.choice(POLICIES).unwrap()] {
+            if self.rng.u8(..3) > 0 {
+                let path = self.path(policy);
+                self.world.require("POST", &path, value, &[204]);
+            }
+        }
+        if self.rng.bool() {
+            self.upload_schema();
+        }
         self.subscribe();
     }
 
@@ -298,7 +305,7 @@ impl Step<'_> {
     fn reported_partitions(&mut self) -> Option<usize> {
         let path = self.path("partitions");
         let body = self.world.require("GET", &path, "", &[200, 404]);
-        let body: serde_json::Value = serde_json::from_str(&body).unwrap();
+        let body: Value = serde_json::from_str(&body).unwrap();
         body["partitions"].as_u64().map(|count| count as usize)
     }
 
@@ -383,6 +390,10 @@ impl Step<'_> {
                     .consumers
                     .insert(name.clone(), Consumer::default());
             }
+            let options = self.options().filter(|_| self.rng.u8(..3) > 0);
+            self.world.trace(&format!("  {path} {options:?}"));
+            let consumers = &mut self.topic().partitions[partition].consumers;
+            consumers.get_mut(&name).unwrap().restart(options);
         }
     }
 
@@ -416,22 +427,38 @@ impl Step<'_> {
         }
     }
 
-    /// Sets or removes a policy that must not cost a message.
+    /// Backs up, and then once or twice goes on for a few steps and restores.
+    fn back_up_and_restore(&mut self) {
+        self.world.back_up();
+        for _ in 0..self.rng.u8(1..=2) {
+            for _ in 0..self.rng.u8(1..=2) {
+                let kind = self.rng.usize(..UNDOABLE_KINDS);
+                self.act(kind);
+                self.send();
+            }
+            if self.rng.bool() {
+                let index = self.index;
+                self.world
+                    .try_wait(|world| world.topics[index].is_flushed());
+            }
+            self.world.restore();
+            self.send();
+        }
+    }
+
+    fn upload_schema(&mut self) {
+        let number = self.rng.u32(..).into();
+        let path = format!("/admin/v2/schemas/public/default/{}", self.path("schema"));
+        let body = json!({ "type": "AVRO", "schema": Schema::definition(number) });
+        let answer = self.world.require("POST", &path, &body.to_string(), &[200]);
+        let answer: Value = serde_json::from_str(&answer).unwrap();
+        let version = answer["version"]["version"].as_u64().expect("a version");
+        self.topic().schema = Some(Schema { number, version });
+    }
+
+    /// Sets or removes a policy.
     fn set_policy(&mut self) {
-        let policies = [
-            (
-                "retention",
-                r#"{"retentionTimeInMinutes":-1,"retentionSizeInMB":1}"#,
-            ),
-            ("messageTTL", "86400"),
-            (
-                "dispatchRate",
-                r#"{"dispatchThrottlingRateInMsg":5000,"burstInMsg":10}"#,
-            ),
-            ("dispatcherMaxReadBatchSize", "2"),
-            ("maxUnackedMessagesOnConsumer", "20"),
-        ];
-        let (name, value) = self.rng.choice(policies).unwrap();
+        let (name, value) = self.rng.choice(POLICIES).unwrap();
         let (method, body) = if self.rng.u8(..4) > 0 {
             ("POST", value)
         } else {
@@ -449,6 +476,7 @@ impl Step<'_> {
             (1 << 32, -1, EVICT),
             (SMALL, -1, EVICT),
             (SMALL, -1, "producer_request_hold"),
+            (SMALL, -1, "producer_exception"),
         ];
         let (size, age, policy) = self.rng.choice(quotas).unwrap();
         self.topic().evicts = (size, policy) == (SMALL, EVICT);

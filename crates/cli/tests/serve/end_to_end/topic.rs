@@ -4,9 +4,17 @@ use std::collections::BTreeMap;
 
 use super::connection::{CPP, Connection, JAVA};
 use super::consumer::Consumer;
-use super::message::Layout;
+use super::message::{Layout, Message, Schema};
 use super::producer::Producer;
 use super::world::Context;
+
+/// What a client knows of its partition.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) name: &'a str,
+    pub(super) deduplicates: bool,
+    pub(super) schema: Option<Schema>,
+}
 
 pub(super) struct Partition {
     pub(super) name: String,
@@ -22,6 +30,8 @@ pub(super) struct Topic {
     pub(super) deduplicates: bool,
     /// A backlog quota may remove any message.
     pub(super) evicts: bool,
+    /// The newest one, which clients declare and new messages have.
+    pub(super) schema: Option<Schema>,
     /// One for a topic that is not partitioned.
     pub(super) partitions: Vec<Partition>,
 }
@@ -91,7 +101,13 @@ impl Topic {
         cx: &mut Context,
     ) {
         let partition = &mut self.partitions[partition];
-        let message = cx.history.create(&partition.name, layout, bytes);
+        let message = Message {
+            id: cx.history.next_id(),
+            layout,
+            bytes,
+            schema: self.schema,
+        };
+        cx.history.add(&partition.name, message);
         partition.producers[producer].send(message);
         if !self.evicts {
             partition
@@ -103,11 +119,16 @@ impl Topic {
 
     pub(super) fn poll(&mut self, cx: &mut Context) {
         for partition in &mut self.partitions {
+            let target = Target {
+                name: &partition.name,
+                deduplicates: self.deduplicates,
+                schema: self.schema,
+            };
             for producer in &mut partition.producers {
-                producer.poll(&partition.name, cx);
+                producer.poll(target, cx);
             }
             for (subscription, consumer) in &mut partition.consumers {
-                consumer.poll(&partition.name, subscription, self.deduplicates, cx);
+                consumer.poll(target, subscription, cx);
             }
         }
     }

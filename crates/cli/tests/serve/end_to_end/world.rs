@@ -3,47 +3,26 @@
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::Command;
-use std::sync::LazyLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
 use super::connection::Connection;
+use super::consumer::Consumer;
 use super::disk::Disk;
-use super::oracle::History;
+use super::oracle::{History, Position};
 use super::topic::Topic;
 use crate::server::{Server, TIMEOUT};
+
+const TOPICS: &str = "/admin/v2/persistent/public/default/";
 
 /// Polls after which a wait is taken to be blocked by the full disk.
 const BLOCKED_POLLS: u32 = 100;
 
-pub(super) struct Sizes {
-    pub(super) segment: usize,
-    pub(super) large_message: usize,
-    flags: &'static str,
-}
-
-/// Small segments make a run cheap. Release 19aa724 has no flag for them.
-pub(super) static SIZES: LazyLock<Sizes> = LazyLock::new(|| {
-    let help = Command::new(crate::binary())
-        .args(["serve", "--help"])
-        .output()
-        .unwrap();
-    match String::from_utf8_lossy(&help.stdout).contains("--segment-bytes") {
-        true => Sizes {
-            segment: 512 << 10,
-            large_message: 96 << 10,
-            flags: "--segment-bytes=524288 --max-message-bytes=131072",
-        },
-        false => Sizes {
-            segment: 64 << 20,
-            large_message: 4 << 20,
-            flags: "",
-        },
-    }
-});
+/// Small segments make a run cheap.
+pub(super) const SEGMENT_BYTES: usize = 512 << 10;
+pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// How often each event happened, to show what a campaign covered.
 #[derive(Debug, Default)]
@@ -74,12 +53,32 @@ pub(super) struct Context {
     pub(super) rng: Rng,
     pub(super) history: History,
     pub(super) counts: Counts,
+    /// The first fault of each kind. The run goes on, to show whether it costs a message.
+    faults: BTreeMap<&'static str, String>,
 }
 
 impl Context {
     pub(super) fn note(&mut self, message: u64, event: &'static str) {
         self.history.note(message, event);
         self.counts.add(event);
+    }
+
+    pub(super) fn fault(&mut self, kind: &'static str, details: String) {
+        self.faults.entry(kind).or_insert(details);
+    }
+
+    pub(super) fn faults(&self) -> Vec<String> {
+        let faults = self.faults.iter();
+        faults.map(|(kind, it)| format!("{kind}: {it}")).collect()
+    }
+
+    /// Records the position that a receipt or a delivery has for a message.
+    pub(super) fn name(&mut self, topic: &str, position: Position, message: u64) {
+        let first = self.history.name(topic, position, message);
+        if first != message {
+            let details = format!("{position:?} of {topic} is both {first} and {message}");
+            self.fault("a position names two messages", details);
+        }
     }
 }
 
@@ -88,14 +87,16 @@ pub(super) struct World {
     flags: String,
     trace: Vec<String>,
     pub(super) disk: Disk,
-    pub(super) topics: [Topic; 2],
+    pub(super) topics: Vec<Topic>,
     pub(super) cx: Context,
 }
 
 impl World {
     pub(super) fn new(seed: u64, flags: &str) -> World {
         let disk = Disk::mount().unwrap_or_else(|_| Disk::unlimited());
-        let flags = format!("{flags} {}", SIZES.flags);
+        let flags = format!(
+            "{flags} --segment-bytes={SEGMENT_BYTES} --max-message-bytes={MESSAGE_BYTES_MAX}"
+        );
         let server = start(&disk, &flags);
         let cx = Context {
             address: server.address.clone(),
@@ -103,6 +104,7 @@ impl World {
             rng: Rng::with_seed(!seed),
             history: History::default(),
             counts: Counts::default(),
+            faults: BTreeMap::new(),
         };
         let trace = vec![format!("trace of seed {seed}: {flags}")];
         World {
@@ -110,7 +112,7 @@ impl World {
             flags,
             trace,
             disk,
-            topics: Default::default(),
+            topics: vec![Topic::default(), Topic::default()],
             cx,
         }
     }
@@ -126,6 +128,10 @@ impl World {
 
     pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
         self.topics.iter_mut().flat_map(Topic::connections)
+    }
+
+    pub(super) fn consumers(&mut self) -> impl Iterator<Item = &mut Consumer> {
+        self.topics.iter_mut().flat_map(Topic::consumers)
     }
 
     /// Lets every client read and write once.
@@ -155,11 +161,12 @@ impl World {
             if Instant::now() > deadline {
                 let explained = self.server.http("GET", "/pelton/explain", "").1;
                 self.trace(&explained);
+                let faults = self.cx.faults();
                 let clients = self
                     .connections()
                     .map(|it| (it.state(), it.last_error().to_owned()));
                 panic!(
-                    "timed out waiting for {what}: {:?}",
+                    "timed out waiting for {what}: {:?} {faults:?}",
                     clients.collect::<Vec<_>>()
                 );
             }
@@ -175,13 +182,38 @@ impl World {
 
     /// Kills the server with SIGKILL and starts it again.
     pub(super) fn kill(&mut self) {
+        self.crash();
+        self.start_again();
+    }
+
+    /// Replaces the last backup. The clients keep running meanwhile.
+    pub(super) fn back_up(&mut self) {
+        self.free_disk();
+        self.disk.execute("rm -rf backup");
+        self.cx.history.on_backup();
+        let body = serde_json::json!({ "path": self.disk.path().join("backup") });
+        self.require("POST", "/pelton/backup", &body.to_string(), &[200]);
+    }
+
+    /// Replaces the server by one on a copy of the backup. The clients only lose their connections.
+    pub(super) fn restore(&mut self) {
+        self.trace("restore");
+        self.crash();
+        self.free_disk();
+        self.disk.execute("rm -r data && cp -a backup data");
+        let discarded = self.cx.history.on_restore();
+        self.consumers().for_each(|it| it.on_restore(&discarded));
+        self.start_again();
+    }
+
+    fn crash(&mut self) {
         assert_eq!(
             self.server.child.try_wait().unwrap(),
             None,
             "the server exited"
         );
         self.server.child.kill().unwrap();
-        self.start_again();
+        self.server.child.wait().unwrap();
     }
 
     /// Stops the server with SIGTERM and starts it again.
@@ -209,12 +241,21 @@ impl World {
         self.cx.address = self.server.address.clone();
     }
 
-    /// Sends an admin request about a topic without waiting for the response.
+    /// Reads from the admin API about a topic, while the clients stand still.
+    pub(super) fn get(&self, path: &str) -> serde_json::Value {
+        self.server.get(&format!("{TOPICS}{path}"))
+    }
+
+    /// Sends an admin request without waiting for the response. A relative path begins with a topic.
     pub(super) fn begin_request(&mut self, method: &str, path: &str, body: &str) -> TcpStream {
         self.trace(&format!("{method} {path} {body}"));
         let (host, length) = (self.server.address_of("http"), body.len());
+        let base = match path.starts_with('/') {
+            true => "",
+            false => TOPICS,
+        };
         let request = format!(
-            "{method} /admin/v2/persistent/public/default/{path} HTTP/1.1\r\n\
+            "{method} {base}{path} HTTP/1.1\r\n\
              host: {host}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
         );
         let mut stream = TcpStream::connect(host).expect("the server listens");
@@ -230,7 +271,7 @@ impl World {
         let response = String::from_utf8(response).unwrap();
         let (head, reason) = response.split_once("\r\n\r\n").expect("an HTTP response");
         let status = head[9..12].parse().unwrap();
-        if status != 204 {
+        if status >= 300 {
             self.trace(&format!("  {status} {reason}"));
         }
         if reason.contains("committed but unfinished") && self.disk.is_full() {
@@ -276,7 +317,10 @@ impl Drop for World {
 }
 
 fn start(disk: &Disk, flags: &str) -> Server {
-    let (launcher, data) = (disk.launcher(), format!("--data={}", disk.path().display()));
+    let (launcher, data) = (
+        disk.launcher(),
+        format!("--data={}/data", disk.path().display()),
+    );
     let command: Vec<_> = launcher
         .split_whitespace()
         .chain([crate::binary()])

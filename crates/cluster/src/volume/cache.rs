@@ -95,7 +95,7 @@ impl Cache {
         if let Some(file) = self.files.borrow().get(&number) {
             return Ok(Arc::clone(file));
         }
-        std::fs::create_dir_all(&self.dir)?;
+        pelton_shard::create_private_dir(&self.dir)?;
         let file = Arc::new(tempfile::tempfile_in(&self.dir)?);
         self.files
             .send_modify(|files| drop(files.insert(number, Arc::clone(&file))));

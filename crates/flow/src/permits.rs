@@ -22,6 +22,10 @@ pub struct Permits {
     granted: AtomicU64,
     /// Set while the dispatcher waits for permits. The grant that clears it wakes the shard.
     parked: AtomicBool,
+    /// The requests for a rewind that the shard has answered.
+    rewinds: AtomicU64,
+    /// The messages delivered before the last rewind.
+    stale: AtomicU64,
     acks: AckCounter,
     asked: Asked,
 }
@@ -68,6 +72,8 @@ impl Granter {
         let permits = Arc::new(Permits {
             granted: AtomicU64::new(0),
             parked: AtomicBool::new(false),
+            rewinds: AtomicU64::new(0),
+            stale: AtomicU64::new(0),
             acks: AckCounter::new(),
             asked: Asked(AtomicU64::new(0)),
         });
@@ -128,6 +134,18 @@ impl Granter {
     #[must_use]
     pub fn granted(&self) -> u64 {
         self.granted
+    }
+
+    /// Returns the number of calls to [`Account::answer_rewind`].
+    #[must_use]
+    pub fn answered_rewinds(&self) -> u64 {
+        self.permits.rewinds.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the next message was dispatched before a rewind, and so will come again.
+    #[must_use]
+    pub fn is_next_stale(&self) -> bool {
+        self.received < self.permits.stale.load(Ordering::Relaxed)
     }
 
     /// Returns a handle for acking through this pair.
@@ -194,6 +212,14 @@ impl Account {
     /// Debits the messages of one delivery.
     pub fn spend(&mut self, messages: Messages) {
         self.delivered += messages.0;
+    }
+
+    /// Answers the consumer's request for a rewind. If there was one, all deliveries so far are stale.
+    pub fn answer_rewind(&self, has_rewound: bool) {
+        if has_rewound {
+            self.permits.stale.store(self.delivered, Ordering::Relaxed);
+        }
+        self.permits.rewinds.fetch_add(1, Ordering::Release);
     }
 
     /// Returns the total number of messages delivered.

@@ -457,7 +457,7 @@ impl Driver {
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Limit { .. }) => {
+                other @ (Effect::Fenced { .. } | Effect::Limit { .. } | Effect::Rewound { .. }) => {
                     unreachable!("unexpected effect {other:?}")
                 }
             }

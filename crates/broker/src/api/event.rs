@@ -166,6 +166,21 @@ pub enum Event<'a> {
         /// The consumer.
         consumer: ConsumerId,
     },
+    /// A nack on a subscription that rewinds, which takes effect with the next [`Event::Rewind`].
+    NackForRewind {
+        /// The consumer that holds the entry.
+        consumer: ConsumerId,
+        /// The entry.
+        position: Position,
+    },
+    /// Like [`Event::NackAll`] if the consumer has nacked an entry that it held, or is forced. Always
+    /// [answers](pelton_flow::Account::answer_rewind), so that it can discard its prefetched entries.
+    Rewind {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// Whether to rewind without a nack.
+        is_forced: bool,
+    },
     /// A parked consumer has granted permits.
     Granted {
         /// The consumer.
@@ -319,6 +334,11 @@ pub enum Effect {
         becomes: ConsumerId,
         /// The consumer's side of its permits.
         granter: Granter,
+    },
+    /// An [`Event::Rewind`] was answered, which the consumer may be waiting for.
+    Rewound {
+        /// The recipient.
+        consumer: ConsumerId,
     },
     /// The topic is terminated and the subscription has no backlog. Sent once per attachment.
     EndOfTopic {

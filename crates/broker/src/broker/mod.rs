@@ -162,6 +162,13 @@ impl Broker {
                 subs.nack(consumer, position, Return::Rejected, cx)
             }
             Event::NackAll { consumer } => subs.nack_all(consumer, cx),
+            Event::NackForRewind { consumer, position } => {
+                subs.nack_for_rewind(consumer, position, cx)
+            }
+            Event::Rewind {
+                consumer,
+                is_forced,
+            } => subs.rewind(consumer, is_forced, cx),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),

@@ -54,6 +54,8 @@ pub(crate) struct Consumer {
     open: bool,
     unwritable_ns: Option<u64>,
     end_notified: bool,
+    /// True from a nack until the rewind that it asks for.
+    wants_rewind: bool,
     /// The held messages that count towards the unacked caps.
     unacked: u64,
     /// The held chunks that do not.
@@ -85,6 +87,7 @@ impl Consumer {
             open: true,
             unwritable_ns: None,
             end_notified: false,
+            wants_rewind: false,
             unacked: 0,
             uncapped: 0,
             average: Average::default(),
@@ -150,7 +153,7 @@ impl Consumer {
         self.activity = Activity::default();
         self.average = Average::default();
         (self.parked, self.blocked, self.end_notified) = (false, false, false);
-        self.unacked = 0;
+        (self.unacked, self.wants_rewind) = (0, false);
         self.sent_ns = now_ns;
         self.set_writable(true, paused, now_ns);
         let consumer = self.id;
@@ -174,6 +177,14 @@ impl Consumer {
         let unparked = self.parked && !self.account.park();
         self.parked &= !unparked;
         unparked
+    }
+
+    pub(crate) fn want_rewind(&mut self) {
+        self.wants_rewind = true;
+    }
+
+    pub(crate) fn take_rewind(&mut self) -> bool {
+        std::mem::take(&mut self.wants_rewind)
     }
 
     pub(crate) fn set_paused(&mut self, paused: bool) {

@@ -8,7 +8,8 @@ use slab::Slab;
 
 use super::Subscription;
 use super::redelivery::Return;
-use crate::api::ConsumerId;
+use super::window::State;
+use crate::api::{ConsumerId, Effect};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 
@@ -213,6 +214,35 @@ impl Subscriptions {
         match cx.consumers.current(id).filter(|it| it.unacked() > 0) {
             Some(consumer) => self[consumer.sub()].nack_all(Port(id.slot), cx),
             None => cx.metrics.count(Counter::NacksNotHeld),
+        }
+    }
+
+    #[cold]
+    pub(crate) fn nack_for_rewind(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
+        let port = Port(id.slot);
+        self.collect_earlier_acks(port, cx);
+        match self.resolve(id, position, false, cx) {
+            Some((sub, ordinal)) if sub.cursor.state(ordinal) == State::Held(port) => {
+                cx.consumers[port].want_rewind();
+            }
+            Some(_) => cx.metrics.count(Counter::NacksNotHeld),
+            None => {}
+        }
+    }
+
+    #[cold]
+    pub(crate) fn rewind(&mut self, id: ConsumerId, is_forced: bool, cx: &mut Ctx) {
+        // After a seek, the consumer no longer waits for an answer.
+        let Some(consumer) = cx.consumers.current(id) else {
+            return;
+        };
+        let rewinds = consumer.take_rewind() || is_forced;
+        consumer
+            .account()
+            .answer_rewind(rewinds && consumer.unacked() > 0);
+        cx.effects.push_back(Effect::Rewound { consumer: id });
+        if rewinds {
+            self.nack_all(id, cx);
         }
     }
 

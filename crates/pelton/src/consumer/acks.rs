@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
     AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Data, EntryMeta,
@@ -40,6 +41,7 @@ pub(super) struct Acker {
     resets: u32,
     counter: AckSender,
     on_drop: OnDrop,
+    pub(super) rewinds: Rewinds,
     closed: AtomicBool,
 }
 
@@ -48,6 +50,7 @@ impl Acker {
         handle: &ConsumerHandle<Shards>,
         shards: &Shards,
         on_drop: OnDrop,
+        rewinds: bool,
     ) -> Arc<Acker> {
         Arc::new(Acker {
             shards: shards.clone(),
@@ -56,13 +59,19 @@ impl Acker {
             resets: handle.resets(),
             counter: handle.ack_sender(),
             on_drop,
+            rewinds: Rewinds::new(rewinds),
             closed: AtomicBool::new(false),
         })
     }
 
     /// Returns the replacement for this `Acker` after a seek.
     pub(super) fn after_reset(&self, handle: &ConsumerHandle<Shards>) -> Arc<Acker> {
-        Acker::new(handle, &self.shards, self.on_drop)
+        Acker::new(
+            handle,
+            &self.shards,
+            self.on_drop,
+            self.rewinds.is_enabled(),
+        )
     }
 
     /// Returns `true` if both belong to one consumer, even across a seek.
@@ -140,9 +149,25 @@ impl Acker {
         });
     }
 
-    /// Nacks an entry, or the chunks of a message.
-    pub(super) fn nack(&self, entries: &[Position], delay_ms: Option<u32>) {
+    /// Nacks the entries of a delivery.
+    pub(super) fn nack(self: &Arc<Self>, entries: &[Position], delay_ms: Option<u32>) {
+        // The consumer and that delivery are the only holders.
+        self.nack_entries(entries, delay_ms, Arc::strong_count(self) <= 2);
+    }
+
+    /// Nacks an entry, or the chunks of a message. `is_alone` means that the application holds no
+    /// other delivery.
+    pub(super) fn nack_entries(&self, entries: &[Position], delay_ms: Option<u32>, is_alone: bool) {
         let consumer = self.id;
+        if self.rewinds.is_enabled() {
+            let position = entries[0];
+            self.push_ack(Data::NackForRewind { consumer, position });
+            if is_alone {
+                return self.rewind(false);
+            }
+            self.rewinds.defer();
+            return self.signal.wake();
+        }
         self.push(match (entries, delay_ms) {
             (&[position], None) => Data::Nack { consumer, position },
             (&[position], Some(delay_ms)) => Data::NackLater {
@@ -155,6 +180,16 @@ impl Acker {
                 chunks: entries.into(),
                 delay_ms,
             })),
+        });
+    }
+
+    /// Asks for a rewind. The consumer receives nothing until the answer.
+    pub(super) fn rewind(&self, is_forced: bool) {
+        let consumer = self.id;
+        self.rewinds.count_request();
+        self.push(Data::Rewind {
+            consumer,
+            is_forced,
         });
     }
 
@@ -176,7 +211,7 @@ impl Acker {
     }
 
     /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
-    pub(super) fn dropped(&self, entries: &[Position]) {
+    pub(super) fn dropped(self: &Arc<Self>, entries: &[Position]) {
         if self.closed.load(Ordering::Acquire) {
             return;
         }

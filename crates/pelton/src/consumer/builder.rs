@@ -16,7 +16,7 @@ use crate::port::{
     Subscribe, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
-use crate::{Backoff, InitialPosition, KeyRange, SubscriptionKind, Verdict};
+use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
 
 /// The maximum value of [`SubscribeBuilder::window`].
 pub const WINDOW_MESSAGES_MAX: u32 = 1 << 20;
@@ -213,7 +213,7 @@ impl SubscribeBuilder {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
-                acker: Acker::new(&handle, shards, builder.on_drop),
+                acker: Acker::new(&handle, shards, builder.on_drop, builder.rewinds()),
                 handle,
                 window,
                 current: None,
@@ -292,11 +292,19 @@ impl SubscribeBuilder {
         let ports = Ports::Handler {
             handler,
             granter,
+            rewinds: self.rewinds(),
             signal: Arc::clone(&signal),
         };
         self.subscribe(account, ports, |builder, id| {
             HandlerGuard::new(builder.topic, builder.subscription, id, signal, error)
         })
+    }
+
+    /// Returns whether a nack redelivers every unacknowledged entry.
+    fn rewinds(&self) -> bool {
+        self.kind.is_single()
+            && self.delays.redelivery.is_none()
+            && self.topic.durability != Durability::NonPersistent
     }
 
     fn check(&self) -> Result<(), SubscribeError> {

@@ -81,9 +81,9 @@ impl Delivery {
     ///
     /// A Shared or KeyShared subscription redelivers this entry, possibly to another consumer, and
     /// increments its [`Entry::redelivery_count`]. An Exclusive or Failover subscription preserves
-    /// order by rewinding to its first unacknowledged entry, so entries that were already
-    /// dispatched arrive twice, unless it has a
-    /// [backoff](crate::SubscribeBuilder::redelivery_backoff). A nack returns no permits.
+    /// order by rewinding, unless it has a [backoff](crate::SubscribeBuilder::redelivery_backoff):
+    /// the next receive returns its first unacknowledged entry, and the others follow. Entries that
+    /// are acknowledged before that receive do not return. A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
         self.acker.nack(self.positions(), None);

@@ -1,5 +1,7 @@
 //! Receiving entries by reference.
 
+use std::sync::Arc;
+
 use pelton_codec::Stored;
 
 use super::acks::Acker;
@@ -110,7 +112,7 @@ impl Consumer {
                 run.still.as_deref(),
             );
             verdicts.call(entry, handle);
-            if verdicts.handle.is_reset_pending() {
+            if verdicts.handle.is_reset_pending() || verdicts.acker.rewinds.is_pending() {
                 break;
             }
         }
@@ -164,7 +166,7 @@ impl Consumer {
 
 /// Applies the verdicts on consecutive entries. Finishes on drop, so a panic loses none.
 struct Verdicts<'a> {
-    acker: &'a Acker,
+    acker: &'a Arc<Acker>,
     handle: &'a mut ConsumerHandle<Shards>,
     window: &'a mut Window,
     metas: &'a [EntryMeta],
@@ -199,10 +201,11 @@ impl Verdicts<'_> {
     fn give_back(&mut self, verdict: Verdict) {
         self.flush();
         let (consumer, position) = (self.acker.id(), self.metas[*self.taken as usize].position);
-        self.acker.push(match verdict {
-            Verdict::Reject => Data::Reject { consumer, position },
-            _ => Data::Nack { consumer, position },
-        });
+        let is_alone = Arc::strong_count(self.acker) == 1;
+        match verdict {
+            Verdict::Reject => self.acker.push(Data::Reject { consumer, position }),
+            _ => self.acker.nack_entries(&[position], None, is_alone),
+        }
         self.unsent += 1;
     }
 

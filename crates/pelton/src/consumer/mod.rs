@@ -12,6 +12,7 @@ mod key_check;
 pub(crate) mod position;
 mod reader;
 mod received;
+mod rewind;
 mod window;
 
 use std::fmt;
@@ -333,6 +334,9 @@ impl Consumer {
     /// Redelivers all of this consumer's unacknowledged entries, as if each were
     /// [nacked](Delivery::nack).
     pub fn redeliver_unacked(&mut self) {
+        if self.acker.rewinds.is_enabled() {
+            return self.acker.rewind(true);
+        }
         let consumer = self.acker.id();
         self.acker.push(Data::NackAll { consumer });
     }
@@ -482,7 +486,13 @@ impl Consumer {
 
     #[inline(always)]
     fn take(&mut self) -> Option<Delivery> {
-        match self.next()? {
+        let next = self.next()?;
+        self.take_next(next)
+    }
+
+    #[inline(always)]
+    fn take_next(&mut self, next: Next) -> Option<Delivery> {
+        match next {
             Next::Inline => {}
             Next::Run => return self.take_from_run(),
             Next::Converted | Next::Failure => return self.take_converted(),
@@ -527,6 +537,14 @@ impl Consumer {
 
     #[inline(always)]
     fn next(&mut self) -> Option<Next> {
+        match self.acker.rewinds.is_pending() {
+            true => self.next_after_rewind(),
+            false => self.next_queued(),
+        }
+    }
+
+    #[inline(always)]
+    fn next_queued(&mut self) -> Option<Next> {
         if !self.handle.is_reset_pending() && self.converter.is_idle() {
             if self.current.is_none() {
                 if self.inline.front(self.handle.arrivals()).is_some() {

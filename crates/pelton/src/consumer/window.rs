@@ -32,6 +32,10 @@ impl Window {
         (self.received >= refill_at).then(|| std::mem::take(&mut self.received))
     }
 
+    pub(super) fn is_manual(&self) -> bool {
+        self.refill_at.is_none()
+    }
+
     /// Checks that a manual grant fits in the window.
     pub(super) fn check_grant(&self, outstanding: i64, permits: u32) -> Result<(), GrantError> {
         if outstanding + i64::from(permits) > i64::from(self.size) {

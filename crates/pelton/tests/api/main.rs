@@ -41,6 +41,7 @@ mod producers;
 mod rates;
 mod redelivery;
 mod retention;
+mod rewinds;
 mod shrink;
 mod shutdown;
 mod simulated;

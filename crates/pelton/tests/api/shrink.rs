@@ -65,6 +65,8 @@ fn no_number_of_shards_loses_a_message_or_an_ack() {
                     if number < backlog.end - 5 {
                         delivery.ack();
                         backlog.start += 1;
+                    } else {
+                        delivery.keep();
                     }
                 }
                 driver.run_for(Duration::from_secs(1));

@@ -111,9 +111,10 @@ impl Consumers {
             Ports::Handler {
                 handler,
                 granter,
+                rewinds,
                 signal,
             } => {
-                let port = HandlerPort::new(handler, granter);
+                let port = HandlerPort::new(handler, granter, rewinds);
                 (Sink::Handler(Box::new(port)), signal)
             }
             _ => return None,
@@ -220,6 +221,12 @@ impl Consumers {
                 false
             }
             Sink::Handler(handler) => handler.reset(granter),
+        }
+    }
+
+    pub(crate) fn wake(&mut self, id: ConsumerId) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.signal.wake();
         }
     }
 

@@ -20,6 +20,8 @@ pub(super) struct HandlerPort {
     granter: Granter,
     /// The initial grant, in messages.
     window: u32,
+    /// Whether a nack rewinds the subscription, so that the entries after it come again.
+    rewinds: bool,
     /// Runs since the last timed one.
     untimed: u32,
     /// The current sampling interval, in runs.
@@ -34,6 +36,8 @@ pub(crate) struct Verdicts {
     acked: Vec<Position>,
     nacked: Vec<Position>,
     rejected: Vec<Position>,
+    /// A nack has ended the run early.
+    rewinds: bool,
     /// The dispatcher was waiting for the permits that the handler returned.
     granted: bool,
     panicked: bool,
@@ -67,6 +71,7 @@ impl Verdicts {
         self.acked.is_empty()
             && self.nacked.is_empty()
             && self.rejected.is_empty()
+            && !self.rewinds
             && !self.granted
             && !self.panicked
     }
@@ -109,8 +114,17 @@ impl Verdicts {
         for position in self.rejected.drain(..) {
             let _ = broker.handle(Event::Reject { consumer, position }, now);
         }
-        // Nacks go last: on Exclusive and Failover subscriptions one nack rewinds all unacked
-        // entries.
+        if mem::take(&mut self.rewinds) {
+            self.nacked.clear();
+            let is_forced = true;
+            let _ = broker.handle(
+                Event::Rewind {
+                    consumer,
+                    is_forced,
+                },
+                now,
+            );
+        }
         for position in self.nacked.drain(..) {
             let event = Event::Nack {
                 consumer,
@@ -130,12 +144,13 @@ impl Verdicts {
 }
 
 impl HandlerPort {
-    pub(super) fn new(handler: Handler, granter: Granter) -> HandlerPort {
+    pub(super) fn new(handler: Handler, granter: Granter, rewinds: bool) -> HandlerPort {
         granter.ask_always();
         HandlerPort {
             window: u32::try_from(granter.granted()).unwrap_or(u32::MAX),
             handler,
             granter,
+            rewinds,
             untimed: 0,
             time_every: 1,
         }
@@ -165,7 +180,13 @@ impl HandlerPort {
             Entries::Inline(entry) => (1, entry.meta.messages),
         };
         verdicts.pending = Some((consumer, count));
-        for index in 0..count {
+        // A rewind leaves no run partly stale.
+        let fresh = if self.granter.is_next_stale() {
+            0
+        } else {
+            count
+        };
+        for index in 0..fresh {
             let delivery = match entries {
                 Entries::Run(run) => HandlerDelivery::new(run, run.first_slot + index, forwards),
                 Entries::Inline(entry) => HandlerDelivery::inline(entry, forwards),
@@ -180,6 +201,10 @@ impl HandlerPort {
             match instead {
                 None => verdicts.record(verdict, consumer, &[position], forwards),
                 Some(entries) => verdicts.record(verdict, consumer, &entries, forwards),
+            }
+            if verdict == Verdict::Nack && self.rewinds {
+                verdicts.rewinds = true;
+                break;
             }
         }
         self.granter.received(messages);

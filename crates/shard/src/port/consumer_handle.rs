@@ -193,6 +193,11 @@ impl<R: Route> ConsumerHandle<R> {
         self.granter.received(messages);
     }
 
+    /// Returns the permits, which also tell what a rewind has made stale.
+    pub fn granter(&self) -> &Granter {
+        &self.granter
+    }
+
     /// Returns the number of messages granted and not yet received; negative after an overshoot.
     pub fn permits(&self) -> i64 {
         self.granter.outstanding()

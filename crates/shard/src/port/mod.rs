@@ -199,6 +199,8 @@ pub enum Ports {
         handler: Handler,
         /// The other side of the request's account, with the window granted.
         granter: Granter,
+        /// Whether a nack rewinds the subscription.
+        rewinds: bool,
         /// Its close reason.
         signal: Arc<ConsumerSignal>,
     },
@@ -319,6 +321,20 @@ pub enum Data {
     },
     /// Redelivers the chunks of a message together.
     NackChunks(Box<NackChunks>),
+    /// See [`pelton_broker::Event::NackForRewind`].
+    NackForRewind {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The entry.
+        position: Position,
+    },
+    /// See [`pelton_broker::Event::Rewind`].
+    Rewind {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// Whether to rewind without a nack.
+        is_forced: bool,
+    },
     /// Redelivers all of the consumer's unacknowledged entries.
     NackAll {
         /// The consumer.
@@ -340,6 +356,8 @@ impl Data {
             | Data::NackLater { consumer, .. }
             | Data::Release { consumer, .. }
             | Data::Reject { consumer, .. }
+            | Data::NackForRewind { consumer, .. }
+            | Data::Rewind { consumer, .. }
             | Data::NackAll { consumer } => *consumer,
             Data::AckPart(part) => part.consumer,
             Data::NackChunks(nack) => nack.consumer,

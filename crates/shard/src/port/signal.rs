@@ -337,6 +337,12 @@ impl ConsumerSignal {
         self.delivered.ring();
     }
 
+    /// Wakes the consumer, so that it checks its state again.
+    pub fn wake(&self) {
+        fence(Ordering::SeqCst);
+        self.delivered.ring();
+    }
+
     /// Must follow the pushes and a `fence(SeqCst)`.
     pub(crate) fn delivered(&self) {
         self.delivered.ring();

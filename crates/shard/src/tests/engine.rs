@@ -382,6 +382,7 @@ fn slot_is_reserved_until_its_subscribe_completes() {
     let ports = Ports::Handler {
         handler: Handler::new(|_| panic!("this panic is part of the test")),
         granter,
+        rewinds: false,
         signal: Arc::clone(&signal),
     };
     let pending = handle

@@ -370,6 +370,7 @@ pub(super) fn open_handler(
     let ports = Ports::Handler {
         handler: Handler::new(handler),
         granter,
+        rewinds: false,
         signal: Arc::clone(&signal),
     };
     let request = subscribe(topic, "handler", SubscriptionKind::Exclusive, account);

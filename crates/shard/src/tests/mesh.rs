@@ -298,6 +298,7 @@ fn check_close_behind(entries: u32) {
             Verdict::Ack
         }),
         granter,
+        rewinds: false,
         signal: Arc::new(ConsumerSignal::new()),
     };
     let request = subscribe(source, "handler", SubscriptionKind::Shared, account);

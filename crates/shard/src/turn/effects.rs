@@ -157,6 +157,7 @@ impl Shard {
                     let _ = self.broker.handle(Event::Granted { consumer }, now);
                 }
             }
+            Effect::Rewound { consumer } => self.consumers.wake(consumer),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
             Effect::Terminated { producer } => self
                 .inbox

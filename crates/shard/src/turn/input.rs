@@ -335,6 +335,14 @@ fn to_event(data: &Data) -> Event<'_> {
         },
         Data::Release { consumer, position } => Event::Release { consumer, position },
         Data::Reject { consumer, position } => Event::Reject { consumer, position },
+        Data::NackForRewind { consumer, position } => Event::NackForRewind { consumer, position },
+        Data::Rewind {
+            consumer,
+            is_forced,
+        } => Event::Rewind {
+            consumer,
+            is_forced,
+        },
         Data::NackAll { consumer } => Event::NackAll { consumer },
     }
 }

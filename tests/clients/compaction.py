@@ -22,12 +22,16 @@ def compacted(client, messages):
         producer.send_async(value.encode(), lambda *_: None, partition_key=key)
     producer.flush()
     producer.close()
+    compact(topic)
+    return topic
+
+
+def compact(topic):
     url, until = f"{ADMIN}/admin/v2/persistent/public/default/{topic}/compaction", time.monotonic() + 60
     urllib.request.urlopen(urllib.request.Request(url, method="PUT"), timeout=30).close()
     while (status := json.load(urllib.request.urlopen(url, timeout=30)))["status"] != "SUCCESS":
         assert status["status"] == "RUNNING" and time.monotonic() < until, status
         time.sleep(0.01)
-    return topic
 
 
 def reader(client):
@@ -41,6 +45,19 @@ def reader(client):
         assert got == view, got
 
 
+def latest_inclusive(client):
+    topic = compacted(client, "a=1")
+    client.create_producer(topic).send(b"", partition_key="b")
+    compact(topic)
+    source = client.create_reader(
+        topic, pulsar.MessageId.latest, is_read_compacted=True, start_message_id_inclusive=True
+    )
+    assert source.has_message_available()
+    assert source.read_next(60_000).data() == b"1"
+    assert not source.has_message_available()
+    source.close()
+
+
 def table_view(client):
     table, got = client.create_table_view(compacted(client, "a=1 b=1 a=2 c=1 c=")), {}
     table.for_each(got.__setitem__)
@@ -48,4 +65,4 @@ def table_view(client):
     assert got == {"a": b"2", "b": b"1"}, got
 
 
-run([reader, table_view], URL)
+run([reader, latest_inclusive, table_view], URL)

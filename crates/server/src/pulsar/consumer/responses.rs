@@ -40,6 +40,9 @@ pub(super) fn send_last_id(
         })
     };
     let (last, messages) = last.unzip();
+    // A reader that starts at the latest message, inclusive, has one unless this is beyond the last.
+    // That can be an earlier entry, since compaction and expiry remove the ones after it.
+    let mark_delete = mark_delete.min(last.or(mark_delete));
     // A batch of one is reported like a single message. Clients compare both alike.
     let batch_index = messages.filter(|&n| n > 1).map(|n| n.cast_signed() - 1);
     session.send(GetLastMessageIdResponse {

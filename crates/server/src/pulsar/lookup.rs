@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::Waker;
 
+use pelton_shard::broker::{Resource, check_name};
 use pelton_wire::commands::{
     GetOrCreateSchema, GetOrCreateSchemaResponse, GetSchema, GetSchemaResponse,
     GetTopicsOfNamespace, GetTopicsOfNamespaceResponse, Lookup, LookupOutcome, LookupResponse,
@@ -233,11 +234,17 @@ pub(crate) async fn count_partitions(
             .call(shard, &Call::Partitions { topic, may_create })
             .await;
     }
-    match may_create {
-        true if is_unpartitioned(shared, &path) => Ok(0),
-        true => partition_count(shared, path).await,
-        false => existing_partition_count(shared, path).await,
+    let is_valid = check_name(Resource::Topic, &path.name);
+    let count = match may_create {
+        true if is_unpartitioned(shared, &path) => 0,
+        true => partition_count(shared, path).await?,
+        false => existing_partition_count(shared, path).await?,
+    };
+    // The suffix of a partition can make a name valid.
+    if count == 0 {
+        is_valid?;
     }
+    Ok(count)
 }
 
 /// Returns `true` if a topic neither has partitions nor would get any, without asking the catalog.

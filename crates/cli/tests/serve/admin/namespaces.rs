@@ -283,7 +283,7 @@ fn admin_roles_have_every_right_in_their_tenant_only() {
         it.expect("user", 200, "GET /admin/v2/tenants"),
         r#"["public"]"#
     );
-    it.expect("user", 404, &format!("GET {TENANT}"));
+    it.expect("user", 403, &format!("GET {TENANT}"));
     it.expect(
         "boss",
         204,

@@ -214,7 +214,7 @@ impl Account {
         self.delivered += messages.0;
     }
 
-    /// Answers the consumer's request for a rewind. If there was one, all deliveries so far are stale.
+    /// Answers the consumer's request for a rewind. With `has_rewound`, all deliveries so far are stale.
     pub fn answer_rewind(&self, has_rewound: bool) {
         if has_rewound {
             self.permits.stale.store(self.delivered, Ordering::Relaxed);

@@ -292,9 +292,9 @@ impl Shard {
             &self.outbox,
             now.mono_ns,
         );
-        if shutdown.has_stalled(self.broker.is_quiescent(), self.observer.entries_total()) {
-            self.inbox.producers_mut().refuse_blocked();
-        }
+        let is_settled = self.broker.is_quiescent() && self.migrations.is_settled();
+        let has_stalled = shutdown.has_stalled(is_settled, self.observer.entries_total());
+        self.inbox.producers_mut().refuse_blocked(has_stalled);
     }
 
     #[inline(always)]

@@ -173,13 +173,20 @@ pub enum Event<'a> {
         /// The entry.
         position: Position,
     },
-    /// Like [`Event::NackAll`] if the consumer has nacked an entry that it held, or is forced. Always
-    /// [answers](pelton_flow::Account::answer_rewind), so that it can discard its prefetched entries.
+    /// Rewinds the subscription, if an [`Event::NackForRewind`] has asked for that or `is_forced` is
+    /// set. The consumer gets an [answer](pelton_flow::Account::answer_rewind) in either case.
     Rewind {
         /// The consumer.
         consumer: ConsumerId,
         /// Whether to rewind without a nack.
         is_forced: bool,
+    },
+    /// Like a forced [`Event::Rewind`], except that the consumer keeps the entries before this one.
+    RewindFrom {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The first entry to redeliver.
+        position: Position,
     },
     /// A parked consumer has granted permits.
     Granted {

@@ -169,6 +169,7 @@ impl Broker {
                 consumer,
                 is_forced,
             } => subs.rewind(consumer, is_forced, cx),
+            Event::RewindFrom { consumer, position } => subs.rewind_from(consumer, position, cx),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),

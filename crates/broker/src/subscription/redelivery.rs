@@ -163,18 +163,27 @@ impl Subscription {
     /// backoff preserve order by rewinding to the first unacked entry.
     pub(super) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
         if !self.dispatcher.reorders.nacks {
-            self.stats.next_read_epoch();
-            self.take_back_all(None, Return::Rewound, cx);
-        } else {
-            self.take_back_all(Some(port), Return::Nacked { delay_ns: None }, cx);
+            return self.rewind_from(0, cx);
         }
+        self.take_back_all(Some(port), Return::Nacked { delay_ns: None }, cx);
+        self.wake_unblocked(cx);
+        self.schedule(cx);
+    }
+
+    /// Redelivers the held entries from the ordinal `first` on, in order.
+    pub(super) fn rewind_from(&mut self, first: u64, cx: &mut Ctx) {
+        self.stats.next_read_epoch();
+        self.take_back_from(first, None, Return::Rewound, cx);
         self.wake_unblocked(cx);
         self.schedule(cx);
     }
 
     /// Takes back the entries of one consumer, or of all.
     pub(super) fn take_back_all(&mut self, port: Option<Port>, why: Return, cx: &mut Ctx) {
-        let mut next = 0;
+        self.take_back_from(0, port, why, cx);
+    }
+
+    fn take_back_from(&mut self, mut next: u64, port: Option<Port>, why: Return, cx: &mut Ctx) {
         while let Some(ordinal) = self.cursor.first_pending(next..u64::MAX) {
             next = ordinal + 1;
             if let State::Held(holder) = self.cursor.state(ordinal)

@@ -246,6 +246,14 @@ impl Subscriptions {
         }
     }
 
+    #[cold]
+    pub(crate) fn rewind_from(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
+        if let Some((sub, first)) = self.resolve(id, position, false, cx) {
+            cx.consumers[Port(id.slot)].account().answer_rewind(true);
+            sub.rewind_from(first, cx);
+        }
+    }
+
     pub(crate) fn on_grant(&mut self, id: ConsumerId, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.attached(id)
             && consumer.unpark(cx.now.mono_ns)

@@ -162,7 +162,7 @@ impl Acker {
         if self.rewinds.is_enabled() {
             let position = entries[0];
             self.push_ack(Data::NackForRewind { consumer, position });
-            if is_alone {
+            if is_alone && !self.rewinds.has_kept() {
                 return self.rewind(false);
             }
             self.rewinds.defer();
@@ -218,7 +218,7 @@ impl Acker {
         match self.on_drop {
             OnDrop::Nack => self.nack(entries, None),
             OnDrop::Release => self.release(entries),
-            OnDrop::Keep => {}
+            OnDrop::Keep => self.rewinds.record_kept(),
         }
     }
 

@@ -82,8 +82,8 @@ impl Delivery {
     /// A Shared or KeyShared subscription redelivers this entry, possibly to another consumer, and
     /// increments its [`Entry::redelivery_count`]. An Exclusive or Failover subscription preserves
     /// order by rewinding, unless it has a [backoff](crate::SubscribeBuilder::redelivery_backoff):
-    /// the next receive returns its first unacknowledged entry, and the others follow. Entries that
-    /// are acknowledged before that receive do not return. A nack returns no permits.
+    /// the next entry received is its first unacknowledged one, and the others follow. Entries that
+    /// are acknowledged before the next receive do not return. A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
         self.acker.nack(self.positions(), None);
@@ -140,6 +140,7 @@ impl Delivery {
     /// [`ack_position`](crate::Consumer::ack_position).
     pub fn keep(mut self) {
         self.settled = true;
+        self.acker.rewinds.record_kept();
     }
 
     /// Borrows the entry.

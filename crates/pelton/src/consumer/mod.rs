@@ -335,6 +335,8 @@ impl Consumer {
     /// [nacked](Delivery::nack).
     pub fn redeliver_unacked(&mut self) {
         if self.acker.rewinds.is_enabled() {
+            // The rest of a batch will come again.
+            self.batch = OpenBatch::default();
             return self.acker.rewind(true);
         }
         let consumer = self.acker.id();

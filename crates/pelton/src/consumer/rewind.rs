@@ -14,10 +14,12 @@ use super::{Consumer, Next};
 #[derive(Debug, Default)]
 pub(super) struct Rewinds {
     is_enabled: bool,
-    /// Set after every change of the other fields, and until the consumer has dealt with it.
+    /// Set after every change of the next two fields, and until the consumer has dealt with it.
     is_pending: AtomicBool,
     is_deferred: AtomicBool,
     requests: AtomicU64,
+    /// Set once the application has kept an entry, which it may ack by position at any time.
+    has_kept: AtomicBool,
 }
 
 impl Rewinds {
@@ -35,6 +37,14 @@ impl Rewinds {
     #[inline(always)]
     pub(super) fn is_pending(&self) -> bool {
         self.is_pending.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_kept(&self) {
+        self.has_kept.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_kept(&self) -> bool {
+        self.has_kept.load(Ordering::Relaxed)
     }
 
     pub(super) fn defer(&self) {
@@ -88,13 +98,13 @@ impl Consumer {
     }
 
     fn discard(&mut self, next: Next) {
-        let Some(delivery) = self.take_next(next) else {
+        let Some(mut delivery) = self.take_next(next) else {
             return;
         };
         // The application's permits are for messages that it receives.
         if self.window.is_manual() {
             self.handle.grant(delivery.message_count());
         }
-        delivery.keep();
+        delivery.take_part();
     }
 }

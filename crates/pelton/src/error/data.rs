@@ -258,8 +258,8 @@ pub enum ReceiptError {
     /// Not stored: some messages of the batch are [duplicates](crate::Message::sequence), and others
     /// are not.
     #[error(
-        "storing an entry failed: its batch has both duplicates and new messages; send the \
-         messages one by one, or only those after the last stored sequence"
+        "storing an entry failed: its batch has duplicates beside messages that are new or have no \
+         sequence; send only those that are not stored yet"
     )]
     PartlyDuplicate,
 }

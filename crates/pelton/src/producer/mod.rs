@@ -99,7 +99,7 @@ impl Producer {
     /// opened.
     ///
     /// Use it to resume publishing after a restart. Returns `None` if there is none or
-    /// deduplication is disabled.
+    /// deduplication is disabled. Without a name, it is the highest of all producers that had none.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
         self.opened.last_sequence

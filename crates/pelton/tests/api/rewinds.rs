@@ -185,3 +185,52 @@ fn a_seek_overrides_a_pending_rewind_and_an_ignored_nack_discards_nothing() {
         assert_eq!(next(&mut consumer), 6);
     });
 }
+
+#[test]
+fn a_kept_entry_that_is_acked_before_the_next_receive_does_not_return() {
+    each(|engine, _, builder, mut producer| {
+        let mut consumer = builder.open().unwrap();
+        send(&mut producer, 0..3);
+        let zero = consumer.recv().unwrap();
+        let position = zero.position();
+        zero.keep();
+        consumer.recv().unwrap().nack();
+        consumer.flush_acks().unwrap();
+        engine.stats().unwrap();
+        consumer.ack_position(position);
+        assert_eq!([(); 2].map(|()| next(&mut consumer)), [1, 2]);
+    });
+}
+
+#[test]
+fn a_request_for_redelivery_ends_the_open_batch() {
+    each(|_, _, builder, mut producer| {
+        let mut consumer = builder.open().unwrap();
+        producer.send_batch(["a", "b", "c"]).unwrap();
+        producer.send("d").unwrap();
+        consumer.recv_message().unwrap().ack();
+        consumer.redeliver_unacked();
+        for expected in [b"b", b"c", b"d"] {
+            let message = consumer.recv_message().unwrap();
+            assert_eq!(message.payload(), expected);
+            message.ack();
+        }
+    });
+}
+
+#[test]
+fn the_nack_of_a_handler_repeats_no_entry_that_it_has_forwarded() {
+    each(|engine, topic, builder, mut producer| {
+        let target = engine.topic("target").open().unwrap();
+        let mut forwarded = target.subscribe("s").open().unwrap();
+        let mut forwarder = target.forwarder().unwrap();
+        (topic.create_subscription("s", InitialPosition::Latest)).unwrap();
+        send(&mut producer, 0..20);
+        let (mut judge, _) = judge(20);
+        let _guard = builder.handler(move |entry| {
+            entry.forward_entry(&mut forwarder).unwrap();
+            judge(number(entry.payload()))
+        });
+        (0..20).for_each(|expected| assert_eq!(next(&mut forwarded), expected));
+    });
+}

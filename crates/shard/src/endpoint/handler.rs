@@ -115,15 +115,17 @@ impl Verdicts {
             let _ = broker.handle(Event::Reject { consumer, position }, now);
         }
         if mem::take(&mut self.rewinds) {
-            self.nacked.clear();
-            let is_forced = true;
-            let _ = broker.handle(
-                Event::Rewind {
+            let event = match self.nacked[..] {
+                // Earlier entries may be acked already, and only wait for their forwards.
+                [position] => Event::RewindFrom { consumer, position },
+                // The chunks of other messages may lie between these.
+                _ => Event::Rewind {
                     consumer,
-                    is_forced,
+                    is_forced: true,
                 },
-                now,
-            );
+            };
+            self.nacked.clear();
+            let _ = broker.handle(event, now);
         }
         for position in self.nacked.drain(..) {
             let event = Event::Nack {

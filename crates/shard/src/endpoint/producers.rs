@@ -22,7 +22,7 @@ pub(crate) struct Producers {
     refused: Vec<ForwardReply>,
     log_state: Option<(ProducerState, Option<String>)>,
     stopping: bool,
-    /// Set once the shutdown no longer waits for the broker to have room.
+    /// True while the shutdown no longer waits for the broker to have room.
     refuses_blocked: bool,
     /// Entries that were queued when the shutdown began, and have been refused since.
     abandoned: u64,
@@ -328,9 +328,9 @@ impl Producers {
         self.blocked.clear();
     }
 
-    /// From now on, a producer whose next entry has no room gets all its entries refused.
-    pub(crate) fn refuse_blocked(&mut self) {
-        self.refuses_blocked = true;
+    /// Sets whether a producer whose next entry has no room gets all its entries refused.
+    pub(crate) fn refuse_blocked(&mut self, refuses: bool) {
+        self.refuses_blocked = refuses;
     }
 
     /// Counts entries that the broker has refused after the shutdown was requested.

@@ -85,22 +85,6 @@ fn render(report: &Report) -> String {
     text
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_reason_is_printed_with_its_duration() {
-        let report = r#"{"nowUnixMs":10500,"waiting":[
-            {"topic":"t","subscription":"a","type":"Shared","reasons":[
-                {"kind":"no_permits","sinceUnixMs":8000,"text":"ask for more","owed":1}]},
-            {"topic":"t","subscription":"b","type":"Exclusive","reasons":[]}]}"#;
-        let report: Report = serde_json::from_str(report).unwrap();
-        let line = "t  a  Shared\n    no_permits           for 2.5 s: ask for more\n";
-        assert_eq!(render(&report), format!("{line}t  b  Exclusive\n"));
-    }
-}
-
 pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
     let row = |it: &ShardStatus| {
         let state = match (it.is_serving, &it.error) {
@@ -121,4 +105,20 @@ pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
         [">shard", "owner", ">epoch", ">sequence", ">lag", "state"],
         shards.iter().map(row),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_is_printed_with_its_duration() {
+        let report = r#"{"nowUnixMs":10500,"waiting":[
+            {"topic":"t","subscription":"a","type":"Shared","reasons":[
+                {"kind":"no_permits","sinceUnixMs":8000,"text":"ask for more","owed":1}]},
+            {"topic":"t","subscription":"b","type":"Exclusive","reasons":[]}]}"#;
+        let report: Report = serde_json::from_str(report).unwrap();
+        let line = "t  a  Shared\n    no_permits           for 2.5 s: ask for more\n";
+        assert_eq!(render(&report), format!("{line}t  b  Exclusive\n"));
+    }
 }

@@ -8,12 +8,11 @@ use crossbeam_channel::Sender;
 use disruptor::{BusySpin, ProcessorSettings as _, Producer as _};
 use pelton::{Engine, Idle, Verdict};
 
-use crate::workload::{Checker, Due, Histogram, Peer, Schedule, TIMEOUT, histogram, message};
+use crate::workload::{
+    CAPACITY, Checker, Due, Histogram, Peer, Schedule, TIMEOUT, histogram, message,
+};
 
 const BYTES: usize = 64;
-
-/// Slots in each queue, the default of Pelton's producer.
-const CAPACITY: usize = 1_024;
 
 /// Sends between two clock reads while throughput is measured.
 const SENDS_PER_CLOCK_READ: u32 = 256;

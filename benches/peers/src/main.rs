@@ -6,6 +6,7 @@ mod durable;
 mod in_process;
 mod options;
 mod report;
+mod scenes;
 mod workload;
 
 use std::path::{Path, PathBuf};
@@ -34,6 +35,9 @@ fn main() -> Result<()> {
     }
     if options.install_only {
         return Ok(());
+    }
+    if options.scenes {
+        return scenes::run();
     }
     let out = options.out.clone().unwrap_or(options.home.join("results"));
     fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;

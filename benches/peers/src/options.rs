@@ -29,6 +29,9 @@ pub struct Options {
     #[arg(long, value_name = "FILE", env = "PELTON")]
     pub pelton: Option<PathBuf>,
 
+    /// Compares default options and calls with a channel, in Cargo's default release profile
+    #[arg(long, conflicts_with_all = ["peers", "duration", "dir", "out"])]
+    pub scenes: bool,
     /// Installs and builds, but measures nothing
     #[arg(long)]
     pub install_only: bool,

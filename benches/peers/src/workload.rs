@@ -8,6 +8,9 @@ use anyhow::{Result, bail, ensure};
 /// Latencies in nanoseconds.
 pub type Histogram = hdrhistogram::Histogram<u64>;
 
+/// Slots in each in-process queue, the default of Pelton's producer.
+pub const CAPACITY: usize = 1_024;
+
 /// The time between sends while latency is measured.
 pub const INTERVAL: Duration = Duration::from_millis(1);
 

@@ -195,7 +195,11 @@ impl Acker {
 
     /// Releases an entry, or the chunks of a message. The broker returns all chunks with any one, so
     /// a second item could return the message again after its redelivery.
-    pub(super) fn release(&self, entries: &[Position]) {
+    pub(super) fn release(self: &Arc<Self>, entries: &[Position]) {
+        // Prefetched entries must not overtake it, but other deliveries stay with the application.
+        if self.rewinds.is_enabled() && Arc::strong_count(self) <= 2 && !self.rewinds.has_kept() {
+            return self.nack(entries, None);
+        }
         let consumer = self.id;
         if let Some(&position) = entries.last() {
             self.push(Data::Release { consumer, position });

@@ -119,6 +119,9 @@ impl Delivery {
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
+    ///
+    /// On a subscription that [rewinds](Delivery::nack), it comes next if the program holds no other
+    /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
     pub fn release(mut self) {
         self.settled = true;
         self.acker.release(self.positions());

@@ -3,8 +3,8 @@
 use std::sync::mpsc;
 
 use pelton::{
-    Consumer, Durability, Engine, InitialPosition, Producer, SubscribeBuilder, SubscriptionKind,
-    Topic, Verdict,
+    Consumer, Durability, Engine, InitialPosition, OnDrop, Producer, SubscribeBuilder,
+    SubscriptionKind, Topic, Verdict,
 };
 
 use crate::common::{LONG, small};
@@ -232,5 +232,17 @@ fn the_nack_of_a_handler_repeats_no_entry_that_it_has_forwarded() {
             judge(number(entry.payload()))
         });
         (0..20).for_each(|expected| assert_eq!(next(&mut forwarded), expected));
+    });
+}
+
+#[test]
+fn a_released_entry_is_not_overtaken() {
+    each(|_, _, builder, mut producer| {
+        let mut consumer = builder.on_drop(OnDrop::Release).open().unwrap();
+        send(&mut producer, 0..3);
+        consumer.recv().unwrap().release();
+        assert_eq!(next(&mut consumer), 0);
+        drop(consumer.recv().unwrap());
+        assert_eq!([(); 2].map(|()| next(&mut consumer)), [1, 2]);
     });
 }

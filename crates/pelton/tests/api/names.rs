@@ -83,6 +83,20 @@ fn a_name_with_partitions_gets_no_topic_beside_them() {
 }
 
 #[test]
+fn a_name_has_partitions_until_the_last_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(&dir);
+    engine.topic("t").open_partitioned(2).unwrap();
+    engine.delete_topic("t-partition-0").unwrap();
+    assert_refused(engine.topic("t").open(), "it has partitions");
+    drop(engine);
+    let engine = open(&dir);
+    assert_refused(engine.topic("t").open(), "it has partitions");
+    engine.delete_topic("t-partition-1").unwrap();
+    engine.topic("t").open().unwrap();
+}
+
+#[test]
 fn a_name_without_partitions_gets_none() {
     for created in SPELLINGS {
         let dir = tempfile::tempdir().unwrap();

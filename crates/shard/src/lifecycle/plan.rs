@@ -228,7 +228,7 @@ fn partition_records(
     all_records: Records,
     shards: usize,
 ) -> Result<(Routes, Vec<Records>), OpenError> {
-    let mut owners = BTreeMap::new();
+    let (mut owners, mut partitions) = (BTreeMap::new(), Vec::new());
     let mut records = vec![Vec::new(); shards];
     for (key, value) in all_records {
         if !key.starts_with(TOPIC_PREFIX) {
@@ -245,10 +245,13 @@ fn partition_records(
                 asked: shards,
             });
         };
+        partitions.extend(record.is_partition.then(|| record.name.clone()));
         owners.insert(record.name.into_boxed_str(), record.shard);
         shard.push((key, value));
     }
-    Ok((Routes::new(shards as u32, owners), records))
+    let routes = Routes::new(shards as u32, owners);
+    partitions.iter().for_each(|it| routes.mark_partition(it));
+    Ok((routes, records))
 }
 
 /// Returns a random log id, from the standard library's hash seed, the time and the process id.

@@ -128,7 +128,7 @@ impl Routes {
         let initial = BTreeMap::from_iter(initial.into_iter().map(by_key));
         Routes {
             shards,
-            taken: TakenNames::new(initial.keys().cloned().collect()),
+            taken: TakenNames::new(initial.keys().cloned()),
             initial,
             twins,
             moved: MovedTopics::default(),
@@ -144,8 +144,12 @@ impl Routes {
 
     /// See [`TakenNames::take`].
     pub(crate) fn take_name(&self, topic: &str, request: &Request) -> Result<(), RequestError> {
-        let is_letter = matches!(request, Request::DeadLetter(_));
-        self.taken.take(topic, is_letter, &self.twins)
+        self.taken.take(topic, request, &self.twins)
+    }
+
+    /// Records that a stored topic is a partition that the library has created.
+    pub(crate) fn mark_partition(&self, topic: &str) {
+        self.taken.mark_partition(&self.twins.key(topic));
     }
 
     pub(crate) fn set_name_taken(&self, topic: &str, is_taken: bool) {

@@ -3,46 +3,63 @@
 //! The subscribers of one kind would miss what is sent to the other. A topic and the partitions of
 //! the same name belong to different shards, so all shards check one set.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 
-use pelton_broker::{RequestError, Resource};
+use pelton_broker::{Request, RequestError, Resource};
 
 use crate::names::Twins;
 use crate::port::partition;
 
-/// The [keys](Twins::key) of the topics that exist or are being created.
+/// Whether a topic is a partition that the library has created, by its [key](Twins::key).
+type Names = BTreeMap<Box<str>, bool>;
+
+/// The topics that exist or are being created.
 #[derive(Debug)]
 #[expect(
     clippy::disallowed_types,
     reason = "held by a shard for a few lookups when it opens or deletes a topic"
 )]
-pub(super) struct TakenNames(std::sync::Mutex<BTreeSet<Box<str>>>);
+pub(super) struct TakenNames(std::sync::Mutex<Names>);
 
 impl TakenNames {
-    pub(super) fn new(stored: BTreeSet<Box<str>>) -> TakenNames {
-        TakenNames(stored.into())
+    pub(super) fn new(stored: impl Iterator<Item = Box<str>>) -> TakenNames {
+        TakenNames(Names::from_iter(stored.map(|key| (key, false))).into())
     }
 
-    /// Takes the name of a topic that is about to be created, for a dead letter if `is_letter` is set.
+    pub(super) fn mark_partition(&self, key: &str) {
+        self.lock().insert(key.into(), true);
+    }
+
+    /// Takes the name of the topic that `request` is about to create.
     pub(super) fn take(
         &self,
         name: &str,
-        is_letter: bool,
+        request: &Request,
         twins: &Twins,
     ) -> Result<(), RequestError> {
         let mut taken = self.lock();
-        let exists = |name: &str| taken.contains(&*twins.key(name));
-        let has_partitions = |name| exists(&partition::name(name, 0));
+        let exists = |name: &str| taken.contains_key(&*twins.key(name));
+        let has_partitions = |name| has_partitions(&taken, &twins.key(&partition::name(name, 0)));
         let why = match partition::parse(name) {
             _ if has_partitions(name) => "cannot be created: it has partitions; use those",
-            Some(_) if is_letter => "does not exist, and a dead letter creates no partition",
+            Some(_) if matches!(request, Request::DeadLetter(_)) => {
+                "does not exist, and a dead letter creates no partition"
+            }
             // Earlier releases allowed both, and such a topic can still grow.
             Some((parent, _)) if exists(parent) && !has_partitions(parent) => {
                 "cannot be created: its topic exists without partitions; use that"
             }
             _ => {
-                taken.insert(twins.key(name).into());
+                let is_marked = matches!(
+                    request,
+                    Request::CreateTopic {
+                        is_partition: true,
+                        ..
+                    }
+                );
+                taken.insert(twins.key(name).into(), is_marked);
                 return Ok(());
             }
         };
@@ -51,13 +68,26 @@ impl TakenNames {
     }
 
     pub(super) fn set(&self, key: &str, is_taken: bool) {
-        match is_taken {
-            true => self.lock().insert(key.into()),
-            false => self.lock().remove(key),
-        };
+        if is_taken {
+            self.lock().entry(key.into()).or_default();
+        } else {
+            self.lock().remove(key);
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<Box<str>>> {
+    fn lock(&self) -> MutexGuard<'_, Names> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns whether a topic has its `first` partition, or another that the library has created.
+///
+/// Other topics with such a name do not count: clients of earlier releases could create them.
+fn has_partitions(taken: &Names, first: &str) -> bool {
+    let prefix = first.trim_end_matches('0');
+    let later = taken.range::<str, _>((Bound::Included(first), Bound::Unbounded));
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    later
+        .map_while(|(key, &is_marked)| Some((key.strip_prefix(prefix)?, is_marked)))
+        .any(|(suffix, is_marked)| suffix == "0" || (is_marked && is_number(suffix)))
 }

@@ -165,7 +165,8 @@ impl<'a> Message<'a> {
     /// duplicate is not stored: its receipt resolves to
     /// [`Position::NOWHERE`](crate::Position::NOWHERE) once the original is durable. Deduplication
     /// survives restarts, crashes and acknowledgment of the original. A batch that has both
-    /// duplicates and other messages is refused. A producer without a
+    /// duplicates and other messages is refused. Its messages are not compared with each other.
+    /// A producer without a
     /// [name](crate::ProducerBuilder::name) is compared only with its own earlier sends.
     ///
     /// When a full disk or the backlog quota refuses a numbered message, later numbered messages of

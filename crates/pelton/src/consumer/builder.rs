@@ -102,6 +102,7 @@ impl SubscribeBuilder {
     }
 
     /// Disables automatic grants. The consumer receives nothing until you call [`Consumer::grant`].
+    /// It does not apply to a [handler](SubscribeBuilder::handler).
     pub fn manual_permits(mut self) -> SubscribeBuilder {
         self.auto = false;
         self

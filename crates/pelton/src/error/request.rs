@@ -41,8 +41,8 @@ impl Failure {
 
 pub(super) const ENGINE_CLOSED: &str = "the engine is closed; reopen it";
 
-pub(super) const WOULD_DEADLOCK: &str = "this thread drives the engine; use the non-blocking \
-    method with Driver::run_until, or another thread";
+pub(super) const WOULD_DEADLOCK: &str = "this thread runs a shard; use the non-blocking \
+    method (with Driver::run_until, if it drives the engine), or another thread";
 
 pub(super) fn poisoned(error: &str) -> String {
     format!("the shard's log is poisoned ({error}); open the engine again")

@@ -5,6 +5,10 @@ use pelton::{Consumer, Engine, Producer, SubscriptionKind, Verdict};
 
 use crate::workload::CAPACITY;
 
+/// The senders and receivers of a queue.
+type Ends<S, const SENDERS: usize, R, const RECEIVERS: usize> =
+    Result<([S; SENDERS], [R; RECEIVERS])>;
+
 /// A source of queues for messages of `BYTES` bytes.
 pub trait Channel<const BYTES: usize>: Sized + 'static {
     type Sender: Send;
@@ -15,7 +19,7 @@ pub trait Channel<const BYTES: usize>: Sized + 'static {
     /// Opens a queue whose receivers compete for its messages.
     fn open<const SENDERS: usize, const RECEIVERS: usize>(
         &mut self,
-    ) -> Result<([Self::Sender; SENDERS], [Self::Receiver; RECEIVERS])>;
+    ) -> Ends<Self::Sender, SENDERS, Self::Receiver, RECEIVERS>;
 
     fn send(sender: &mut Self::Sender, message: [u8; BYTES]) -> Result<()>;
 
@@ -47,7 +51,7 @@ impl<const BYTES: usize> Channel<BYTES> for Crossbeam {
 
     fn open<const SENDERS: usize, const RECEIVERS: usize>(
         &mut self,
-    ) -> Result<([Self::Sender; SENDERS], [Self::Receiver; RECEIVERS])> {
+    ) -> Ends<Self::Sender, SENDERS, Self::Receiver, RECEIVERS> {
         let (sender, receiver) = crossbeam_channel::bounded(CAPACITY);
         Ok((std::array::repeat(sender), std::array::repeat(receiver)))
     }

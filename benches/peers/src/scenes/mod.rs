@@ -73,10 +73,11 @@ fn paced<const BYTES: usize, C: Channel<BYTES>>() -> Result<f64> {
         let (mut checker, mut latency) = (Checker::<BYTES>::default(), histogram());
         C::receive_while(&mut receiver, |message| {
             checker.check(message);
-            if let due_ns @ 1..LAST = word(message, 1) {
+            let due_ns = word(message, 1);
+            if due_ns != 0 && due_ns != LAST {
                 latency.saturating_record(epoch.elapsed().as_nanos() as u64 - due_ns);
             }
-            word(message, 1) != LAST
+            due_ns != LAST
         })?;
         Ok((checker, latency))
     });

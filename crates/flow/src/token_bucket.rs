@@ -102,9 +102,9 @@ impl TokenBucket {
         // Refill first, while the reservation still lowers the ceiling.
         self.advance(now_ns);
         self.reserved = self.reserved.saturating_sub(reserved);
-        if reserved >= sent {
+        if reserved > sent {
             self.refund(reserved - sent);
-        } else {
+        } else if reserved < sent {
             self.debit(sent - reserved);
         }
     }

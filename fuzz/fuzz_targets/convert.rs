@@ -45,7 +45,7 @@ fn meta(encoding: Encoding, messages: u32) -> EntryMeta {
 
 fn entry<'a>(meta: &'a EntryMeta, body: &'a [u8]) -> Stored<'a> {
     Stored {
-        meta,
+        meta: *meta,
         annotations: &[],
         body,
     }

@@ -80,7 +80,7 @@ const ALLOWED: [(&str, &[&str]); 19] = [
     ("pelton-rings", &[]),
     ("pelton-sys", &[]),
     ("pelton-flow", &[]),
-    ("pelton-storage", &[]),
+    ("pelton-storage", &["pelton-rings"]),
     ("pelton-wire", &[]),
     ("pelton-balance", &[]),
     ("pelton-metrics", &[]),

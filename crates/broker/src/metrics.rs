@@ -1,6 +1,7 @@
 //! Shard-wide counters and histograms, buffered until the shard collects them.
 
 use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics, Warning};
+use pelton_storage::Settled;
 
 use crate::ids::SubId;
 
@@ -51,6 +52,23 @@ impl Metrics {
         self.counters.increment(counter);
     }
 
+    /// Counts the entries of a shared tail, except for the shard's `own`, which it has counted.
+    pub(crate) fn count_appended(&mut self, all: Settled, own: Settled) {
+        let (counters, entries) = (&mut self.counters, all.entries - own.entries);
+        counters.add(Counter::EntriesIn, entries);
+        counters.add(Counter::ReceiptsSent, entries);
+        counters.add(Counter::MessagesIn, all.messages - own.messages);
+        counters.add(Counter::BytesIn, all.bytes - own.bytes);
+    }
+
+    /// Counts entries that were taken under a lease, which the shard never sees as an effect.
+    pub(crate) fn count_taken(&mut self, entries: u32, messages: u32) {
+        self.counters.add(Counter::EntriesOut, entries.into());
+        (self.counters).add(Counter::EntriesFromMemory, entries.into());
+        self.counters.add(Counter::MessagesOut, messages.into());
+        self.plan(entries.into());
+    }
+
     pub(crate) fn count_warnings(&mut self, kind: Warning, messages: u64) {
         self.counters.add_warnings(kind, messages);
     }
@@ -94,6 +112,11 @@ impl Sampler {
     #[inline(always)]
     pub(crate) fn is_due(&self, now_ns: u64) -> bool {
         now_ns >= self.next_ns
+    }
+
+    /// Returns the interval at which each of several consumers that sample for themselves does so.
+    pub(crate) fn interval_ns(&self, samplers: usize) -> u64 {
+        SAMPLE_INTERVAL_NS * samplers.max(1) as u64
     }
 
     pub(crate) fn restart(&mut self, now_ns: u64) {

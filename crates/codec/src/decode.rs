@@ -46,7 +46,7 @@ impl Decoder {
             self.failures.push_back((stored.meta.position, error));
             None
         });
-        self.expire(stored.meta, now_ns);
+        self.expire(&stored.meta, now_ns);
         decoded
     }
 
@@ -88,7 +88,7 @@ impl Decoder {
         let failures = &mut self.failures;
         let added = self
             .chunks
-            .add(chunk, &entry, stored.meta, now_ns, failures);
+            .add(chunk, &entry, &stored.meta, now_ns, failures);
         let Some((payload, chunks)) = added else {
             return Ok(None);
         };
@@ -137,7 +137,7 @@ fn convert(
         bytes: body.len() as u32,
         properties_bytes: annotations.len() as u32,
         encoding: Encoding::Native,
-        ..*stored.meta
+        ..stored.meta
     };
     Ok(Decoded {
         meta,

@@ -13,7 +13,7 @@ pub(crate) const REASON_PROPERTY: &str = "PELTON_REASON";
 #[derive(Clone, Copy, Debug)]
 pub struct Stored<'a> {
     /// The entry's metadata.
-    pub meta: &'a EntryMeta,
+    pub meta: EntryMeta,
     /// What the engine has recorded, such as the origin of a dead letter, in the format of
     /// [`pelton_broker::Properties`].
     pub annotations: &'a [u8],

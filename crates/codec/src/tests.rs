@@ -60,7 +60,7 @@ impl Owned {
 
     fn stored(&self) -> Stored<'_> {
         Stored {
-            meta: &self.meta,
+            meta: self.meta,
             annotations: &self.annotations,
             body: &self.body,
         }

@@ -20,9 +20,11 @@ mod sync;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod timings;
 mod token_bucket;
 mod units;
 
+pub use acks::Counted;
 pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
 pub use average::Average;
 pub use lease::{Coordinator, Lease, LeaseRequest, Lessee};
@@ -32,5 +34,6 @@ pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};
 pub use read_plan::{Budget, Stop};
 pub use scope::{Scope, ScopeKind, Unit, Wake};
 pub use throttle::{Throttle, ThrottleCounts, Withheld};
+pub use timings::Timing;
 pub use token_bucket::TokenBucket;
 pub use units::{Bytes, Entries, Messages};

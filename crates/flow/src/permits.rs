@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Messages;
-use crate::acks::AckCounter;
+use crate::acks::{AckCounter, Counted};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
+use crate::timings::{Timing, Timings};
 
 /// Maximum outstanding permits. Grants beyond it are ignored.
 pub const AVAILABLE_MAX: u64 = 1 << 40;
@@ -28,6 +29,7 @@ pub struct Permits {
     stale: AtomicU64,
     acks: AckCounter,
     asked: Asked,
+    timings: Timings,
 }
 
 /// One more than the messages received when the consumer last found no message. It has its own
@@ -76,11 +78,13 @@ impl Granter {
             stale: AtomicU64::new(0),
             acks: AckCounter::new(),
             asked: Asked(AtomicU64::new(0)),
+            timings: Timings::new(),
         });
         let account = Account {
             permits: Arc::clone(&permits),
             delivered: 0,
             revoked: 0,
+            accepts_leases: false,
         };
         (
             Granter {
@@ -107,8 +111,23 @@ impl Granter {
     }
 
     /// Records received messages for [`Granter::outstanding`].
+    #[inline(always)]
     pub fn received(&mut self, messages: u32) {
-        self.received += u64::from(messages);
+        self.received = self.received.wrapping_add(messages.into());
+    }
+
+    /// Returns the total number of messages received.
+    #[inline(always)]
+    #[must_use]
+    pub fn received_total(&self) -> u64 {
+        self.received
+    }
+
+    /// Passes the sample that `timing` returns to the shard, unless too many are waiting. Returns
+    /// whether it did. The entry's ack [completes](AckSender::time_ack) it.
+    pub fn start_timing(&mut self, timing: impl FnOnce() -> Timing) -> bool {
+        let timings = &self.permits.timings;
+        timings.has_room().then(|| timings.push(timing())).is_some()
     }
 
     /// Records that the application wants a message and has none queued.
@@ -125,6 +144,7 @@ impl Granter {
 
     /// Returns the number of messages granted and not yet received; negative while an entry
     /// overshot.
+    #[inline(always)]
     #[must_use]
     pub fn outstanding(&self) -> i64 {
         self.granted.wrapping_sub(self.received).cast_signed()
@@ -160,13 +180,19 @@ impl Granter {
 pub struct AckSender(Arc<Permits>);
 
 impl AckSender {
-    /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. Returns
-    /// `false`, acking nothing, if they do not continue the acks that have not been taken yet or
-    /// would make them more than 1,023.
+    /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. They
+    /// must continue the acks that have not been taken yet, of which there can be 65,535.
     #[inline(always)]
-    #[must_use]
-    pub fn add(&self, first: u64, entries: u32) -> bool {
+    pub fn add(&self, first: u64, entries: u32) -> Counted {
         self.0.acks.add(first, entries)
+    }
+
+    /// Reads the clock if one of these entries is [sampled](Granter::start_timing).
+    #[inline(always)]
+    pub fn time_ack(&self, first: u64, entries: u32, now_ns: impl FnOnce() -> u64) {
+        if self.0.timings.awaits(first, entries) {
+            self.0.timings.ack(now_ns());
+        }
     }
 }
 
@@ -177,6 +203,7 @@ pub struct Account {
     delivered: u64,
     /// Total permits revoked. Negative if debt was revoked.
     revoked: i64,
+    accepts_leases: bool,
 }
 
 impl Account {
@@ -209,6 +236,28 @@ impl Account {
         self.permits.acks.take()
     }
 
+    /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.
+    pub fn set_quiet_acks(&self, is_quiet: bool) -> bool {
+        self.permits.acks.set_quiet(is_quiet)
+    }
+
+    /// Removes the consumer's oldest latency sample, if its ordinal is below `end`.
+    #[must_use]
+    pub fn take_timing(&self, end: u64) -> Option<Timing> {
+        self.permits.timings.pop(end)
+    }
+
+    /// Declares that the consumer can take entries under a read lease.
+    pub fn accept_leases(&mut self) {
+        self.accepts_leases = true;
+    }
+
+    /// Returns whether [`Account::accept_leases`] was called.
+    #[must_use]
+    pub fn accepts_leases(&self) -> bool {
+        self.accepts_leases
+    }
+
     /// Debits the messages of one delivery.
     pub fn spend(&mut self, messages: Messages) {
         self.delivered += messages.0;
@@ -233,6 +282,11 @@ impl Account {
     #[must_use]
     pub fn is_asking(&self) -> bool {
         self.permits.asked.0.load(Ordering::Relaxed) > self.delivered
+    }
+
+    /// Makes [`Account::is_asking`] false until the application asks again.
+    pub fn forget_ask(&self) {
+        self.permits.asked.0.store(0, Ordering::Relaxed);
     }
 
     /// Parks the dispatcher, so that the next grant returns [`Grant::Ring`]. Returns `false`

@@ -1,9 +1,9 @@
 //! The items of the lower crates that the handles use.
 
-pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Granter};
+pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Counted, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{
-    Encoding, EntryBuf, EntryMeta, Options as LogOptions,
+    Encoding, EntryBuf, EntryMeta, Options as LogOptions, SHARED_BODY_BYTES_MAX, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, ConsumerId, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
@@ -12,10 +12,10 @@ pub(crate) use pelton_shard::broker::{
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,
     Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
-    HandlerDelivery as ShardDelivery, InlineEntry, InlineReceiver, MoveTopic, NackChunks, NoReply,
-    Popped, Ports, ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError,
-    RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route,
-    ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread,
-    partition, reply,
+    HandlerDelivery as ShardDelivery, MoveTopic, NackChunks, NoReply, Outline, Popped, Ports,
+    ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE,
+    ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestResult, Route, ShardHandle,
+    ShardStats, UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread, partition,
+    reply,
 };
 pub(crate) use pelton_shard::{Owners, nanos};

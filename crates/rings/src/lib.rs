@@ -3,7 +3,8 @@
 //! | shape | pushed by | used for |
 //! |---|---|---|
 //! | [`spsc()`] | one thread, by value | deliveries, mesh |
-//! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes, inline deliveries |
+//! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes |
+//! | [`Block`] | any thread, in place; any number of readers | the shared tail of a memory topic |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
 //!
@@ -48,6 +49,8 @@
 
 mod sync;
 
+mod block;
+mod cell;
 mod positions;
 mod slots;
 mod spsc;
@@ -61,6 +64,8 @@ mod ready;
 #[cfg(test)]
 mod tests;
 
+pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, Shape};
+pub use cell::RevocableCursor;
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Wake};
 pub use priority::{

@@ -375,11 +375,11 @@ pub(crate) fn inspect_shard(
         let name = record.map_or("", |record| record.name.as_str());
         flow = read_topic(&mut log, slot, &mut files, &mut |entry| match entry {
             Found::Entry(block, at) => {
-                topic.count(block.meta(at));
+                topic.count(&block.meta(at));
                 each(DumpedEntry {
                     shard,
                     topic: name,
-                    meta: block.meta(at),
+                    meta: &block.meta(at),
                     properties: block.properties(at),
                     body: block.body(at),
                 })

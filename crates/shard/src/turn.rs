@@ -17,7 +17,8 @@
 //! ```
 //!
 //! Most acks bypass the lanes. They are added to a counter per consumer, which the turn collects
-//! after its deliveries.
+//! after its deliveries. Most entries of memory topics bypass the shard altogether: producers append
+//! them to a shared tail, and the broker counts them later.
 
 mod control;
 mod effects;
@@ -44,13 +45,12 @@ use crate::event_loop::idle::Parker;
 use crate::event_loop::inbox::Inbox;
 use crate::event_loop::requests::Requests;
 use crate::event_loop::shutdown::{ShardReport, Shutdown};
-use crate::event_loop::wall_clock::WallClock;
 use crate::mesh::{Outbox, PeerReceiver};
 use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
 use crate::observe::Observer;
 use crate::placement::routes::Routes;
-use crate::port::{Lanes, Shared, StopRequest, TurnWork};
+use crate::port::{Lanes, Shared, StopRequest, TurnWork, WallClock};
 
 /// How long a shutdown waits for disk operations in flight, regardless of its deadline.
 const DISK_GRACE: Duration = Duration::from_secs(1);
@@ -277,6 +277,7 @@ impl Shard {
             let (migrations, mut cx) = self.split_migrations(now);
             migrations.stop(&mut cx);
             self.inbox.stop(request.abort);
+            self.broker.disable_tails();
             // A shutdown does not wait for a backup.
             self.backend
                 .end_backup(now.mono_ns, self.observer.metrics());

@@ -22,8 +22,6 @@ use crate::client::{AckSet, SubscribeOptions, names, producer_name};
 pub(crate) struct Driver {
     broker: Broker,
     shard: usize,
-    /// Output of the last turn that precedes its effects.
-    inline: Vec<Output>,
     /// Output of the last turn that follows its effects.
     receipts: Vec<Receipts>,
 }
@@ -181,7 +179,6 @@ impl Driver {
         let core = Driver {
             broker,
             shard,
-            inline: Vec::new(),
             receipts: Vec::new(),
         };
         Ok(Opened { core, found, clean })
@@ -313,21 +310,7 @@ impl Driver {
     }
 
     pub(crate) fn tick(&mut self, now: Now) {
-        self.broker.dispatch(now, |entry| {
-            // A consumer may have no room for an inline entry.
-            let has_room = (entry.ordinal + u64::from(entry.consumer.serial)) % 4 != 0;
-            if has_room {
-                self.inline.push(Output::Delivery(Delivery {
-                    consumer: entry.consumer,
-                    first_ordinal: entry.ordinal,
-                    entries: vec![DeliveredEntry::new(entry.meta, &[], entry.body)],
-                    messages: entry.meta.messages,
-                    redeliveries: 0,
-                    still: None,
-                }));
-            }
-            has_room
-        });
+        self.broker.dispatch(now);
         self.receipts.extend(self.broker.commit());
     }
 
@@ -402,15 +385,16 @@ impl Driver {
 
     /// Drains all effects, submitting disk and metadata operations and returning the rest.
     pub(crate) fn drain(&mut self, disk: &mut Disk, meta: &mut Meta, now: Now) -> Vec<Output> {
-        let mut out = std::mem::take(&mut self.inline);
+        let mut out = Vec::new();
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
+                Effect::Lease { .. } => unreachable!("no client accepts leases"),
                 Effect::HandOver { consumer, run } => {
                     let slots = run.first_slot..run.first_slot + run.count;
                     let entry = |slot| {
                         let block = &run.block;
                         DeliveredEntry::new(
-                            block.meta(slot),
+                            &block.meta(slot),
                             block.properties(slot),
                             block.body(slot),
                         )
@@ -457,7 +441,7 @@ impl Driver {
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Limit { .. } | Effect::Rewound { .. }) => {
+                other @ (Effect::Fenced { .. } | Effect::Limit { .. } | Effect::Wake { .. }) => {
                     unreachable!("unexpected effect {other:?}")
                 }
             }

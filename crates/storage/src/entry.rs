@@ -103,6 +103,23 @@ impl NewEntry<'_> {
     }
 }
 
+/// Returns where the first payload starts in a body in the library's format, modulo 8. It
+/// follows two lengths, the key, and the attributes if the first length's top bit is set.
+#[inline]
+#[must_use]
+pub fn payload_offset(body: &[u8]) -> usize {
+    let &[_, _, _, flags, k0, k1, ..] = body else {
+        return 0;
+    };
+    let key_end = match u16::from_le_bytes([k0, k1]) {
+        u16::MAX => 6,
+        key_bytes => 6 + usize::from(key_bytes),
+    };
+    // An event time of 8 bytes, and the properties with their length of 4.
+    let properties = (flags >= 0x80).then(|| body.get(key_end + 8)).flatten();
+    (key_end + properties.map_or(0, |&low| 4 + usize::from(low))) % 8
+}
+
 /// The fields of an entry that are available without reading it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hints {

@@ -34,6 +34,7 @@ mod read;
 mod recovery;
 mod salvage;
 mod segment;
+mod shared_tail;
 mod stats;
 mod store;
 mod topic;
@@ -42,12 +43,14 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use cache::buffer::EntryBuf;
+pub use cache::buffer::{EntryBuf, EntrySize};
 pub use cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse, SharedLimit};
+pub use cache::record::PlainEntry;
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};
 pub use entry::{
     Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot,
+    payload_offset,
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::pack::{has_pack_directory, pack_directory_offset};
@@ -62,6 +65,10 @@ pub use position::Position;
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 pub use salvage::{Damage, Execute, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
+pub use shared_tail::{
+    Appender, LeaseReader, ReadLease, SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
+};
 pub use stats::LogStats;
 pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::reads::{Place, ReadFailure};
+pub use topic::{Settled, TailSize};

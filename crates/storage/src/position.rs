@@ -21,6 +21,7 @@ impl Position {
     };
 
     /// Returns the position `by` entries later in the same ledger.
+    #[inline]
     #[must_use]
     pub fn nth(self, by: u64) -> Position {
         Position {
@@ -36,6 +37,7 @@ impl Position {
     }
 
     /// Returns whether this position directly follows the `entries` that start at `first`.
+    #[inline]
     #[must_use]
     pub fn is_behind(self, first: Position, entries: u64) -> bool {
         self == first.nth(entries)

@@ -50,10 +50,12 @@ impl Origin {
         origin
     }
 
+    #[inline]
     fn counter_ns(&self) -> u64 {
         self.clock.delta_as_nanos(0, self.clock.raw())
     }
 
+    #[inline]
     fn read(&self, last_ns: u64) -> u64 {
         let read = self
             .counter_ns()
@@ -121,6 +123,7 @@ impl Clock {
     }
 
     /// Returns the time in nanoseconds. Never decreases while one thread uses the handle.
+    #[inline]
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         let last = self.last_ns.load(Ordering::Relaxed);

@@ -1,14 +1,15 @@
 //! The inputs and outputs of the core.
 //!
 //! The shard passes each [`Event`] to [`crate::Broker::handle`], then drains the [`Effect`]s.
-//! The permit and ack counters of consumers are the only other shared state.
+//! The permit and ack counters of consumers, and the shared tails of memory topics, are the only other
+//! shared state.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_metrics::{StageTimes, Warning};
-use pelton_storage::{DiskDone, DiskOp, EntryBuf, EntryMeta, Position};
+use pelton_storage::{DiskDone, DiskOp, EntryBuf, LeaseReader, Position};
 
 use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Why};
 
@@ -73,6 +74,12 @@ pub enum Event<'a> {
         producer: ProducerId,
         /// The entry.
         entry: &'a Publish<'a>,
+    },
+    /// A producer has appended to its topic's shared tail, and was [asked](pelton_storage::Appender::wake)
+    /// to say so.
+    Appended {
+        /// The producer's port slot.
+        slot: u32,
     },
     /// Acks an entry.
     Ack {
@@ -188,7 +195,7 @@ pub enum Event<'a> {
         /// The first entry to redeliver.
         position: Position,
     },
-    /// A parked consumer has granted permits.
+    /// A parked consumer has granted permits, or a leased one wants its takes settled.
     Granted {
         /// The consumer.
         consumer: ConsumerId,
@@ -224,8 +231,7 @@ pub enum Event<'a> {
         /// The message.
         message: LimitMessage,
     },
-    /// Ends a turn: [`crate::Broker::dispatch`] without inline deliveries, then
-    /// [`crate::Broker::commit`].
+    /// Ends a turn: [`crate::Broker::dispatch`], then [`crate::Broker::commit`].
     Tick,
 }
 
@@ -251,6 +257,9 @@ pub struct Publish<'a> {
     pub key_hash: u32,
     /// The producer's counter for receipts, incremented for each entry.
     pub sequence: u64,
+    /// The entries that the producer has appended to the shared tail itself. They need no receipt, but
+    /// count in the sequence number that is stored.
+    pub appended: u64,
     /// The sequence ids for deduplication, if any.
     pub numbered: Option<Numbered>,
     /// When the producer submitted it, in monotonic nanoseconds.
@@ -332,6 +341,13 @@ pub enum Effect {
         /// The entries.
         run: Run,
     },
+    /// Lets the consumer take entries itself, after those that it was handed so far.
+    Lease {
+        /// The recipient.
+        consumer: ConsumerId,
+        /// Its side of the lease.
+        reader: LeaseReader,
+    },
     /// A seek replaced this attachment with one that has no permits or unacked messages. Earlier
     /// deliveries are void, and acks with the old id are ignored.
     Reset {
@@ -342,8 +358,9 @@ pub enum Effect {
         /// The consumer's side of its permits.
         granter: Granter,
     },
-    /// An [`Event::Rewind`] was answered, which the consumer may be waiting for.
-    Rewound {
+    /// The consumer may be waiting for what has just happened: the answer to an [`Event::Rewind`], or
+    /// a new limit on its lease.
+    Wake {
         /// The recipient.
         consumer: ConsumerId,
     },
@@ -425,7 +442,7 @@ pub struct Warned {
 /// Consecutive entries of one block for one consumer.
 #[derive(Debug)]
 pub struct Run {
-    /// The immutable block that contains the entries.
+    /// The block that contains the entries.
     pub block: Arc<EntryBuf>,
     /// The slot of the first entry in the block.
     pub first_slot: u32,
@@ -439,20 +456,6 @@ pub struct Run {
     pub redeliveries: u32,
     /// The unacked messages, as in [`Event::AckBatch`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
-}
-
-/// The first delivery of an entry that was appended in this turn, borrowed from the log. It has no
-/// properties and no partial acks. See [`crate::Broker::dispatch`].
-#[derive(Clone, Copy, Debug)]
-pub struct Appended<'a> {
-    /// The recipient.
-    pub consumer: ConsumerId,
-    /// As in [`Run::first_ordinal`].
-    pub ordinal: u64,
-    /// The entry's metadata.
-    pub meta: &'a EntryMeta,
-    /// The entry's body.
-    pub body: &'a [u8],
 }
 
 /// Outcome of `count` sequences from `first_sequence` on.

@@ -254,6 +254,7 @@ impl Broker {
             return Err(ReleaseError::Busy(why));
         }
         let TopicInfo { id, slot, .. } = *topic.info();
+        self.topics[id].close_tail(&mut self.subs, &mut self.cx);
         self.record_acks();
         let (topic, subs, cx) = (&self.topics[id], &mut self.subs, &mut self.cx);
         self.unacked_limit.on_leaving(topic, subs, cx);

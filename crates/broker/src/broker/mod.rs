@@ -5,6 +5,7 @@ mod memory;
 mod migration;
 mod observe;
 mod requests;
+mod shared_tails;
 mod subscriptions;
 mod topics;
 mod turn;
@@ -14,9 +15,8 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
-use crate::api::{
-    Appended, Effect, Event, Handled, LimitMessage, Now, Options, RestoreError, earlier,
-};
+use self::shared_tails::Needs;
+use crate::api::{Effect, Event, Handled, LimitMessage, Now, Options, RestoreError, earlier};
 use crate::context::{Ctx, Serials};
 use crate::ids::Port;
 use crate::metadata::{Metadata, Restored};
@@ -108,13 +108,15 @@ impl Broker {
     // Inlining removes the match wherever the event kind is known.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn handle(&mut self, event: Event<'_>, now: Now) -> Handled {
+        self.cx.now = now;
+        self.before_event(&event);
         let (subs, cx) = (&mut self.subs, &mut self.cx);
-        cx.now = now;
         match event {
             Event::Publish { producer, entry } => {
                 let topics = &mut self.topics;
                 return self.producers.publish(producer, entry, topics, subs, cx);
             }
+            Event::Appended { slot } => self.on_appended(slot),
             Event::Ack { consumer, position } => subs.ack(consumer, position, cx),
             Event::AckRun {
                 consumer,
@@ -188,7 +190,7 @@ impl Broker {
     }
 
     fn tick(&mut self) {
-        self.dispatch_with(None::<fn(Appended<'_>) -> bool>);
+        self.dispatch(self.cx.now);
         if let Some(receipts) = self.commit() {
             self.cx.effects.push_back(Effect::Receipts(receipts));
         }
@@ -234,6 +236,7 @@ impl Broker {
     /// Begins an orderly shutdown: refuses new publishes, commits the accepted ones and marks the
     /// log closed.
     pub fn close(&mut self) {
+        self.disable_tails();
         self.producers.close();
         self.scans.cancel(&mut self.cx);
         for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
@@ -287,6 +290,7 @@ impl Broker {
     }
 
     fn set_engine_rate(&mut self, rate: DispatchRate) {
+        self.catch_up_all(Needs::NoLeases);
         self.rate_limits
             .set_engine_rate(rate, &self.topics, &mut self.subs, &mut self.cx);
     }

@@ -4,6 +4,7 @@ use pelton_metrics::ShardMetrics;
 use pelton_storage::SegmentId;
 
 use super::Broker;
+use super::shared_tails::Needs;
 use crate::api::{
     BrokerStats, ConsumerId, Delivered, Explanation, Now, Paged, Reason, Reply, RequestId,
     Response, TopicId, TopicStats, TopicSummary,
@@ -26,6 +27,12 @@ impl Broker {
         let delivered = content.iter().map(|it| it.delivered(&self.subs)).collect();
         let content = (self.stats_of(&content, after.is_empty()), delivered);
         Paged { content, next }
+    }
+
+    /// Returns the topics of a page of statistics or explanations.
+    pub(super) fn page_ids(&self, after: &str) -> Vec<TopicId> {
+        let page = self.page(after, |topic| self.objects_in(topic));
+        page.content.iter().map(|it| it.info().id).collect()
     }
 
     pub(super) fn names_page(&self, after: &str) -> Paged<Vec<String>> {
@@ -100,6 +107,10 @@ impl Broker {
         shard_reasons: impl Fn(&str) -> Vec<Reason>,
     ) -> Vec<Explanation> {
         self.cx.now = now;
+        match only {
+            Some(id) => self.catch_up(id, Needs::Deliveries),
+            None => self.catch_up_all(Needs::Deliveries),
+        }
         self.rate_limits.apply_claims(&mut self.cx);
         match only {
             Some(id) => self.explain_topics(self.topics.find(id).ok(), shard_reasons),
@@ -115,6 +126,7 @@ impl Broker {
         shard_reasons: impl Fn(&str) -> Vec<Reason>,
     ) -> Paged<Vec<Explanation>> {
         self.cx.now = now;
+        self.catch_up_page(after);
         self.rate_limits.apply_claims(&mut self.cx);
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
         let content = self.explain_topics(content, shard_reasons);

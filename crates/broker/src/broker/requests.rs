@@ -15,6 +15,10 @@ use crate::topic::{NewSub, Topics};
 
 impl Broker {
     pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
+        // A scan reads the topic before the request is executed.
+        if let Some(topic) = request.topic() {
+            self.settle_topic(topic);
+        }
         let (topics, subs, log) = (&self.topics, &self.subs, &self.cx.log);
         if let Some(request) = self.scans.defer(id, request, topics, subs, log) {
             self.submit(id, request);
@@ -51,6 +55,7 @@ impl Broker {
     }
 
     fn execute(&mut self, id: RequestId, request: Request) -> Response {
+        self.before_request(&request);
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         if let Request::CloseConsumer { consumer } | Request::ConsumerStats { consumer } = request {
             subs.collect_earlier_acks(Port(consumer.slot), cx);

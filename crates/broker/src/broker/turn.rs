@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, LogEvent};
 
 use super::Broker;
-use crate::api::{Appended, Effect, LogState, Now, Receipts, RequestError, Wait};
+use crate::api::{Effect, LogState, Now, Receipts, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::rate_limit::RateLimits;
@@ -11,20 +11,14 @@ use crate::scheduler::Timer;
 use crate::subscription::{Pass, Subscription, Subscriptions};
 use crate::topic::Topic;
 
+/// The most passes that a request waits for. By default, ten fill a consumer's window.
+const CATCH_UP_PASSES_MAX: u32 = 32;
+
 impl Broker {
     /// Fires the timers that are due, and runs one pass per scheduled subscription.
-    ///
-    /// An entry of a memory topic that is all a subscription has to deliver is first offered to
-    /// `sink`, which returns whether it has passed the entry to the consumer. That precedes every
-    /// effect that is not polled yet. If it declines, the entry is delivered by an effect.
     #[inline(always)]
-    pub fn dispatch(&mut self, now: Now, sink: impl FnMut(Appended<'_>) -> bool) {
+    pub fn dispatch(&mut self, now: Now) {
         self.cx.now = now;
-        self.dispatch_with(Some(sink));
-    }
-
-    #[inline(always)]
-    pub(super) fn dispatch_with(&mut self, mut sink: Option<impl FnMut(Appended<'_>) -> bool>) {
         while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
             self.on_timer(timer);
         }
@@ -36,35 +30,26 @@ impl Broker {
         }
         while let Some(id) = self.cx.scheduler.published.pop() {
             if let Some(topic) = self.topics.get_mut(id) {
-                let (subs, cx) = (&mut self.subs, &mut self.cx);
-                let appended = topic.messages();
-                // Earlier effects may concern the same consumer.
-                let is_direct =
-                    cx.effects.is_empty() && topic.info().durability == Durability::Memory;
-                let mut sink = sink.as_mut().filter(|_| is_direct);
-                topic.wake(
-                    subs,
-                    cx,
-                    #[inline(always)]
-                    |sub, cx| {
-                        let is_served = match &mut sink {
-                            Some(sink) => sub.serve_appended(*sink, cx),
-                            None => false,
-                        };
-                        if is_served {
-                            end_pass(sub, appended, || Wait::RateLimited, cx);
-                        }
-                        is_served
-                    },
-                );
-                topic.mark_active(cx);
-                self.unacked_limit.arm(cx);
+                topic.wake(&mut self.subs, &mut self.cx);
             }
         }
         // A subscription that schedules itself again waits for the next turn.
         for _ in 0..self.cx.scheduler.run_queue.len() {
             if let Some(id) = self.cx.scheduler.run_queue.pop_front() {
-                self.run_pass(id);
+                self.run_pass(id, true);
+            }
+        }
+    }
+
+    /// Runs a subscription's passes at once, without granting a lease. Handlers and connections wait
+    /// for their turn, so that a request still overtakes their work.
+    pub(super) fn fill_windows(&mut self, id: SubId) {
+        let sub = &self.subs[id];
+        if !sub.is_rate_limited() && sub.has_only_handles(&self.cx) {
+            for _ in 0..CATCH_UP_PASSES_MAX {
+                if self.subs[id].is_scheduled() {
+                    self.run_pass(id, false);
+                }
             }
         }
     }
@@ -74,6 +59,9 @@ impl Broker {
     #[inline(always)]
     #[must_use]
     pub fn commit(&mut self) -> Option<Receipts> {
+        if !self.cx.scheduler.tails.to_renew.is_empty() {
+            self.renew_tails();
+        }
         if self.rate_limits.needs_renewal() {
             self.rate_limits.renew_leases(&mut self.subs, &mut self.cx);
         }
@@ -95,13 +83,17 @@ impl Broker {
 
     // Inlined into its caller, the delivery loop spills registers.
     #[inline(never)]
-    fn run_pass(&mut self, id: SubId) {
+    fn run_pass(&mut self, id: SubId, may_lease: bool) {
         let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
         let Some(sub) = subs.get_mut(id) else {
             return;
         };
-        sub.dequeue();
         let topic = &mut self.topics[sub.info().topic.id];
+        if topic.has_open_tail() && topic.lease_for_pass(id, may_lease, subs, cx) {
+            return subs[id].dequeue();
+        }
+        let sub = &mut subs[id];
+        sub.dequeue();
         topic.mark_active(cx);
         self.unacked_limit.arm(cx);
         if !sub.info().durable || topic.info().durability == Durability::NonPersistent {
@@ -148,6 +140,7 @@ impl Broker {
             },
             Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
+            Timer::SweepTails => self.sweep_tails(),
             Timer::Watchdog(id, ..) => {
                 if let Some(sub) = subs.get_mut(id) {
                     self.watchdog.rescue(timer, sub, &self.rate_limits, cx);

@@ -56,6 +56,7 @@ pub(crate) struct Consumer {
     end_notified: bool,
     /// True from a nack until the rewind that it asks for.
     wants_rewind: bool,
+    has_lost_lease: bool,
     /// The held messages that count towards the unacked caps.
     unacked: u64,
     /// The held chunks that do not.
@@ -88,6 +89,7 @@ impl Consumer {
             unwritable_ns: None,
             end_notified: false,
             wants_rewind: false,
+            has_lost_lease: false,
             unacked: 0,
             uncapped: 0,
             average: Average::default(),
@@ -147,7 +149,10 @@ impl Consumer {
     /// Starts a new attachment without permits in the same port, after a seek. Returns the
     /// notification.
     pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Effect {
-        let (granter, account) = Granter::pair();
+        let (granter, mut account) = Granter::pair();
+        if self.accepts_leases() {
+            account.accept_leases();
+        }
         self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
         self.account = account;
         self.activity = Activity::default();
@@ -205,6 +210,28 @@ impl Consumer {
     /// Returns false if a seek reset the consumer and it has granted no permits since.
     pub(crate) fn has_resumed(&self) -> bool {
         self.id.serial == self.first_serial || self.account.granted() > 0
+    }
+
+    pub(crate) fn accepts_leases(&self) -> bool {
+        self.account.accepts_leases()
+    }
+
+    /// Returns whether only its permits limit what it receives, and it can enforce those itself.
+    pub(crate) fn can_hold_lease(&self) -> bool {
+        self.accepts_leases() && !self.blocked && self.open && !self.wants_rewind
+    }
+
+    /// Returns whether a new lease would be used. After a revocation the application must ask for
+    /// entries, or leases would pile up in the ring of one that has stopped receiving.
+    pub(crate) fn wants_lease(&self, is_caught_up: bool) -> bool {
+        (is_caught_up && !self.has_lost_lease)
+            || (self.account.is_asking() && self.account.available() > 0)
+    }
+
+    pub(crate) fn lose_lease(&mut self) {
+        self.has_lost_lease = true;
+        self.account.forget_ask();
+        self.account.set_quiet_acks(false);
     }
 
     /// Like [`Consumer::poll_ready`], without parking.

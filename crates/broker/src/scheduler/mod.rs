@@ -1,10 +1,12 @@
 //! Work deferred to the end of the turn or to a timer.
 
 mod due_queue;
+mod tails;
 mod timers;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use self::tails::{SWEEP_NS, Tails};
 use crate::api::{Now, TopicId};
 use crate::ids::SubId;
 
@@ -32,6 +34,7 @@ pub(crate) struct Scheduler {
     pub(crate) to_evict: WorkList<TopicId>,
     /// Topics with load to report. Without a balancer this is every topic, so removal must not scan.
     pub(crate) active: BTreeSet<TopicId>,
+    pub(crate) tails: Tails,
     pub(crate) timers: TimerSet<Timer>,
     pub(crate) wall_timers: TimerSet<WallTimer>,
 }
@@ -39,7 +42,24 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.run_queue.is_empty() && self.acked.is_empty() && self.to_trim.is_empty()
+        self.run_queue.is_empty()
+            && self.acked.is_empty()
+            && self.to_trim.is_empty()
+            && self.tails.to_renew.is_empty()
+    }
+
+    /// Includes a topic in the periodic sweep of shared tails.
+    pub(crate) fn list_tail(&mut self, id: TopicId, now_ns: u64) {
+        if self.tails.list(id) {
+            self.timers.insert(Timer::SweepTails, now_ns + SWEEP_NS);
+        }
+    }
+
+    /// Ends a sweep, which leaves `listed` for the next.
+    pub(crate) fn end_sweep(&mut self, listed: Vec<TopicId>, now_ns: u64) {
+        if self.tails.end_sweep(listed) {
+            self.timers.insert(Timer::SweepTails, now_ns + SWEEP_NS);
+        }
     }
 
     /// Returns when to check the wall-clock timers next, in monotonic nanoseconds.

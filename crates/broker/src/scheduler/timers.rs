@@ -18,6 +18,8 @@ pub(crate) enum Timer {
     SharedLimit(LimitId),
     /// The periodic count of unacked messages.
     CountUnacked,
+    /// The periodic settling of shared tails.
+    SweepTails,
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, SubKey, u64),
 }

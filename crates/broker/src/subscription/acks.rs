@@ -17,18 +17,24 @@ use crate::selector::Selector;
 const SKIP_ENTRIES_MAX: u64 = 10_000;
 
 impl Subscription {
-    /// Applies the acks in the counter of the consumer at `port`.
+    /// Applies the acks in the counter of the consumer at `port`, unless they are part of a lease.
     #[inline(always)]
     pub(super) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
-        let consumer = &mut cx.consumers[port];
-        let acked = consumer.account().take_acks();
+        if !self.is_leased() {
+            let acked = cx.consumers[port].account().take_acks();
+            self.apply_counted_acks(port, acked, cx);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn apply_counted_acks(&mut self, port: Port, acked: Range<u64>, cx: &mut Ctx) {
         if acked.is_empty() {
             return;
         }
         if self.is_seeking() {
             return cx.metrics.count(Counter::AcksOfNobody);
         }
-        consumer.count_ack(cx.now.mono_ns);
+        cx.consumers[port].count_ack(cx.now.mono_ns);
         // The counter holds only ordinals that were delivered, so none lies beyond the end.
         if acked.end > self.floor() {
             self.ack(acked.start.max(self.floor())..acked.end, cx);

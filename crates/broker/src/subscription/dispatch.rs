@@ -3,17 +3,16 @@
 //! Replay entries go first, oldest first, then unread ones. Entries in memory are delivered as runs
 //! of consecutive slots of one block. Others are fetched, and the completed read schedules another
 //! pass. Permits are debited on delivery, by the exact message count of each entry.
-//!
-//! A subscription whose only undelivered entry was just appended takes the same steps without
-//! being scheduled, and lends the entry instead of sharing its block.
+
+use std::ops::Range;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
-use pelton_storage::{Durability, EntryBuf, EntryMeta};
+use pelton_storage::{Durability, EntryBuf};
 
 use super::Subscription;
 use super::timing::{Timing, Undeliverable};
 use super::window::State;
-use crate::api::{AckSet, Appended, Effect, Policy, Run};
+use crate::api::{AckSet, Effect, Policy, Run};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -104,16 +103,37 @@ impl Pass {
 
 /// The entries selected for one delivery.
 #[derive(Debug, Default)]
-struct Taken {
+pub(super) struct Taken {
     count: u32,
     /// Unacked messages, which the permits pay for.
-    messages: u32,
+    pub(super) messages: u32,
     /// Messages as published, for the average batch size.
     whole_messages: u64,
     bytes: u64,
     redeliveries: u32,
     still: Option<Box<[u64]>>,
     has_properties: bool,
+}
+
+impl Taken {
+    /// Returns the first delivery of entries without properties.
+    pub(super) fn whole(block: &EntryBuf, slots: Range<u32>) -> Taken {
+        let mut taken = Taken::default();
+        block.visit_sizes(slots, |size| {
+            taken.add(size.messages, size.bytes.into());
+            true
+        });
+        taken.messages = taken.whole_messages as u32;
+        taken
+    }
+
+    #[inline(always)]
+    fn add(&mut self, messages: u32, bytes: u64) {
+        // These sum fewer than 2^32 values of 32 bits.
+        self.count = self.count.wrapping_add(1);
+        self.whole_messages = self.whole_messages.wrapping_add(messages.into());
+        self.bytes = self.bytes.wrapping_add(bytes);
+    }
 }
 
 impl Subscription {
@@ -133,68 +153,16 @@ impl Subscription {
         }
     }
 
-    /// Offers the newest entry of a memory topic to `sink`, if a pass would deliver that entry and
-    /// do nothing else. Returns whether `sink` took it.
-    #[inline(always)]
-    pub(crate) fn serve_appended(
-        &mut self,
-        sink: &mut impl FnMut(Appended<'_>) -> bool,
-        cx: &mut Ctx,
-    ) -> bool {
-        let ordinal = self.cursor.read();
-        let needs_pass = self.is_scheduled()
-            | self.is_rate_limited()
-            | self.dispatcher.timed
-            | self.backpressure.blocked()
-            | !self.info.durable;
-        if needs_pass || self.is_seeking() {
-            return false;
-        }
-        self.complete_failover(cx);
-        let Some((meta, body)) = cx.log.newest(self.slot(), ordinal) else {
-            return false;
-        };
-        if meta.properties_bytes > 0
-            || self.replay.first().is_some()
-            || self.cursor.window().end() != ordinal
-            || self.cursor.has_partial()
-        {
-            return false;
-        }
-        // A ready consumer accepts any single entry, so no budget is needed.
-        let selector = &mut self.dispatcher.selector;
-        let Some((port, _)) = selector.pick(&mut cx.consumers, 1) else {
-            return false;
-        };
-        let consumer = &mut cx.consumers[port];
-        if !sink(Appended {
-            consumer: consumer.id(),
-            ordinal,
-            meta,
-            body,
-        }) {
-            return false;
-        }
-        selector.took(port, 1);
-        selector.end_of_pass();
-        self.cursor.hold(ordinal, port, [meta.messages].into_iter());
-        self.cursor.read_to(ordinal.wrapping_add(1));
-        let taken = Taken {
-            count: 1,
-            messages: meta.messages,
-            whole_messages: meta.messages.into(),
-            bytes: meta.bytes.into(),
-            ..Taken::default()
-        };
-        self.debit(&taken, taken.messages, consumer, cx.now.mono_ns);
-        cx.metrics.plan(1);
-        true
-    }
-
     /// Charges a delivery to the consumer's permits, and `capped` of its messages to the unacked
     /// caps.
     #[inline(always)]
-    fn debit(&mut self, taken: &Taken, capped: u32, consumer: &mut Consumer, now_ns: u64) {
+    pub(super) fn debit(
+        &mut self,
+        taken: &Taken,
+        capped: u32,
+        consumer: &mut Consumer,
+        now_ns: u64,
+    ) {
         let messages = Messages(u64::from(taken.messages));
         let entries = u64::from(taken.count);
         self.reads.end_wait();
@@ -351,7 +319,7 @@ impl Subscription {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
         let mut chunk = None;
-        if block.meta(first_slot).properties_bytes > 0 {
+        if !block.properties(first_slot).is_empty() {
             chunk = Self::chunk_at(&block, first_slot);
             if let Some(outcome) = chunk.and_then(|it| self.check_chunk(it, ordinal, port, cx)) {
                 return outcome;
@@ -431,33 +399,29 @@ impl Subscription {
             same = (0..same).take_while(alike).count() as u32;
         }
         let part_messages = part.map(AckSet::left);
-        let messages_of = |meta: &EntryMeta| part_messages.unwrap_or(meta.messages);
-        let metas = &block.metas()[first_slot as usize..][..same as usize];
-        for meta in metas {
-            if meta.properties_bytes > 0 {
-                taken.has_properties = true;
-                // `offer` has to examine a chunk, and a batch that may have inherited acks.
-                let is_chunk = || Self::chunk_at(block, first_slot + taken.count).is_some();
-                if taken.count > 0 && (meta.messages > 1 || is_chunk()) {
-                    break;
+        block.visit_sizes(
+            first_slot..first_slot + same,
+            #[inline(always)]
+            |size| {
+                if size.has_properties {
+                    taken.has_properties = true;
+                    // `offer` has to examine a chunk, and a batch that may have inherited acks.
+                    let is_chunk = || Self::chunk_at(block, first_slot + taken.count).is_some();
+                    if taken.count > 0 && (size.messages > 1 || is_chunk()) {
+                        return false;
+                    }
                 }
-            }
-            let (messages, bytes) = (messages_of(meta), u64::from(meta.payload_bytes()));
-            if budget
-                .admit(Messages(u64::from(messages)), Bytes(bytes))
-                .is_err()
-            {
-                break;
-            }
-            // These sum fewer than 2^32 values of 32 bits.
-            taken.count = taken.count.wrapping_add(1);
-            taken.whole_messages = taken.whole_messages.wrapping_add(meta.messages.into());
-            taken.bytes = taken.bytes.wrapping_add(bytes);
-            taken.messages += messages;
-        }
-        let taken_metas = metas[..taken.count as usize].iter();
-        self.cursor
-            .hold(ordinal, port, taken_metas.map(messages_of));
+                let messages = Messages(part_messages.unwrap_or(size.messages).into());
+                let is_admitted = budget.admit(messages, Bytes(size.bytes.into())).is_ok();
+                if is_admitted {
+                    taken.add(size.messages, size.bytes.into());
+                }
+                is_admitted
+            },
+        );
+        let whole = || u32::try_from(taken.whole_messages).expect("a block has few entries");
+        taken.messages = part_messages.unwrap_or_else(whole);
+        self.hold(ordinal, port, block, first_slot, &taken);
         match state {
             State::Unread => self.cursor.read_to(ordinal + u64::from(taken.count)),
             _ => self.replay.remove_run(ordinal, u64::from(taken.count)),
@@ -467,6 +431,26 @@ impl Subscription {
             "a ready consumer accepts at least one entry"
         );
         taken
+    }
+
+    /// Marks the `taken` entries, which start at `ordinal` and `first_slot`, as held.
+    #[inline(always)]
+    pub(super) fn hold(
+        &mut self,
+        ordinal: u64,
+        port: Port,
+        block: &EntryBuf,
+        first_slot: u32,
+        taken: &Taken,
+    ) {
+        let slots = first_slot..first_slot + taken.count;
+        if taken.count == 1 || taken.count == taken.messages {
+            let each = std::iter::repeat_n(taken.messages / taken.count, slots.len());
+            self.cursor.hold(ordinal, port, each);
+        } else {
+            let each = slots.map(|slot| block.messages(slot));
+            self.cursor.hold(ordinal, port, each);
+        }
     }
 
     fn can_extend_run(&self, ordinal: u64, run: &Taken) -> bool {

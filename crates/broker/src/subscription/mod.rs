@@ -19,6 +19,7 @@ mod expiry;
 mod explain;
 mod fetch;
 mod key_shared;
+mod lease;
 mod membership;
 mod memory;
 mod non_persistent;
@@ -46,6 +47,7 @@ use self::chunks::Chunks;
 use self::compaction::Compacted;
 use self::cursor::Cursor;
 use self::delayed::DelayedIndex;
+use self::lease::Leased;
 use self::pages::Estimates;
 use self::reads::Reads;
 use self::redelivery::Redeliveries;
@@ -117,6 +119,7 @@ pub(crate) struct Subscription {
     policy: Arc<Policy>,
     cursor: Cursor,
     dispatcher: Dispatcher,
+    lease: Option<Box<Leased>>,
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
@@ -197,6 +200,7 @@ impl Subscription {
                 chunks: Chunks::default(),
                 timed: false,
             },
+            lease: None,
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use pelton_flow::Timing;
 use pelton_metrics::{Stage, StageTimes};
 
 use super::Subscription;
@@ -29,6 +30,17 @@ struct Sample {
 }
 
 impl Sample {
+    fn new(ordinal: u64, arrived_ns: u64, samples: u32) -> Sample {
+        Sample {
+            ordinal,
+            stage: Stage::Received,
+            since_ns: arrived_ns,
+            spent_ns: StageTimes::default(),
+            samples,
+            untimed: None,
+        }
+    }
+
     fn enter(&mut self, stage: Stage, now_ns: u64) {
         self.spent_ns[self.stage as usize] += now_ns.saturating_sub(self.since_ns);
         (self.stage, self.since_ns) = (stage, now_ns.max(self.since_ns));
@@ -40,6 +52,10 @@ impl Sample {
 pub(super) struct Samples(Vec<Sample>);
 
 impl Samples {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(super) fn remove(&mut self, ordinals: &Range<u64>) {
         self.0.retain(|sample| !ordinals.contains(&sample.ordinal));
     }
@@ -60,20 +76,39 @@ impl Samples {
 }
 
 impl Subscription {
-    /// Starts tracking an entry that was just appended.
-    pub(crate) fn start_sample(&mut self, ordinal: u64, arrived_ns: u64, cx: &mut Ctx) {
-        let mut sample = Sample {
-            ordinal,
-            stage: Stage::Received,
-            since_ns: arrived_ns,
-            spent_ns: StageTimes::default(),
-            samples: 1,
-            untimed: Some(Stage::Appended),
-        };
-        sample.enter(Stage::Durable, cx.now.mono_ns);
+    /// Starts tracking an entry that was just appended, or that its producer did at `appended_ns`.
+    pub(crate) fn start_sample(
+        &mut self,
+        ordinal: u64,
+        arrived_ns: u64,
+        appended_ns: Option<u64>,
+        cx: &mut Ctx,
+    ) {
+        let mut sample = Sample::new(ordinal, arrived_ns, 1);
+        if let Some(appended_ns) = appended_ns {
+            sample.enter(Stage::Planned, appended_ns);
+        } else {
+            sample.untimed = Some(Stage::Appended);
+            sample.enter(Stage::Durable, cx.now.mono_ns);
+            cx.sampler.request_clock(self.info.id, cx.now.mono_ns);
+        }
         self.stats.samples.reserve();
         self.stats.samples.0.push(sample);
-        cx.sampler.request_clock(self.info.id, cx.now.mono_ns);
+    }
+
+    /// Reports a sample that a leased consumer has taken, or tracks it until its ack.
+    pub(super) fn adopt_sample(&mut self, timing: Timing, cx: &mut Ctx) {
+        let mut sample = Sample::new(timing.ordinal, timing.arrived_ns, timing.weight);
+        sample.enter(Stage::HandedOver, timing.appended_ns);
+        sample.enter(Stage::Acked, timing.taken_ns);
+        if let Some(acked_ns) = timing.acked_ns {
+            sample.enter(Stage::Acked, acked_ns);
+            let (spent_ns, samples) = (sample.spent_ns, sample.samples);
+            cx.effects.push_back(Effect::Stages { spent_ns, samples });
+        } else if self.cursor.state(timing.ordinal) != State::Acked {
+            self.stats.samples.reserve();
+            self.stats.samples.0.push(sample);
+        }
     }
 
     /// Ends the stages that were passed within this turn at `at_ns`.

@@ -240,7 +240,7 @@ impl Subscriptions {
         consumer
             .account()
             .answer_rewind(rewinds && consumer.unacked() > 0);
-        cx.effects.push_back(Effect::Rewound { consumer: id });
+        cx.effects.push_back(Effect::Wake { consumer: id });
         if rewinds {
             self.nack_all(id, cx);
         }
@@ -255,10 +255,15 @@ impl Subscriptions {
     }
 
     pub(crate) fn on_grant(&mut self, id: ConsumerId, cx: &mut Ctx) {
-        if let Some(consumer) = cx.consumers.attached(id)
-            && consumer.unpark(cx.now.mono_ns)
-        {
-            self[consumer.sub()].wake_consumer(Port(id.slot), cx);
+        let Some(consumer) = cx.consumers.attached(id) else {
+            return;
+        };
+        let sub = &mut self[consumer.sub()];
+        if consumer.unpark(cx.now.mono_ns) {
+            sub.wake_consumer(Port(id.slot), cx);
+        }
+        if sub.is_leased() {
+            cx.effects.push_back(Effect::Wake { consumer: id });
         }
     }
 

@@ -1,5 +1,7 @@
 //! Acks that reach the broker through a consumer's counter.
 
+use pelton_flow::Counted;
+
 use super::world::World;
 use crate::{ConsumerId, Event, Reply, Request, SubscriptionKind};
 
@@ -9,7 +11,10 @@ fn three_of_four_acked() -> (World, ConsumerId) {
     let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.publish(4, 2);
     assert_eq!(world.flow(consumer, 100), 4);
-    assert!(world.granters[&consumer].ack_sender().add(0, 3));
+    assert_eq!(
+        world.granters[&consumer].ack_sender().add(0, 3),
+        Counted::Notify
+    );
     (world, consumer)
 }
 
@@ -23,7 +28,10 @@ fn the_event_applies_the_counter_once() {
         let stats = world.stats();
         assert_eq!((stats.acked_messages, stats.unacked_messages), (6, 2));
     }
-    assert!(world.granters[&consumer].ack_sender().add(2, 2));
+    assert_eq!(
+        world.granters[&consumer].ack_sender().add(2, 2),
+        Counted::Notify
+    );
     world.send(Event::Acked { slot: 0 });
     assert_eq!(world.stats().acked_messages, 8, "an overlap counts once");
 }

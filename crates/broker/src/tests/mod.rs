@@ -21,7 +21,6 @@ mod examples;
 mod explain;
 mod found;
 mod holds;
-mod inline;
 mod keeping;
 mod kinds;
 mod leases;

@@ -63,9 +63,9 @@ impl Load {
     }
 
     #[inline]
-    pub(super) fn count_published(&mut self, body_bytes: usize) {
-        self.entries_in = self.entries_in.wrapping_add(1);
-        self.bytes_in = self.bytes_in.wrapping_add(body_bytes as u64);
+    pub(super) fn count_published(&mut self, entries: u64, body_bytes: u64) {
+        self.entries_in = self.entries_in.wrapping_add(entries);
+        self.bytes_in = self.bytes_in.wrapping_add(body_bytes);
     }
 
     /// Keeps the deliveries of a subscription that ends in the topic's totals.

@@ -14,6 +14,7 @@ mod quota;
 mod receipts;
 mod refusals;
 mod retention;
+mod shared_tail;
 mod table;
 mod time_index;
 
@@ -30,6 +31,7 @@ use self::publish::Starved;
 use self::quota::Quota;
 use self::refusals::RefusedSequences;
 use self::retention::Retained;
+use self::shared_tail::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
     Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionStats, TopicRecord,
@@ -57,6 +59,7 @@ pub(crate) struct Topic {
     is_partition: bool,
     subs: Vec<SubId>,
     entries: Appends,
+    tail: Option<Box<Tail>>,
     gate: Gate,
     access: Access,
     /// Present once an entry or the policy has a time limit.
@@ -99,6 +102,7 @@ impl Topic {
             is_partition: false,
             subs: Vec::new(),
             entries: Appends::default(),
+            tail: None,
             gate: Gate::default(),
             access: Access::default(),
             expiry: None,
@@ -317,18 +321,23 @@ impl Topic {
         }
     }
 
-    /// Schedules a pass for every subscription that `serve` leaves with entries to deliver.
+    /// Handles the publishes of this turn.
     #[inline(always)]
-    pub(crate) fn wake(
-        &mut self,
-        subs: &mut Subscriptions,
-        cx: &mut Ctx,
-        mut serve: impl FnMut(&mut Subscription, &mut Ctx) -> bool,
-    ) {
+    pub(crate) fn wake(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.entries.wake_queued = false;
+        if self.has_open_tail() {
+            self.settle_tail(subs, cx);
+        } else {
+            self.schedule_subs(subs, cx);
+        }
+    }
+
+    /// Schedules a pass for every subscription that does not take new entries itself.
+    #[inline(always)]
+    fn schedule_subs(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         for &id in &self.subs {
             let sub = &mut subs[id];
-            if !serve(sub, cx) {
+            if !sub.is_leased() {
                 sub.schedule(cx);
             }
         }
@@ -341,7 +350,7 @@ impl Topic {
 
     /// Handles entries that became durable or were read.
     pub(crate) fn on_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.wake(subs, cx, |_, _| false);
+        self.wake(subs, cx);
         // Entries may have been acked or skipped before they were durable.
         let first = cx.log.first(self.info.slot);
         if self.subs_in(subs).all(|sub| sub.floor() > first) {

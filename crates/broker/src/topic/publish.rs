@@ -80,6 +80,12 @@ impl Producers {
             .filter(|it| it.id().serial == id.serial)
     }
 
+    /// Returns the topic of the producer in a port slot.
+    pub(crate) fn topic_at(&self, slot: u32) -> Option<TopicId> {
+        let producer = self.by_port.get(ProducerId { slot, serial: 0 });
+        producer.map(Producer::topic)
+    }
+
     pub(crate) fn of(&self, topic: TopicId) -> impl Iterator<Item = ProducerId> {
         let attached = self.by_port.values().filter(move |it| it.topic() == topic);
         attached.map(Producer::id)
@@ -107,11 +113,45 @@ impl Producers {
         if !has_valid_count(entry) || topic.gate.slow_path || is_timed || entry.chunk.is_some() {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
+        if topic.tail.is_some() {
+            return self.publish_shared(id, entry, topics, subs, cx);
+        }
         let new = new_entry(entry, producer, cx);
         match self.append(id, entry.sequence, &new, topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
         }
+    }
+
+    /// Publishes a plain entry to a topic that has a shared tail, open or not.
+    #[inline(never)]
+    fn publish_shared(
+        &mut self,
+        id: ProducerId,
+        entry: &Publish<'_>,
+        topics: &mut Topics,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> Handled {
+        let producer = &self.by_port[id];
+        let (topic, new) = (
+            &mut topics[producer.topic()],
+            new_entry(entry, producer, cx),
+        );
+        if let Some(position) = topic.append_to_tail(&new, subs, cx) {
+            let append = Append {
+                producer: id,
+                sequence: entry.sequence,
+                position,
+                ticket: Ticket(0),
+            };
+            (self.receipts).push(Durability::Memory, append, &mut cx.effects);
+        } else if let Err(error) = self.append(id, entry.sequence, &new, topic, subs, cx) {
+            return self.on_append_failed(id, entry, error, topics, subs, cx);
+        } else {
+            topic.consider_opening_tail(&new, subs, cx);
+        }
+        Handled::Taken
     }
 
     /// Publishes an entry that is invalid, timed or a chunk, or whose topic has conditions to
@@ -128,6 +168,9 @@ impl Producers {
     ) -> Handled {
         let producer = &mut self.by_port[id];
         let (topic, scope) = (&mut topics[producer.topic()], producer.scope());
+        if topic.tail.is_some() {
+            topic.bypass_tail(subs, cx);
+        }
         let chunk = match topic.check_publish(producer, entry, subs, cx) {
             Ok(chunk) => chunk,
             Err(Rejection::Held) => return Handled::Held,
@@ -186,7 +229,7 @@ impl Producers {
         self.receipts
             .push(topic.info.durability, append, &mut cx.effects);
         if cx.sampler.is_due(cx.now.mono_ns) {
-            topic.sample(appended.ordinal, new.arrived_ns, subs, cx);
+            topic.sample(appended.ordinal, new.arrived_ns, None, subs, cx);
         }
         Ok(())
     }
@@ -215,6 +258,7 @@ impl Producers {
             Refused::NoMemory => {
                 if !topic.is_stored() {
                     topic.record_starved(entry.body.len(), cx);
+                    topics.close_tails(subs, cx);
                 }
                 topics.reclaim_memory(subs, cx);
                 return Handled::Held;
@@ -375,7 +419,7 @@ impl Topic {
         cx: &mut Ctx,
     ) {
         self.entries.messages += u64::from(new.messages);
-        self.load.count_published(new.body.len());
+        self.load.count_published(1, new.body.len() as u64);
         // A durable topic is woken by the commit instead.
         if !self.entries.wake_queued && !self.is_stored() {
             cx.scheduler
@@ -387,14 +431,23 @@ impl Topic {
         }
     }
 
-    /// Starts a latency sample on every subscription.
+    /// Starts a latency sample on every subscription that does not take its own.
     #[cold]
-    fn sample(&self, ordinal: u64, arrived_ns: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(super) fn sample(
+        &self,
+        ordinal: u64,
+        arrived_ns: u64,
+        appended_ns: Option<u64>,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         cx.sampler.restart(cx.now.mono_ns);
         // A sample ends with an ack, and non-persistent topics have none.
         if self.info.durability != Durability::NonPersistent {
             for &id in &self.subs {
-                subs[id].start_sample(ordinal, arrived_ns, cx);
+                if !subs[id].is_leased() {
+                    subs[id].start_sample(ordinal, arrived_ns, appended_ns, cx);
+                }
             }
         }
     }
@@ -414,6 +467,7 @@ impl Topic {
             ))
         };
         self.check_open()?;
+        self.bypass_tail(subs, cx);
         let chunk = Chunk::read(&letter.properties);
         if chunk.is_none_or(|it| it.id == 0) && self.check_quota(subs, cx).is_some() {
             return refuse("is at its backlog quota: the append will be retried");
@@ -471,7 +525,7 @@ fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, cx: &Ctx) -> NewEntry
         messages: entry.messages,
         key_hash: entry.key_hash,
         producer: producer.name_hash(),
-        sequence: entry.sequence,
+        sequence: entry.sequence.wrapping_add(entry.appended),
         publish_ms: cx.now.wall_ms,
         arrived_ns: entry.arrived_ns,
         ..NewEntry::default()

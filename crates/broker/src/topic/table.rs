@@ -132,6 +132,7 @@ impl Topics {
         topic.cancel_eviction(cx);
         topic.load.leave_shard(id, cx);
         topic.entries.wake_queued = false;
+        topic.unschedule_tail();
         topic
     }
 
@@ -192,6 +193,18 @@ impl Topics {
             if let Some(topic) = self.by_id.get_mut(id) {
                 self.trimmer.trim(topic, subs, cx);
             }
+        }
+    }
+
+    /// Trims a memory topic whose publishes have all been scheduled for dispatch.
+    pub(crate) fn trim_one(&mut self, id: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.trimmer.trim(&mut self.by_id[id], subs, cx);
+    }
+
+    /// Closes every shared tail, which frees its spare blocks.
+    pub(super) fn close_tails(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        while let Some(&id) = cx.scheduler.tails.open.first() {
+            self[id].close_tail(subs, cx);
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
-    AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Data, EntryMeta,
+    AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
     NackChunks,
 };
 use crate::shards::Shards;
@@ -105,24 +105,29 @@ impl Acker {
         self.push_ack(Data::Ack { consumer, position });
     }
 
-    /// Acknowledges consecutive entries that this consumer has received, of which the first has
-    /// the ordinal `first`. There must be at least one.
+    /// Acknowledges `count` consecutive entries that this consumer has received, of which the first
+    /// has the ordinal `first`. There must be at least one. `position` takes an index among them.
     #[inline(always)]
-    pub(super) fn ack_received(&self, first: u64, entries: &[EntryMeta]) {
+    pub(super) fn ack_received(&self, first: u64, count: u32, position: impl Fn(u32) -> Position) {
         // After a seek nothing reads the counter, but the lane reports stale acks in the metrics.
-        if self.signal.resets() == self.resets && self.counter.add(first, entries.len() as u32) {
+        if self.signal.resets() != self.resets {
+            return self.ack_positions(count, &position);
+        }
+        let shard = || self.shards.at(self.signal.home());
+        self.counter.time_ack(first, count, || shard().now_ns());
+        match self.counter.add(first, count) {
+            Counted::Quiet => {}
             // If the topic has just migrated, its old shard relays this.
-            self.shards.at(self.signal.home()).acked(self.id.slot);
-        } else {
-            self.ack_positions(entries);
+            Counted::Notify => shard().acked(self.id.slot),
+            Counted::Refused => self.ack_positions(count, &position),
         }
     }
 
     #[inline(never)]
-    fn ack_positions(&self, entries: &[EntryMeta]) {
+    fn ack_positions(&self, count: u32, position: &dyn Fn(u32) -> Position) {
         let mut acks = AckCoalescer::default();
-        let runs = entries.iter();
-        runs.filter_map(|entry| acks.push(self.id, entry.position))
+        (0..count)
+            .filter_map(|index| acks.push(self.id, position(index)))
             .for_each(|run| self.push_ack(run));
         if let Some(run) = acks.flush(self.id) {
             self.push_ack(run);
@@ -166,7 +171,7 @@ impl Acker {
                 return self.rewind(false);
             }
             self.rewinds.defer();
-            return self.signal.wake();
+            return self.signal.notify();
         }
         self.push(match (entries, delay_ms) {
             (&[position], None) => Data::Nack { consumer, position },

@@ -208,8 +208,9 @@ impl SubscribeBuilder {
         // Every entry costs at least one permit, so a ring as large as the window never overflows.
         let runs = self.window as usize;
         let window = Window::new(self.window, self.auto);
-        let (unattached, inline, account, ports) =
-            UnattachedConsumer::with_inline(runs, window.initial_permits(0));
+        let (unattached, mut account, ports) =
+            UnattachedConsumer::new(runs, window.initial_permits(0));
+        account.accept_leases();
         self.subscribe(account, ports, move |builder, id| {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());
@@ -219,7 +220,6 @@ impl SubscribeBuilder {
                 window,
                 current: None,
                 taken: 0,
-                inline,
                 converter: Default::default(),
                 batch: Default::default(),
                 key_check: super::KeyCheck::new(builder.kind),

@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::received::Tally;
-use super::{Consumer, Delivery, IntoMessages, ReceivedMessage};
+use super::{Consumer, Delivery, IntoMessages, Next, ReceivedMessage};
 use crate::error::RecvError;
 
 /// The batch that a consumer is in the middle of.
@@ -42,7 +42,28 @@ impl Consumer {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[inline]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
+        match self.take_single() {
+            Some(message) => Ok(message),
+            None => self.wait_for_message(),
+        }
+    }
+
+    /// Returns the next message if it is a whole entry of the current run or the next.
+    #[inline(always)]
+    fn take_single(&mut self) -> Option<ReceivedMessage> {
+        if self.batch.rest.is_some() || self.next()? != Next::Run {
+            return None;
+        }
+        self.current
+            .as_ref()
+            .filter(|it| it.messages == it.count && it.still.is_none())?;
+        self.take_from_run().map(ReceivedMessage::single)
+    }
+
+    #[inline(never)]
+    fn wait_for_message(&mut self) -> Result<ReceivedMessage, RecvError> {
         let message = self.next_message(|consumer| consumer.recv().map(Some))?;
         Ok(message.expect("a wait without a timeout returns a value"))
     }
@@ -124,6 +145,9 @@ impl Consumer {
             let Some(delivery) = receive(self)? else {
                 return Ok(None);
             };
+            if delivery.batch_messages() == 1 {
+                return Ok(Some(ReceivedMessage::single(delivery)));
+            }
             self.batch.rest = Some(IntoMessages::new(delivery, &mut self.batch.tally));
         }
     }

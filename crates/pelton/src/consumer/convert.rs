@@ -127,7 +127,9 @@ impl Consumer {
             let run = self.current.as_ref().filter(|it| self.taken < it.count)?;
             let stored = Stored::at(&run.block, run.first_slot + self.taken);
             if stored.is_native() {
-                let has_failure = self.converter.expire(stored.meta, &self.topic.engine.clock);
+                let has_failure = self
+                    .converter
+                    .expire(&stored.meta, &self.topic.engine.clock);
                 return Some(if has_failure {
                     Next::Failure
                 } else {
@@ -181,8 +183,9 @@ impl Consumer {
         else {
             return None;
         };
+        let messages = converted.entry.meta.messages;
         let (storage, acker) = (Storage::Converted(converted), Arc::clone(&self.acker));
-        let delivery = Delivery::new(storage, redeliveries, part, acker);
+        let delivery = Delivery::new(storage, messages, redeliveries, part, acker);
         count_received(&mut self.handle, &mut self.window, delivery.message_count());
         Some(delivery)
     }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::acks::Acker;
 use super::convert::Converted;
-use super::entry::Entry;
+use super::entry::{Entry, Meta};
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, EntryBuf, EntryMeta, InlineEntry};
+use crate::port::{AckSet, EntryBuf};
 
 /// An entry received by a consumer: one message, or a whole batch.
 ///
@@ -23,6 +23,7 @@ use crate::port::{AckSet, EntryBuf, EntryMeta, InlineEntry};
 pub struct Delivery {
     storage: Storage,
     acker: Arc<Acker>,
+    batch_messages: u32,
     redeliveries: u32,
     settled: bool,
     /// The unacknowledged messages of a partly acknowledged batch.
@@ -37,7 +38,6 @@ pub(super) enum Storage {
         slot: u32,
         ordinal: u64,
     },
-    Inline(InlineEntry),
     Converted(Arc<Converted>),
 }
 
@@ -45,6 +45,7 @@ impl Delivery {
     #[inline(always)]
     pub(super) fn new(
         storage: Storage,
+        batch_messages: u32,
         redeliveries: u32,
         part: Option<AckSet>,
         acker: Arc<Acker>,
@@ -52,6 +53,7 @@ impl Delivery {
         Delivery {
             storage,
             acker,
+            batch_messages,
             redeliveries,
             settled: false,
             part,
@@ -69,12 +71,10 @@ impl Delivery {
         self.settled = true;
         let ordinal = match &self.storage {
             Storage::Shared { ordinal, .. } => *ordinal,
-            Storage::Inline(entry) => entry.ordinal(),
             Storage::Converted(it) if it.entry.chunks.is_empty() => it.ordinal,
             Storage::Converted(it) => return ack_chunks(it, &self.acker),
         };
-        self.acker
-            .ack_received(ordinal, std::slice::from_ref(self.meta()));
+        self.acker.ack_received(ordinal, 1, |_| self.position());
     }
 
     /// Negatively acknowledges the entry, so that it is redelivered.
@@ -86,7 +86,7 @@ impl Delivery {
     /// are acknowledged before the next receive do not return. A nack returns no permits.
     pub fn nack(mut self) {
         self.settled = true;
-        self.acker.nack(self.positions(), None);
+        self.with_positions(|it| self.acker.nack(it, None));
     }
 
     /// Acknowledges the message at [batch index](Messages::index) `index`.
@@ -94,7 +94,7 @@ impl Delivery {
     /// The entry is acknowledged once all of its messages are. A redelivery contains only the
     /// remaining ones. An index that is out of range or already acknowledged is ignored.
     pub fn ack_message(&mut self, index: u32) {
-        let batch_messages = self.meta().messages;
+        let batch_messages = self.batch_messages;
         let part = self
             .part
             .get_or_insert_with(|| AckSet::full(batch_messages));
@@ -105,7 +105,7 @@ impl Delivery {
             return self.acker.ack_message(self.position(), index);
         }
         self.settled = true;
-        self.positions().iter().for_each(|&it| self.acker.ack(it));
+        self.with_positions(|all| all.iter().for_each(|&it| self.acker.ack(it)));
     }
 
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
@@ -115,7 +115,7 @@ impl Delivery {
     /// rewinds ignores it.
     pub fn nack_after(mut self, delay: Duration) {
         self.settled = true;
-        self.acker.nack(self.positions(), Some(delay_ms(delay)));
+        self.with_positions(|it| self.acker.nack(it, Some(delay_ms(delay))));
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
@@ -124,7 +124,7 @@ impl Delivery {
     /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
     pub fn release(mut self) {
         self.settled = true;
-        self.acker.release(self.positions());
+        self.with_positions(|it| self.acker.release(it));
     }
 
     /// Sends the entry to the [dead-letter topic](crate#dead-letters).
@@ -133,7 +133,7 @@ impl Delivery {
     /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
     pub fn reject(mut self) {
         self.settled = true;
-        self.acker.reject(self.positions());
+        self.with_positions(|it| self.acker.reject(it));
     }
 
     /// Frees the delivery but leaves the entry unacknowledged, regardless of
@@ -150,26 +150,28 @@ impl Delivery {
     #[must_use]
     #[inline]
     pub fn entry(&self) -> Entry<'_> {
-        let (properties, body) = match &self.storage {
-            Storage::Shared { block, slot, .. } => (block.properties(*slot), block.body(*slot)),
-            Storage::Inline(entry) => (&[][..], entry.body()),
-            Storage::Converted(it) => (&*it.entry.annotations, &*it.entry.body),
+        let (meta, body) = match &self.storage {
+            Storage::Shared { block, slot, .. } => (Meta::InBlock(block, *slot), block.body(*slot)),
+            Storage::Converted(it) => (
+                Meta::Own(&it.entry.meta, &it.entry.annotations),
+                &*it.entry.body,
+            ),
         };
         let unacked = self.part.as_ref().map(AckSet::words);
-        Entry::new(properties, body, self.meta(), self.redeliveries, unacked)
+        Entry::new(body, meta, self.batch_messages, self.redeliveries, unacked)
     }
 
     /// See [`Entry::position`].
     #[must_use]
     pub fn position(&self) -> Position {
-        self.meta().position
+        self.entry().position()
     }
 
     /// Returns the position from which a seek or a reader receives this entry again. It differs from
     /// [`Delivery::position`] only for a chunked message, which has the position of its last chunk.
     #[must_use]
     pub fn start_position(&self) -> Position {
-        self.positions()[0]
+        self.with_positions(|it| it[0])
     }
 
     /// See [`Entry::message_count`].
@@ -180,8 +182,9 @@ impl Delivery {
 
     /// See [`Entry::batch_messages`].
     #[must_use]
+    #[inline]
     pub fn batch_messages(&self) -> u32 {
-        self.meta().messages
+        self.batch_messages
     }
 
     /// See [`Entry::messages`].
@@ -192,6 +195,7 @@ impl Delivery {
 
     /// See [`Entry::payload`].
     #[must_use]
+    #[inline]
     pub fn payload(&self) -> &[u8] {
         self.entry().payload()
     }
@@ -238,25 +242,21 @@ impl Delivery {
         self.redeliveries
     }
 
-    #[inline(always)]
-    fn meta(&self) -> &EntryMeta {
-        match &self.storage {
-            Storage::Shared { block, slot, .. } => block.meta(*slot),
-            Storage::Inline(entry) => entry.meta(),
-            Storage::Converted(it) => &it.entry.meta,
-        }
-    }
-
     pub(super) fn acker(&self) -> &Arc<Acker> {
         &self.acker
     }
 
-    /// Returns the entries of the log that it stands for: several for a chunked message.
-    fn positions(&self) -> &[Position] {
+    /// Calls `f` with the entries of the log that it stands for: several for a chunked message.
+    fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
         match &self.storage {
-            Storage::Converted(it) if !it.entry.chunks.is_empty() => &it.entry.chunks,
-            _ => std::slice::from_ref(&self.meta().position),
+            Storage::Converted(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
+            _ => f(&[self.position()]),
         }
+    }
+
+    #[inline(never)]
+    fn on_dropped(&self) {
+        self.with_positions(|it| self.acker.dropped(it));
     }
 
     /// Returns its set of unacknowledged messages, and makes it do nothing when it is dropped.
@@ -271,6 +271,7 @@ impl Delivery {
         Delivery {
             storage: self.storage.clone(),
             acker: Arc::clone(&self.acker),
+            batch_messages: self.batch_messages,
             redeliveries: self.redeliveries,
             settled: true,
             part: None,
@@ -297,7 +298,7 @@ impl Drop for Delivery {
     #[inline]
     fn drop(&mut self) {
         if !self.settled {
-            self.acker.dropped(self.positions());
+            self.on_dropped();
         }
     }
 }

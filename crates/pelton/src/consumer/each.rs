@@ -5,11 +5,12 @@ use std::sync::Arc;
 use pelton_codec::Stored;
 
 use super::acks::Acker;
+use super::entry::Meta;
 use super::window::Window;
-use super::{Consumer, Delivery, Entry, Next, count_received};
+use super::{Consumer, Delivery, Entry, Next, PREFETCH_ENTRIES, count_received};
 use crate::Verdict;
 use crate::error::RecvError;
-use crate::port::{ConsumerHandle, Data, EntryMeta};
+use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf};
 use crate::shards::Shards;
 
 impl Consumer {
@@ -76,7 +77,6 @@ impl Consumer {
         {
             count += match next {
                 Next::Run => self.drain_run(max - count, &mut handle),
-                Next::Inline => self.drain_inline(&mut handle),
                 Next::Converted => self.drain_converted(&mut handle),
                 Next::Failure => break,
             };
@@ -93,21 +93,23 @@ impl Consumer {
             acker: &self.acker,
             handle: &mut self.handle,
             window: &mut self.window,
-            metas: &block.metas()[run.first_slot as usize..][..end as usize],
+            block,
+            first_slot: run.first_slot,
             first_ordinal: run.first_ordinal,
             unsent: first,
             taken: &mut self.taken,
             handling: None,
         };
         for index in first..end {
-            let stored = Stored::at(block, run.first_slot + index);
-            if !stored.is_native() {
+            let slot = run.first_slot.wrapping_add(index);
+            if block.encoding(slot) != Encoding::Native && !Stored::at(block, slot).is_native() {
                 break;
             }
+            block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
             let entry = Entry::new(
-                stored.annotations,
-                stored.body,
-                stored.meta,
+                block.body(slot),
+                Meta::InBlock(block, slot),
+                block.messages(slot),
                 run.redeliveries,
                 run.still.as_deref(),
             );
@@ -120,27 +122,6 @@ impl Consumer {
         // The block is not kept while the application is away.
         self.current.take_if(|run| self.taken == run.count);
         (self.taken - first) as usize
-    }
-
-    #[inline]
-    fn drain_inline(&mut self, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
-        // The copy frees the slot even if `handle` panics.
-        let Some(entry) = self.inline.front(self.handle.arrivals()).copied() else {
-            return 0;
-        };
-        self.inline.pop();
-        let mut verdicts = Verdicts {
-            acker: &self.acker,
-            handle: &mut self.handle,
-            window: &mut self.window,
-            metas: std::slice::from_ref(entry.meta()),
-            first_ordinal: entry.ordinal(),
-            unsent: 0,
-            taken: &mut 0,
-            handling: None,
-        };
-        verdicts.call(Entry::new(&[], entry.body(), entry.meta(), 0, None), handle);
-        1
     }
 
     #[inline]
@@ -169,7 +150,8 @@ struct Verdicts<'a> {
     acker: &'a Arc<Acker>,
     handle: &'a mut ConsumerHandle<Shards>,
     window: &'a mut Window,
-    metas: &'a [EntryMeta],
+    block: &'a EntryBuf,
+    first_slot: u32,
     first_ordinal: u64,
     /// The entries from this index up to `taken` are acked, which the shard has yet to be told.
     unsent: u32,
@@ -200,7 +182,10 @@ impl Verdicts<'_> {
     #[cold]
     fn give_back(&mut self, verdict: Verdict) {
         self.flush();
-        let (consumer, position) = (self.acker.id(), self.metas[*self.taken as usize].position);
+        let (consumer, position) = (
+            self.acker.id(),
+            self.block.position(self.first_slot + *self.taken),
+        );
         let is_alone = Arc::strong_count(self.acker) == 1;
         match verdict {
             Verdict::Reject => self.acker.push(Data::Reject { consumer, position }),
@@ -213,9 +198,12 @@ impl Verdicts<'_> {
     fn flush(&mut self) {
         let first = std::mem::replace(&mut self.unsent, *self.taken);
         if first < *self.taken {
-            let acked = &self.metas[first as usize..*self.taken as usize];
-            self.acker
-                .ack_received(self.first_ordinal + u64::from(first), acked);
+            let (ordinal, slot) = (
+                self.first_ordinal + u64::from(first),
+                self.first_slot + first,
+            );
+            let position = |index| self.block.position(slot + index);
+            (self.acker).ack_received(ordinal, *self.taken - first, position);
         }
     }
 }

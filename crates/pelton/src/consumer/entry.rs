@@ -3,32 +3,39 @@
 use std::fmt;
 
 use crate::message::{Message, Messages};
-use crate::port::EntryMeta;
+use crate::port::{EntryBuf, EntryMeta};
 use crate::{Position, Properties};
 
 /// A borrowed entry: one or more messages, and their metadata.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     body: &'a [u8],
-    properties: &'a [u8],
-    meta: &'a EntryMeta,
+    meta: Meta<'a>,
+    batch_messages: u32,
     redeliveries: u32,
     unacked: Option<&'a [u64]>,
+}
+
+/// Where an entry's metadata and encoded properties are. Most programs never read them.
+#[derive(Clone, Copy)]
+pub(super) enum Meta<'a> {
+    InBlock(&'a EntryBuf, u32),
+    Own(&'a EntryMeta, &'a [u8]),
 }
 
 impl<'a> Entry<'a> {
     #[inline]
     pub(super) fn new(
-        properties: &'a [u8],
         body: &'a [u8],
-        meta: &'a EntryMeta,
+        meta: Meta<'a>,
+        batch_messages: u32,
         redeliveries: u32,
         unacked: Option<&'a [u64]>,
     ) -> Entry<'a> {
         Entry {
             body,
-            properties,
             meta,
+            batch_messages,
             redeliveries,
             unacked,
         }
@@ -40,7 +47,10 @@ impl<'a> Entry<'a> {
     #[must_use]
     #[inline]
     pub fn position(&self) -> Position {
-        self.meta.position
+        match self.meta {
+            Meta::InBlock(block, slot) => block.position(slot),
+            Meta::Own(meta, _) => meta.position,
+        }
     }
 
     /// Returns the number of unacknowledged messages, which is the entry's cost in permits.
@@ -48,7 +58,7 @@ impl<'a> Entry<'a> {
     #[inline]
     pub fn message_count(&self) -> u32 {
         match self.unacked {
-            None => self.meta.messages,
+            None => self.batch_messages,
             Some(words) => words.iter().map(|word| word.count_ones()).sum(),
         }
     }
@@ -56,7 +66,7 @@ impl<'a> Entry<'a> {
     /// Returns the number of messages that the entry was published with.
     #[must_use]
     pub fn batch_messages(&self) -> u32 {
-        self.meta.messages
+        self.batch_messages
     }
 
     /// Returns an iterator over the unacknowledged messages, in publish order.
@@ -85,48 +95,48 @@ impl<'a> Entry<'a> {
     /// Returns the [hash](crate::key_hash) of the first message's key, or 0 if it has no key.
     #[must_use]
     pub fn key_hash(&self) -> u32 {
-        self.meta.key_hash
+        self.meta().key_hash
     }
 
     /// Returns the time the entry was stored, in Unix milliseconds. It is not monotonic.
     #[must_use]
     pub fn publish_time_ms(&self) -> u64 {
-        self.meta.publish_ms
+        self.meta().publish_ms
     }
 
     /// Returns the [delivery time](Message::deliver_at_ms) in Unix milliseconds, or 0 if there is
     /// none.
     #[must_use]
     pub fn deliver_at_ms(&self) -> u64 {
-        self.meta.deliver_at_ms
+        self.meta().deliver_at_ms
     }
 
     /// Returns the entry's own [deadline](Message::deadline_ms) in Unix milliseconds, or 0 if there
     /// is none.
     #[must_use]
     pub fn deadline_ms(&self) -> u64 {
-        self.meta.deadline_ms
+        self.meta().deadline_ms
     }
 
     /// Returns the actual or [intended](Message::intended_ns) send time on the engine's clock, or 0
     /// if the entry was read from disk.
     #[must_use]
     pub fn arrived_ns(&self) -> u64 {
-        self.meta.arrived_ns
+        self.meta().arrived_ns
     }
 
     /// Returns the time of the append to the log on the engine's clock, or 0 if the entry was read
     /// from disk.
     #[must_use]
     pub fn appended_ns(&self) -> u64 {
-        self.meta.appended_ns
+        self.meta().appended_ns
     }
 
     /// Returns the producer's sequence number for the entry. By default, entries are numbered from
     /// 0.
     #[must_use]
     pub fn sequence(&self) -> u64 {
-        self.meta.sequence
+        self.meta().sequence
     }
 
     /// Returns how often the entry was nacked since the engine started. Always 0 on a subscription
@@ -140,14 +150,26 @@ impl<'a> Entry<'a> {
     /// that a producer sets are in [`Message::properties`](struct@Message#structfield.properties).
     #[must_use]
     pub fn properties(&self) -> Properties<'a> {
-        Properties::of(self.properties)
+        Properties::of(match self.meta {
+            Meta::InBlock(block, slot) => block.properties(slot),
+            Meta::Own(_, properties) => properties,
+        })
     }
 
     /// Returns the encoded messages. See [`Messages`] for the format, to which the entries of Pulsar
     /// clients are converted.
     #[must_use]
+    #[inline]
     pub fn body(&self) -> &'a [u8] {
         self.body
+    }
+
+    #[inline(always)]
+    fn meta(&self) -> EntryMeta {
+        match self.meta {
+            Meta::InBlock(block, slot) => block.meta(slot),
+            Meta::Own(meta, _) => *meta,
+        }
     }
 
     #[inline]

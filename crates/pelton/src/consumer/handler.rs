@@ -8,13 +8,14 @@ use pelton_codec::{Decoded, Decoder, Stored};
 use pelton_shard::log;
 
 use super::entry::Entry;
+use super::entry::Meta;
 use crate::context::TopicContext;
 use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    CloseReason, ConsumerId, ConsumerSignal, EntryMeta, ForwardTo, Handler, Ports, Request,
-    ShardDelivery, ShardHandle,
+    CloseReason, ConsumerId, ConsumerSignal, Encoding, EntryMeta, ForwardTo, Handler, Ports,
+    Request, ShardDelivery, ShardHandle,
 };
 use crate::producer::{ForwardFn, Forwarder};
 use crate::{Clock, Verdict};
@@ -89,30 +90,26 @@ pub(super) fn wrap(
         let forward = |to: &ForwardTo, body: &[u8], messages: u32, hash: u32| {
             delivery.forward(to, body, messages, hash)
         };
-        let mut stored = Stored {
-            meta: delivery.meta(),
-            annotations: delivery.properties(),
-            body: delivery.body(),
+        let (mut meta, mut annotations, mut body) =
+            (delivery.meta(), delivery.properties(), delivery.body());
+        let stored = || Stored {
+            meta: *meta,
+            annotations,
+            body,
         };
         let decoded;
-        if !stored.is_native() {
-            let Some(entry) = converter.decode(stored, delivery) else {
+        if meta.encoding != Encoding::Native && !stored().is_native() {
+            let Some(entry) = converter.decode(stored(), delivery) else {
                 return Verdict::Ack;
             };
             decoded = entry;
-            (stored.meta, stored.annotations, stored.body) =
-                (&decoded.meta, &decoded.annotations, &decoded.body);
+            (meta, annotations, body) = (&decoded.meta, &decoded.annotations, &decoded.body);
         } else if converter.decoder.is_waiting() {
-            converter.expire(stored.meta);
+            converter.expire(meta);
         }
         let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
-        let entry = Entry::new(
-            stored.annotations,
-            stored.body,
-            stored.meta,
-            redeliveries,
-            unacked,
-        );
+        let own = Meta::Own(meta, annotations);
+        let entry = Entry::new(body, own, meta.messages, redeliveries, unacked);
         handler(&HandlerDelivery {
             entry,
             forward: &forward,

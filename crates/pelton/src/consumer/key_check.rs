@@ -31,7 +31,7 @@ impl KeyCheck {
             let entries =
                 (0..run.count).map(|index| Stored::at(&run.block, run.first_slot + index));
             for entry in entries.filter(|it| it.meta.messages > 1 && it.is_native()) {
-                self.check(entry.meta, entry.body, topic);
+                self.check(&entry.meta, entry.body, topic);
             }
         }
     }

@@ -32,7 +32,7 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, Data, Encoding, InlineReceiver, Popped, Request, Run};
+use crate::port::{AckSet, ConsumerHandle, Data, Encoding, Popped, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo};
@@ -81,7 +81,6 @@ pub struct Consumer {
     current: Option<Run>,
     /// The number of entries taken from `current`.
     taken: u32,
-    inline: InlineReceiver,
     converter: Converter,
     batch: OpenBatch,
     key_check: KeyCheck,
@@ -94,11 +93,13 @@ pub struct Consumer {
     name: String,
 }
 
+/// How many entries ahead a receive starts loading, to hide the transfer from the producer's core.
+const PREFETCH_ENTRIES: u32 = 4;
+
 /// Where the next entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Next {
     Run,
-    Inline,
     Converted,
     /// There is an entry that cannot be decoded.
     Failure,
@@ -132,7 +133,11 @@ impl Consumer {
     /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. Later ones can still be
     ///   received.
     /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
+    #[inline]
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
+        if let Some(delivery) = self.take() {
+            return Ok(delivery);
+        }
         Ok(self
             .recv_at_most(None)?
             .expect("a wait without a timeout returns a value"))
@@ -429,7 +434,7 @@ impl Consumer {
         let mut waiter = self.waiter.clone();
         let arrived = waiter.wait(timeout, |waker| {
             if let Some(waker) = waker {
-                self.handle.signal().wait_for_delivery(waker);
+                self.handle.wait_for_delivery(waker);
             }
             // Check for the end first, so that entries pushed before it are not missed.
             let end = self.end();
@@ -449,7 +454,7 @@ impl Consumer {
         waker: Option<&Waker>,
     ) -> Option<Result<Delivery, RecvError>> {
         if let Some(waker) = waker {
-            self.handle.signal().wait_for_delivery(waker);
+            self.handle.wait_for_delivery(waker);
         }
         if let Some(delivery) = self.take() {
             return Some(Ok(delivery));
@@ -495,30 +500,22 @@ impl Consumer {
     #[inline(always)]
     fn take_next(&mut self, next: Next) -> Option<Delivery> {
         match next {
-            Next::Inline => {}
-            Next::Run => return self.take_from_run(),
-            Next::Converted | Next::Failure => return self.take_converted(),
+            Next::Run => self.take_from_run(),
+            Next::Converted | Next::Failure => self.take_converted(),
         }
-        let entry = self.inline.front(self.handle.arrivals())?;
-        count_received(&mut self.handle, &mut self.window, entry.meta().messages);
-        let acker = Arc::clone(&self.acker);
-        let delivery = Delivery::new(Storage::Inline(*entry), 0, None, acker);
-        self.inline.pop();
-        Some(delivery)
     }
 
+    #[inline(always)]
     fn take_from_run(&mut self) -> Option<Delivery> {
         let run = self.current.as_ref()?;
-        let (slot, redeliveries) = (run.first_slot + self.taken, run.redeliveries);
-        let batch_messages = run.block.meta(slot).messages;
+        let (slot, redeliveries) = (run.first_slot.wrapping_add(self.taken), run.redeliveries);
+        let batch_messages = run.block.messages(slot);
+        run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         // A partly acked entry is a run of its own.
-        let part = run
-            .still
-            .as_deref()
-            .map(|still| AckSet::of(batch_messages, still));
+        let part = (run.still.as_deref()).map(|still| AckSet::of(batch_messages, still));
         let messages = part.as_ref().map_or(batch_messages, AckSet::left);
-        let ordinal = run.first_ordinal + u64::from(self.taken);
-        self.taken += 1;
+        let ordinal = run.first_ordinal.wrapping_add(self.taken.into());
+        self.taken = self.taken.wrapping_add(1);
         let block = match self.taken == run.count {
             true => self.current.take()?.block,
             false => Arc::clone(&run.block),
@@ -529,11 +526,13 @@ impl Consumer {
             slot,
             ordinal,
         };
+        let acker = Arc::clone(&self.acker);
         Some(Delivery::new(
             storage,
+            batch_messages,
             redeliveries,
             part,
-            Arc::clone(&self.acker),
+            acker,
         ))
     }
 
@@ -548,26 +547,33 @@ impl Consumer {
     #[inline(always)]
     fn next_queued(&mut self) -> Option<Next> {
         if !self.handle.is_reset_pending() && self.converter.is_idle() {
-            if self.current.is_none() {
-                if self.inline.front(self.handle.arrivals()).is_some() {
-                    return Some(Next::Inline);
+            if let Some(run) = &self.current {
+                let slot = run.first_slot.wrapping_add(self.taken);
+                if self.taken < run.count && run.block.encoding(slot) == Encoding::Native {
+                    return Some(Next::Run);
                 }
-                if self.handle.is_empty() {
-                    self.handle.ask();
-                    self.handle.resume_dispatch();
-                    return None;
-                }
-            } else if self.current.as_ref().is_some_and(|it| {
-                self.taken < it.count
-                    && it.block.meta(it.first_slot + self.taken).encoding == Encoding::Native
-            }) {
+            } else if self.take_leased() {
                 return Some(Next::Run);
+            } else if self.handle.is_empty() {
+                self.handle.ask();
+                self.handle.resume_dispatch();
+                return None;
             }
         }
         self.pop_next()
     }
 
-    /// Pops from the ring of runs until an entry is next.
+    /// Makes entries from the topic's shared tail the current run. They are in the library's format.
+    #[inline(always)]
+    fn take_leased(&mut self) -> bool {
+        let Some((run, _)) = self.handle.take_leased() else {
+            return false;
+        };
+        (self.current, self.taken) = (Some(run), 0);
+        true
+    }
+
+    /// Takes runs, leased or from the ring, until an entry is next.
     #[inline(never)]
     fn pop_next(&mut self) -> Option<Next> {
         loop {
@@ -577,26 +583,17 @@ impl Consumer {
                 return Some(next);
             }
             self.current = None;
-            let is_empty = self.handle.is_empty();
-            if !self.handle.is_reset_pending()
-                && let Some(entry) = self.inline.front(self.handle.arrivals())
-            {
-                let has_failure = self
-                    .converter
-                    .expire(entry.meta(), &self.topic.engine.clock);
-                return Some(if has_failure {
-                    Next::Failure
-                } else {
-                    Next::Inline
-                });
+            if self.take_leased() {
+                continue;
             }
-            let popped = if is_empty { None } else { self.handle.pop() };
+            let popped = self.handle.pop();
             self.handle.resume_dispatch();
             match popped {
                 Some(Popped::Run(run)) => {
                     self.key_check.check_run(&run, &self.topic);
                     (self.current, self.taken) = (Some(run), 0);
                 }
+                Some(Popped::Lease) => {}
                 Some(Popped::Reset) => self.restart(),
                 None => {
                     self.handle.ask();

@@ -74,6 +74,17 @@ fn apply(outcome: Outcome, delivery: Delivery) {
 }
 
 impl ReceivedMessage {
+    /// Wraps an entry of one message.
+    #[inline(always)]
+    pub(super) fn single(delivery: Delivery) -> ReceivedMessage {
+        ReceivedMessage {
+            delivery: Some(delivery),
+            tally: None,
+            index: 0,
+            offset: 0,
+        }
+    }
+
     /// Returns the message: its payload, key, properties and event time.
     #[must_use]
     #[inline]
@@ -145,7 +156,10 @@ impl ReceivedMessage {
     /// Acknowledges this message. See [`Delivery::ack`].
     #[inline]
     pub fn ack(mut self) {
-        self.settle(ACK);
+        match self.delivery.take_if(|_| self.tally.is_none()) {
+            Some(delivery) => delivery.ack(),
+            None => self.settle(ACK),
+        }
     }
 
     /// Has this message redelivered. See [`Delivery::nack`].
@@ -164,7 +178,7 @@ impl ReceivedMessage {
         self.settle(REJECT);
     }
 
-    #[inline]
+    #[inline(never)]
     fn settle(&mut self, outcome: Outcome) {
         let Some(delivery) = self.delivery.take() else {
             return;

@@ -28,7 +28,7 @@ impl Window {
     #[inline]
     pub(super) fn receive(&mut self, messages: u32) -> Option<u32> {
         let refill_at = self.refill_at?;
-        self.received += messages;
+        self.received = self.received.wrapping_add(messages);
         (self.received >= refill_at).then(|| std::mem::take(&mut self.received))
     }
 

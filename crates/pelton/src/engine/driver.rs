@@ -72,7 +72,8 @@ impl Driver {
         self.inner.run_once()
     }
 
-    /// Runs the engine until `future` completes, and returns its output. Sleeps while idle.
+    /// Runs the engine until `future` completes, and returns its output. Sleeps while idle. Entries
+    /// whose receipts are complete have then been dispatched.
     ///
     /// # Panics
     /// Panics if the engine is simulated and the future can never complete.
@@ -91,6 +92,7 @@ impl Driver {
         loop {
             self.waker.woken.store(false, Ordering::Release);
             if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                self.inner.dispatch_appends();
                 return value;
             }
             loop {

@@ -53,12 +53,19 @@ impl Producer {
     /// # Cancel safety
     /// Same as [`Producer::send_async`].
     pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
+        let mut was_full = false;
         self.cooperate(|producer, context| {
             loop {
+                if was_full && !producer.poll_drained(Some(context.waker())) {
+                    return Poll::Pending;
+                }
                 match producer.try_send_message(message) {
                     Ok(receipt) => return Poll::Ready(Ok(receipt)),
                     Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
-                    Err(TrySendError::Full(_)) => ready!(producer.poll_ready(context))?,
+                    Err(TrySendError::Full(_)) => {
+                        was_full = true;
+                        ready!(producer.poll_ready(context))?;
+                    }
                 }
             }
         })

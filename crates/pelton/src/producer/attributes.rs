@@ -2,7 +2,7 @@
 
 use crate::Clock;
 use crate::message::{Message, key_hash};
-use crate::port::{Numbered, Overlap, ProducerSignal, PublishExtras};
+use crate::port::{Numbered, Outline, Overlap, ProducerSignal, PublishExtras, payload_offset};
 
 #[derive(Default)]
 pub(super) struct EntryAttributes {
@@ -37,6 +37,17 @@ impl EntryAttributes {
         } else if let Some(extras) = &mut self.extras {
             extras.deadline_ms = 0;
         }
+    }
+
+    /// Describes the entry for a shared tail, which takes none with options.
+    pub(super) fn outline(&self, body: &[u8]) -> Option<Outline> {
+        self.extras.is_none().then(|| Outline {
+            bytes: body.len(),
+            payload_offset: payload_offset(body),
+            messages: self.messages,
+            key_hash: self.key_hash,
+            intended_ns: self.intended_ns,
+        })
     }
 
     #[inline(always)]

@@ -108,7 +108,8 @@ impl ProducerBuilder {
         };
         Arc::clone(&topic).request(request.into(), ports, |result| match result {
             Ok(Reply::Producer(opened)) => {
-                let handle = unattached.attach(opened.id, topic.shards().clone());
+                let mut handle = unattached.attach(opened.id, topic.shards().clone());
+                handle.use_tail(&name, &topic.engine.clock);
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();
                 }
@@ -118,6 +119,7 @@ impl ProducerBuilder {
                     waiter: Waiter::new(topic.shards().wait_policy()),
                     coop: Coop::new(&topic.engine.clock),
                     batch: Vec::new(),
+                    has_waited: false,
                     opened,
                     topic,
                     name,

@@ -64,6 +64,7 @@ impl<'a> Claim<'a> {
         payload_bytes: usize,
     ) -> Result<Claim<'a>, SendError> {
         producer.check(key, payload_bytes)?;
+        producer.drain_queue();
         producer.wait_for_room(framed_bytes(key, payload_bytes))?;
         producer.handle.next_slot().body.set_counted(false);
         Ok(Claim {
@@ -92,13 +93,17 @@ impl<'a> Claim<'a> {
     #[inline]
     pub fn commit(self) -> Receipt {
         let (key, bytes) = (self.key, framed_bytes(self.key, self.payload_bytes));
-        self.producer
-            .push(&EntryAttributes::single(key, 0), |_, body| {
-                frame_in_place(body.resize(bytes), key);
-                body.set_counted(true);
-            });
-        self.producer.handle.notify();
-        self.producer.receipt()
+        let (producer, attributes) = (self.producer, EntryAttributes::single(key, 0));
+        frame_in_place(producer.handle.next_slot().body.resize(bytes), key);
+        if producer.handle.can_append()
+            && let Some(position) =
+                (producer.handle).append_next_slot(attributes.key_hash, &producer.clock)
+        {
+            return Receipt::stored(position);
+        }
+        producer.push(&attributes, |_, body| body.set_counted(true));
+        producer.handle.notify();
+        producer.receipt()
     }
 }
 

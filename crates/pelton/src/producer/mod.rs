@@ -7,6 +7,7 @@ mod by_key;
 mod claim;
 mod forwarder;
 mod receipt;
+mod tail;
 
 use std::fmt;
 use std::sync::Arc;
@@ -69,6 +70,8 @@ pub struct Producer {
     clock: Clock,
     /// The batch being encoded. Swapped with a slot's buffer of the same size to avoid a copy.
     batch: Vec<u8>,
+    /// Whether a send has waited in vain for the queue to drain, and it has stayed long since.
+    has_waited: bool,
     waiter: Waiter,
     coop: Coop,
 }
@@ -122,6 +125,14 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
+        loop {
+            if let Some(receipt) = self.append(&message) {
+                return Ok(receipt);
+            }
+            if message.has_extras() || !self.drain_queue() {
+                break;
+            }
+        }
         self.wait_for_room(message.framed_bytes())?;
         self.push_one(&message);
         self.handle.notify();
@@ -152,10 +163,13 @@ impl Producer {
         &mut self,
         message: Message<'m>,
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
-        let checked = self
-            .check_message(&message)
-            .and_then(|()| self.reserve(message.framed_bytes(), None));
-        match checked {
+        let checked = self.check_message(&message);
+        if checked.is_ok()
+            && let Some(receipt) = self.append(&message)
+        {
+            return Ok(receipt);
+        }
+        match checked.and_then(|()| self.reserve(message.framed_bytes(), None)) {
             Ok(true) => {
                 self.push_one(&message);
                 self.handle.notify();
@@ -194,9 +208,15 @@ impl Producer {
         }
         let mut room = self.has_room()? && self.handle.poll_memory(None);
         let mut pushed = NotifyOnDrop(self, 0);
+        let (mut appended, mut stored) = (0, None);
         while room && let Some(message) = messages.next() {
             let message = message.into();
             pushed.0.check_message(&message)?;
+            stored = pushed.0.append(&message);
+            if stored.is_some() {
+                appended += 1;
+                continue;
+            }
             pushed.0.handle.reserve_admitted(message.framed_bytes());
             pushed.0.push_one(&message);
             pushed.1 += 1;
@@ -206,9 +226,10 @@ impl Producer {
             let handle = &mut pushed.0.handle;
             room = handle.has_room() && (!handle.has_leased() || handle.poll_memory(None));
         }
-        let sent = pushed.1;
+        let queued = pushed.1;
         drop(pushed);
-        Ok((sent, (sent > 0).then(|| self.receipt())))
+        let last = stored.or_else(|| (queued > 0).then(|| self.receipt()));
+        Ok((appended + queued, last))
     }
 
     /// Sends several messages as one entry. Blocks while the queue is full.
@@ -263,6 +284,13 @@ impl Producer {
         attributes: &EntryAttributes,
         is_admitted: bool,
     ) -> Result<Receipt, SendError> {
+        let mut appended = self.append_batch(attributes);
+        if appended.is_none() && !is_admitted && self.drain_queue() {
+            appended = self.append_batch(attributes);
+        }
+        if let Some(receipt) = appended {
+            return Ok(receipt);
+        }
         let (len, capacity) = (self.batch.len(), self.batch.capacity());
         let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
         let bytes = if is_worth_swapping { capacity } else { len };
@@ -337,7 +365,7 @@ impl Producer {
     /// Returns the number of entries queued since the producer was opened.
     #[must_use]
     pub fn sent(&self) -> u64 {
-        self.handle.sent()
+        self.handle.sent() + self.handle.appended()
     }
 
     /// Flushes and closes the producer. To close it without waiting, drop it.
@@ -559,7 +587,7 @@ impl Producer {
     /// The receipt of the entry pushed last.
     #[inline(always)]
     fn receipt(&mut self) -> Receipt {
-        let sequence = self.sent().wrapping_sub(1);
+        let sequence = self.handle.sent().wrapping_sub(1);
         self.handle
             .pages()
             .receipt(sequence, self.topic.shards().wait_policy())
@@ -569,7 +597,7 @@ impl Producer {
         if let Some(waker) = waker {
             self.handle.signal().wait_for_progress(waker);
         }
-        let sent = self.sent();
+        let sent = self.handle.sent();
         let receipts = self.handle.pages();
         if !receipts.all_complete(sent) {
             return None;
@@ -594,7 +622,7 @@ impl fmt::Debug for Producer {
         f.debug_struct("Producer")
             .field("topic", &self.topic.name)
             .field("name", &self.name)
-            .field("sent", &self.handle.sent())
+            .field("sent", &self.sent())
             .finish_non_exhaustive()
     }
 }

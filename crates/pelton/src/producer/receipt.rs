@@ -26,13 +26,25 @@ use crate::wait::{WaitPolicy, Waiter};
 /// # Cancel safety
 /// Dropping a receipt does not cancel the send, and [`Producer::flush`](crate::Producer::flush)
 /// still reports a failure. The outcome can be read any number of times.
-pub struct Receipt {
-    page: Arc<ReceiptPage>,
-    index: u8,
-    wait: WaitPolicy,
+pub struct Receipt(Outcome);
+
+enum Outcome {
+    /// The producer has appended the entry itself.
+    Stored(Position),
+    /// The shard writes the outcome to a slot of a page.
+    Paged {
+        page: Arc<ReceiptPage>,
+        index: u8,
+        wait: WaitPolicy,
+    },
 }
 
 impl Receipt {
+    #[inline(always)]
+    pub(super) fn stored(position: Position) -> Receipt {
+        Receipt(Outcome::Stored(position))
+    }
+
     /// Returns the outcome if it is known, without blocking.
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
@@ -60,27 +72,30 @@ impl Receipt {
     }
 
     fn wait_at_most(&self, timeout: Option<Duration>) -> Result<Option<Position>, ReceiptError> {
-        if let Some(result) = self.try_get() {
-            return result.map(Some);
-        }
-        if !self.wait.may_block() {
-            return Err(ReceiptError::WouldBlock);
-        }
-        Waiter::new(self.wait)
+        let wait = match (self.try_get(), &self.0) {
+            (Some(result), _) => return result.map(Some),
+            (None, Outcome::Paged { wait, .. }) if wait.may_block() => *wait,
+            (None, _) => return Err(ReceiptError::WouldBlock),
+        };
+        Waiter::new(wait)
             .wait(timeout, |waker| self.poll_result(waker))
             .transpose()
     }
 
     fn poll_result(&self, waker: Option<&Waker>) -> Option<Result<Position, ReceiptError>> {
+        let (page, index) = match &self.0 {
+            Outcome::Stored(position) => return Some(Ok(*position)),
+            Outcome::Paged { page, index, .. } => (page, *index),
+        };
         let state = match waker {
-            None => self.page.get(self.index),
-            Some(waker) => self.page.poll(self.index, waker),
+            None => page.get(index),
+            Some(waker) => page.poll(index, waker),
         };
         if let ReceiptState::Refused(_) = state {
-            let sequence = self.page.first_sequence + u64::from(self.index);
-            self.page.producer.report_failure(sequence + 1);
+            let sequence = page.first_sequence + u64::from(index);
+            page.producer.report_failure(sequence + 1);
         }
-        outcome(state, &self.page.producer)
+        outcome(state, &page.producer)
     }
 }
 
@@ -95,9 +110,11 @@ impl Future for Receipt {
 
 impl fmt::Debug for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Receipt")
-            .field(&self.page.get(self.index))
-            .finish()
+        let state = match &self.0 {
+            Outcome::Stored(position) => ReceiptState::Stored(*position),
+            Outcome::Paged { page, index, .. } => page.get(*index),
+        };
+        f.debug_tuple("Receipt").field(&state).finish()
     }
 }
 
@@ -196,7 +213,7 @@ impl ReceiptTracker {
     pub(super) fn receipt(&self, sequence: u64, wait: WaitPolicy) -> Receipt {
         let page = Arc::clone(self.pages.back().expect("an entry was pushed"));
         let index = (sequence % PAGE) as u8;
-        Receipt { page, index, wait }
+        Receipt(Outcome::Paged { page, index, wait })
     }
 }
 

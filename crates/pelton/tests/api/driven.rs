@@ -20,11 +20,10 @@ fn a_message_round_trips_on_one_thread() {
     let mut producer = driver.run_until(topic.producer().begin()).unwrap();
     for i in 0..1_000u32 {
         let receipt = producer.send(i.to_le_bytes()).unwrap();
-        assert!(
-            receipt.try_get().is_none(),
-            "no progress without the driver"
-        );
-        assert!(driver.run_once().items > 0);
+        // The first entry goes through the queue, and opens the topic's shared tail.
+        assert_eq!(receipt.try_get().is_none(), i == 0);
+        let items = driver.run_once().items;
+        assert!(items > 0 || i > 0);
         receipt
             .try_get()
             .expect("a memory topic answers in the same turn")

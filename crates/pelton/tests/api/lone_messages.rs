@@ -1,4 +1,4 @@
-//! Small messages that travel inline, among runs, seeks and acks in any order.
+//! Messages that are sent one at a time, among runs, seeks and acks in any order.
 
 use pelton::Durability::Memory;
 use pelton::SubscriptionKind::{Exclusive, Shared};
@@ -27,7 +27,6 @@ fn lone_messages_and_runs_arrive_in_order_and_are_acked() {
     let mut consumer = fixture.join(Exclusive, |it| it);
     let mut got = Vec::new();
     for round in 0..200 {
-        // Up to 40 turns between receives overflow the inline ring.
         for turn in 0..=round % 40 {
             let count = 1 + u64::from((round + turn) % 7 == 0);
             send(&mut fixture, count, 60 + (round * turn) % 15);
@@ -111,12 +110,14 @@ fn acks_from_several_threads_are_all_counted() {
 fn a_turn_that_spends_its_budget_on_polled_producers_leaves_the_rest_for_the_next() {
     let (engine, mut driver) = pelton::Engine::in_memory().open_driven().unwrap();
     let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    // An entry with a deadline goes through its producer's queue.
+    let message = Message::new(b"x").deadline_ms(u64::MAX);
     let mut open = |_| driver.run_until(topic.producer().begin()).unwrap();
     let mut producers = [0; 5].map(&mut open);
     for counts in [[1; 5], [1; 5], [16, 16, 16, 16, 1], [1, 16, 16, 16, 16]] {
         let mut receipts = Vec::new();
         for (producer, count) in producers.iter_mut().zip(counts) {
-            receipts.extend((0..count).map(|_| producer.send("x").unwrap()));
+            receipts.extend((0..count).map(|_| producer.send_message(message).unwrap()));
         }
         driver.run_once();
         let answered = receipts.iter().filter(|it| it.try_get().is_some());

@@ -5,16 +5,14 @@ use std::mem;
 use std::sync::Arc;
 
 use pelton_broker::flow::Granter;
-use pelton_broker::storage::LARGE_BYTES;
-use pelton_broker::{Appended, ConsumerId, Event, Run};
+use pelton_broker::storage::{LARGE_BYTES, LeaseReader};
+use pelton_broker::{ConsumerId, Event, Run};
 use pelton_rings::{Full, Sender};
 use pelton_sys::Clock;
 
-use crate::endpoint::handler::{Entries, HandlerPort, Verdicts};
+use crate::endpoint::handler::{HandlerPort, Verdicts};
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{
-    Arrival, CloseReason, ConsumerSignal, Forwards, InlineSender, Ports, RUNS_WAITING_FEW,
-};
+use crate::port::{Arrival, CloseReason, ConsumerSignal, Forwards, Ports, RUNS_WAITING_FEW};
 
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
@@ -69,7 +67,6 @@ enum Sink {
     Ring {
         ring: Sender<Arrival>,
         spilled: VecDeque<Arrival>,
-        inline: Option<InlineSender>,
     },
     Handler(Box<HandlerPort>),
 }
@@ -93,20 +90,9 @@ impl Consumers {
     /// slot is available or `ports` does not describe a consumer.
     pub(crate) fn open(&mut self, ports: Ports) -> Option<u32> {
         let (sink, signal) = match ports {
-            Ports::Consumer {
-                ring,
-                inline,
-                signal,
-            } => {
+            Ports::Consumer { ring, signal } => {
                 let spilled = VecDeque::new();
-                (
-                    Sink::Ring {
-                        ring,
-                        spilled,
-                        inline,
-                    },
-                    signal,
-                )
+                (Sink::Ring { ring, spilled }, signal)
             }
             Ports::Handler {
                 handler,
@@ -226,7 +212,7 @@ impl Consumers {
 
     pub(crate) fn wake(&mut self, id: ConsumerId) {
         if let Some(port) = find(&mut self.ports, id) {
-            port.signal.wake();
+            port.signal.notify();
         }
     }
 
@@ -253,60 +239,19 @@ impl Consumers {
         let Some(port) = find(&mut self.ports, consumer) else {
             return;
         };
-        match &mut port.sink {
-            Sink::Ring { ring, spilled, .. } => {
-                port.has_large |= run.block.capacity() > LARGE_BYTES;
-                let run = Arrival::Run(run);
-                if !spilled.is_empty() {
-                    spilled.push_back(run);
-                } else if let Err(Full(run)) = ring.push(run) {
-                    spilled.push_back(run);
-                    self.spilled.push(consumer.slot);
-                }
-                if !mem::replace(&mut port.notify_scheduled, true) {
-                    self.to_notify.push(consumer.slot);
-                }
-            }
-            Sink::Handler(handler) => {
-                let entries = Entries::Run(&run);
-                handler.deliver(clock, consumer, entries, forwards, &mut self.verdicts);
-            }
+        if let Sink::Handler(handler) = &mut port.sink {
+            return handler.deliver(clock, consumer, &run, forwards, &mut self.verdicts);
         }
+        port.has_large |= run.block.capacity() > LARGE_BYTES;
+        let (spilled, to_notify) = (&mut self.spilled, &mut self.to_notify);
+        port.push(Arrival::Run(run), consumer.slot, spilled, to_notify);
     }
 
-    /// Like [`Consumers::deliver`], for a borrowed entry. Returns false if the consumer cannot take
-    /// it in this form.
-    #[inline(always)]
-    pub(crate) fn deliver_inline(
-        &mut self,
-        entry: Appended<'_>,
-        forwards: &mut Forwards,
-        clock: &Clock,
-    ) -> bool {
-        let consumer = entry.consumer;
-        let port = self.ports.get_mut(consumer.slot);
-        let Some(port) = port.filter(|it| it.id == Some(consumer)) else {
-            return false;
-        };
-        match &mut port.sink {
-            // An inline entry would overtake spilled runs.
-            Sink::Ring {
-                ring,
-                spilled,
-                inline: Some(inline),
-            } if spilled.is_empty() => {
-                let is_pushed = inline.push(entry, ring.pushed());
-                if is_pushed && !mem::replace(&mut port.notify_scheduled, true) {
-                    self.to_notify.push(consumer.slot);
-                }
-                is_pushed
-            }
-            Sink::Handler(handler) if !self.verdicts.is_pending() => {
-                let entries = Entries::Inline(entry);
-                handler.deliver(clock, consumer, entries, forwards, &mut self.verdicts);
-                true
-            }
-            _ => false,
+    /// Passes a read lease to a handle, after the runs that were delivered to it.
+    pub(crate) fn lease(&mut self, consumer: ConsumerId, reader: LeaseReader) {
+        if let Some(port) = find(&mut self.ports, consumer) {
+            let (spilled, to_notify) = (&mut self.spilled, &mut self.to_notify);
+            port.push(Arrival::Lease(reader), consumer.slot, spilled, to_notify);
         }
     }
 
@@ -418,6 +363,23 @@ fn writable(consumer: ConsumerId, writable: bool) -> Event<'static> {
 }
 
 impl ConsumerPort {
+    /// Queues an item for a handle, and adds its `slot` to the lists that then have to visit it.
+    #[inline(always)]
+    fn push(&mut self, arrival: Arrival, slot: u32, spills: &mut Vec<u32>, wakes: &mut Vec<u32>) {
+        let Sink::Ring { ring, spilled } = &mut self.sink else {
+            return;
+        };
+        if !spilled.is_empty() {
+            spilled.push_back(arrival);
+        } else if let Err(Full(arrival)) = ring.push(arrival) {
+            spilled.push_back(arrival);
+            spills.push(slot);
+        }
+        if !mem::replace(&mut self.notify_scheduled, true) {
+            wakes.push(slot);
+        }
+    }
+
     fn queued_runs(&mut self) -> usize {
         match &mut self.sink {
             Sink::Ring { ring, spilled, .. } => ring.capacity() - ring.free() + spilled.len(),
@@ -473,13 +435,7 @@ mod tests {
         let mut consumers = Consumers::new(SlotAllocator::default());
         let (ring, mut arrivals) = pelton_rings::spsc(2);
         let signal = Arc::new(ConsumerSignal::new());
-        let slot = consumers
-            .open(Ports::Consumer {
-                ring,
-                inline: None,
-                signal,
-            })
-            .unwrap();
+        let slot = consumers.open(Ports::Consumer { ring, signal }).unwrap();
         let id = |serial| ConsumerId { slot, serial };
         let mut serials = Vec::new();
         let mut take = || {

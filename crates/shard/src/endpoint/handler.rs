@@ -4,7 +4,7 @@ use std::mem;
 
 use pelton_broker::flow::{Grant, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{Appended, Broker, ConsumerId, Event, Now, Run};
+use pelton_broker::{Broker, ConsumerId, Event, Now, Run};
 use pelton_sys::Clock;
 
 use crate::port::{Forwards, Handler, HandlerDelivery, Verdict};
@@ -33,7 +33,8 @@ pub(super) struct HandlerPort {
 pub(crate) struct Verdicts {
     /// The handler that has run, and on how many entries.
     pending: Option<(ConsumerId, u32)>,
-    acked: Vec<Position>,
+    /// Runs of acked entries, as the first one and their number.
+    acked: Vec<(Position, u32)>,
     nacked: Vec<Position>,
     rejected: Vec<Position>,
     /// A nack has ended the run early.
@@ -43,13 +44,6 @@ pub(crate) struct Verdicts {
     panicked: bool,
     /// Estimated handler time since the last timed run; 0 if this run was not timed.
     took_ns: u64,
-}
-
-/// Entries for a handler.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Entries<'a> {
-    Run(&'a Run),
-    Inline(Appended<'a>),
 }
 
 /// The handler panicked and must be detached.
@@ -86,12 +80,22 @@ impl Verdicts {
     ) {
         let list = match verdict {
             Verdict::Ack if forwards.commit(consumer, entries) => return,
-            Verdict::Ack => return self.acked.extend_from_slice(entries),
+            Verdict::Ack => return entries.iter().for_each(|&it| self.ack(it)),
             Verdict::Nack => &mut self.nacked,
             Verdict::Reject => &mut self.rejected,
         };
         forwards.rollback();
         list.extend_from_slice(entries);
+    }
+
+    #[inline(always)]
+    fn ack(&mut self, position: Position) {
+        match self.acked.last_mut() {
+            Some((first, entries)) if position.is_behind(*first, (*entries).into()) => {
+                *entries += 1;
+            }
+            _ => self.acked.push((position, 1)),
+        }
     }
 
     /// Passes the verdicts to the broker and clears them.
@@ -104,8 +108,24 @@ impl Verdicts {
         if self.took_ns > 0 {
             broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
         }
-        for &position in &self.acked {
-            let _ = broker.handle(Event::Ack { consumer, position }, now);
+        for &(first, entries) in &self.acked {
+            let _ = match entries {
+                1 => broker.handle(
+                    Event::Ack {
+                        consumer,
+                        position: first,
+                    },
+                    now,
+                ),
+                _ => broker.handle(
+                    Event::AckRun {
+                        consumer,
+                        first,
+                        entries,
+                    },
+                    now,
+                ),
+            };
         }
         self.acked.clear();
         if self.is_empty() {
@@ -171,16 +191,13 @@ impl HandlerPort {
         &mut self,
         clock: &Clock,
         consumer: ConsumerId,
-        entries: Entries<'_>,
+        run: &Run,
         forwards: &mut Forwards,
         verdicts: &mut Verdicts,
     ) {
         self.untimed += 1;
         let start_ns = (self.untimed >= self.time_every).then(|| clock.now_ns());
-        let (count, messages) = match entries {
-            Entries::Run(run) => (run.count, run.messages),
-            Entries::Inline(entry) => (1, entry.meta.messages),
-        };
+        let (count, messages) = (run.count, run.messages);
         verdicts.pending = Some((consumer, count));
         // A rewind leaves no run partly stale.
         let fresh = if self.granter.is_next_stale() {
@@ -189,10 +206,7 @@ impl HandlerPort {
             count
         };
         for index in 0..fresh {
-            let delivery = match entries {
-                Entries::Run(run) => HandlerDelivery::new(run, run.first_slot + index, forwards),
-                Entries::Inline(entry) => HandlerDelivery::inline(entry, forwards),
-            };
+            let delivery = HandlerDelivery::new(run, run.first_slot + index, forwards);
             let (position, verdict) = (delivery.position(), self.handler.call(&delivery));
             let instead = delivery.into_settled();
             let Some(verdict) = verdict else {

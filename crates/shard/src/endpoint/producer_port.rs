@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pelton_broker::{Handled, Outcome, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
@@ -193,13 +194,15 @@ impl ProducerPort {
         refused: &mut Vec<ForwardReply>,
     ) -> Popped {
         // The common case has its own copy of `sink`, without code for optional attributes.
-        if let (Source::Ring { ring, .. }, None) = (&mut self.source, self.remaining) {
+        if let (Source::Ring { ring, signal, .. }, None) = (&mut self.source, self.remaining) {
             ring.prefetch(PREFETCH_AHEAD);
             let Some(publish) = ring.front() else {
                 return Popped::Empty;
             };
             if publish.is_plain() {
-                self.blocked = sink(id, &publish.entry(self.next_sequence)) == Handled::Held;
+                let appended = signal.appended.load(Ordering::Relaxed);
+                let entry = publish.entry(self.next_sequence, appended);
+                self.blocked = sink(id, &entry) == Handled::Held;
                 if self.blocked {
                     return Popped::Blocked;
                 }
@@ -220,9 +223,13 @@ impl ProducerPort {
     ) -> Popped {
         let (sequence, refuse) = (self.next_sequence, self.remaining == Some(0));
         let entry = match &mut self.source {
-            Source::Ring { ring, pages, .. } => ring.front().map(|publish| {
+            Source::Ring {
+                ring,
+                pages,
+                signal,
+            } => ring.front().map(|publish| {
                 pages.take_page(publish, sequence);
-                publish.entry(sequence)
+                publish.entry(sequence, signal.appended.load(Ordering::Relaxed))
             }),
             Source::Forward { queue, .. } => queue.front().map(|forwarded| Entry {
                 body: &forwarded.body,

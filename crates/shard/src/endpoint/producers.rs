@@ -43,7 +43,7 @@ impl Producers {
     }
 
     /// Returns the number of ready bits that can be set.
-    pub(super) fn slot_bound(&self) -> usize {
+    pub(crate) fn slot_bound(&self) -> usize {
         self.ports.bound()
     }
 

@@ -6,7 +6,7 @@
 //! | control | items whose fence has opened, the handles' control lane, each peer's control ring |
 //! | data | the handles' data lane (acks), grants, each peer's data ring, each producer's ring |
 //!
-//! Ack counters are not scheduled. They are collected once per turn, after its deliveries.
+//! Ack counters and shared tails are not scheduled. Each turn collects those that have signalled.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -116,10 +116,11 @@ impl Inbox {
             polled: PolledProducers::default(),
             strays: Vec::new(),
             credit: Credit::new(),
-            sources: VecDeque::new(),
+            // A stream through a shared tail may first need these long after it has started.
+            sources: VecDeque::with_capacity(4),
             quantum_left: QUANTUM,
             lane_queued: false,
-            grants: VecDeque::new(),
+            grants: VecDeque::with_capacity(4),
             consumer_words: 0,
             control_peers: VecDeque::new(),
             control_quantum_left: QUANTUM,
@@ -284,7 +285,7 @@ impl Inbox {
     /// Returns true if any source has an item, including those not polled yet.
     #[inline(always)]
     pub(crate) fn has_work(&self) -> bool {
-        self.polled.any_published(&self.producers) || self.has_unpolled_work()
+        self.polled.any_published(&self.producers) || self.has_unpolled_work() || self.has_appends()
     }
 
     #[inline(always)]
@@ -296,6 +297,22 @@ impl Inbox {
                 .any_other(&self.shared.publishes, &self.producers)
             || self.shared.grants.any(self.consumer_words)
             || (self.peers.len() > 1 && self.shared.mesh.iter().any(|words| words.any()))
+    }
+
+    #[inline(always)]
+    fn producer_words(&self) -> usize {
+        ReadyBits::words_of(self.producers.slot_bound())
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_appends(&self) -> bool {
+        self.shared.appends.any(self.producer_words())
+    }
+
+    /// Passes the slots of the producers that want their topic's shared tail settled to `found`.
+    #[inline(always)]
+    pub(crate) fn take_appends(&self, found: impl FnMut(u32)) {
+        self.shared.appends.take(self.producer_words(), found);
     }
 
     /// Returns true if a consumer has added to its ack counter.

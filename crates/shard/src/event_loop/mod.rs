@@ -6,4 +6,3 @@ pub(crate) mod inbox;
 mod lanes;
 pub(crate) mod requests;
 pub(crate) mod shutdown;
-pub(crate) mod wall_clock;

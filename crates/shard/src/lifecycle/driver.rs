@@ -10,6 +10,9 @@ use crate::lifecycle::runtime::ExitGuard;
 use crate::port::ON_SHARD_THREAD;
 use crate::turn::{Shard, Work};
 
+/// Enough turns to fill the default windows of a few consumers.
+const DISPATCH_TURNS_MAX: u32 = 64;
+
 /// Owns the single shard of a driven engine, or all shards of a simulated one. It is not `Send`,
 /// because an io_uring is bound to the thread that created it.
 ///
@@ -48,6 +51,17 @@ impl Driver {
         match &mut self.shards[..] {
             [shard] => shard.turn(),
             _ => self.run_one_of_several(),
+        }
+    }
+
+    /// Runs the turns that dispatch what producers have appended to shared tails, if a pass waits for
+    /// that. A receipt from the shard would have followed those turns.
+    pub fn dispatch_appends(&mut self) {
+        for driven in &mut self.shards {
+            if driven.shard.as_ref().is_some_and(Shard::has_appends) {
+                let _ = (0..DISPATCH_TURNS_MAX).all(|_| driven.turn().more);
+                driven.wake_ns = Some(0);
+            }
         }
     }
 

@@ -183,7 +183,9 @@ impl ShardConfig {
         if let Some(replica) = self.options.replica.take() {
             let recovered = replicated::recover(&replica, log_options)?;
             self.report(Path::new(""), &recovered.report);
-            let broker = self.restore_broker(recovered)?;
+            let mut broker = self.restore_broker(recovered)?;
+            // A shard that has lost its ownership stops taking turns, but could not stop such appends.
+            broker.disable_tails();
             let monitor = Arc::clone(&self.links.shared.monitor);
             let disk = ReplicatedDisk::new(replica, monitor, poller.notifier());
             return Ok(self.assemble(poller, broker, Device::Replicated(Box::new(disk))));

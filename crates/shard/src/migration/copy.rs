@@ -70,11 +70,10 @@ impl Export {
         while self.batches_in_flight < BATCHES_IN_FLIGHT_MAX {
             match broker.next_copy_step(topic, self.next_ordinal) {
                 CopyStep::Run(block, first, count) => {
-                    let metas = &block.metas()[first as usize..(first + count) as usize];
-                    self.bytes_sent += metas
-                        .iter()
-                        .map(|meta| u64::from(meta.payload_bytes()))
-                        .sum::<u64>();
+                    block.visit_sizes(first..first + count, |size| {
+                        self.bytes_sent += u64::from(size.bytes);
+                        true
+                    });
                     self.next_ordinal += u64::from(count);
                     self.batches_in_flight += 1;
                     let batch = CopyBatch {

@@ -1,14 +1,15 @@
 //! The client side of a consumer's ring and permits. No call blocks.
 
 use std::sync::Arc;
+use std::task::Waker;
 
 use pelton_broker::flow::{Account, AckSender, Grant, Granter};
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{Position, Taken};
 use pelton_broker::{ConsumerId, Request, Run};
 use pelton_rings::{Receiver, spsc};
 
-use super::inline::inline_ring;
-use super::{Arrival, ConsumerSignal, Data, InlineReceiver, Ports, Route, ShardHandle};
+use super::lease_holder::{LeaseHolder, to_run};
+use super::{Arrival, ConsumerSignal, Data, Ports, Route, ShardHandle};
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]
@@ -31,7 +32,6 @@ impl UnattachedConsumer {
         }
         let ports = Ports::Consumer {
             ring: sender,
-            inline: None,
             signal: Arc::clone(&signal),
         };
         (
@@ -43,20 +43,6 @@ impl UnattachedConsumer {
             account,
             ports,
         )
-    }
-
-    /// Like [`UnattachedConsumer::new`], for a client that also takes inline entries.
-    #[must_use]
-    pub fn with_inline(
-        runs: usize,
-        permits: u32,
-    ) -> (UnattachedConsumer, InlineReceiver, Account, Ports) {
-        let (unattached, account, mut ports) = UnattachedConsumer::new(runs, permits);
-        let (sender, receiver) = inline_ring();
-        if let Ports::Consumer { inline, .. } = &mut ports {
-            *inline = Some(sender);
-        }
-        (unattached, receiver, account, ports)
     }
 
     /// Completes the handle with the id from the shard's reply.
@@ -72,6 +58,8 @@ impl UnattachedConsumer {
             granter,
             id,
             resets: 0,
+            lease: None,
+            will_sleep: false,
             route,
         }
     }
@@ -82,6 +70,8 @@ impl UnattachedConsumer {
 pub enum Popped {
     /// Consecutive entries. Report them with [`ConsumerHandle::received`].
     Run(Run),
+    /// A read lease. Its entries come from [`ConsumerHandle::take_leased`].
+    Lease,
     /// A seek has reset the consumer: it has a new id and no permits.
     Reset,
 }
@@ -97,6 +87,10 @@ pub struct ConsumerHandle<R = ShardHandle> {
     granter: Granter,
     id: ConsumerId,
     resets: u32,
+    /// Its entries precede those in the ring, to which the shard pushes only after revoking it.
+    lease: Option<LeaseHolder>,
+    /// Whether a waker was registered that producers do not know of yet.
+    will_sleep: bool,
     route: R,
 }
 
@@ -131,10 +125,35 @@ impl<R: Route> ConsumerHandle<R> {
         self.signal.resets() != self.resets
     }
 
-    /// Returns the number of items that have left the ring, for [`InlineReceiver::front`].
+    /// Registers `waker` for new entries or a state change. The caller must check both again before
+    /// sleeping, and must [take leased entries](ConsumerHandle::take_leased) for that.
     #[inline]
-    pub fn arrivals(&self) -> usize {
-        self.ring.popped()
+    pub fn wait_for_delivery(&mut self, waker: &Waker) {
+        self.signal.wait_for_delivery(waker);
+        self.will_sleep = true;
+    }
+
+    /// Takes entries under a read lease, which only a consumer that [accepts
+    /// them](Account::accept_leases) gets. It must have received all earlier ones. Also returns whether
+    /// the tail had no more.
+    #[inline(always)]
+    pub fn take_leased(&mut self) -> Option<(Run, bool)> {
+        let lease = self.lease.as_mut()?;
+        let shard = self.route.shard(|| self.signal.home());
+        let taken = lease.take(&mut self.granter, self.will_sleep, &shard.clock);
+        if lease.take_notice() {
+            shard.granted(self.id.slot);
+        }
+        match taken {
+            Taken::Run(run) => {
+                self.will_sleep = false;
+                let is_last = run.is_last;
+                return Some((to_run(run), is_last));
+            }
+            Taken::Nothing => self.will_sleep = false,
+            Taken::Revoked => self.lease = None,
+        }
+        None
     }
 
     /// Returns the ack counter that belongs to the current id.
@@ -160,7 +179,13 @@ impl<R: Route> ConsumerHandle<R> {
     pub fn pop(&mut self) -> Option<Popped> {
         loop {
             match self.ring.pop()? {
-                Arrival::Run(_) if self.is_reset_pending() => {}
+                Arrival::Run(_) | Arrival::Lease(_) if self.is_reset_pending() => {}
+                Arrival::Lease(reader) => {
+                    let waker = Waker::from(Arc::clone(&self.signal));
+                    reader.lease().set_waker(waker);
+                    self.lease = Some(LeaseHolder::new(reader));
+                    return Some(Popped::Lease);
+                }
                 Arrival::Run(run) => return Some(Popped::Run(run)),
                 Arrival::Reset { becomes, granter } => {
                     (self.id, self.granter) = (becomes, granter);

@@ -4,7 +4,7 @@ use std::cell::{OnceCell, RefCell};
 use std::fmt;
 
 use pelton_broker::storage::{EntryMeta, Position};
-use pelton_broker::{Appended, ProducerId, Run};
+use pelton_broker::{ProducerId, Run};
 
 use super::Forwards;
 use super::user_code::catch_panic;
@@ -81,7 +81,7 @@ pub enum ForwardError {
 /// An entry passed to a handler.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
-    meta: &'a EntryMeta,
+    meta: EntryMeta,
     properties: &'a [u8],
     body: &'a [u8],
     redeliveries: u32,
@@ -91,6 +91,7 @@ pub struct HandlerDelivery<'a> {
 }
 
 impl<'a> HandlerDelivery<'a> {
+    #[inline(always)]
     pub(crate) fn new(run: &'a Run, slot: u32, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
         HandlerDelivery {
             meta: run.block.meta(slot),
@@ -98,19 +99,6 @@ impl<'a> HandlerDelivery<'a> {
             body: run.block.body(slot),
             redeliveries: run.redeliveries,
             still: run.still.as_deref(),
-            forwards: RefCell::new(forwards),
-            settles: OnceCell::new(),
-        }
-    }
-
-    #[inline(always)]
-    pub(crate) fn inline(entry: Appended<'a>, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
-        HandlerDelivery {
-            meta: entry.meta,
-            properties: &[],
-            body: entry.body,
-            redeliveries: 0,
-            still: None,
             forwards: RefCell::new(forwards),
             settles: OnceCell::new(),
         }
@@ -131,7 +119,7 @@ impl<'a> HandlerDelivery<'a> {
     /// Returns the entry's metadata.
     #[must_use]
     pub fn meta(&self) -> &EntryMeta {
-        self.meta
+        &self.meta
     }
 
     /// Returns the entry's position.

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{LeaseReader, Position};
 use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
@@ -27,7 +27,7 @@ mod forward;
 mod frontend;
 mod handler;
 mod health;
-mod inline;
+mod lease_holder;
 pub mod memory;
 mod moving;
 mod overflow;
@@ -44,8 +44,10 @@ mod slot_memory;
 mod spans;
 mod stats;
 mod stop;
+mod tail_sender;
 mod user_code;
 mod volume;
+mod wall_clock;
 
 use memory::{Borrower, Budget, ClientMemory, Line, MemoryStats};
 use overflow::{Overflow, overflow};
@@ -59,7 +61,6 @@ pub use frontend::{Frontend, FrontendFactory};
 pub use handler::{ForwardError, ForwardTo, Handler, HandlerDelivery, Verdict};
 pub(crate) use health::Monitor;
 pub use health::{FailureKind, ShardHealth, Unhealthy};
-pub use inline::{InlineEntry, InlineReceiver, InlineSender};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pages::ShardTotals;
@@ -75,10 +76,12 @@ pub use spans::{Activity, DiskOperation, Span};
 pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
 pub(crate) use stop::{StopFlag, StopRequest};
+pub use tail_sender::Outline;
 pub(crate) use user_code::catch_panic;
 pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
+pub(crate) use wall_clock::WallClock;
 
-/// The maximum number of producers, and of consumers, per engine. Their ready bits take 48 KiB per
+/// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per
 /// shard.
 pub const PORTS_MAX: usize = 131_072;
 
@@ -187,8 +190,6 @@ pub enum Ports {
     Consumer {
         /// The dispatched entries.
         ring: Sender<Arrival>,
-        /// The entries that are dispatched as copies, if the handle takes any.
-        inline: Option<InlineSender>,
         /// Its wake-up and close reason.
         signal: Arc<ConsumerSignal>,
     },
@@ -224,6 +225,8 @@ impl Ports {
 pub enum Arrival {
     /// Entries.
     Run(Run),
+    /// The right to take the following entries from the topic's shared tail.
+    Lease(LeaseReader),
     /// A seek has reset the consumer and revoked all earlier runs.
     Reset {
         /// The id to use in later acks.
@@ -579,6 +582,19 @@ impl ShardHandle {
         self.shared.published(slot);
     }
 
+    /// Notifies the shard that the producer in `slot` has appended to its topic's shared tail.
+    #[inline(never)]
+    pub(crate) fn appended(&self, slot: u32) {
+        let shared = &self.shared;
+        shared.wake(shared.appends.set_and_ring(slot, shared.doorbell()));
+    }
+
+    /// Returns the time on the engine's clock.
+    #[must_use]
+    pub fn now_ns(&self) -> u64 {
+        self.clock.now_ns()
+    }
+
     /// Notifies the shard that the consumer in `slot` has new permits or a changed state.
     pub fn granted(&self, slot: u32) {
         self.shared.granted(slot);
@@ -697,6 +713,7 @@ pub(crate) struct Shared {
     /// The time of the last turn or poll. Only the shard writes it.
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
+    pub(crate) appends: ReadyBits,
     pub(crate) grants: ReadyBits,
     pub(crate) acks: ReadyBits,
     /// One bit per peer that pushed into its mesh ring of this lane: control, data.
@@ -731,6 +748,7 @@ impl Shared {
             refusals: CachePadded::default(),
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),
+            appends: ReadyBits::new(PORTS_MAX),
             grants: ReadyBits::new(PORTS_MAX),
             acks: ReadyBits::new(PORTS_MAX),
             mesh: [ReadyWords::new(shards), ReadyWords::new(shards)],

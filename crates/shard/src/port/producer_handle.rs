@@ -2,15 +2,19 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
+use pelton_broker::storage::{Position, payload_offset};
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, slots};
+use pelton_sys::Clock;
 
 use super::memory::Borrower;
 use super::slot_memory::SlotMemory;
+use super::tail_sender::TailSender;
 use super::{
-    Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
+    Outline, Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
     ShardHandle,
 };
 
@@ -64,13 +68,14 @@ impl UnattachedProducer {
             route,
             pages: P::default(),
             sent: 0,
+            tail: None,
         }
     }
 }
 
 /// An attached producer.
 ///
-/// Entries are numbered from 0 without gaps, and every [`RECEIPTS_PER_PAGE`]th one carries a new
+/// The entries in its ring are numbered from 0 without gaps, and every [`RECEIPTS_PER_PAGE`]th one carries a new
 /// receipt page. Dropping the handle does not detach the producer: send
 /// [`ProducerHandle::close_request`].
 #[derive(Debug)]
@@ -82,6 +87,7 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     pages: P,
     sent: u64,
     memory: SlotMemory,
+    tail: Option<TailSender>,
 }
 
 impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
@@ -101,6 +107,76 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     #[inline]
     pub fn sent(&self) -> u64 {
         self.sent
+    }
+
+    /// Returns the number of entries [appended](ProducerHandle::append).
+    #[inline]
+    pub fn appended(&self) -> u64 {
+        self.tail.as_ref().map_or(0, TailSender::appended)
+    }
+
+    /// Lets the handle append to its topic's shared tail, if that has one.
+    pub fn use_tail(&mut self, producer_name: &str, clock: &Clock) {
+        let tail = self.signal.tail.get().cloned();
+        self.tail = tail.map(|tail| TailSender::new(tail, producer_name, clock));
+    }
+
+    /// Returns whether the tail takes entries, once the ring is empty.
+    #[inline(always)]
+    pub fn is_tail_open(&self) -> bool {
+        self.tail.as_ref().is_some_and(TailSender::is_open)
+    }
+
+    /// Returns whether [`ProducerHandle::append`] may be called now.
+    #[inline(always)]
+    pub fn can_append(&mut self) -> bool {
+        let Some(tail) = &mut self.tail else {
+            return false;
+        };
+        if !tail.is_ring_drained {
+            tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
+        }
+        tail.is_ring_drained && self.signal.is_open()
+    }
+
+    /// Appends an entry, whose body `fill` writes, and returns its position. It gets no receipt.
+    /// Returns `None` if it has to be pushed instead.
+    #[inline(always)]
+    pub fn append(
+        &mut self,
+        outline: &Outline,
+        clock: &Clock,
+        fill: impl Fn(&mut [u8]),
+    ) -> Option<Position> {
+        let (position, notifies) = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
+        if notifies {
+            self.shard().appended(self.id.slot);
+        }
+        position
+    }
+
+    /// Like [`ProducerHandle::append`], for the single message in the [next
+    /// slot](ProducerHandle::next_slot).
+    pub fn append_next_slot(&mut self, key_hash: u32, clock: &Clock) -> Option<Position> {
+        let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();
+        let outline = Outline {
+            bytes: body.len(),
+            payload_offset: payload_offset(body),
+            messages: 1,
+            key_hash,
+            intended_ns: 0,
+        };
+        let fill = |to: &mut [u8]| to.copy_from_slice(body);
+        let (position, notifies) = self.tail.as_mut()?.append(&outline, self.sent, clock, fill);
+        if notifies {
+            self.shard().appended(self.id.slot);
+        }
+        position
+    }
+
+    /// Returns the number of entries that the shard has not taken from the ring.
+    pub fn queued(&mut self) -> usize {
+        self.ring.capacity() - self.ring.free()
     }
 
     /// Returns the receipt pages.
@@ -206,6 +282,10 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// Panics if the ring is full.
     #[inline(always)]
     pub fn push(&mut self, arrived_ns: u64, fill: impl FnOnce(&mut Publish)) {
+        if let Some(tail) = self.tail.as_mut().filter(|it| it.is_ring_drained) {
+            tail.use_ring();
+            (self.signal.appended).store(tail.appended(), Ordering::Relaxed);
+        }
         let sequence = self.sent;
         let pushed = self.ring.stage_with(
             #[inline(always)]

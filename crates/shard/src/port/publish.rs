@@ -71,15 +71,16 @@ impl Publish {
         self.rare.is_none()
     }
 
-    /// Returns the entry for the broker, as the producer's entry number `sequence`.
+    /// Returns the entry for the broker, as number `sequence` of those in the ring.
     #[inline(always)]
-    pub(crate) fn entry(&self, sequence: u64) -> Entry<'_> {
+    pub(crate) fn entry(&self, sequence: u64, appended: u64) -> Entry<'_> {
         let extras = self.rare.as_ref().map(|it| it.extras).unwrap_or_default();
         Entry {
             body: self.body.as_slice(),
             messages: self.messages,
             key_hash: self.key_hash,
             sequence,
+            appended,
             numbered: extras.numbered,
             arrived_ns: self.arrived_ns,
             deliver_at_ms: extras.deliver_at_ms,
@@ -159,7 +160,7 @@ impl Body {
     }
 
     #[inline(always)]
-    fn as_slice(&self) -> &[u8] {
+    pub(super) fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
             Storage::Heap(buffer, _) => buffer,

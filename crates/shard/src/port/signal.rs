@@ -2,7 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
-use std::task::Waker;
+use std::task::{Wake, Waker};
+
+use pelton_broker::storage::SharedTail;
 
 use super::memory::Line;
 use super::user_code::UserWaker;
@@ -75,6 +77,10 @@ pub struct ProducerSignal {
     pub(crate) home: Home,
     /// The source of the producer's leases, set before it is attached.
     pub(crate) line: OnceLock<Arc<Line>>,
+    /// The shared tail of a memory topic, set before the producer is attached.
+    pub(crate) tail: OnceLock<Arc<SharedTail>>,
+    /// The entries that the handle has appended there. It changes only while the ring is empty.
+    pub(crate) appended: AtomicU64,
     reason: OnceLock<String>,
     space: Bell,
     progress: Bell,
@@ -105,9 +111,15 @@ impl ProducerSignal {
     }
 
     /// Returns the current state.
+    #[inline]
     #[must_use]
     pub fn state(&self) -> ProducerState {
         ProducerState::ALL[usize::from(self.state.load(Ordering::Acquire))]
+    }
+
+    #[inline(always)]
+    pub(super) fn is_open(&self) -> bool {
+        self.state.load(Ordering::Acquire) == ProducerState::Open as u8
     }
 
     /// Records that the application was told of a failure among the sequences below `end`.
@@ -246,6 +258,7 @@ impl ConsumerSignal {
     }
 
     /// Returns the close reason, or `None` while open. The ring may still hold entries.
+    #[inline]
     #[must_use]
     pub fn closed(&self) -> Option<CloseReason> {
         match self.closed.load(Ordering::Acquire) {
@@ -269,6 +282,7 @@ impl ConsumerSignal {
     }
 
     /// Whether the topic is terminated and the subscription has no backlog.
+    #[inline]
     #[must_use]
     pub fn at_end(&self) -> bool {
         self.at_end.load(Ordering::Acquire)
@@ -338,7 +352,7 @@ impl ConsumerSignal {
     }
 
     /// Wakes the consumer, so that it checks its state again.
-    pub fn wake(&self) {
+    pub fn notify(&self) {
         fence(Ordering::SeqCst);
         self.delivered.ring();
     }
@@ -356,6 +370,17 @@ impl ConsumerSignal {
             .compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire);
         fence(Ordering::SeqCst);
         self.delivered.ring();
+    }
+}
+
+/// Lets a producer wake the holder of a read lease. Its append has acquired the registration.
+impl Wake for ConsumerSignal {
+    fn wake(self: Arc<Self>) {
+        self.delivered();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.delivered();
     }
 }
 
@@ -385,7 +410,6 @@ impl Bell {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicUsize;
-    use std::task::Wake;
 
     use super::*;
 

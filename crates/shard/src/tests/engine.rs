@@ -354,7 +354,6 @@ fn slot_is_reserved_until_its_subscribe_completes() {
             let (ring, arrivals) = pelton_rings::spsc(4);
             granters.push((granter, arrivals));
             let ports = Ports::Consumer {
-                inline: None,
                 ring,
                 signal: Arc::clone(signal),
             };

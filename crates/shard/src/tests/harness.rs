@@ -237,7 +237,6 @@ impl TestConsumer {
         let (mut granter, account) = Granter::pair();
         let _ = granter.grant(window);
         let ports = Ports::Consumer {
-            inline: None,
             ring: sender,
             signal: Arc::clone(&signal),
         };
@@ -285,6 +284,7 @@ impl TestConsumer {
             }
             match arrival? {
                 Arrival::Run(run) => return Some(run),
+                Arrival::Lease(_) => panic!("this consumer accepts no leases"),
                 Arrival::Reset { becomes, granter } => {
                     self.id = becomes;
                     self.granter = granter;

@@ -1,5 +1,6 @@
 //! Handles control requests and completes them with the broker's replies.
 
+use pelton_broker::storage::Encoding;
 use pelton_broker::{
     BrokerStats, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request, RequestError,
     RequestId, Resource, TopicId, Why,
@@ -60,10 +61,12 @@ impl Shard {
             Control::Load { round, reply } => {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());
+                self.broker.settle_tails(now);
                 let topics = self.broker.take_loads();
                 reply.send(self.observer.take_load(self.shared.index, round, topics));
             }
             Control::Memory(reply) => {
+                self.broker.settle_tails(now);
                 let log = self.broker.log().memory_use();
                 reply.send(MemoryStats::new(
                     self.shared.index,
@@ -170,6 +173,11 @@ impl Shard {
                     Ports::Producer { ring, signal } => {
                         let topic = self.broker.topic_name(args.topic).unwrap_or_default();
                         signal.line.get_or_init(|| self.leases.line(topic));
+                        if args.encoding == Encoding::Native
+                            && let Some(tail) = self.broker.share_tail(args.topic)
+                        {
+                            signal.tail.get_or_init(|| tail);
+                        }
                         producers.open_ring(ring, signal, durable)
                     }
                     Ports::Forward => producers.open_forward(durable),

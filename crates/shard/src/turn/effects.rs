@@ -22,22 +22,7 @@ impl Shard {
         if self.consumers.any_spilled() {
             self.consumers.flush_spilled();
         }
-        self.broker.dispatch(
-            now,
-            #[inline(always)]
-            |entry| {
-                let forwards = self.outbox.forwards();
-                let is_taken = self.consumers.deliver_inline(entry, forwards, &self.clock);
-                if is_taken {
-                    work.effects = work.effects.wrapping_add(1);
-                    self.observer.record_delivery(1, entry.meta.messages, true);
-                }
-                is_taken
-            },
-        );
-        if self.consumers.verdicts().is_pending() {
-            self.apply_verdicts(now, work);
-        }
+        self.broker.dispatch(now);
         if self.broker.has_effects() {
             self.apply_effects(now, work);
         }
@@ -147,6 +132,7 @@ impl Shard {
         work.effects += 1;
         match effect {
             Effect::HandOver { consumer, run } => self.deliver(consumer, run, now, work),
+            Effect::Lease { consumer, reader } => self.consumers.lease(consumer, reader),
             Effect::Reset {
                 consumer,
                 becomes,
@@ -157,7 +143,7 @@ impl Shard {
                     let _ = self.broker.handle(Event::Granted { consumer }, now);
                 }
             }
-            Effect::Rewound { consumer } => self.consumers.wake(consumer),
+            Effect::Wake { consumer } => self.consumers.wake(consumer),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
             Effect::Terminated { producer } => self
                 .inbox

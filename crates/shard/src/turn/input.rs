@@ -96,13 +96,18 @@ impl Shard {
 
     #[inline(always)]
     pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
+        let mut appends = 0;
+        self.inbox.take_appends(|slot| {
+            appends += 1;
+            let _ = self.broker.handle(Event::Appended { slot }, now);
+        });
         let (mut budget, mut published) = (ITEMS_PER_TURN_MAX, Published::default());
         let is_drained = self.inbox.take_polled(
             &mut budget,
             #[inline(always)]
             |producer, entry| published.offer(&mut self.broker, producer, entry, now),
         );
-        work.data = ITEMS_PER_TURN_MAX - budget;
+        work.data = appends + (ITEMS_PER_TURN_MAX - budget);
         if !is_drained {
             self.drain_lanes(budget, &mut published, now, work);
         }

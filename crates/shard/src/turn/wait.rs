@@ -21,6 +21,11 @@ impl Shard {
         self.has_urgent_work() || self.inbox.has_acks()
     }
 
+    /// Returns true if a producer has asked for its shared tail to be settled.
+    pub(crate) fn has_appends(&self) -> bool {
+        self.inbox.has_appends()
+    }
+
     /// Like [`Shard::has_work`], except for counted acks. A publish often follows an ack closely,
     /// and should not have to wait for a turn that only collects it.
     #[inline(always)]

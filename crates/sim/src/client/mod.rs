@@ -4,7 +4,7 @@ pub(crate) mod options;
 
 use std::collections::BTreeMap;
 
-use pelton_broker::flow::{Account, Grant, Granter};
+use pelton_broker::flow::{Account, Counted, Grant, Granter};
 use pelton_broker::storage::Position;
 use pelton_broker::{ConsumerId, KeyShared, ProducerId, SubscriptionKind};
 
@@ -119,6 +119,7 @@ impl Consumer {
                 .granter
                 .ack_sender()
                 .add(self.ordinals[&first], entries)
+                != Counted::Refused
     }
 
     /// Grants permits. Returns `true` if the shard must be woken.

@@ -1,19 +1,22 @@
 //! Entries in memory, shared with deliveries.
 
 use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
 
-use crate::entry::{EntryMeta, NewEntry};
+use arc_swap::ArcSwapOption;
+
+use crate::cache::record::{Origin, SharedBlock, meta_of};
+use crate::entry::{Encoding, EntryMeta, NewEntry};
 use crate::page::PageBuf;
 use crate::position::Position;
 
 /// Entries per buffer. With 64-byte bodies that is 32 KiB of data and 48 KiB of metadata, which
 /// stays in a core's private cache between producer and consumer.
 pub(super) const SLOTS_MAX: usize = 512;
-/// With fewer entries, either their copies already fetch many cache lines at once or there is too
-/// little to gain.
-const RECLAIM_ENTRIES_MIN: usize = 16;
 
-/// Consecutive entries of one topic in memory, shared through an `Arc` once frozen.
+/// Consecutive entries of one topic in memory, shared through an `Arc` once frozen. A block of
+/// a [shared tail](crate::SharedTail) is shared from the start, and grows.
 ///
 /// A delivery holds the buffer and a slot in it. The log recycles the buffer after the last
 /// delivery drops it, so nothing is allocated per message or freed on another thread.
@@ -22,6 +25,21 @@ pub struct EntryBuf {
     data: Vec<u8>,
     metas: Vec<EntryMeta>,
     pages: Option<Pages>,
+    /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
+    shared: Option<Arc<SharedBlock>>,
+    /// The block that follows it in the tail.
+    next: ArcSwapOption<EntryBuf>,
+}
+
+/// What dispatch needs to know of an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EntrySize {
+    /// The number of messages.
+    pub messages: u32,
+    /// The size of the properties and body.
+    pub bytes: u32,
+    /// Whether it has properties.
+    pub has_properties: bool,
 }
 
 /// The aligned window of a read buffer within `data`.
@@ -37,14 +55,44 @@ impl EntryBuf {
             data: Vec::with_capacity(bytes),
             metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
             pages: None,
+            shared: None,
+            next: ArcSwapOption::empty(),
         }
+    }
+
+    pub(super) fn new_shared(bytes: usize, origin: Origin) -> EntryBuf {
+        let mut buffer = EntryBuf::default();
+        buffer.shared = Some(Arc::new(SharedBlock::new(bytes, origin)));
+        buffer
+    }
+
+    /// Returns the block of a shared tail, if nobody else holds it.
+    pub(super) fn unshared_block(&mut self) -> Option<&mut SharedBlock> {
+        Arc::get_mut(self.shared.as_mut()?)
+    }
+
+    #[inline(always)]
+    pub(crate) fn shared_block(&self) -> &Arc<SharedBlock> {
+        self.shared.as_ref().expect("it is part of a shared tail")
+    }
+
+    /// Returns the block that follows this one in a shared tail.
+    pub(crate) fn next(&self) -> Option<Arc<EntryBuf>> {
+        self.next.load_full()
+    }
+
+    pub(crate) fn link(&self, next: Option<&Arc<EntryBuf>>) {
+        self.next.store(next.cloned());
     }
 
     /// Returns the bytes that a delivery of any of its entries keeps in memory.
     #[must_use]
     #[inline]
     pub fn capacity(&self) -> usize {
-        self.data.capacity()
+        match &self.shared {
+            Some(block) => block.capacity(),
+            None => self.data.capacity(),
+        }
     }
 
     /// Returns the [`PageBuf::capacity`] of its read buffer, or 0.
@@ -52,7 +100,8 @@ impl EntryBuf {
         self.pages.map_or(0, |pages| self.data.len() - pages.start)
     }
 
-    /// Returns the number of entries. Their slots are `0..len()`.
+    /// Returns the number of entries. Their slots are `0..len()`. It is 0 for a block of a shared tail,
+    /// whose entries the log counts.
     #[must_use]
     pub fn len(&self) -> u32 {
         self.metas.len() as u32
@@ -73,39 +122,100 @@ impl EntryBuf {
     /// Returns the metadata of the entry in `slot`.
     ///
     /// # Panics
-    /// If `slot >= len()`.
+    /// If there is no such entry, as do the other methods that take slots.
     #[must_use]
-    #[inline]
-    pub fn meta(&self, slot: u32) -> &EntryMeta {
-        &self.metas[slot as usize]
+    #[inline(always)]
+    pub fn meta(&self, slot: u32) -> EntryMeta {
+        match &self.shared {
+            Some(block) => meta_of(block, slot),
+            None => self.metas[slot as usize],
+        }
     }
 
-    /// Returns the metadata of all entries, in order.
+    /// Returns the position of the entry in `slot`.
     #[must_use]
+    #[inline(always)]
+    pub fn position(&self, slot: u32) -> Position {
+        match &self.shared {
+            Some(block) => block.header().position(slot),
+            None => self.metas[slot as usize].position,
+        }
+    }
+
+    /// Returns the number of messages of the entry in `slot`.
+    #[must_use]
+    #[inline(always)]
+    pub fn messages(&self, slot: u32) -> u32 {
+        match &self.shared {
+            Some(block) => block.record(slot).2,
+            None => self.metas[slot as usize].messages,
+        }
+    }
+
+    /// Returns the format of the entry in `slot`.
+    #[must_use]
+    #[inline(always)]
+    pub fn encoding(&self, slot: u32) -> Encoding {
+        match &self.shared {
+            Some(_) => Encoding::Native,
+            None => self.metas[slot as usize].encoding,
+        }
+    }
+
+    /// Calls `visit` with the size of each entry in `slots`, until it returns `false`.
+    #[inline(always)]
+    pub fn visit_sizes(&self, slots: Range<u32>, mut visit: impl FnMut(EntrySize) -> bool) {
+        let _ = match &self.shared {
+            Some(block) => block.shapes(slots).all(|shape| {
+                visit(EntrySize {
+                    messages: shape.tag,
+                    bytes: shape.body.into(),
+                    has_properties: false,
+                })
+            }),
+            None => (self.metas[slots.start as usize..slots.end as usize].iter()).all(|meta| {
+                visit(EntrySize {
+                    messages: meta.messages,
+                    bytes: meta.properties_bytes.wrapping_add(meta.bytes),
+                    has_properties: meta.properties_bytes > 0,
+                })
+            }),
+        };
+    }
+
+    /// Returns the metadata of all entries, unless it is a block of a shared tail.
     #[inline]
-    pub fn metas(&self) -> &[EntryMeta] {
+    pub(crate) fn metas(&self) -> &[EntryMeta] {
         &self.metas
     }
 
+    /// Starts loading the entry in `slot` of a shared tail, if there is one.
+    #[inline(always)]
+    pub fn prefetch(&self, slot: u32) {
+        if let Some(block) = &self.shared {
+            block.prefetch(slot);
+        }
+    }
+
     /// Returns the body of the entry in `slot`.
-    ///
-    /// # Panics
-    /// If `slot >= len()`.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn body(&self, slot: u32) -> &[u8] {
+        if let Some(block) = &self.shared {
+            return block.record(slot).1;
+        }
         let meta = &self.metas[slot as usize];
         let start = meta.offset as usize;
         &self.data[start..start + meta.bytes as usize]
     }
 
     /// Returns the encoded properties of the entry in `slot`.
-    ///
-    /// # Panics
-    /// If `slot >= len()`.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn properties(&self, slot: u32) -> &[u8] {
+        if self.shared.is_some() {
+            return &[];
+        }
         let meta = &self.metas[slot as usize];
         if meta.properties_bytes == 0 {
             return &[];
@@ -183,16 +293,6 @@ impl EntryBuf {
         std::mem::swap(&mut self.metas, &mut other.metas);
     }
 
-    /// Overwrites consumed entries to take their cache lines back from the consumer's core in bulk.
-    /// Appends would otherwise stall on them one by one.
-    #[inline]
-    pub(super) fn reclaim_lines(&mut self) {
-        if self.metas.len() >= RECLAIM_ENTRIES_MIN {
-            self.metas.fill(EntryMeta::default());
-            self.data.fill(0);
-        }
-    }
-
     pub(crate) fn clear(&mut self) {
         self.data.clear();
         self.metas.clear();
@@ -244,5 +344,15 @@ impl fmt::Debug for EntryBuf {
             .field("bytes", &self.data.len())
             .field("first", &self.metas.first().map(|meta| meta.position))
             .finish()
+    }
+}
+
+impl Drop for EntryBuf {
+    /// Drops the following blocks in a loop. A backlog has too many for recursion.
+    fn drop(&mut self) {
+        let mut next = self.shared.take().and_then(|_| self.next.swap(None));
+        while let Some(last_owned) = next.and_then(Arc::into_inner) {
+            next = last_owned.next.swap(None);
+        }
     }
 }

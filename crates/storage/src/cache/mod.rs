@@ -4,13 +4,15 @@ pub(crate) mod buffer;
 pub(crate) mod eviction;
 pub(crate) mod limits;
 pub(crate) mod pool;
+pub(crate) mod record;
 
 use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::{BufKey, EvictionList, NodeId};
 use crate::cache::limits::{MemoryLimits, MemoryUse, SharedLimit};
-use crate::cache::pool::{BufKind, BufPool, class_charge, class_for};
+use crate::cache::pool::{BufKind, BufPool, class_charge, class_for, shared_charge};
+use crate::cache::record::Origin;
 use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent, Refused};
 use crate::page::PageBuf;
@@ -19,7 +21,24 @@ use crate::stats::LogStats;
 /// Time after which a read buffer that was never accessed may be evicted.
 const UNUSED_READ_NS: u64 = 1_000_000_000;
 
-/// An immutable entry buffer, which must be returned with [`Cache::release`].
+/// Spare blocks, and buffers of memory topics that only handles hold, may take this part of the
+/// backlog's limit. Beyond it, no block is added to a shared tail.
+const SPARE_DIVISOR: u64 = 8;
+
+/// An empty block of a shared tail, which must be passed to [`Cache::use_spare`].
+#[derive(Debug)]
+pub(crate) struct Spare {
+    entries: Arc<EntryBuf>,
+    class: u8,
+}
+
+impl Spare {
+    pub(crate) fn entries(&self) -> &Arc<EntryBuf> {
+        &self.entries
+    }
+}
+
+/// An entry buffer whose entries never change, which must be returned with [`Cache::release`].
 #[derive(Debug)]
 pub(crate) struct FrozenBuf {
     first: u64,
@@ -47,10 +66,16 @@ impl FrozenBuf {
         &self.entries
     }
 
+    /// Counts entries that were appended to a block of a shared tail.
+    pub(crate) fn grow(&mut self, entries: u32) {
+        self.count += entries;
+    }
+
     /// Returns the bytes counted against the memory backlog.
     pub(crate) fn backlog_charge(&self) -> u64 {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),
+            BufKind::Shared(class) => shared_charge(class),
             BufKind::Tail(_) | BufKind::Read => 0,
         }
     }
@@ -77,6 +102,9 @@ pub(crate) struct Cache {
     withheld: u64,
     /// An append was refused and waits for a `Room` event.
     starved: bool,
+    /// The part of `backlog_bytes` that is in spare blocks, and the number of open shared tails.
+    spare_bytes: u64,
+    open_tails: u64,
 }
 
 impl Cache {
@@ -92,6 +120,8 @@ impl Cache {
             delivery_bytes_min: u64::MAX / 8,
             withheld: 0,
             starved: false,
+            spare_bytes: 0,
+            open_tails: 0,
         }
     }
 
@@ -132,6 +162,41 @@ impl Cache {
             kind,
             entries,
         }
+    }
+
+    /// Returns a block for a shared tail, unless memory is short. It counts in the backlog at once,
+    /// because an append to it cannot be refused.
+    pub(crate) fn take_spare(&mut self, class: u8, origin: Origin) -> Option<Spare> {
+        let bytes = shared_charge(class);
+        let lent = self.pool.lent_bytes() - self.pool.lent_stored_bytes();
+        let is_in_share = self.spare_bytes + lent + bytes <= self.backlog_bytes_max / SPARE_DIVISOR;
+        (is_in_share && self.backlog_has_room(bytes)).then(|| {
+            self.backlog_bytes += bytes;
+            self.spare_bytes += bytes;
+            let entries = self.pool.take_shared(class, origin);
+            Spare { entries, class }
+        })
+    }
+
+    /// Registers a spare block as the one that holds the entries from `first` on.
+    pub(crate) fn use_spare(&mut self, Spare { entries, class }: Spare, first: u64) -> FrozenBuf {
+        self.spare_bytes -= shared_charge(class);
+        FrozenBuf {
+            first,
+            count: 0,
+            node: None,
+            kind: BufKind::Shared(class),
+            entries,
+        }
+    }
+
+    pub(crate) fn count_tails(&mut self, change: i64) {
+        self.open_tails = self.open_tails.strict_add_signed(change);
+    }
+
+    /// Returns the spare bytes that each shared tail may have. Half of the limit is left for new tails.
+    pub(crate) fn spare_share(&self) -> usize {
+        (self.backlog_bytes_max / SPARE_DIVISOR / 2 / self.open_tails.max(1)) as usize
     }
 
     /// Wraps a read buffer, which `metas` describe, without copying it.
@@ -197,6 +262,8 @@ impl Cache {
     pub(crate) fn release(&mut self, buf: FrozenBuf) {
         if let Some(node) = buf.node {
             self.eviction.remove(node);
+        } else if let BufKind::Shared(_) = buf.kind {
+            buf.entries.link(None);
         }
         self.pool.put(buf.entries, buf.kind);
     }

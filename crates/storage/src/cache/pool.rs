@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cache::buffer::{EntryBuf, SLOTS_MAX};
 use crate::cache::limits::MemoryLimits;
+use crate::cache::record::{Origin, SharedBlock};
 use crate::entry::EntryMeta;
 use crate::page::{PAGE_BYTES, PageBuf};
 
@@ -12,8 +13,6 @@ use crate::page::{PAGE_BYTES, PageBuf};
 const CLASS_BITS_MIN: u32 = 9;
 /// The largest class that buffers grow to: 64 KiB. Larger ones hold a single large entry.
 pub(crate) const CLASS_GROW_MAX: u8 = 7;
-/// The largest class for entries that are delivered as they are appended: 4 KiB.
-pub(crate) const CLASS_TRICKLE_MAX: u8 = 3;
 /// The number of classes. The largest is 2^(9 + 18) = 128 MiB.
 pub(crate) const CLASSES: usize = 19;
 
@@ -36,6 +35,11 @@ pub(crate) fn class_charge(class: u8) -> u64 {
     (bytes + bytes.min(SLOTS_MAX * size_of::<EntryMeta>())) as u64
 }
 
+/// Like [`class_charge`], for a block of a shared tail.
+pub(crate) fn shared_charge(class: u8) -> u64 {
+    SharedBlock::memory_bytes(class_bytes(class)) as u64
+}
+
 /// Free buffers by size class, and *lent* ones: released by the log but still held by a delivery.
 ///
 /// `free_bytes <= free_bytes_max` and `read_out <= read_buffers`. The caller limits lent memory;
@@ -43,6 +47,7 @@ pub(crate) fn class_charge(class: u8) -> u64 {
 #[derive(Debug)]
 pub(crate) struct BufPool {
     free: [Vec<Arc<EntryBuf>>; CLASSES],
+    free_shared: [Vec<Arc<EntryBuf>>; CLASS_GROW_MAX as usize + 1],
     free_bytes: u64,
     free_bytes_max: u64,
     /// Empty buffers without storage, used to wrap read buffers.
@@ -75,10 +80,19 @@ struct Lent {
 pub(crate) enum BufKind {
     /// Entries of a memory topic, with the size class.
     Memory(u8),
+    /// A block of a memory topic's shared tail, with the size class.
+    Shared(u8),
     /// Entries of a durable topic, with the size class.
     Tail(u8),
     /// A read buffer.
     Read,
+}
+
+impl BufKind {
+    #[inline(always)]
+    fn is_stored(self) -> bool {
+        matches!(self, BufKind::Tail(_) | BufKind::Read)
+    }
 }
 
 /// Classes searched for a free buffer, including the requested one.
@@ -90,6 +104,7 @@ impl BufPool {
     pub(crate) fn new(free_bytes_max: u64, read_buffers: u32, read_buffer_bytes: u32) -> BufPool {
         BufPool {
             free: Default::default(),
+            free_shared: Default::default(),
             free_bytes: 0,
             free_bytes_max,
             shells: Vec::new(),
@@ -126,6 +141,18 @@ impl BufPool {
         (Arc::new(EntryBuf::with_capacity(class_bytes(class))), class)
     }
 
+    /// Returns an empty block for a shared tail.
+    pub(super) fn take_shared(&mut self, class: u8, origin: Origin) -> Arc<EntryBuf> {
+        self.poll_lent();
+        let Some(mut buf) = self.free_shared[class as usize].pop() else {
+            return Arc::new(EntryBuf::new_shared(class_bytes(class), origin));
+        };
+        self.free_bytes -= shared_charge(class);
+        let block = Arc::get_mut(&mut buf).and_then(EntryBuf::unshared_block);
+        block.expect("a free block is not shared").reset(origin);
+        buf
+    }
+
     /// Recycles a buffer as soon as no delivery holds it.
     #[inline(always)]
     pub(crate) fn put(&mut self, buf: Arc<EntryBuf>, kind: BufKind) {
@@ -137,7 +164,7 @@ impl BufPool {
         if let Err(buf) = self.try_recycle(buf, kind) {
             let bytes = charge(&buf, kind);
             self.lent_bytes += bytes;
-            if !matches!(kind, BufKind::Memory(_)) {
+            if kind.is_stored() {
                 self.lent_stored_bytes += bytes;
             }
             self.lent.push_back(Lent { buf, kind });
@@ -290,7 +317,7 @@ impl BufPool {
             match self.try_recycle(buf, kind) {
                 Ok(()) => {
                     self.lent_bytes -= lent_bytes;
-                    if !matches!(kind, BufKind::Memory(_)) {
+                    if kind.is_stored() {
                         self.lent_stored_bytes -= lent_bytes;
                     }
                 }
@@ -305,15 +332,21 @@ impl BufPool {
         let Some(inner) = Arc::get_mut(&mut buf) else {
             return Err(buf);
         };
-        if matches!(kind, BufKind::Memory(class) if class > CLASS_TRICKLE_MAX) {
-            inner.reclaim_lines();
-        }
         let class = match kind {
             BufKind::Read => {
                 if let Some(buffer) = inner.uninstall() {
                     self.keep_read(buffer);
                 }
                 self.shells.push(buf);
+                return Ok(());
+            }
+            BufKind::Shared(_) if inner.unshared_block().is_none() => return Err(buf),
+            BufKind::Shared(class) => {
+                self.recycled_backlog += shared_charge(class);
+                if self.free_bytes + shared_charge(class) <= self.free_bytes_max {
+                    self.free_bytes += shared_charge(class);
+                    self.free_shared[class as usize].push(buf);
+                }
                 return Ok(());
             }
             BufKind::Memory(class) => {
@@ -335,6 +368,7 @@ impl BufPool {
 fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
     match kind {
         BufKind::Memory(class) | BufKind::Tail(class) => class_charge(class),
+        BufKind::Shared(class) => shared_charge(class),
         BufKind::Read => buf.capacity() as u64,
     }
 }

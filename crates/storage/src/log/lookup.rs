@@ -112,7 +112,7 @@ impl Log {
         match topic.index().get(ordinal) {
             Some(location) => Some(location.bytes),
             None if ordinal < topic.index().tail().first() => None,
-            None => topic.meta(ordinal).map(EntryMeta::payload_bytes),
+            None => topic.meta(ordinal).map(|meta| meta.payload_bytes()),
         }
     }
 
@@ -122,7 +122,7 @@ impl Log {
         let topic = self.topics.get(slot).filter(|it| it.contains(ordinal))?;
         match self.topics.durability(slot).is_stored() {
             true => topic.index().hints(ordinal),
-            false => topic.meta(ordinal).map(EntryMeta::hints),
+            false => topic.meta(ordinal).map(|meta| meta.hints()),
         }
     }
 
@@ -133,10 +133,16 @@ impl Log {
         indexed.or_else(|| Some(self.hints(slot, ordinal)?.publish_ms))
     }
 
+    /// Returns the metadata of an entry that is in memory.
+    #[must_use]
+    pub fn meta(&self, slot: TopicSlot, ordinal: u64) -> Option<EntryMeta> {
+        self.topics.get(slot)?.meta(ordinal)
+    }
+
     /// Returns when an entry was appended, in monotonic nanoseconds, if it has stayed in memory.
     #[must_use]
     pub fn appended_ns(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
-        Some(self.topics.get(slot)?.meta(ordinal)?.appended_ns).filter(|&ns| ns > 0)
+        Some(self.meta(slot, ordinal)?.appended_ns).filter(|&ns| ns > 0)
     }
 
     /// Returns the entries from [`Log::tail_start`] on that have a delivery time or deadline, for

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cache::buffer::EntryBuf;
-use crate::entry::{EntryMeta, TopicSlot};
+use crate::entry::TopicSlot;
 use crate::event::Fetch;
 use crate::log::Log;
 use crate::op::SegmentId;
@@ -34,14 +34,6 @@ impl Log {
         let count = (buf.end().min(ready) - ordinal).min(u64::from(max_entries)) as u32;
         let first = (ordinal - buf.first()) as u32;
         Some((Arc::clone(buf.entries()), first, count))
-    }
-
-    /// Returns the entry at `ordinal` and its payload, if it is the newest and its buffer
-    /// still takes appends. Unlike [`Log::run`], this leaves the buffer open.
-    #[inline(always)]
-    #[must_use]
-    pub fn newest(&self, slot: TopicSlot, ordinal: u64) -> Option<(&EntryMeta, &[u8])> {
-        self.topics.get(slot)?.newest(ordinal)
     }
 
     /// Starts reading entries from `ordinal` on: at least `want_entries`, and then up to

@@ -1,17 +1,20 @@
 //! The entries of one topic that are in memory.
 
+mod shared;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::shared::OpenTail;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{
-    BufKind, BufPool, CLASS_GROW_MAX, CLASS_TRICKLE_MAX, class_charge, class_for,
-};
+use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf, unshared};
 use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
 use crate::topic::index::Totals;
+
+pub use shared::{Settled, TailSize};
 
 #[derive(Debug)]
 struct Frozen {
@@ -25,7 +28,7 @@ struct Frozen {
 /// One open buffer that takes appends, preceded by frozen buffers that deliveries share.
 ///
 /// Buffers are sorted by ordinal and do not overlap. Only durable topics have gaps. `open` is empty
-/// unless there is a `shell`.
+/// unless there is a `shell`. There is none while a shared tail is open, whose blocks may be empty.
 #[derive(Debug, Default)]
 pub(super) struct Buffers {
     /// Held by value, so that an append touches no atomic.
@@ -41,6 +44,7 @@ pub(super) struct Buffers {
     /// The wrapping sum of the backlog charges of all buffers that are or were frozen, and of the
     /// open one. A sum of only the live ones would have to be updated with each trim.
     charged: u64,
+    tail: Option<Box<OpenTail>>,
 }
 
 impl Buffers {
@@ -76,6 +80,7 @@ impl Buffers {
         durable: bool,
         pool: &mut BufPool,
     ) -> u8 {
+        assert!(self.tail.is_none(), "the shared tail is open");
         let (mut shell, class) = pool.take(class);
         self.discard_open(durable, pool);
         unshared(&mut shell).swap(&mut self.open);
@@ -133,14 +138,6 @@ impl Buffers {
         });
     }
 
-    /// Keeps the next buffer small if the entries before `first` were consumed straight from the
-    /// open one. It filled up over time then, and not in a burst.
-    pub(super) fn limit_growth(&mut self, first: u64) {
-        if first > self.open_first {
-            self.next_class = self.next_class.min(CLASS_TRICKLE_MAX);
-        }
-    }
-
     #[inline(always)]
     fn open_kind(&self, durable: bool) -> BufKind {
         if durable {
@@ -154,13 +151,6 @@ impl Buffers {
     #[inline]
     pub(super) fn is_open(&self, ordinal: u64) -> bool {
         self.shell.is_some() && ordinal >= self.open_first
-    }
-
-    /// Returns the newest entry and its payload, if it is still in the open buffer.
-    #[inline(always)]
-    pub(super) fn last_open(&self) -> Option<(&EntryMeta, &[u8])> {
-        let meta = self.open.metas().last()?;
-        Some((meta, self.open.payload(meta)))
     }
 
     /// Returns the frozen buffer that holds `ordinal`.
@@ -190,20 +180,22 @@ impl Buffers {
         self.frozen.partition_point(|it| it.buf.first() <= ordinal)
     }
 
-    pub(super) fn meta(&self, ordinal: u64) -> Option<&EntryMeta> {
+    pub(super) fn meta(&self, ordinal: u64) -> Option<EntryMeta> {
         if self.is_open(ordinal) {
-            return self.open.metas().get((ordinal - self.open_first) as usize);
+            let index = (ordinal - self.open_first) as usize;
+            return self.open.metas().get(index).copied();
         }
         let buf = self.get(ordinal)?;
         Some(buf.entries().meta((ordinal - buf.first()) as u32))
     }
 
     /// Returns all entries with their ordinals, including trimmed ones that are still buffered.
-    pub(super) fn metas(&self) -> impl Iterator<Item = (u64, &EntryMeta)> {
-        self.frozen
-            .iter()
-            .flat_map(|it| (it.buf.first()..).zip(it.buf.entries().metas()))
-            .chain((self.open_first..).zip(self.open.metas()))
+    pub(super) fn metas(&self) -> impl Iterator<Item = (u64, EntryMeta)> {
+        let frozen = self.frozen.iter().flat_map(|Frozen { buf, .. }| {
+            let ordinals = (buf.first()..buf.end()).zip(0..);
+            ordinals.map(|(ordinal, slot)| (ordinal, buf.entries().meta(slot)))
+        });
+        frozen.chain((self.open_first..).zip(self.open.metas().iter().copied()))
     }
 
     /// Returns the first ordinal from `ordinal` on that is in memory.
@@ -248,7 +240,9 @@ impl Buffers {
 
     #[inline(never)]
     fn release_below(&mut self, before: u64, cache: &mut Cache) {
-        while let Some(frozen) = self.frozen.pop_front_if(|it| it.buf.end() <= before) {
+        // A block of an open tail may grow, or a lease at its end may need its link.
+        let margin = u64::from(self.tail.is_some());
+        while let Some(frozen) = (self.frozen).pop_front_if(|it| it.buf.end() + margin <= before) {
             cache.release(frozen.buf);
         }
     }
@@ -264,21 +258,23 @@ impl Buffers {
 
     /// Sums a memory topic's entries from the live `ordinal` on, given the totals of `all` entries.
     pub(super) fn totals_from(&self, ordinal: u64, all: Totals) -> Totals {
-        let (first, entries, through) = match self.find(ordinal) {
+        let (first, entries, end, through) = match self.find(ordinal) {
             Some((index, buf)) => {
                 let through = match self.frozen.get(index + 1) {
                     Some(next) => next.before,
                     None if self.open.is_empty() => all,
                     None => self.open_before,
                 };
-                (buf.first(), &**buf.entries(), through)
+                let end = (buf.end() - buf.first()) as u32;
+                (buf.first(), &**buf.entries(), end, through)
             }
-            None => (self.open_first, &self.open, all),
+            None => (self.open_first, &self.open, self.open.len(), all),
         };
         let mut totals = all - through;
-        for meta in &entries.metas()[(ordinal - first) as usize..] {
-            totals.count(meta.messages, meta.payload_bytes());
-        }
+        entries.visit_sizes((ordinal - first) as u32..end, |size| {
+            totals.count(size.messages, size.bytes);
+            true
+        });
         totals
     }
 

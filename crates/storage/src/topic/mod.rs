@@ -16,12 +16,15 @@ use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket};
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
+use crate::shared_tail::LeaseReader;
 use crate::topic::buffers::Buffers;
 use crate::topic::cursor::{Cursor, Cursors};
 use crate::topic::dedup::Sequences;
 use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::reads::ReadState;
+
+pub use buffers::{Settled, TailSize};
 
 /// Remembers an item's index in a batch, so that it can be updated without a search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -154,19 +157,12 @@ impl TopicState {
     }
 
     /// Returns the metadata of an entry that is in memory.
-    pub(crate) fn meta(&self, ordinal: u64) -> Option<&EntryMeta> {
+    pub(crate) fn meta(&self, ordinal: u64) -> Option<EntryMeta> {
         self.buffers.meta(ordinal)
     }
 
-    /// Returns the entry at `ordinal` and its payload, if it is the newest and not frozen.
-    #[inline(always)]
-    pub(crate) fn newest(&self, ordinal: u64) -> Option<(&EntryMeta, &[u8])> {
-        let is_newest = ordinal.wrapping_add(1) == self.end;
-        self.buffers.last_open().filter(|_| is_newest)
-    }
-
     /// Returns the live entries that are in memory, with their ordinals.
-    pub(crate) fn metas(&self) -> impl Iterator<Item = (u64, &EntryMeta)> {
+    pub(crate) fn metas(&self) -> impl Iterator<Item = (u64, EntryMeta)> {
         self.buffers
             .metas()
             .skip_while(|entry| entry.0 < self.first)
@@ -212,6 +208,38 @@ impl TopicState {
             self.sequences.appended(entry.producer, entry.sequence);
         }
         (ordinal, position)
+    }
+
+    /// Counts the entries that were appended to the shared tail, after closing it if `closes`.
+    pub(crate) fn settle_tail(&mut self, closes: bool, cache: &mut Cache) -> Settled {
+        let settled = match closes {
+            true => self.buffers.close_tail(self.totals, cache),
+            false => self.buffers.settle_tail(self.totals, cache),
+        };
+        self.end += settled.entries;
+        self.next = self.next.nth(settled.entries);
+        self.totals.messages = self.totals.messages.wrapping_add(settled.messages);
+        self.totals.bytes = self.totals.bytes.wrapping_add(settled.bytes);
+        if closes {
+            self.buffers.trim(self.first, cache);
+        }
+        settled
+    }
+
+    pub(crate) fn refill_tail(&mut self, now_ns: u64, cache: &mut Cache) -> bool {
+        self.buffers.refill_tail(now_ns, cache)
+    }
+
+    pub(crate) fn watch_tail(&self) -> bool {
+        self.buffers.watch_tail()
+    }
+
+    pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
+        self.buffers.tail_size(now_ns)
+    }
+
+    pub(crate) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
+        self.buffers.grant_lease(ordinal)
     }
 
     /// Starts a ledger span at the position `next`.

@@ -1,5 +1,7 @@
 //! The topics of a log, and the operations that allocate their memory and ledgers.
 
+use std::sync::Arc;
+
 use crate::cache::eviction::BufKey;
 use crate::cache::pool::{BufPool, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf};
@@ -10,6 +12,7 @@ use crate::options::Options;
 use crate::page::PageBuf;
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
+use crate::shared_tail::SharedTail;
 use crate::topic::cursor::CursorState;
 use crate::topic::index::{Location, Totals};
 use crate::topic::reads::Place;
@@ -303,6 +306,29 @@ impl Topics {
         Ok(state.push::<true>(entry, now_ns))
     }
 
+    /// See [`crate::Log::open_tail`].
+    pub(crate) fn open_tail(
+        &mut self,
+        slot: TopicSlot,
+        tail: &Arc<SharedTail>,
+        body_bytes: usize,
+        now_ns: u64,
+    ) -> bool {
+        let (state, cache) = self.with_cache(slot);
+        if state.next.ledger == 0 {
+            return false;
+        }
+        state.buffers.freeze(slot, false, false, cache);
+        state.buffers.shrink(cache.pool_mut());
+        let end = (state.end, state.next, state.totals);
+        (state.buffers).open_tail(tail, body_bytes, end, now_ns, cache)
+    }
+
+    pub(crate) fn with_cache(&mut self, slot: TopicSlot) -> (&mut TopicState, &mut Cache) {
+        let state = self.rows[slot.0 as usize].state_or_default();
+        (state, &mut self.cache)
+    }
+
     /// Appends to a durable topic. The caller must add the entry to a batch.
     #[inline(always)]
     pub(crate) fn append_stored(
@@ -340,7 +366,6 @@ impl Topics {
         let durability = row.durability;
         let state = row.state_or_default();
         let (buffers, cache) = (&mut state.buffers, &mut self.cache);
-        buffers.limit_growth(state.first);
         let mut class = buffers.next_class(bytes);
         if !cache.backlog_has_room(class_charge(class)) {
             buffers.shrink(cache.pool_mut());

@@ -174,7 +174,7 @@ impl Printer {
             ..EntryMeta::default()
         };
         let stored = Stored {
-            meta: &meta,
+            meta,
             annotations: &[],
             body: parsed.stored,
         };

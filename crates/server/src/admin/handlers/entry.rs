@@ -31,7 +31,7 @@ pub(super) fn respond(stored: Stored<'_>, dialect: Dialect) -> Result {
                     _ => unreadable("it is a chunk of a compressed message"),
                 })?;
             let stored = Stored {
-                meta: &decoded.meta,
+                meta: decoded.meta,
                 annotations: &decoded.annotations,
                 body: &decoded.body,
             };

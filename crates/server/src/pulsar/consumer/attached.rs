@@ -150,6 +150,7 @@ impl Consumer {
         {
             count += 1;
             match popped {
+                Popped::Lease => unreachable!("a connection accepts no leases"),
                 Popped::Reset => self.park(session, delivery.now_ns),
                 Popped::Run(run) => {
                     self.notices.activate(key, self.subscription.kind, session);
@@ -195,7 +196,7 @@ impl Consumer {
         for slot in run.first_slot..run.first_slot + run.count {
             let message = Message {
                 consumer_id: self.key.0,
-                message_id: topic.message_id(run.block.meta(slot).position),
+                message_id: topic.message_id(run.block.position(slot)),
                 redelivery_count,
                 ack_set: Values::new(&ack_set),
                 consumer_epoch,
@@ -204,7 +205,7 @@ impl Consumer {
             if let Err(error) = out.push_entry(self.key, message, &run.block, slot) {
                 withhold(
                     run,
-                    run.block.meta(slot),
+                    &run.block.meta(slot),
                     &error,
                     &self.subscription,
                     &mut self.handle,

@@ -1,4 +1,4 @@
-//! Wall-clock time without a second clock read per turn.
+//! Wall-clock time without a second clock read per turn or send.
 
 use pelton_sys::Clock;
 
@@ -20,12 +20,13 @@ impl WallClock {
     }
 
     /// Returns `None` if the last reading is too old.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn estimate_ms(&self, mono_ns: u64) -> Option<u64> {
         let since_ns = mono_ns.saturating_sub(self.read_at_ns);
-        (since_ns < REFRESH_INTERVAL_NS).then(|| self.wall_ms + since_ns / 1_000_000)
+        (since_ns < REFRESH_INTERVAL_NS).then(|| self.wall_ms.wrapping_add(since_ns / 1_000_000))
     }
 
+    #[cold]
     pub(crate) fn refresh(&mut self, mono_ns: u64, clock: &Clock) -> u64 {
         *self = WallClock {
             read_at_ns: mono_ns,

@@ -1,0 +1,237 @@
+//! Brings topics with a shared tail up to date before anything examines or changes them.
+
+use std::sync::Arc;
+
+use pelton_storage::{Position, SharedTail};
+
+use super::Broker;
+use crate::api::{ConsumerId, Event, Now, Request, TopicId};
+use crate::ids::Port;
+
+/// What a request needs of a topic whose tail is open. Each includes the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Needs {
+    /// Every entry is counted, and delivered as far as permits allow.
+    Deliveries,
+    /// No lease is left, so that cursors and consumers can change.
+    NoLeases,
+    /// The tail is closed, so that the conditions of a publish can change.
+    Closed,
+}
+
+impl Broker {
+    /// Returns the tail to which the library's producers may append, if the topic is in memory.
+    pub fn share_tail(&mut self, topic: TopicId) -> Option<Arc<SharedTail>> {
+        self.topics.get_mut(topic)?.share_tail()
+    }
+
+    /// Closes all shared tails for good, so that every later publish is an [`Event::Publish`].
+    pub fn disable_tails(&mut self) {
+        self.cx.scheduler.tails.disable();
+        self.catch_up_all(Needs::Closed);
+    }
+
+    /// Settles every open tail, and frees what was acked.
+    pub fn settle_tails(&mut self, now: Now) {
+        self.cx.now = now;
+        for id in self.cx.scheduler.tails.open.clone() {
+            self.topics[id].settle_tail(&mut self.subs, &mut self.cx);
+            self.trim_now(id);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn before_event(&mut self, event: &Event<'_>) {
+        let (slot, acked, revokes) = match *event {
+            Event::Acked { slot } => (slot, None, false),
+            Event::Granted { consumer } => (consumer.slot, None, false),
+            Event::Ack { consumer, position }
+            | Event::AckBatch {
+                consumer, position, ..
+            }
+            | Event::AckMessage {
+                consumer, position, ..
+            }
+            | Event::AckCumulative {
+                consumer, position, ..
+            }
+            | Event::AckBetween {
+                consumer,
+                before: position,
+                ..
+            } => (consumer.slot, Some(position), false),
+            Event::AckRun {
+                consumer,
+                first,
+                entries,
+            } => (consumer.slot, Some(first.last_of(entries.into())), false),
+            Event::Nack { consumer, .. }
+            | Event::NackChunks { consumer, .. }
+            | Event::Release { consumer, .. }
+            | Event::Reject { consumer, .. }
+            | Event::NackAll { consumer }
+            | Event::NackForRewind { consumer, .. }
+            | Event::Rewind { consumer, .. }
+            | Event::RewindFrom { consumer, .. }
+            | Event::Writable { consumer, .. } => (consumer.slot, None, true),
+            Event::Request { .. }
+            | Event::Publish { .. }
+            | Event::Appended { .. }
+            | Event::Disk(_)
+            | Event::Meta(_)
+            | Event::DeadLettered { .. }
+            | Event::Limit { .. }
+            | Event::Tick => return,
+        };
+        if !self.cx.scheduler.tails.open.is_empty() {
+            self.settle_consumer(Port(slot), acked, revokes);
+        }
+    }
+
+    /// Settles a consumer's topic. Its lease ends if `revokes`, or if it has not taken `acked`.
+    #[inline(never)]
+    fn settle_consumer(&mut self, port: Port, acked: Option<Position>, revokes: bool) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        let Some(id) = cx.consumers.get(port).map(|it| it.sub()) else {
+            return;
+        };
+        let topic = &mut self.topics[subs[id].info().topic.id];
+        // Without a lease, the ack of an entry that the log knows depends on nothing unsettled.
+        let is_known = |at| cx.log.ordinal(topic.info().slot, at).is_some();
+        if !topic.has_open_tail() || (!subs[id].is_leased() && acked.is_some_and(is_known)) {
+            return;
+        }
+        if revokes {
+            subs[id].revoke_lease(cx);
+        }
+        topic.settle_tail(subs, cx);
+        let end = acked.map(|at| cx.log.ordinal_after(topic.info().slot, at));
+        if subs[id].is_leased() && end.is_some_and(|end| !subs[id].has_read_all(end)) {
+            subs[id].revoke_lease(cx);
+            topic.settle_tail(subs, cx);
+        }
+    }
+
+    pub(super) fn on_appended(&mut self, slot: u32) {
+        if let Some(id) = self.producers.topic_at(slot) {
+            self.settle_topic(id);
+        }
+    }
+
+    pub(super) fn settle_topic(&mut self, id: TopicId) {
+        if let Some(topic) = self.topics.get_mut(id) {
+            topic.settle_tail(&mut self.subs, &mut self.cx);
+        }
+    }
+
+    pub(super) fn before_request(&mut self, request: &Request) {
+        if self.cx.scheduler.tails.open.is_empty() {
+            return;
+        }
+        let of_consumer = |id: &ConsumerId| {
+            let consumer = self.cx.consumers.get(Port(id.slot))?;
+            Some(self.subs[consumer.sub()].info().topic.id)
+        };
+        let named = |name: &str| self.topics.named(name).map(|it| it.info().id);
+        let (topic, needs) = match request {
+            Request::Stats => return self.catch_up_all(Needs::Deliveries),
+            Request::StatsPage { after } => return self.catch_up_page(after),
+            Request::Policy { .. } | Request::Explain { .. } | Request::ExplainPage { .. } => {
+                return;
+            }
+            Request::FindTopic { name } | Request::OpenTopic { name, .. } => {
+                (named(name), Needs::Deliveries)
+            }
+            Request::FlushAcks { consumer } | Request::ConsumerStats { consumer } => {
+                (of_consumer(consumer), Needs::Deliveries)
+            }
+            Request::TopicStats { .. }
+            | Request::FlushSubscription { .. }
+            | Request::LastPosition { .. }
+            | Request::BytesAfter { .. }
+            | Request::PlanSkip { .. } => (request.topic(), Needs::Deliveries),
+            Request::CreateTopic { name, .. } => (named(name), Needs::NoLeases),
+            Request::CloseConsumer { consumer } | Request::NackAll { consumer } => {
+                (of_consumer(consumer), Needs::NoLeases)
+            }
+            Request::Subscribe(_)
+            | Request::CreateSubscription { .. }
+            | Request::Unsubscribe { .. }
+            | Request::Ack(_)
+            | Request::Seek { .. }
+            | Request::Skip { .. }
+            | Request::SetPaused { .. }
+            | Request::SetSubscriptionRate { .. } => (request.topic(), Needs::NoLeases),
+            Request::DeleteTopic { name } => (named(name), Needs::Closed),
+            Request::CloseProducer { producer } => {
+                (self.producers.topic_at(producer.slot), Needs::Closed)
+            }
+            _ => (request.topic(), Needs::Closed),
+        };
+        if let Some(topic) = topic {
+            self.catch_up(topic, needs);
+        }
+    }
+
+    /// The first page also has the shard's counters, which need every topic settled.
+    pub(super) fn catch_up_page(&mut self, after: &str) {
+        if self.cx.scheduler.tails.open.is_empty() {
+            return;
+        }
+        if after.is_empty() {
+            self.settle_tails(self.cx.now);
+        }
+        for id in self.page_ids(after) {
+            self.catch_up(id, Needs::Deliveries);
+        }
+    }
+
+    pub(super) fn catch_up_all(&mut self, needs: Needs) {
+        for id in self.cx.scheduler.tails.open.clone() {
+            self.catch_up(id, needs);
+        }
+    }
+
+    /// Makes a topic look as if its entries had been published and dispatched one by one.
+    pub(super) fn catch_up(&mut self, id: TopicId, needs: Needs) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        let Some(topic) = self.topics.get_mut(id).filter(|it| it.has_open_tail()) else {
+            return;
+        };
+        topic.settle_tail(subs, cx);
+        if needs == Needs::Closed {
+            topic.close_tail(subs, cx);
+        } else if needs == Needs::NoLeases || topic.has_untaken(subs, cx) {
+            topic.revoke_leases(subs, cx);
+            topic.settle_tail(subs, cx);
+        }
+        for sub in topic.subs().to_vec() {
+            self.fill_windows(sub);
+        }
+        self.trim_now(id);
+    }
+
+    fn trim_now(&mut self, id: TopicId) {
+        self.record_acks();
+        self.topics.trim_one(id, &mut self.subs, &mut self.cx);
+    }
+
+    #[inline(never)]
+    pub(super) fn renew_tails(&mut self) {
+        while let Some(id) = self.cx.scheduler.tails.to_renew.pop() {
+            if let Some(topic) = self.topics.get_mut(id) {
+                topic.renew_tail(&mut self.subs, &mut self.cx);
+            }
+        }
+        self.unacked_limit.arm(&mut self.cx);
+    }
+
+    pub(super) fn sweep_tails(&mut self) {
+        let mut listed = self.cx.scheduler.tails.begin_sweep();
+        listed.retain(|&id| {
+            let topic = self.topics.get_mut(id);
+            topic.is_some_and(|it| it.sweep_tail(&mut self.subs, &mut self.cx))
+        });
+        self.cx.scheduler.end_sweep(listed, self.cx.now.mono_ns);
+    }
+}

@@ -1,0 +1,59 @@
+//! The topics whose shared tail is open, and when they are settled.
+
+use std::collections::BTreeSet;
+
+use super::WorkList;
+use crate::api::TopicId;
+
+/// The interval at which a tail is settled if nothing else causes that.
+pub(super) const SWEEP_NS: u64 = 100_000_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Tails {
+    pub(crate) open: BTreeSet<TopicId>,
+    /// Topics that were settled or had a pass in this turn.
+    pub(crate) to_renew: WorkList<TopicId>,
+    /// Topics for the next sweep, and the memory of the previous list.
+    listed: Vec<TopicId>,
+    spare: Vec<TopicId>,
+    is_timer_set: bool,
+    is_disabled: bool,
+}
+
+impl Tails {
+    /// Returns the number of tails that have been active lately.
+    pub(crate) fn awake(&self) -> usize {
+        self.listed.len()
+    }
+
+    pub(crate) fn disable(&mut self) {
+        self.is_disabled = true;
+    }
+
+    pub(crate) fn is_disabled(&self) -> bool {
+        self.is_disabled
+    }
+
+    /// Returns whether the caller has to set the timer.
+    pub(super) fn list(&mut self, id: TopicId) -> bool {
+        self.listed.push(id);
+        !std::mem::replace(&mut self.is_timer_set, true)
+    }
+
+    /// Returns the topics to check. The list keeps its length until [`Tails::end_sweep`].
+    pub(crate) fn begin_sweep(&mut self) -> Vec<TopicId> {
+        // The id of a topic that has moved away may have been listed again for another.
+        self.listed.sort_unstable();
+        self.listed.dedup();
+        let mut listed = std::mem::take(&mut self.spare);
+        listed.clone_from(&self.listed);
+        listed
+    }
+
+    /// Keeps `listed` for the next sweep. Returns whether the caller has to set the timer.
+    pub(super) fn end_sweep(&mut self, listed: Vec<TopicId>) -> bool {
+        self.spare = std::mem::replace(&mut self.listed, listed);
+        self.is_timer_set = !self.listed.is_empty();
+        self.is_timer_set
+    }
+}

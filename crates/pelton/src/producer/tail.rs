@@ -1,0 +1,99 @@
+//! Sends that go straight into the shared tail of a memory topic, and the way back to it.
+//!
+//! A producer uses its queue while the tail is closed or has no block. It returns to the tail once
+//! the shard has emptied the queue, so that no entry overtakes another.
+
+use std::task::Waker;
+use std::time::Duration;
+
+use super::attributes::EntryAttributes;
+use super::{Producer, Receipt};
+use crate::message::{Message, frame_in_place, framed_bytes, key_hash};
+use crate::port::{Outline, ProducerState};
+
+/// With this many entries in its queue and an open tail, a blocking send waits for the queue to
+/// drain. A stream that is faster than the shard would otherwise never return to the tail.
+const DRAIN_AT_ENTRIES: usize = 32;
+
+/// How long it waits. The queue has room, so a stalled shard must not block it.
+const DRAIN_WAIT: Duration = Duration::from_millis(1);
+
+impl Producer {
+    /// Appends a message to the tail, if it can take it now.
+    #[inline(always)]
+    pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        if !self.handle.can_append() || message.has_extras() {
+            return None;
+        }
+        if message.frame().has_attributes() {
+            return self.append_framed(message);
+        }
+        let (key, payload) = (message.key, message.payload);
+        let outline = Outline {
+            bytes: framed_bytes(key, payload.len()),
+            payload_offset: framed_bytes(key, 0),
+            messages: 1,
+            key_hash: key.map_or(0, key_hash),
+            intended_ns: message.intended_ns,
+        };
+        let position = self.handle.append(
+            &outline,
+            &self.clock,
+            #[inline(always)]
+            |body| frame_in_place(body, key).copy_from_slice(payload),
+        );
+        position.map(Receipt::stored)
+    }
+
+    #[inline(never)]
+    fn append_framed(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        if message.framed_bytes() > crate::port::SHARED_BODY_BYTES_MAX {
+            return None;
+        }
+        self.batch.clear();
+        crate::message::frame(&mut self.batch, message);
+        self.append_batch(&EntryAttributes::single(message.key, message.intended_ns))
+    }
+
+    /// Like [`Producer::append`], for the encoded messages in `self.batch`.
+    pub(super) fn append_batch(&mut self, attributes: &EntryAttributes) -> Option<Receipt> {
+        let outline = attributes.outline(&self.batch)?;
+        let fill = |body: &mut [u8]| body.copy_from_slice(&self.batch);
+        let position =
+            (self.handle.can_append()).then(|| self.handle.append(&outline, &self.clock, fill));
+        position.flatten().map(Receipt::stored)
+    }
+
+    /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
+    /// it has drained.
+    #[inline(always)]
+    pub(super) fn drain_queue(&mut self) -> bool {
+        self.handle.is_tail_open() && self.drain_long_queue()
+    }
+
+    #[inline(never)]
+    fn drain_long_queue(&mut self) -> bool {
+        let queued = self.handle.queued();
+        self.has_waited &= queued >= DRAIN_AT_ENTRIES;
+        // A full queue means a wait in any case.
+        let is_due = (queued >= DRAIN_AT_ENTRIES && !self.has_waited) || !self.handle.has_room();
+        if !is_due || !self.waiter.may_block() {
+            return false;
+        }
+        self.has_waited = true;
+        let mut waiter = self.waiter.clone();
+        let drained = waiter.wait(Some(DRAIN_WAIT), |it| self.poll_drained(it).then_some(()));
+        self.waiter = waiter;
+        drained.is_some()
+    }
+
+    /// Returns `false`, after registering `waker`, while only the queue keeps sends from the tail.
+    pub(super) fn poll_drained(&mut self, waker: Option<&Waker>) -> bool {
+        if let Some(waker) = waker {
+            self.handle.signal().wait_for_space(waker);
+        }
+        !self.handle.is_tail_open()
+            || self.handle.signal().state() != ProducerState::Open
+            || self.handle.queued() == 0
+    }
+}

@@ -1,0 +1,371 @@
+//! An append-only block of records, which any number of threads write and read in place.
+//!
+//! A writer fills bytes that it has reserved, and then takes the first empty cell. The record is
+//! complete before it has a place, so a preempted writer leaves no hole and holds up nobody.
+
+use std::cell::UnsafeCell;
+use std::fmt;
+use std::ops::Range;
+use std::panic::RefUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::cell::{Cell, RECORD, SEAL};
+use crate::sync::{CACHE_LINE_BYTES, CachePadded, prefetch_for_read, prefetch_for_write};
+
+/// The size of the largest block. A cell has 16 bits for an offset.
+pub const BLOCK_BYTES_MAX: usize = 1 << 16;
+
+/// A block has a cell for every this many bytes.
+const BYTES_PER_CELL: usize = 64;
+
+/// A writer reserves this fraction of a block at a time.
+const RESERVATIONS: usize = 16;
+
+/// How far ahead a writer prefetches. Filling a cell waits for all earlier stores, so their cache
+/// lines must have arrived by then.
+const PREFETCH_BYTES: usize = 1 << 10;
+const PREFETCH_CELLS: usize = 24;
+
+/// Records in the order of their cells, and a header of type `H`.
+// The alignment keeps the reference counts of an `Arc` off the lines that every access reads.
+#[repr(align(128))]
+pub struct Block<H> {
+    /// The filled cells are a prefix. The last one can only become the seal.
+    cells: Box<[Cell]>,
+    bytes: Box<[UnsafeCell<u64>]>,
+    header: H,
+    /// The bytes that writers have reserved. It may exceed their number.
+    reserved: CachePadded<AtomicUsize>,
+}
+
+// SAFETY: bytes belong to the writer that has reserved them until a cell publishes them, and never
+// change after that while the block is shared.
+unsafe impl<H: Sync> Sync for Block<H> {}
+
+// A panic while a record is written leaves it unpublished.
+impl<H: RefUnwindSafe> RefUnwindSafe for Block<H> {}
+
+/// The sizes of a record's two parts, and a number that is read without touching them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// The length of the first part, which starts at a multiple of 8.
+    pub head: u8,
+    /// The length of the part that follows it.
+    pub body: u16,
+    /// Any number below 2^23.
+    pub tag: u32,
+}
+
+impl Shape {
+    #[inline(always)]
+    fn len(self) -> usize {
+        usize::from(self.head).wrapping_add(self.body.into())
+    }
+
+    /// `offset` must be below [`BLOCK_BYTES_MAX`].
+    #[inline(always)]
+    fn to_word(self, offset: usize) -> u64 {
+        let (head, body, tag) = (self.head, self.body, self.tag);
+        RECORD
+            | u64::from(tag) << 40
+            | u64::from(head) << 32
+            | u64::from(body) << 16
+            | offset as u64
+    }
+
+    #[inline(always)]
+    fn of(word: u64) -> Shape {
+        Shape {
+            head: (word >> 32) as u8,
+            body: (word >> 16) as u16,
+            tag: ((word & !RECORD) >> 40) as u32,
+        }
+    }
+}
+
+/// The state of a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Found {
+    /// Nothing was appended there yet.
+    Empty,
+    /// A record.
+    Record(Shape),
+    /// The block ends there.
+    Seal,
+}
+
+/// A cell that was filled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the sleepers must be woken"]
+pub struct Filled {
+    /// The number of records before it.
+    pub index: u32,
+    /// The bits of the readers that [slept](Block::sleep) on it.
+    pub sleepers: u8,
+}
+
+impl<H> Block<H> {
+    /// Creates an empty block.
+    ///
+    /// # Panics
+    /// If `bytes` is not a power of two from 256 to [`BLOCK_BYTES_MAX`].
+    #[must_use]
+    pub fn new(bytes: usize, header: H) -> Block<H> {
+        assert!(bytes.is_power_of_two() && (256..=BLOCK_BYTES_MAX).contains(&bytes));
+        let cells = (0..bytes / BYTES_PER_CELL).map(|_| Cell::default());
+        Block {
+            cells: cells.collect(),
+            bytes: (0..bytes / 8).map(|_| UnsafeCell::new(0)).collect(),
+            header,
+            reserved: CachePadded::default(),
+        }
+    }
+
+    /// Returns the memory of a block of `bytes`, including its cells.
+    #[must_use]
+    pub const fn memory_bytes(bytes: usize) -> usize {
+        size_of::<Self>() + bytes + bytes / BYTES_PER_CELL * size_of::<Cell>()
+    }
+
+    /// Empties the block and replaces its header.
+    pub fn reset(&mut self, header: H) {
+        self.cells.fill_with(Cell::default);
+        (self.header, *self.reserved.get_mut()) = (header, 0);
+    }
+
+    /// Returns the header.
+    #[inline(always)]
+    pub fn header(&self) -> &H {
+        &self.header
+    }
+
+    /// Returns the bytes that records can take.
+    #[inline(always)]
+    pub fn capacity(&self) -> usize {
+        size_of_val(&*self.bytes)
+    }
+
+    /// Returns the state of a cell.
+    ///
+    /// # Panics
+    /// May panic if an earlier cell is not a record.
+    #[inline(always)]
+    pub fn find(&self, index: u32) -> Found {
+        match self.cells[index as usize].load() {
+            word @ RECORD.. => Found::Record(Shape::of(word)),
+            SEAL => Found::Seal,
+            _ => Found::Empty,
+        }
+    }
+
+    /// Returns the shapes of the records from `index` on, until there are no more.
+    #[inline(always)]
+    pub fn shapes_from(&self, index: u32) -> impl Iterator<Item = Shape> {
+        let words = self.cells[index as usize..].iter().map(Cell::load);
+        words.take_while(|&word| word >= RECORD).map(Shape::of)
+    }
+
+    /// Returns the shapes of cells that are known to be records.
+    #[inline(always)]
+    pub fn shapes(&self, indexes: Range<u32>) -> impl ExactSizeIterator<Item = Shape> + Clone {
+        let cells = &self.cells[indexes.start as usize..indexes.end as usize];
+        cells.iter().map(|cell| Shape::of(cell.load()))
+    }
+
+    /// Returns a record's head, body and tag.
+    ///
+    /// # Panics
+    /// If the cell is not a record.
+    #[inline(always)]
+    pub fn record(&self, index: u32) -> (&[u8], &[u8], u32) {
+        let word = self.cells[index as usize].load();
+        assert!(word >= RECORD, "the cell holds no record");
+        let shape = Shape::of(word);
+        // SAFETY: only `BlockWriter::append` stores such a word, for bytes of this block that it has
+        // written and never writes again. The load has acquired them.
+        let record = unsafe { std::slice::from_raw_parts(self.at(offset_of(word)), shape.len()) };
+        let (head, body) = record.split_at(shape.head.into());
+        (head, body, shape.tag)
+    }
+
+    /// Prefetches the start of a record for reading, if there is one at `index`.
+    #[inline(always)]
+    pub fn prefetch(&self, index: u32) {
+        if let Some(cell) = self.cells.get(index as usize)
+            && let word @ RECORD.. = cell.load()
+        {
+            let start = self.at(offset_of(word));
+            prefetch_for_read(start);
+            prefetch_for_read(start.wrapping_add(CACHE_LINE_BYTES));
+        }
+    }
+
+    /// Asks for the bit `sleeper` to be reported to whoever fills a cell. Returns `false` if it is
+    /// filled already.
+    #[inline]
+    pub fn sleep(&self, index: u32, sleeper: u8) -> bool {
+        self.cells[index as usize].sleep(sleeper)
+    }
+
+    /// Ends the block, unless it has ended. All cells before `from` must be records.
+    pub fn seal(&self, from: u32) -> Filled {
+        let mut index = from;
+        loop {
+            index = self.skip_records(index);
+            match self.cells[index as usize].fill(SEAL) {
+                Ok(sleepers) => return Filled { index, sleepers },
+                Err(SEAL) => return Filled { index, sleepers: 0 },
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Returns whether the block had ended before this call.
+    pub fn is_sealed(&self) -> bool {
+        let end = self.cells.partition_point(|cell| cell.load() >= RECORD);
+        self.cells[end].load() == SEAL
+    }
+
+    /// Loading a cell, unlike trying to fill it, leaves its cache line with the readers.
+    fn skip_records(&self, index: u32) -> u32 {
+        index + self.shapes_from(index).count() as u32
+    }
+
+    #[inline(always)]
+    fn at(&self, offset: usize) -> *mut u8 {
+        let start = UnsafeCell::raw_get(self.bytes.as_ptr());
+        start.cast::<u8>().wrapping_add(offset)
+    }
+}
+
+#[inline(always)]
+fn offset_of(word: u64) -> usize {
+    usize::from(word as u16)
+}
+
+impl<H: fmt::Debug> fmt::Debug for Block<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Block").field(&self.header).finish()
+    }
+}
+
+/// One thread's access to a block for appending.
+#[derive(Debug)]
+pub struct BlockWriter<H> {
+    block: Arc<Block<H>>,
+    /// All cells before this one are records.
+    index: u32,
+    /// The reserved bytes that are left. Both are multiples of 8, and within the block.
+    offset: usize,
+    end: usize,
+}
+
+impl<H> BlockWriter<H> {
+    /// Creates a writer. The block cannot be reset while it exists.
+    #[must_use]
+    pub fn new(block: Arc<Block<H>>) -> BlockWriter<H> {
+        BlockWriter {
+            block,
+            index: 0,
+            offset: 0,
+            end: 0,
+        }
+    }
+
+    /// Returns the block.
+    #[inline(always)]
+    #[must_use]
+    pub fn block(&self) -> &Block<H> {
+        &self.block
+    }
+
+    /// Appends a record. `fill` gets its head and body, which hold bytes of earlier records.
+    ///
+    /// # Errors
+    /// Returns the seal if the block has ended, or was ended by this call for lack of room.
+    #[inline(always)]
+    pub fn append(
+        &mut self,
+        shape: Shape,
+        fill: impl FnOnce(&mut [u8], &mut [u8]),
+    ) -> Result<Filled, Filled> {
+        // Never 0, so that the offset lies within the block.
+        let bytes = shape.len().max(1).wrapping_add(7) & !7;
+        if self.end.wrapping_sub(self.offset) < bytes && !self.reserve(bytes) {
+            return Err(self.seal());
+        }
+        let (offset, start) = (self.offset, self.block.at(self.offset));
+        self.offset = offset.wrapping_add(bytes);
+        self.prefetch(start, bytes);
+        // SAFETY: the bytes are initialised, reserved for this writer and not published.
+        let record = unsafe { std::slice::from_raw_parts_mut(start, shape.len()) };
+        let (head, body) = record.split_at_mut(shape.head.into());
+        fill(head, body);
+        let (word, index) = (shape.to_word(offset), self.index);
+        if let [cell, _, ..] = &self.block.cells[index as usize..]
+            && let Ok(sleepers) = cell.fill(word)
+        {
+            self.index = index.wrapping_add(1);
+            return Ok(Filled { index, sleepers });
+        }
+        self.publish_later(word)
+    }
+
+    #[inline(always)]
+    fn prefetch(&self, record: *const u8, bytes: usize) {
+        let cell = (self.block.cells.as_ptr()).wrapping_add(self.index as usize);
+        prefetch_for_write(cell.wrapping_add(PREFETCH_CELLS));
+        let ahead = record.wrapping_add(PREFETCH_BYTES);
+        prefetch_for_write(ahead);
+        prefetch_for_write(ahead.wrapping_add(CACHE_LINE_BYTES));
+        let mut offset = 2 * CACHE_LINE_BYTES;
+        while offset < bytes.min(PREFETCH_BYTES) {
+            prefetch_for_write(ahead.wrapping_add(offset));
+            offset = offset.wrapping_add(CACHE_LINE_BYTES);
+        }
+    }
+
+    /// Publishes a record whose cell another writer has taken.
+    #[inline(never)]
+    fn publish_later(&mut self, word: u64) -> Result<Filled, Filled> {
+        loop {
+            self.index = self.block.skip_records(self.index);
+            let index = self.index;
+            let [cell, _, ..] = &self.block.cells[index as usize..] else {
+                return Err(self.seal());
+            };
+            match cell.fill(word) {
+                Ok(sleepers) => {
+                    self.index += 1;
+                    return Ok(Filled { index, sleepers });
+                }
+                Err(SEAL) => return Err(Filled { index, sleepers: 0 }),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Returns `false` if the block has no room for `bytes`.
+    #[inline(never)]
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let capacity = self.block.capacity();
+        let wanted = bytes.max(capacity / RESERVATIONS);
+        let start = self.block.reserved.fetch_add(wanted, Ordering::Relaxed);
+        if start >= capacity {
+            return false;
+        }
+        if start != self.end {
+            self.offset = start;
+        }
+        self.end = capacity.min(start + wanted);
+        self.end - self.offset >= bytes
+    }
+
+    #[cold]
+    fn seal(&mut self) -> Filled {
+        let seal = self.block.seal(self.index);
+        self.index = seal.index;
+        seal
+    }
+}

@@ -1,0 +1,87 @@
+//! The two words by which threads share a [`Block`](crate::Block): a cell and a claim counter.
+//!
+//! All parties modify the same word, so neither protocol needs a fence.
+
+use crate::sync::{AtomicU64, Ordering};
+
+/// The bit of a cell that holds a record.
+pub(crate) const RECORD: u64 = 1 << 63;
+/// The value of the cell after a block's last record.
+pub(crate) const SEAL: u64 = 1 << 62;
+
+/// One place in a block's order. It is empty, with a bit for each reader that sleeps on it, until one
+/// compare-exchange makes it a record or the seal.
+#[derive(Debug, Default)]
+pub(crate) struct Cell(AtomicU64);
+
+impl Cell {
+    /// Acquire: makes the record's bytes visible.
+    #[inline(always)]
+    pub(crate) fn load(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Stores a record or the seal. Returns the sleepers to wake, or the word that came first.
+    #[inline(always)]
+    pub(crate) fn fill(&self, word: u64) -> Result<u8, u64> {
+        let mut sleepers = 0;
+        loop {
+            // Acquire: makes visible what a sleeper has registered.
+            match (self.0).compare_exchange(sleepers, word, Ordering::AcqRel, Ordering::Acquire) {
+                Ok(_) => return Ok(sleepers as u8),
+                Err(found @ SEAL..) => return Err(found),
+                Err(found) => sleepers = found,
+            }
+        }
+    }
+
+    /// Returns `true` if whoever fills the cell will see `sleeper`, which may then park.
+    #[inline]
+    pub(crate) fn sleep(&self, sleeper: u8) -> bool {
+        let mark = |word| (word < SEAL).then_some(word | u64::from(sleeper));
+        let marked = (self.0).fetch_update(Ordering::AcqRel, Ordering::Acquire, mark);
+        marked.is_ok()
+    }
+}
+
+const REVOKED: u64 = 1 << 63;
+
+/// A position that one reader advances, until its owner revokes that right without waiting.
+#[derive(Debug)]
+pub struct RevocableCursor(AtomicU64);
+
+impl RevocableCursor {
+    /// Creates a cursor at `position`, which must stay below 2^63.
+    #[must_use]
+    pub fn new(position: u64) -> RevocableCursor {
+        RevocableCursor(AtomicU64::new(position))
+    }
+
+    /// Moves the cursor from where the reader left it. Returns `false` if it is revoked.
+    #[inline(always)]
+    #[must_use]
+    pub fn advance(&self, from: u64, to: u64) -> bool {
+        // Release: an owner that sees the position also sees the records before it.
+        let moved = (self.0).compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire);
+        moved.is_ok()
+    }
+
+    /// Returns the position, which is final once the cursor is revoked.
+    #[inline]
+    #[must_use]
+    pub fn position(&self) -> u64 {
+        self.0.load(Ordering::Acquire) & !REVOKED
+    }
+
+    /// Makes every later [`RevocableCursor::advance`] fail.
+    pub fn revoke(&self) {
+        self.0.fetch_or(REVOKED, Ordering::AcqRel);
+    }
+
+    /// Returns whether [`RevocableCursor::revoke`] was called.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.0.load(Ordering::Acquire) & REVOKED != 0
+    }
+}

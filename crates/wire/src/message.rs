@@ -54,12 +54,12 @@ macro_rules! message {
                 let mut slots = Slots::default();
                 loop {
                     let fields = reader.rest();
-                    let Some(key) = reader.field()? else { break };
-                    match key.0 {
+                    let Some(key) = reader.key()? else { break };
+                    match key.number() {
                         $($number => <$crate::message::labelled!($life $label $type) as $crate::values::Field<$life>>::merge(
                             &mut slots.$field, key, fields, reader,
                         )?,)*
-                        _ => reader.skip(key.1)?,
+                        _ => reader.skip(key)?,
                     }
                 }
                 Ok(Self {

@@ -9,16 +9,57 @@ use crate::error::{Malformed, ProtocolError};
 /// Maximum nesting depth, including the command.
 const DEPTH_MAX: u8 = 8;
 
+/// The highest field number.
+pub(crate) const NUMBER_MAX: u64 = 0x1FFF_FFFF;
+
 /// Bytes of the longest varint.
 const VARINT_BYTES_MAX: usize = 10;
 
 /// A protobuf wire type. The obsolete group types (3 and 4) are not supported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WireType {
-    Varint,
-    Fixed64,
-    Bytes,
-    Fixed32,
+    Varint = 0,
+    Fixed64 = 1,
+    Bytes = 2,
+    Fixed32 = 5,
+}
+
+/// A field's number and wire type as they were received. A key that has the expected ones is valid,
+/// so only the others need [`Key::check`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Key(u64);
+
+impl Key {
+    #[inline]
+    pub(crate) fn number(self) -> u64 {
+        self.0 >> 3
+    }
+
+    #[inline]
+    pub(crate) fn has(self, wire_type: WireType) -> bool {
+        self.0 & 7 == wire_type as u64
+    }
+
+    /// Returns the wire type of a valid key.
+    fn check(self) -> Result<WireType, Malformed> {
+        let wire_type = match self.0 & 7 {
+            0 => WireType::Varint,
+            1 => WireType::Fixed64,
+            2 => WireType::Bytes,
+            5 => WireType::Fixed32,
+            _ => return Err(Malformed::WireType),
+        };
+        match self.number() {
+            1..=NUMBER_MAX => Ok(wire_type),
+            _ => Err(Malformed::FieldNumber),
+        }
+    }
+
+    /// Returns the error for a known field that has another wire type than expected.
+    #[cold]
+    pub(crate) fn mismatch(self) -> Malformed {
+        self.check().err().unwrap_or(Malformed::FieldType)
+    }
 }
 
 /// Reads the fields of one message.
@@ -42,24 +83,13 @@ impl<'a> Reader<'a> {
         self.rest
     }
 
-    /// Reads the next field's number and wire type, or returns `None` at the end.
+    /// Reads the next field's key, or returns `None` at the end.
     #[inline]
-    pub(crate) fn field(&mut self) -> Result<Option<(u32, WireType)>, Malformed> {
+    pub(crate) fn key(&mut self) -> Result<Option<Key>, Malformed> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let key = self.varint()?;
-        let wire_type = match key & 7 {
-            0 => WireType::Varint,
-            1 => WireType::Fixed64,
-            2 => WireType::Bytes,
-            5 => WireType::Fixed32,
-            _ => return Err(Malformed::WireType),
-        };
-        match u32::try_from(key >> 3) {
-            Ok(number @ 1..=0x1FFF_FFFF) => Ok(Some((number, wire_type))),
-            _ => Err(Malformed::FieldNumber),
-        }
+        Ok(Some(Key(self.varint()?)))
     }
 
     /// Reads a varint. As in other implementations, only the lowest bit of a tenth byte is used.
@@ -71,24 +101,16 @@ impl<'a> Reader<'a> {
                 self.rest = rest;
                 Ok(u64::from(*byte))
             }
-            _ => self.long_varint(),
-        }
-    }
-
-    fn long_varint(&mut self) -> Result<u64, Malformed> {
-        let mut value = 0;
-        for (i, byte) in self.rest.iter().take(VARINT_BYTES_MAX).enumerate() {
-            value |= u64::from(byte & 0x7F) << (7 * i);
-            if byte & 0x80 == 0 {
-                self.rest = &self.rest[i + 1..];
-                return Ok(value);
+            // Passing the bytes instead of `self` lets the caller keep the reader in registers.
+            rest => {
+                let (value, bytes) = long_varint(rest);
+                self.rest = rest.get(bytes..).ok_or(match rest.len() {
+                    ..VARINT_BYTES_MAX => Malformed::VarintTruncated,
+                    _ => Malformed::VarintTooLong,
+                })?;
+                Ok(value)
             }
         }
-        Err(if self.rest.len() < VARINT_BYTES_MAX {
-            Malformed::VarintTruncated
-        } else {
-            Malformed::VarintTooLong
-        })
     }
 
     #[inline]
@@ -123,16 +145,40 @@ impl<'a> Reader<'a> {
         Ok(Self { rest, depth })
     }
 
-    /// Skips a value.
+    /// Checks the key of a field that is not wanted, and skips its value.
     #[inline]
-    pub(crate) fn skip(&mut self, wire_type: WireType) -> Result<(), Malformed> {
-        match wire_type {
-            WireType::Varint => self.varint().map(drop),
-            WireType::Fixed64 => self.take(8).map(drop),
-            WireType::Bytes => self.bytes().map(drop),
-            WireType::Fixed32 => self.take(4).map(drop),
+    pub(crate) fn skip(&mut self, key: Key) -> Result<(), Malformed> {
+        self.rest = after_value(self.rest, key)?;
+        Ok(())
+    }
+}
+
+/// Returns what follows the value at the start of `bytes`.
+#[inline(never)]
+fn after_value(bytes: &[u8], key: Key) -> Result<&[u8], Malformed> {
+    let mut reader = Reader::new(bytes);
+    match key.check()? {
+        WireType::Varint => reader.varint().map(drop),
+        WireType::Fixed64 => reader.take(8).map(drop),
+        WireType::Bytes => reader.bytes().map(drop),
+        WireType::Fixed32 => reader.take(4).map(drop),
+    }?;
+    Ok(reader.rest)
+}
+
+/// Returns the varint at the start of `bytes` and its length, which is `usize::MAX` if it has no end.
+#[inline(never)]
+fn long_varint(bytes: &[u8]) -> (u64, usize) {
+    let mut value = 0;
+    // The constant bound makes the compiler unroll the loop.
+    for at in 0..VARINT_BYTES_MAX {
+        let Some(byte) = bytes.get(at) else { break };
+        value |= u64::from(byte & 0x7F) << (7 * at);
+        if byte & 0x80 == 0 {
+            return (value, at + 1);
         }
     }
+    (0, usize::MAX)
 }
 
 /// Appends a varint of the fewest bytes.
@@ -145,13 +191,16 @@ pub(crate) fn put_varint(value: u64, out: &mut Vec<u8>) {
     }
 }
 
+#[inline(never)]
 fn put_long_varint(mut value: u64, out: &mut Vec<u8>) {
-    let mut bytes = [0; VARINT_BYTES_MAX];
+    // Writing in place avoids a copy of variable length, which is a call.
+    let start = out.len();
+    out.extend_from_slice(&[0; VARINT_BYTES_MAX]);
+    let bytes: &mut [u8; VARINT_BYTES_MAX] = out.last_chunk_mut().expect("they were just added");
     for (at, byte) in bytes.iter_mut().enumerate() {
         if value < 0x80 {
             *byte = value as u8;
-            out.extend_from_slice(&bytes[..=at]);
-            return;
+            return out.truncate(start + at + 1);
         }
         *byte = value as u8 | 0x80;
         value >>= 7;
@@ -161,17 +210,11 @@ fn put_long_varint(mut value: u64, out: &mut Vec<u8>) {
 /// Appends a field's number and wire type.
 #[inline]
 pub(crate) fn put_key(number: u32, wire_type: WireType, out: &mut Vec<u8>) {
-    let wire_type = match wire_type {
-        WireType::Varint => 0,
-        WireType::Fixed64 => 1,
-        WireType::Bytes => 2,
-        WireType::Fixed32 => 5,
-    };
-    put_varint(u64::from(number) << 3 | wire_type, out);
+    put_varint(u64::from(number) << 3 | wire_type as u64, out);
 }
 
 /// Appends the output of `fill` with a varint length prefix.
-#[inline]
+#[inline(always)]
 pub(crate) fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     // One length byte nearly always suffices. Otherwise the content is shifted to make room.
     let start = out.len();
@@ -181,10 +224,16 @@ pub(crate) fn put_sized(out: &mut Vec<u8>, fill: impl FnOnce(&mut Vec<u8>)) {
     if bytes < 0x80 {
         out[start] = bytes as u8;
     } else {
-        let mut length = Vec::with_capacity(VARINT_BYTES_MAX);
-        put_varint(bytes as u64, &mut length);
-        out.splice(start..=start, length);
+        put_long_size(start, bytes, out);
     }
+}
+
+/// Replaces the byte at `start` with a length of several bytes.
+#[inline(never)]
+fn put_long_size(start: usize, bytes: usize, out: &mut Vec<u8>) {
+    let mut length = Vec::with_capacity(VARINT_BYTES_MAX);
+    put_varint(bytes as u64, &mut length);
+    out.splice(start..=start, length);
 }
 
 /// A field value: a scalar, string, byte string, enum or message.

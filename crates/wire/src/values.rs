@@ -1,8 +1,8 @@
 //! Required, optional and repeated fields.
 
 use crate::{
-    error::{Malformed, ProtocolError},
-    protobuf::{Reader, Value, WireType, put_key},
+    error::ProtocolError,
+    protobuf::{Key, Reader, Value, WireType, put_key},
 };
 
 /// The values of a repeated field, backed by a slice or decoded lazily from a received message.
@@ -17,7 +17,7 @@ enum Source<'a, T> {
     /// decoding cannot fail.
     Encoded {
         fields: &'a [u8],
-        number: u32,
+        number: u64,
     },
 }
 
@@ -77,13 +77,14 @@ enum IterState<'a, T> {
         reader: Reader<'a>,
         /// The remainder of the current packed field.
         packed: Reader<'a>,
-        number: u32,
+        number: u64,
     },
 }
 
 impl<'a, T: Value<'a>> Iterator for Iter<'a, T> {
     type Item = T;
 
+    #[inline]
     fn next(&mut self) -> Option<T> {
         match &mut self.0 {
             IterState::Slice(listed) => listed.next().copied(),
@@ -96,10 +97,12 @@ impl<'a, T: Value<'a>> Iterator for Iter<'a, T> {
     }
 }
 
+// Out of line, so that `Iter::next` is inlined and an absent field costs no call.
+#[inline(never)]
 fn next_encoded<'a, T: Value<'a>>(
     reader: &mut Reader<'a>,
     packed: &mut Reader<'a>,
-    wanted: u32,
+    wanted: u64,
 ) -> Result<Option<T>, ProtocolError> {
     loop {
         while !packed.rest().is_empty() {
@@ -107,10 +110,10 @@ fn next_encoded<'a, T: Value<'a>>(
                 return Ok(Some(value));
             }
         }
-        match reader.field()? {
+        match reader.key()? {
             None => return Ok(None),
-            Some((number, wire_type)) if number != wanted => reader.skip(wire_type)?,
-            Some((_, wire_type)) if wire_type == T::WIRE_TYPE => {
+            Some(key) if key.number() != wanted => reader.skip(key)?,
+            Some(key) if key.has(T::WIRE_TYPE) => {
                 if let Some(value) = T::read(reader)? {
                     return Ok(Some(value));
                 }
@@ -128,7 +131,7 @@ pub(crate) trait Field<'a>: Copy {
     /// Reads one occurrence. `fields` begins at its key.
     fn merge(
         slot: &mut Self::Slot,
-        key: (u32, WireType),
+        key: Key,
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError>;
@@ -146,12 +149,12 @@ impl<'a, T: Value<'a>> Field<'a> for T {
     #[inline]
     fn merge(
         slot: &mut Option<T>,
-        (_, wire_type): (u32, WireType),
+        key: Key,
         _: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
-        if wire_type != T::WIRE_TYPE {
-            return Err(Malformed::FieldType.into());
+        if !key.has(T::WIRE_TYPE) {
+            return Err(key.mismatch().into());
         }
         // The last occurrence wins.
         *slot = T::read(reader)?.or(*slot);
@@ -176,7 +179,7 @@ impl<'a, T: Value<'a>> Field<'a> for Option<T> {
     #[inline]
     fn merge(
         slot: &mut Self,
-        key: (u32, WireType),
+        key: Key,
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
@@ -201,22 +204,23 @@ impl<'a, T: Value<'a>> Field<'a> for Values<'a, T> {
 
     fn merge(
         slot: &mut Self,
-        (number, wire_type): (u32, WireType),
+        key: Key,
         fields: &'a [u8],
         reader: &mut Reader<'a>,
     ) -> Result<(), ProtocolError> {
         // Numbers may be packed or unpacked.
-        if wire_type == T::WIRE_TYPE {
+        if key.has(T::WIRE_TYPE) {
             T::read(reader)?;
-        } else if wire_type == WireType::Bytes {
+        } else if key.has(WireType::Bytes) {
             let mut packed = reader.nested()?;
             while !packed.rest().is_empty() {
                 T::read(&mut packed)?;
             }
         } else {
-            return Err(Malformed::FieldType.into());
+            return Err(key.mismatch().into());
         }
         if let Source::Slice(_) = slot.0 {
+            let number = key.number();
             slot.0 = Source::Encoded { fields, number };
         }
         Ok(())
@@ -226,17 +230,25 @@ impl<'a, T: Value<'a>> Field<'a> for Values<'a, T> {
         Ok(slot)
     }
 
+    #[inline]
     fn put(&self, number: u32, out: &mut Vec<u8>) {
-        for value in *self {
-            value.put(number, out);
+        if !matches!(self.0, Source::Slice([])) {
+            put_each(self, number, out);
         }
+    }
+}
+
+#[inline(never)]
+fn put_each<'a, T: Value<'a>>(values: &Values<'a, T>, number: u32, out: &mut Vec<u8>) {
+    for value in *values {
+        value.put(number, out);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{MessageId, message::Message};
+    use crate::{MessageId, error::Malformed, message::Message};
 
     fn read(fields: &[u8]) -> Result<MessageId<'_>, ProtocolError> {
         MessageId::read_fields(&mut Reader::new(fields))

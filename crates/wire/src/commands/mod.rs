@@ -26,8 +26,8 @@ pub use produce::{
 use crate::{
     ServerError,
     error::ProtocolError,
-    message::{Message as _, message},
-    protobuf::{Reader, Value, WireType, put_key, put_varint},
+    message::{self, Message as _, message},
+    protobuf::{Key, NUMBER_MAX, Reader, Value, WireType, put_key, put_varint},
 };
 
 /// The side that may send a command.
@@ -87,17 +87,20 @@ macro_rules! commands {
                 }
             }
 
-            fn read_body(number: u32, body: &mut Reader<'a>) -> Result<Self, ProtocolError> {
-                Ok(match number {
-                    $($number => Self::$name($name::read_fields(body)?),)+
-                    _ => Self::Unsupported(Unsupported::read(number, body)?),
-                })
+            #[inline]
+            fn read_body(number: u32, body: Reader<'a>) -> Result<Self, ProtocolError> {
+                match number {
+                    $($number => read_command::<$name $(<$life>)?>(body),)+
+                    _ => Unsupported::read(number, body).map(Self::Unsupported),
+                }
             }
 
-            fn write_body(&self, out: &mut Vec<u8>) {
+            /// Appends the envelope.
+            #[inline]
+            pub(crate) fn encode(&self, out: &mut Vec<u8>) {
                 match self {
-                    $(Self::$name(command) => command.write(out),)+
-                    Self::Unsupported(unsupported) => unsupported.request().write(out),
+                    $(Self::$name(command) => put_envelope($number, command, out),)+
+                    Self::Unsupported(it) => put_envelope(it.number, &it.request(), out),
                 }
             }
         }
@@ -156,11 +159,13 @@ impl<'a> Command<'a> {
     pub(crate) fn decode(envelope: &'a [u8]) -> Result<Self, ProtocolError> {
         let (mut number, mut body) = (None, None);
         let mut fields = Reader::new(envelope);
-        while let Some((field, wire_type)) = fields.field()? {
-            match wire_type {
-                WireType::Varint if field == 1 => (number, body) = (u32::read(&mut fields)?, None),
-                WireType::Bytes if Some(field) == number => body = Some(fields.nested()?),
-                _ => fields.skip(wire_type)?,
+        while let Some(key) = fields.key()? {
+            if key.has(WireType::Varint) && key.number() == 1 {
+                (number, body) = (u32::read(&mut fields)?, None);
+            } else if number.is_some_and(|number| holds_body(key, number)) {
+                body = Some(fields.nested()?);
+            } else {
+                fields.skip(key)?;
             }
         }
         let number = number.ok_or(ProtocolError::Missing("BaseCommand.type"))?;
@@ -168,27 +173,41 @@ impl<'a> Command<'a> {
         if body.is_none() {
             body = find(number, Reader::new(envelope))?;
         }
-        let mut body = body.ok_or(ProtocolError::Missing("command body"))?;
-        Self::read_body(number, &mut body)
+        Self::read_body(number, body.ok_or(ProtocolError::Missing("command body"))?)
     }
+}
 
-    /// Appends the envelope.
-    #[inline]
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_key(1, WireType::Varint, out);
-        put_varint(u64::from(self.number()), out);
-        put_key(self.number(), WireType::Bytes, out);
-        self.write_body(out);
-    }
+// One function for all commands would write every byte of the largest for each of them.
+#[inline(never)]
+fn read_command<'a, T>(mut body: Reader<'a>) -> Result<Command<'a>, ProtocolError>
+where
+    T: message::Message<'a> + Into<Command<'a>>,
+{
+    T::read_fields(&mut body).map(T::into)
+}
+
+#[inline(never)]
+fn put_envelope<'a>(number: u32, body: &impl Value<'a>, out: &mut Vec<u8>) {
+    put_key(1, WireType::Varint, out);
+    put_varint(u64::from(number), out);
+    put_key(number, WireType::Bytes, out);
+    body.write(out);
+}
+
+/// Returns `true` if `key` is a valid one for the body of command `number`.
+#[inline]
+fn holds_body(key: Key, number: u32) -> bool {
+    let number = u64::from(number);
+    key.has(WireType::Bytes) && key.number() == number && (1..=NUMBER_MAX).contains(&number)
 }
 
 /// Returns a reader for the last message in field `number`.
 fn find(number: u32, mut fields: Reader<'_>) -> Result<Option<Reader<'_>>, ProtocolError> {
     let mut found = None;
-    while let Some((field, wire_type)) = fields.field()? {
-        match wire_type {
-            WireType::Bytes if field == number => found = Some(fields.nested()?),
-            _ => fields.skip(wire_type)?,
+    while let Some(key) = fields.key()? {
+        match holds_body(key, number) {
+            true => found = Some(fields.nested()?),
+            false => fields.skip(key)?,
         }
     }
     Ok(found)
@@ -224,11 +243,11 @@ impl Unsupported {
         }
     }
 
-    fn read(number: u32, body: &mut Reader<'_>) -> Result<Self, ProtocolError> {
+    fn read(number: u32, mut body: Reader<'_>) -> Result<Self, ProtocolError> {
         if !matches!(number, 50..=63 | 68 | 70..=81) {
             return Err(ProtocolError::UnknownCommand(number));
         }
-        let request_id = Request::read_fields(body)?.request_id;
+        let request_id = Request::read_fields(&mut body)?.request_id;
         Ok(Self { number, request_id })
     }
 

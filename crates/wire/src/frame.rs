@@ -63,7 +63,6 @@ pub const fn frame_bytes_max(message_bytes_max: u32) -> u32 {
 ///
 /// # Errors
 /// If the frame is invalid. Lengths are checked without waiting for the rest of the frame.
-#[inline]
 pub fn split(received: &[u8], frame_bytes_max: u32) -> Result<Split<'_>, ProtocolError> {
     let Some((frame_bytes, rest)) = length(received) else {
         let bytes_needed = LENGTH_BYTES;

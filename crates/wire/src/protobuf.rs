@@ -15,6 +15,9 @@ pub(crate) const NUMBER_MAX: u64 = 0x1FFF_FFFF;
 /// Bytes of the longest varint.
 const VARINT_BYTES_MAX: usize = 10;
 
+/// The bit of each byte of a varint that says that another follows.
+const CONTINUED: u64 = 0x8080_8080_8080_8080;
+
 /// A protobuf wire type. The obsolete group types (3 and 4) are not supported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WireType {
@@ -169,16 +172,45 @@ fn after_value(bytes: &[u8], key: Key) -> Result<&[u8], Malformed> {
 /// Returns the varint at the start of `bytes` and its length, which is `usize::MAX` if it has no end.
 #[inline(never)]
 fn long_varint(bytes: &[u8]) -> (u64, usize) {
-    let mut value = 0;
-    // The constant bound makes the compiler unroll the loop.
-    for at in 0..VARINT_BYTES_MAX {
-        let Some(byte) = bytes.get(at) else { break };
-        value |= u64::from(byte & 0x7F) << (7 * at);
-        if byte & 0x80 == 0 {
-            return (value, at + 1);
+    let Some((word, rest)) = bytes.split_first_chunk() else {
+        let mut value = 0;
+        for (at, byte) in bytes.iter().enumerate() {
+            value |= u64::from(byte & 0x7F) << (7 * at);
+            if byte & 0x80 == 0 {
+                return (value, at + 1);
+            }
         }
+        return (0, usize::MAX);
+    };
+    let word = u64::from_le_bytes(*word);
+    let ends = !word & CONTINUED;
+    // This keeps the bytes up to the first end, or all if there is none.
+    let value = gather(word & (ends ^ ends.wrapping_sub(1)));
+    match *rest {
+        _ if ends != 0 => (value, ends.trailing_zeros() as usize / 8 + 1),
+        [ninth @ ..0x80, ..] => (value | u64::from(ninth) << 56, 9),
+        [ninth, tenth @ ..0x80, ..] => (
+            value | u64::from(ninth & 0x7F) << 56 | u64::from(tenth) << 63,
+            10,
+        ),
+        _ => (0, usize::MAX),
     }
-    (0, usize::MAX)
+}
+
+/// Joins the low 7 bits of each byte.
+#[inline]
+fn gather(word: u64) -> u64 {
+    let word = word & 0x007F_007F_007F_007F | (word & 0x7F00_7F00_7F00_7F00) >> 1;
+    let word = word & 0x0000_3FFF_0000_3FFF | (word & 0x3FFF_0000_3FFF_0000) >> 2;
+    word & 0x0FFF_FFFF | (word & 0x0FFF_FFFF_0000_0000) >> 4
+}
+
+/// The inverse of [`gather`], for the low 56 bits of `value`.
+#[inline]
+fn scatter(value: u64) -> u64 {
+    let word = value & 0x0FFF_FFFF | value << 4 & 0x0FFF_FFFF_0000_0000;
+    let word = word & 0x0000_3FFF_0000_3FFF | word << 2 & 0x3FFF_0000_3FFF_0000;
+    word & 0x007F_007F_007F_007F | word << 1 & 0x7F00_7F00_7F00_7F00
 }
 
 /// Appends a varint of the fewest bytes.
@@ -192,19 +224,26 @@ pub(crate) fn put_varint(value: u64, out: &mut Vec<u8>) {
 }
 
 #[inline(never)]
-fn put_long_varint(mut value: u64, out: &mut Vec<u8>) {
-    // Writing in place avoids a copy of variable length, which is a call.
+fn put_long_varint(value: u64, out: &mut Vec<u8>) {
+    // Appending too much and truncating avoids a copy of variable length, which is a call.
     let start = out.len();
-    out.extend_from_slice(&[0; VARINT_BYTES_MAX]);
-    let bytes: &mut [u8; VARINT_BYTES_MAX] = out.last_chunk_mut().expect("they were just added");
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        if value < 0x80 {
-            *byte = value as u8;
-            return out.truncate(start + at + 1);
-        }
-        *byte = value as u8 | 0x80;
-        value >>= 7;
-    }
+    let bytes = if value < 1 << 14 {
+        return out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]);
+    } else if value < 1 << 56 {
+        let word = scatter(value);
+        let last = word.ilog2() / 8;
+        let continued = CONTINUED & !(u64::MAX << (8 * last));
+        out.extend_from_slice(&(word | continued).to_le_bytes());
+        last as usize + 1
+    } else {
+        let mut bytes = [1; VARINT_BYTES_MAX];
+        bytes[..8].copy_from_slice(&(scatter(value) | CONTINUED).to_le_bytes());
+        // The highest bit is both the ninth byte's continuation bit and the tenth byte.
+        bytes[8] = (value >> 56) as u8;
+        out.extend_from_slice(&bytes);
+        9 + (value >> 63) as usize
+    };
+    out.truncate(start + bytes);
 }
 
 /// Appends a field's number and wire type.
@@ -317,5 +356,45 @@ impl<'a> Value<'a> for &'a str {
     #[inline]
     fn write(&self, out: &mut Vec<u8>) {
         self.as_bytes().write(out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn varints_of_every_length_match_the_bytewise_definition() {
+        let patterns = [1 << 63, u64::MAX, 0xD1B5_4A32_D192_ED03];
+        for value in (0..64).flat_map(|shift| patterns.map(|it| it >> shift)) {
+            let (mut expected, mut rest) = (vec![7], value);
+            while rest >= 0x80 {
+                expected.push(rest as u8 | 0x80);
+                rest >>= 7;
+            }
+            expected.push(rest as u8);
+            let mut out = vec![7];
+            put_varint(value, &mut out);
+            assert_eq!(out, expected, "{value:#x}");
+
+            let varint = &out[1..];
+            for following in [&[][..], &[0x7F; 3], &[0x7F; 9], &[0xFF; 9]] {
+                let bytes = [varint, following].concat();
+                let mut reader = Reader::new(&bytes);
+                assert_eq!((reader.varint(), reader.rest()), (Ok(value), following));
+            }
+            for end in 0..varint.len() {
+                let read = Reader::new(&varint[..end]).varint();
+                assert_eq!(read, Err(Malformed::VarintTruncated), "{value:#x}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_varint_ends_with_its_tenth_byte() {
+        let read = |tenth| Reader::new(&[&[0x80; 9][..], &[tenth, 0]].concat()).varint();
+        assert_eq!(read(0x7E), Ok(0));
+        assert_eq!(read(0x7F), Ok(1 << 63));
+        assert_eq!(read(0x80), Err(Malformed::VarintTooLong));
     }
 }

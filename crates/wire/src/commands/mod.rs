@@ -96,7 +96,6 @@ macro_rules! commands {
             }
 
             /// Appends the envelope.
-            #[inline]
             pub(crate) fn encode(&self, out: &mut Vec<u8>) {
                 match self {
                     $(Self::$name(command) => put_envelope($number, command, out),)+

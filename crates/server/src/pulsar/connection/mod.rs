@@ -222,8 +222,12 @@ impl Connection {
                 true => frame_bytes_max(cx.shared.limits.message_bytes_max),
                 false => cx.shared.limits.prelogin_frame_bytes_max,
             };
-            let Split::Complete { frame, bytes } = split(&input[consumed..], max)? else {
-                break;
+            // Borrowed, because `?` would copy the large command.
+            let parsed = split(&input[consumed..], max);
+            let (frame, bytes) = match &parsed {
+                Ok(Split::Complete { frame, bytes }) => (frame, *bytes),
+                Ok(Split::Partial { .. }) => break,
+                Err(error) => return Err((*error).into()),
             };
             self.pause = Some(if !self.are_requests_below(1) {
                 Pause::Backlog

@@ -3,6 +3,7 @@
 mod chunk_names;
 mod open;
 mod overflow;
+mod prepare;
 mod publisher;
 mod send_error;
 
@@ -28,9 +29,11 @@ use crate::error::Refusal;
 use crate::registry::{Claim, ProducerKey};
 use crate::state::Shared;
 use crate::topic::{TopicPath, check_subscription_name, create_subscription};
+use chunk_names::ChunkNames;
 use open::{OpenResponse, Opening};
 use overflow::Overflow;
-use publisher::{Publisher, parse};
+use prepare::{count_messages, prepare};
+use publisher::Publisher;
 
 const PRODUCERS_MAX: usize = 10_000;
 const RING_ENTRIES: usize = 256;
@@ -67,6 +70,7 @@ pub(crate) struct Producers {
 struct Producer {
     publisher: Publisher,
     overflow: Overflow,
+    chunk_names: ChunkNames,
     closing: Option<Closing>,
     topic: Topic,
     claim: Claim,
@@ -191,10 +195,7 @@ impl Producers {
         if producer.closing.is_some() {
             return Ok(true); // The client resends messages that have no receipt.
         }
-        let messages = || match parse(send, content) {
-            Ok(Ok(entry)) => entry.metadata.message_count(),
-            _ => 1,
-        };
+        let messages = || count_messages(send, content);
         if let Some(until_ns) = producer.permit.delay(messages, content.len(), now_ns) {
             self.throttled_until_ns = Some(until_ns);
             return Ok(false);
@@ -206,7 +207,7 @@ impl Producers {
         }
         let (publisher, waker) = (&mut producer.publisher, self.tasks.waker());
         if is_full {
-            let (borrower, bytes) = (publisher.borrower(), content.len() as u64);
+            let (borrower, bytes) = (publisher.borrower(), Overflow::cost(content.len()));
             let lease = match is_admitted {
                 true => Some(borrower.lease(bytes, Purpose::Input)),
                 false => borrower.poll_lease(bytes, Purpose::Input, Some(waker)),
@@ -218,17 +219,15 @@ impl Producers {
         } else if !is_admitted && !publisher.poll_memory(content.len(), waker) {
             return Ok(false);
         }
-        let entry = parse(send, content)?;
+        let (send, body) = prepare(send, content, &mut producer.chunk_names)?;
         producer.permit.on_sent();
         self.in_flight += 1;
         self.in_flight_bytes += content.len();
         if is_full {
             self.overflowed += 1;
-            producer.overflow.push(*send, content);
+            producer.overflow.push(&send, &body);
         } else {
-            producer
-                .publisher
-                .publish(send, &entry, content.len(), now_ns);
+            producer.publisher.publish(&send, &body, now_ns);
         }
         Ok(true)
     }
@@ -241,11 +240,10 @@ impl Producers {
         let mut count = 0;
         for producer in self.open.values_mut() {
             let publisher = &mut producer.publisher;
-            count += producer.overflow.pop_while(|send, content| {
+            count += producer.overflow.pop_while(|send, body| {
                 let has_room = publisher.poll_room(self.tasks.waker());
                 if has_room {
-                    let entry = parse(send, content).expect("parsed before it was buffered");
-                    publisher.publish(send, &entry, content.len(), now_ns);
+                    publisher.publish(send, body, now_ns);
                 }
                 has_room
             });
@@ -433,8 +431,9 @@ impl Producers {
         let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
         let log_check = opening.check_log(handle.signal().state());
         let producer = Producer {
-            publisher: Publisher::new(handle, opening.client, opened.recent_chunks),
+            publisher: Publisher::new(handle, opening.client),
             overflow: Overflow::default(),
+            chunk_names: ChunkNames::new(opened.recent_chunks),
             closing: None,
             topic,
             claim: opening.claim,

@@ -1,20 +1,45 @@
 //! Buffers the SENDs that arrive while a producer's ring is full.
 
-use pelton_shard::memory::Lease;
-use pelton_wire::commands::{Command, Send};
-use pelton_wire::{Split, encode_before, split};
+use std::collections::VecDeque;
+use std::ops::Range;
 
-/// A queue of encoded SEND frames. It holds no memory while it is empty.
+use pelton_shard::memory::Lease;
+
+use super::prepare::{Body, Prepared};
+
+/// The limits of a block. A larger body gets a block of its own.
+const BLOCK_SENDS_MAX: usize = 64;
+const BLOCK_BYTES_MAX: usize = 16 << 10;
+
+/// A queue of parsed SENDs. It holds no memory while it is empty.
+///
+/// Its blocks never grow, so a body is not moved while it waits.
 #[derive(Default)]
 pub(super) struct Overflow {
-    frames: Vec<u8>,
-    consumed: usize,
+    /// None is empty.
+    blocks: VecDeque<Block>,
+    /// The SENDs in all blocks, and the sum of their costs.
+    len: usize,
+    cost: u64,
     lease: Option<Lease>,
 }
 
+struct Block {
+    sends: VecDeque<Buffered>,
+    bodies: Vec<u8>,
+}
+
+/// A SEND, and the place of its body in the block.
+type Buffered = (Prepared, Range<usize>);
+
 impl Overflow {
+    /// Returns the memory that a SEND with a body of `bytes` takes here.
+    pub(super) fn cost(bytes: usize) -> u64 {
+        (size_of::<Buffered>() + bytes) as u64
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.frames.is_empty()
+        self.len == 0
     }
 
     /// Takes the lease for the next [`Overflow::push`].
@@ -25,32 +50,60 @@ impl Overflow {
         }
     }
 
-    pub(super) fn push(&mut self, send: Send<'_>, content: &[u8]) {
-        encode_before(send, content.len(), &mut self.frames);
-        self.frames.extend_from_slice(content);
+    pub(super) fn push(&mut self, send: &Prepared, body: &Body<'_>) {
+        let bytes = body.len();
+        let block = match self.blocks.back_mut() {
+            Some(last) if last.has_room(bytes) => last,
+            // Blocks start small, because a connection may have thousands of producers.
+            _ => self.blocks.push_back_mut(Block::new(self.len, bytes)),
+        };
+        let start = block.bodies.len();
+        body.append_to(&mut block.bodies);
+        block.sends.push_back((*send, start..start + bytes));
+        self.len += 1;
+        self.cost += Overflow::cost(bytes);
     }
 
     /// Removes SENDs for as long as `accept` returns `true`, and returns their number.
-    pub(super) fn pop_while(&mut self, mut accept: impl FnMut(&Send<'_>, &[u8]) -> bool) -> usize {
-        let mut count = 0;
-        while let Ok(Split::Complete { frame, bytes }) =
-            split(&self.frames[self.consumed..], u32::MAX)
-            && let Command::Send(send) = frame.command
-            && accept(&send, frame.content)
+    pub(super) fn pop_while(
+        &mut self,
+        mut accept: impl FnMut(&Prepared, &Body<'_>) -> bool,
+    ) -> usize {
+        let before = self.len;
+        while let Some(block) = self.blocks.front_mut()
+            && let Some((send, range)) = block.sends.front()
+            && accept(send, &Body::new(&block.bodies[range.clone()]))
         {
-            self.consumed += bytes;
-            count += 1;
+            self.len -= 1;
+            self.cost -= Overflow::cost(range.len());
+            block.sends.pop_front();
+            if block.sends.is_empty() {
+                self.blocks.pop_front();
+            }
         }
-        if let Some(lease) = &mut self.lease {
-            lease.resize((self.frames.len() - self.consumed) as u64);
-        }
-        if self.consumed == self.frames.len() {
+        if self.is_empty() {
             *self = Overflow::default();
-        } else if self.consumed > self.frames.len() / 2 {
-            self.frames.drain(..std::mem::take(&mut self.consumed));
-            self.frames.shrink_to(2 * self.frames.len());
+        } else if let Some(lease) = &mut self.lease {
+            lease.resize(self.cost);
         }
-        count
+        before - self.len
+    }
+}
+
+impl Block {
+    /// Creates a block for about `sends` SENDs, and at least one, with bodies of `bytes` each.
+    fn new(sends: usize, bytes: usize) -> Block {
+        let sends = sends.min(BLOCK_BYTES_MAX / bytes.max(1));
+        let sends = sends.clamp(1, BLOCK_SENDS_MAX);
+        Block {
+            sends: VecDeque::with_capacity(sends),
+            bodies: Vec::with_capacity(sends * bytes),
+        }
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        self.sends.len() < self.sends.capacity()
+            && bytes <= self.bodies.capacity() - self.bodies.len()
     }
 }
 
@@ -58,15 +111,53 @@ impl Overflow {
 mod tests {
     use super::*;
 
+    fn allocated(overflow: &Overflow) -> u64 {
+        let bytes = |it: &Block| it.bodies.capacity() + it.sends.capacity() * size_of::<Buffered>();
+        overflow.blocks.iter().map(bytes).sum::<usize>() as u64
+    }
+
     #[test]
     fn sends_leave_once_and_in_order() {
-        let mut overflow = Overflow::default();
-        for byte in 0..4 {
-            overflow.push(Send::default(), &[byte]);
+        let mut random = fastrand::Rng::with_seed(1);
+        let (mut overflow, mut expected) = (Overflow::default(), VecDeque::new());
+        for messages in 0..5_000 {
+            let bytes_max = [0, 100, 100, 100, 2 * BLOCK_BYTES_MAX][messages as usize / 7 % 5];
+            let bytes = vec![random.u8(..); random.usize(..=bytes_max)];
+            let send = Prepared {
+                messages,
+                ..Prepared::default()
+            };
+            overflow.push(&send, &Body::new(&bytes));
+            expected.push_back((messages, bytes));
+            let wanted = match messages {
+                4_999 => expected.len(),
+                _ if random.u8(..100) == 0 => random.usize(..=expected.len()),
+                _ => 0,
+            };
+            let mut popped = Vec::new();
+            let count = overflow.pop_while(|send, body| {
+                let mut bytes = Vec::new();
+                body.append_to(&mut bytes);
+                popped.push((send.messages, bytes));
+                popped.len() <= wanted
+            });
+            assert_eq!(count, wanted);
+            assert!(popped.into_iter().take(count).eq(expected.drain(..count)));
+            let cost = expected.iter().map(|it| Overflow::cost(it.1.len()));
+            assert_eq!(overflow.cost, cost.sum::<u64>());
         }
-        for byte in 0..4 {
-            assert_eq!(overflow.pop_while(|_, content| content == [byte]), 1);
+        assert!(overflow.is_empty());
+        assert_eq!(overflow.blocks.capacity(), 0);
+    }
+
+    #[test]
+    fn equal_sends_allocate_at_most_twice_their_cost() {
+        for bytes in [0, 100, BLOCK_BYTES_MAX + 1] {
+            let mut overflow = Overflow::default();
+            for _ in 0..200 {
+                overflow.push(&Prepared::default(), &Body::new(vec![0; bytes]));
+                assert!(allocated(&overflow) <= 2 * overflow.cost, "{bytes} B");
+            }
         }
-        assert_eq!(overflow.frames.capacity(), 0);
     }
 }

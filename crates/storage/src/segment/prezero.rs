@@ -47,6 +47,8 @@ pub(super) struct Prezero {
     in_flight: Option<Chunk>,
     /// When the next chunk is considered.
     due_ns: u64,
+    /// Since when the next chunk has waited for a pause between commits.
+    wanted_ns: Option<u64>,
     /// The bytes that the log had written when the last chunk was considered.
     written: u64,
 }
@@ -58,11 +60,17 @@ impl Prezero {
             return None;
         }
         let late_ns = io.now_ns.checked_sub(self.due_ns)?;
-        // Commits that follow each other without a pause leave no better moment.
-        if self.in_flight.is_some() || tail.is_syncing && late_ns < INTERVAL_NS {
+        if self.in_flight.is_some() {
             return None;
         }
+        let wanted_ns = self.wanted_ns.take().unwrap_or(io.now_ns);
         let (slot, offset) = next_chunk(tail.page, &io.segments)?;
+        // It is a commit that makes a chunk necessary, and that commit would queue behind it. Only
+        // commits that follow each other without a pause leave no better moment.
+        if tail.is_syncing && io.now_ns.saturating_sub(wanted_ns) < INTERVAL_NS {
+            self.wanted_ns = Some(wanted_ns);
+            return None;
+        }
         let total = io.stats.bytes_written;
         let written = total - std::mem::replace(&mut self.written, total);
         self.due_ns = io.now_ns.saturating_add(INTERVAL_NS);

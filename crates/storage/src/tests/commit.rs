@@ -281,6 +281,41 @@ fn zeros_stay_just_ahead_of_small_commits_across_segments_and_restarts() {
     }
 }
 
+/// Commits a page per millisecond, with or without a turn between two commits. Returns how many
+/// chunks of zeros started in a pause, and how many during a commit.
+fn chunks_between_and_during_commits(pauses: bool) -> [u32; 2] {
+    let mut world = with_long_segments();
+    world.settle();
+    let (slot, mut chunks) = (world.topic_slot(), [0; 2]);
+    let mut turn = |world: &mut World| {
+        world.turn();
+        let is_commit = |op: &super::InFlight| matches!(op.op.kind, DiskOpKind::Commit { .. });
+        let zeros = world.in_flight.iter().filter(|op| is_prewrite(op)).count();
+        chunks[usize::from(world.in_flight.iter().any(is_commit))] += zeros as u32;
+        while !world.in_flight.is_empty() {
+            world.complete(0);
+        }
+    };
+    for _ in 0..900 {
+        world.now_ns += 1_000_000;
+        world.append(slot, &[7; 256]).unwrap();
+        turn(&mut world);
+        if pauses {
+            turn(&mut world);
+        }
+    }
+    chunks
+}
+
+#[test]
+fn zeros_start_during_a_commit_only_if_commits_never_pause() {
+    // 900 pages are 14 chunks.
+    let [between, during] = chunks_between_and_during_commits(true);
+    assert!(between >= 14 && during == 0, "{between} and {during}");
+    let [between, during] = chunks_between_and_during_commits(false);
+    assert!(between == 0 && during >= 14, "{between} and {during}");
+}
+
 #[test]
 fn large_commits_are_not_preceded_by_zeros() {
     let mut world = with_long_segments();

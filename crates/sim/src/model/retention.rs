@@ -32,12 +32,11 @@ impl Incarnation {
         let len = self.entries.len();
         let durable = self.subs.iter().filter(|sub| sub.durable);
         let sizes = durable.clone().map(|sub| sub.backlog_bytes(&self.entries));
-        let floor = durable.map(|sub| sub.cursor.lowest_unacked(len)).min();
-        let floor = floor.filter(|&floor| floor < len)?;
+        // After the wall clock was set back, a later floor can be the older one.
+        let floors = durable.filter_map(|sub| self.entries.get(sub.cursor.lowest_unacked(len)));
+        let oldest_ms = floors.map(|entry| entry.publish_ms).min()?;
         let quota = self.policy().backlog_quota;
-        let old_at_ms = self.entries[floor]
-            .publish_ms
-            .saturating_add(limit(quota.limit_time, 1_000));
+        let old_at_ms = oldest_ms.saturating_add(limit(quota.limit_time, 1_000));
         let excessive = sizes.max()? >= limit(quota.limit_size, 1) || now_ms >= old_at_ms;
         let exceeded_quota = quota.policy != BacklogPolicy::ConsumerBacklogEviction;
         (excessive && exceeded_quota).then_some(quota.policy)

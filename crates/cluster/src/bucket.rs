@@ -15,6 +15,7 @@ use tokio::time;
 
 use crate::error::{Error, Result};
 use crate::nats::{Nats, REPLICAS, RETRY_DELAY, check_stream, patiently, write_failure};
+use crate::task::boxed;
 
 /// The silence after which the leader is asked whether a change was missed.
 const POLL_INTERVAL: Duration = Duration::from_millis(750);
@@ -47,7 +48,7 @@ impl Bucket {
             apply,
         };
         let (refreshes, requests) = mpsc::unbounded_channel();
-        tokio::spawn(follower.run(republished, requests));
+        tokio::spawn(boxed(follower.run(republished, requests)));
         let bucket = Bucket {
             store,
             applied: follows,

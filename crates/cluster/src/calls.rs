@@ -15,6 +15,7 @@ use crate::error::{Error, Result};
 use crate::nats::RETRY_DELAY;
 use crate::objects::Objects;
 use crate::session::Session;
+use crate::task::boxed;
 use crate::view::{id_prefix, unique_id};
 
 /// Below the 30 s after which clients give up.
@@ -94,7 +95,7 @@ pub(crate) async fn answer_all(
 ) {
     while let Some(Message { reply, payload, .. }) = calls.next().await {
         let (session, host) = (Arc::clone(session), Arc::clone(host));
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let answer = async {
                 let answer = host.answer(shard, unpack(&session, &payload).await?).await;
                 pack(&session, answer.map_err(|_| Error::Closed)?).await
@@ -109,7 +110,7 @@ pub(crate) async fn answer_all(
                     .publish(reply, answer.unwrap_or_default())
                     .await;
             }
-        });
+        }));
     }
 }
 

@@ -37,6 +37,7 @@ mod placement;
 mod security;
 mod servers;
 mod session;
+mod task;
 mod threads;
 mod view;
 mod volume;

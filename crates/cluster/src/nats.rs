@@ -19,6 +19,7 @@ use tokio::time::{self, Instant};
 use crate::error::{Error, Result};
 use crate::options::Options;
 use crate::security::{parse_servers, refusal_hint, secure, without_credentials};
+use crate::task::boxed;
 
 /// The replicas of every stream.
 pub(crate) const REPLICAS: usize = 3;
@@ -84,7 +85,7 @@ impl Nats {
             client,
         };
         nats.check_server()?;
-        tokio::spawn(nats.clone().leave_useless_servers(moves_on));
+        tokio::spawn(boxed(nats.clone().leave_useless_servers(moves_on)));
         Ok(nats)
     }
 

@@ -19,6 +19,7 @@ use crate::options::Options;
 use crate::owner::{ROUND, own};
 use crate::placement::{Balancer, Change, assign};
 use crate::session::Session;
+use crate::task::boxed;
 use crate::threads::Threads;
 use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
 
@@ -70,17 +71,17 @@ impl Node {
     /// Announces the node, and runs the shards that it is given on `host`.
     pub fn join(&mut self, host: Arc<dyn Host>, endpoints: Endpoints) {
         let (runtime, session) = (&self.threads.control, || Arc::clone(&self.session));
-        runtime.spawn(coordinate(session()));
-        runtime.spawn(sweep_calls(session()));
+        runtime.spawn(boxed(coordinate(session())));
+        runtime.spawn(boxed(sweep_calls(session())));
         let (mut records, notified) = (self.session.records.clone(), Arc::clone(&host));
-        runtime.spawn(async move {
+        runtime.spawn(boxed(async move {
             while records.changed().await.is_ok() {
                 notified.on_records_changed();
             }
-        });
+        }));
         self.tasks = Some([
-            runtime.spawn(supervise(session(), host)),
-            runtime.spawn(send_heartbeats(session(), endpoints)),
+            runtime.spawn(boxed(supervise(session(), host))),
+            runtime.spawn(boxed(send_heartbeats(session(), endpoints))),
         ]);
     }
 
@@ -249,8 +250,9 @@ impl Client {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         let ((to, from), work) = (reply(), work(Arc::clone(&self.session)));
-        self.runtime
-            .spawn(async move { to.send(work.await.map_err(|it| it.to_string())) });
+        self.runtime.spawn(boxed(async move {
+            to.send(work.await.map_err(|it| it.to_string()))
+        }));
         from
     }
 
@@ -294,13 +296,13 @@ impl Cluster for Client {
 
     fn call(&self, shard: u32, request: Vec<u8>, done: Done<Result<Vec<u8>, String>>) {
         let session = Arc::clone(&self.session);
-        self.runtime.spawn(async move {
+        self.runtime.spawn(boxed(async move {
             done(
                 calls::call(&session, shard, request)
                     .await
                     .map_err(|it| it.to_string()),
             );
-        });
+        }));
     }
 
     fn records(&self) -> SharedRecords {

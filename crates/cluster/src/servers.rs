@@ -11,6 +11,7 @@ use pelton_shard::log;
 
 use crate::error::{Error, Result};
 use crate::nats::{Connector, attempt_context, check_version, host_of};
+use crate::task::boxed;
 
 /// The time after which a server that has not answered is reported.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
@@ -66,7 +67,9 @@ impl Servers {
                 jetstream: attempt_context(&client),
                 client,
             };
-            tokio::spawn(server.clone().report_if_unreachable(host_of(address)));
+            tokio::spawn(boxed(
+                server.clone().report_if_unreachable(host_of(address)),
+            ));
             servers.push(server);
         }
         Ok(Servers(servers.into()))

@@ -15,6 +15,7 @@ use crate::error::{Error, Result};
 use crate::nats::{Nats, REPLICAS, check_stream, write_failure};
 use crate::options::is_disabled;
 use crate::servers::Servers;
+use crate::task::boxed;
 
 #[derive(Debug)]
 pub(crate) struct JetStream {
@@ -126,13 +127,13 @@ impl Stream for JetStream {
 
     fn trim(&self, sequence: u64) {
         let (jetstream, name) = (self.nats.setup.clone(), self.name.clone());
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let request = serde_json::json!({ "seq": sequence });
             let purge = jetstream
                 .request::<_, _, serde_json::Value>(format!("STREAM.PURGE.{name}"), &request);
             // The next trim covers this one.
             let _ = purge.await;
-        });
+        }));
     }
 
     fn message_bytes_max(&self) -> usize {

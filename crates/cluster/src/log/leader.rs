@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::servers::{Server, Servers};
+use crate::task::boxed;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -41,14 +42,14 @@ impl Leader {
                 self.stream.clone(),
                 self.server.clone(),
             );
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 let name = stream
                     .get_info()
                     .await
                     .ok()
                     .and_then(|it| it.cluster?.leader);
                 server.send_replace(name.and_then(|name| servers.find(&name)));
-            });
+            }));
         }
         self.server.borrow().as_ref()?.jetstream().cloned()
     }

@@ -32,6 +32,7 @@ use self::writer::Writer;
 use crate::error::{Error, Result};
 use crate::log::{Log, Manifest, Part, Record, Stream};
 use crate::objects::Objects;
+use crate::task::boxed;
 use crate::threads::DataThreads;
 
 /// How often a shard without a lease looks whether it has one again.
@@ -127,13 +128,13 @@ impl ReplicatedVolume {
 
     fn in_background<F: Future<Output = ()> + Send + 'static>(&self, work: impl FnOnce(Self) -> F) {
         let (work, volume) = (work(self.clone()), self.clone());
-        self.0.runtime.spawn(async move {
+        self.0.runtime.spawn(boxed(async move {
             let work = async {
                 work.await;
                 Ok(())
             };
             let _ = volume.unless_closed(work).await;
-        });
+        }));
     }
 
     /// Runs an operation on the cluster's threads and waits for it.
@@ -142,7 +143,9 @@ impl ReplicatedVolume {
         F: Future<Output = Result<T>> + Send + 'static,
     {
         let ((to, from), work) = (reply(), work(self.clone()));
-        self.0.runtime.spawn(async move { to.send(work.await) });
+        self.0
+            .runtime
+            .spawn(boxed(async move { to.send(work.await) }));
         from.wait()
             .unwrap_or(Err(Error::Closed))
             .map_err(to_disk_error)
@@ -319,27 +322,27 @@ impl Volume for ReplicatedVolume {
                 mut buffer,
                 ..
             } => {
-                return drop(runtime.spawn(async move {
+                return drop(runtime.spawn(boxed(async move {
                     let read = this.0.packs.read(segment.0, offset, buffer.as_mut_slice());
                     finish(this.unless_closed(read).await, Some(buffer));
-                }));
+                })));
             }
             DiskOpKind::Store {
                 segment,
                 offset,
                 buffer,
             } => {
-                return drop(runtime.spawn(async move {
+                return drop(runtime.spawn(boxed(async move {
                     let stored = this
                         .unless_closed(this.store(segment.0, offset, &buffer))
                         .await;
                     finish(stored, Some(buffer));
-                }));
+                })));
             }
             DiskOpKind::Unlink { segment } => {
-                return drop(runtime.spawn(async move {
+                return drop(runtime.spawn(boxed(async move {
                     finish(this.remove(segment.0).await.map(|()| 0), None);
-                }));
+                })));
             }
             // A write is durable once it completes, and a new segment is all zeros.
             DiskOpKind::Sync { .. }

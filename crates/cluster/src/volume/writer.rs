@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::cache::Cache;
 use crate::error::{Error, Result};
 use crate::log::{Log, Record, Stream};
+use crate::task::boxed;
 
 type Change = (Vec<Record>, Done<Result<()>>);
 
@@ -58,7 +59,7 @@ impl Writer {
             sequence: log.last().into(),
             appending_since: watch::Sender::new(None),
         });
-        runtime.spawn(run(log, cache, receiver, Arc::clone(&state)));
+        runtime.spawn(boxed(run(log, cache, receiver, Arc::clone(&state))));
         Writer { changes, state }
     }
 

@@ -8,9 +8,10 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 19] = [
+const ALLOWED: [(&str, &[&str]); 20] = [
+    ("pelton-cli", &["pelton-commands"]),
     (
-        "pelton-cli",
+        "pelton-commands",
         &[
             "pelton",
             "pelton-server",
@@ -87,9 +88,16 @@ const ALLOWED: [(&str, &[&str]); 19] = [
 ];
 
 /// Additional allowed dev-dependencies.
-const ALLOWED_IN_TESTS: [(&str, &str); 1] = [
+const ALLOWED_IN_TESTS: [(&str, &str); 7] = [
     // The counting allocator, which is unsafe code.
     ("pelton", "pelton-sys"),
+    // The binary's tests speak the protocol, embed the server and read its files and reports.
+    ("pelton-cli", "pelton"),
+    ("pelton-cli", "pelton-codec"),
+    ("pelton-cli", "pelton-load"),
+    ("pelton-cli", "pelton-server"),
+    ("pelton-cli", "pelton-shard"),
+    ("pelton-cli", "pelton-wire"),
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.

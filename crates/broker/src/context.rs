@@ -1,6 +1,7 @@
 //! The environment of a topic or subscription.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use pelton_storage::{Log, TopicSlot};
 
@@ -24,6 +25,8 @@ pub(crate) struct Ctx {
     pub(crate) scheduler: Scheduler,
     pub(crate) metrics: Metrics,
     pub(crate) sampler: Sampler,
+    /// Memory for the ranges of an ack counter. It is empty between calls.
+    pub(crate) ack_ranges: Vec<Range<u64>>,
     /// The error that poisoned the log, and its monotonic time.
     log_failure: Option<(String, u64)>,
 }
@@ -39,6 +42,7 @@ impl Ctx {
             scheduler: Scheduler::default(),
             metrics: Metrics::default(),
             sampler: Sampler::default(),
+            ack_ranges: Vec::new(),
             log_failure: None,
         }
     }

@@ -1,14 +1,18 @@
-//! A consumer's consecutive acks, kept in one shared word.
+//! A consumer's acks, kept as ranges in shared words.
 
 use std::ops::Range;
 
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
-/// The word has the count in its low bits, then [`QUIET`], and then the end of the range.
+/// A word has the count in its low bits, then [`QUIET`], and then the end of the range.
 const COUNT_MAX: u64 = (1 << 16) - 1;
 const QUIET: u64 = COUNT_MAX + 1;
 const END_SHIFT: u32 = 17;
 const END_MAX: u64 = u64::MAX >> END_SHIFT;
+
+/// The words for acks that do not continue the first. A Shared consumer has a range for every turn
+/// that it gets: 25 in half of the default window.
+const EXTRA_WORDS: usize = if cfg!(loom) { 1 } else { 29 };
 
 /// The outcome of adding acks to a consumer's counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,62 +20,121 @@ const END_MAX: u64 = u64::MAX >> END_SHIFT;
 pub enum Counted {
     /// Counted, and the shard must be told.
     Notify,
-    /// Counted. The shard collects them in its own time.
+    /// Counted. The shard was told of earlier ones, or collects them in its own time.
     Quiet,
-    /// Not counted: they do not continue the range, or it would become too long.
+    /// Not counted: they continue no range, and no word is free.
     Refused,
 }
 
-/// A range of acked ordinals that the shard has not collected yet.
+/// The ranges of acked ordinals that the shard has not collected yet.
 ///
-/// Any thread may extend it. Acks that do not fit must reach the shard some other way.
+/// Any thread may add to them. Acks that do not fit must reach the shard some other way.
 #[derive(Debug)]
 // Acks are frequent, and must not evict the permits that every delivery reads.
-#[repr(align(128))]
-pub(crate) struct AckCounter(AtomicU64);
+#[repr(C, align(128))]
+pub(crate) struct AckCounter {
+    /// Only this word can be [`QUIET`].
+    first: AtomicU64,
+    /// Set before an extra word is first used, so that the shard need not read them until then.
+    has_extras: AtomicBool,
+    /// The extra word that was used last.
+    latest: AtomicU64,
+    extras: [AtomicU64; EXTRA_WORDS],
+}
+
+/// Starts or continues the range in `atomic`.
+#[inline(always)]
+fn extend(atomic: &AtomicU64, first: u64, entries: u64) -> Counted {
+    let mut word = atomic.load(Ordering::Relaxed);
+    loop {
+        let (count, quiet) = (word & COUNT_MAX, word & QUIET);
+        if count + entries > COUNT_MAX || (count != 0 && word >> END_SHIFT != first) {
+            return Counted::Refused;
+        }
+        let new = first.wrapping_add(entries) << END_SHIFT | quiet | (count + entries);
+        // Release: the work that an ack confirms happens before a later delivery of its key.
+        // Acquire: after a shard has taken the range, the caller sees where the topic has moved.
+        match atomic.compare_exchange_weak(word, new, Ordering::AcqRel, Ordering::Relaxed) {
+            Ok(_) if quiet | count != 0 => return Counted::Quiet,
+            Ok(_) => return Counted::Notify,
+            Err(found) => word = found,
+        }
+    }
+}
+
+#[inline(always)]
+fn take_range(atomic: &AtomicU64) -> Range<u64> {
+    let word = atomic.fetch_and(QUIET, Ordering::AcqRel);
+    let end = word >> END_SHIFT;
+    end.wrapping_sub(word & COUNT_MAX)..end
+}
 
 impl AckCounter {
     pub(crate) fn new() -> AckCounter {
-        AckCounter(AtomicU64::new(0))
+        AckCounter {
+            first: AtomicU64::new(0),
+            has_extras: AtomicBool::new(false),
+            latest: AtomicU64::new(0),
+            extras: std::array::from_fn(|_| AtomicU64::new(0)),
+        }
     }
 
     /// Adds `entries` ordinals from `first` on.
     #[inline(always)]
     pub(crate) fn add(&self, first: u64, entries: u32) -> Counted {
-        let entries = u64::from(entries);
         if first > END_MAX - COUNT_MAX {
             return Counted::Refused;
         }
-        let mut word = self.0.load(Ordering::Relaxed);
-        loop {
-            let (count, quiet) = (word & COUNT_MAX, word & QUIET);
-            if count + entries > COUNT_MAX || (count != 0 && word >> END_SHIFT != first) {
-                return Counted::Refused;
-            }
-            let new = first.wrapping_add(entries) << END_SHIFT | quiet | (count + entries);
-            // Release: the work that an ack confirms happens before a later delivery of its key.
-            // Acquire: after a shard has taken the range, the caller sees where the topic has moved.
-            match (self.0).compare_exchange_weak(word, new, Ordering::AcqRel, Ordering::Relaxed) {
-                Ok(_) if quiet != 0 => return Counted::Quiet,
-                Ok(_) => return Counted::Notify,
-                Err(found) => word = found,
-            }
+        match extend(&self.first, first, entries.into()) {
+            Counted::Refused => self.add_extra(first, entries.into()),
+            counted => counted,
         }
     }
 
-    /// Removes and returns the range, which may be empty.
+    #[inline(never)]
+    fn add_extra(&self, first: u64, entries: u64) -> Counted {
+        if !self.has_extras.load(Ordering::Relaxed) {
+            self.has_extras.store(true, Ordering::Relaxed);
+        }
+        let latest = self.latest.load(Ordering::Relaxed) as usize;
+        match extend(&self.extras[latest], first, entries) {
+            Counted::Refused => {}
+            counted => return counted,
+        }
+        let next = (latest + 1) % EXTRA_WORDS;
+        self.latest.store(next as u64, Ordering::Relaxed);
+        extend(&self.extras[next], first, entries)
+    }
+
+    /// Removes and returns the first range, which may be empty.
     #[inline(always)]
     pub(crate) fn take(&self) -> Range<u64> {
-        let word = self.0.fetch_and(QUIET, Ordering::AcqRel);
-        let end = word >> END_SHIFT;
-        end.wrapping_sub(word & COUNT_MAX)..end
+        take_range(&self.first)
+    }
+
+    /// Removes the other ranges, roughly in the order of their acks.
+    #[inline(always)]
+    pub(crate) fn take_extras(&self, ranges: &mut Vec<Range<u64>>) {
+        if self.has_extras.load(Ordering::Relaxed) {
+            self.take_all_extras(ranges);
+        }
+    }
+
+    #[inline(never)]
+    fn take_all_extras(&self, ranges: &mut Vec<Range<u64>>) {
+        let (newer, older) = self
+            .extras
+            .split_at(self.latest.load(Ordering::Relaxed) as usize + 1);
+        let words = older.iter().chain(newer);
+        let used = words.filter(|it| it.load(Ordering::Relaxed) != 0);
+        ranges.extend(used.map(take_range));
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.
     pub(crate) fn set_quiet(&self, is_quiet: bool) -> bool {
         let word = match is_quiet {
-            true => self.0.fetch_or(QUIET, Ordering::AcqRel),
-            false => self.0.fetch_and(!QUIET, Ordering::AcqRel),
+            true => self.first.fetch_or(QUIET, Ordering::AcqRel),
+            false => self.first.fetch_and(!QUIET, Ordering::AcqRel),
         };
         word & COUNT_MAX != 0
     }
@@ -88,15 +151,36 @@ impl AckCounter {
 mod tests {
     use super::*;
 
+    fn extras(counter: &AckCounter) -> Vec<Range<u64>> {
+        let mut ranges = Vec::new();
+        counter.take_extras(&mut ranges);
+        ranges
+    }
+
     #[test]
-    fn only_a_continuation_extends_the_range() {
+    fn only_a_new_range_notifies() {
         let counter = AckCounter::new();
         assert!(counter.take().is_empty());
-        assert!(counter.accepts(0, 1) && counter.accepts(1, 4));
-        assert!(!counter.accepts(4, 1) && !counter.accepts(6, 1));
-        assert_eq!(counter.take(), 0..5);
-        assert!(counter.accepts(6, 1));
-        assert_eq!(counter.take(), 6..7);
+        let added = [(0, 1), (1, 4), (9, 1), (10, 2), (5, 1), (7, 1)];
+        let notifies = added.map(|(first, n)| counter.add(first, n) == Counted::Notify);
+        assert_eq!(notifies, [true, false, true, false, false, true]);
+        assert_eq!(
+            (counter.take(), extras(&counter)),
+            (0..6, vec![9..12, 7..8])
+        );
+        assert_eq!((counter.add(8, 1), counter.take()), (Counted::Notify, 8..9));
+        assert_eq!(extras(&counter), []);
+    }
+
+    #[test]
+    fn ranges_are_refused_while_every_word_has_one() {
+        let counter = AckCounter::new();
+        let accepted = (0..100).filter(|it| counter.accepts(2 * it, 1)).count();
+        assert_eq!(
+            (accepted, extras(&counter).len()),
+            (1 + EXTRA_WORDS, EXTRA_WORDS)
+        );
+        assert!(counter.accepts(500, 1));
     }
 
     #[test]
@@ -106,22 +190,17 @@ mod tests {
         assert_eq!((counter.add(3, 1), counter.take()), (Counted::Quiet, 3..4));
         assert_eq!(counter.add(9, 1), Counted::Quiet);
         assert!(counter.set_quiet(false));
-        assert_eq!(
-            (counter.add(10, 1), counter.take()),
-            (Counted::Notify, 9..11)
-        );
+        assert_eq!(counter.take(), 9..10);
+        assert_eq!(counter.add(10, 1), Counted::Notify);
     }
 
     #[test]
     fn a_range_that_does_not_fit_is_refused_whole() {
         let counter = AckCounter::new();
         assert!(!counter.accepts(7, 65_536) && !counter.accepts(7, u32::MAX));
-        assert!(
-            counter.accepts(7, 65_512)
-                && !counter.accepts(65_519, 24)
-                && counter.accepts(65_519, 23)
-        );
-        assert_eq!(counter.take(), 7..65_542);
+        assert!(counter.accepts(7, 65_512) && counter.accepts(65_519, 24));
+        assert_eq!(counter.take(), 7..65_519);
+        assert_eq!(extras(&counter).pop(), Some(65_519..65_543));
         let last = END_MAX - COUNT_MAX;
         assert!(!counter.accepts(last + 1, 1) && !counter.accepts(u64::MAX, 1));
         assert!(counter.accepts(last, 65_535));
@@ -139,13 +218,18 @@ mod loom_tests {
     fn every_accepted_ack_is_taken_once() {
         loom::model(|| {
             let counter = Arc::new(AckCounter::new());
+            let take = || {
+                let mut ranges = vec![counter.take()];
+                counter.take_extras(&mut ranges);
+                ranges.into_iter().flatten()
+            };
             let threads = [1, 2].map(|ordinal| {
                 let counter = Arc::clone(&counter);
                 loom::thread::spawn(move || counter.accepts(ordinal, 1).then_some(ordinal))
             });
-            let mut taken: Vec<u64> = counter.take().collect();
+            let mut taken: Vec<u64> = take().collect();
             let accepted = threads.map(|thread| thread.join().unwrap());
-            taken.extend(counter.take());
+            taken.extend(take());
             taken.sort_unstable();
             assert!(taken.into_iter().eq(accepted.into_iter().flatten()));
         });

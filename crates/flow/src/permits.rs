@@ -229,10 +229,12 @@ impl Account {
         self.revoked
     }
 
-    /// Returns the ordinals acked through [`AckSender`] since the last call.
+    /// Returns a range of ordinals acked through [`AckSender`] since the last call, and appends any
+    /// other ranges to `extras`.
     #[inline(always)]
     #[must_use]
-    pub fn take_acks(&self) -> Range<u64> {
+    pub fn take_acks(&self, extras: &mut Vec<Range<u64>>) -> Range<u64> {
+        self.permits.acks.take_extras(extras);
         self.permits.acks.take()
     }
 

@@ -21,9 +21,24 @@ impl Subscription {
     #[inline(always)]
     pub(super) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
         if !self.is_leased() {
-            let acked = cx.consumers[port].account().take_acks();
+            let acked = cx.consumers[port].account().take_acks(&mut cx.ack_ranges);
             self.apply_counted_acks(port, acked, cx);
+            if !cx.ack_ranges.is_empty() {
+                let mut ranges = std::mem::take(&mut cx.ack_ranges);
+                self.apply_ack_ranges(port, &mut ranges, cx);
+                cx.ack_ranges = ranges;
+            }
         }
+    }
+
+    #[inline(never)]
+    pub(super) fn apply_ack_ranges(
+        &mut self,
+        port: Port,
+        ranges: &mut Vec<Range<u64>>,
+        cx: &mut Ctx,
+    ) {
+        (ranges.drain(..)).for_each(|acked| self.apply_counted_acks(port, acked, cx));
     }
 
     #[inline(always)]

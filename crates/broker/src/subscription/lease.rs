@@ -23,6 +23,7 @@ pub(super) struct Leased {
     /// What was last read of the consumer's progress, until it is applied.
     taken: u64,
     acked: Range<u64>,
+    more_acked: Vec<Range<u64>>,
     /// Whether acks are counted without notice to the shard.
     is_quiet: bool,
     /// The first entry that was waiting at the last check for a stall.
@@ -43,6 +44,11 @@ impl Subscription {
     /// Returns whether every consumer is a handle of the library, to which a pass runs no user code.
     pub(crate) fn has_only_handles(&self, cx: &Ctx) -> bool {
         self.attached(cx).all(|it| it.accepts_leases())
+    }
+
+    /// Like [`Self::has_only_handles`], but `false` if there are too many to check in each pass.
+    pub(crate) fn has_few_handles(&self, cx: &Ctx) -> bool {
+        self.ports().len() <= 16 && self.has_only_handles(cx)
     }
 
     /// Returns the consumer to which a pass would give every unread entry that its permits allow.
@@ -89,6 +95,7 @@ impl Subscription {
             port,
             taken: next,
             acked: 0..0,
+            more_acked: Vec::new(),
             is_quiet: false,
             waiting: None,
         }));
@@ -118,7 +125,9 @@ impl Subscription {
     /// are known as taken, and taken ones as appended.
     pub(crate) fn observe_lease(&mut self, cx: &Ctx) {
         if let Some(leased) = &mut self.lease {
-            leased.acked = cx.consumers[leased.port].account().take_acks();
+            leased.acked = cx.consumers[leased.port]
+                .account()
+                .take_acks(&mut leased.more_acked);
             leased.taken = leased.lease.taken();
         }
     }
@@ -130,6 +139,7 @@ impl Subscription {
         };
         let (port, taken) = (leased.port, leased.taken);
         let acked = std::mem::take(&mut leased.acked);
+        let mut more_acked = std::mem::take(&mut leased.more_acked);
         let is_revoked = leased.lease.is_revoked();
         while self.cursor.read() < taken {
             self.hold_taken(taken, port, cx);
@@ -138,9 +148,12 @@ impl Subscription {
             self.adopt_sample(timing, cx);
         }
         self.apply_counted_acks(port, acked, cx);
+        self.apply_ack_ranges(port, &mut more_acked, cx);
         if is_revoked {
             self.lease = None;
             self.schedule(cx);
+        } else if let Some(leased) = &mut self.lease {
+            leased.more_acked = more_acked;
         }
         self.set_lease_terms(cx);
         !is_revoked

@@ -14,6 +14,10 @@ use crate::topic::Topic;
 /// The most passes that a request waits for. By default, ten fill a consumer's window.
 const CATCH_UP_PASSES_MAX: u32 = 32;
 
+/// A pass over a shared tail reads nothing from disk, and costs less than the wake-ups after it. So
+/// it delivers this many times the policy's entries.
+const TAIL_PASS_FACTOR: u64 = 10;
+
 impl Broker {
     /// Fires the timers that are due, and runs one pass per scheduled subscription.
     #[inline(always)]
@@ -110,7 +114,11 @@ impl Broker {
         if sub.is_rate_limited() {
             return dispatch_limited(id, topic, limits, subs, cx);
         }
-        sub.dispatch(&mut Pass::new(sub.policy()), cx);
+        let mut pass = Pass::new(sub.policy());
+        if topic.has_open_tail() && sub.has_few_handles(cx) {
+            pass.entries_left *= TAIL_PASS_FACTOR;
+        }
+        sub.dispatch(&mut pass, cx);
         end_pass(sub, topic.messages(), || Wait::RateLimited, cx);
     }
 
@@ -141,6 +149,11 @@ impl Broker {
             Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
             Timer::SweepTails => self.sweep_tails(),
+            Timer::ShrinkTail(id) => {
+                if let Some(topic) = self.topics.get_mut(id) {
+                    topic.set_tail_awake(cx);
+                }
+            }
             Timer::Watchdog(id, ..) => {
                 if let Some(sub) = subs.get_mut(id) {
                     self.watchdog.rescue(timer, sub, &self.rate_limits, cx);

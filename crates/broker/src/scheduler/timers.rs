@@ -20,6 +20,8 @@ pub(crate) enum Timer {
     CountUnacked,
     /// The periodic settling of shared tails.
     SweepTails,
+    /// The check whether a dormant tail still needs its spare blocks.
+    ShrinkTail(TopicId),
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, SubKey, u64),
 }

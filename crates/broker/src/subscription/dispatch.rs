@@ -33,7 +33,7 @@ pub(super) struct Candidate {
 /// The remaining budget of a pass.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pass {
-    entries_left: u64,
+    pub(crate) entries_left: u64,
     bytes_left: u64,
     examined_left: u64,
     /// The tokens available, if rate limits apply.

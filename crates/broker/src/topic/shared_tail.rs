@@ -14,6 +14,7 @@ use pelton_storage::{
 use super::Topic;
 use crate::context::Ctx;
 use crate::ids::SubId;
+use crate::scheduler::{Deadline, Timer};
 use crate::subscription::Subscriptions;
 
 /// A tail that closes before this many entries and this time has cost more than it saved.
@@ -36,6 +37,8 @@ pub(super) struct Tail {
     renewal_queued: bool,
     /// Whether the topic is in the scheduler's list of those that are settled periodically.
     is_listed: bool,
+    /// When a dormant tail gives up its spare blocks.
+    shrink_at: Deadline,
 }
 
 #[derive(Debug)]
@@ -62,6 +65,7 @@ impl Topic {
                     backoff: 1,
                     renewal_queued: false,
                     is_listed: false,
+                    shrink_at: Deadline::default(),
                 })
             });
             Arc::clone(tail.appender.tail())
@@ -175,7 +179,8 @@ impl Topic {
         self.queue_renewal(cx);
     }
 
-    fn set_tail_awake(&mut self, cx: &mut Ctx) {
+    /// Includes an open tail in the next sweep.
+    pub(crate) fn set_tail_awake(&mut self, cx: &mut Ctx) {
         let Some(tail) = &mut self.tail else { return };
         if let Some(open) = &mut tail.open {
             open.is_dormant = false;
@@ -221,6 +226,7 @@ impl Topic {
     pub(super) fn unschedule_tail(&mut self) {
         if let Some(tail) = &mut self.tail {
             (tail.renewal_queued, tail.is_listed) = (false, false);
+            tail.shrink_at.clear();
         }
     }
 
@@ -369,10 +375,14 @@ impl Topic {
             self.close_tail(subs, cx);
             self.open_tail(0, cx);
         }
-        let is_busy = size != TailSize::Least || self.has_untaken(subs, cx);
+        let is_busy = size == TailSize::Grown || self.has_untaken(subs, cx);
         let Some(tail) = &mut self.tail else {
             return false;
         };
+        if let TailSize::Resting(until_ns) = size {
+            let timer = Timer::ShrinkTail(self.info.id);
+            (cx.scheduler.timers).set(timer, &mut tail.shrink_at, until_ns);
+        }
         tail.is_listed = tail.open.as_mut().is_some_and(|open| {
             open.is_dormant = !is_busy;
             is_busy

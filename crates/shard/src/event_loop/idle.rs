@@ -247,6 +247,12 @@ impl Parker {
         }
     }
 
+    /// Drops the earned spin. Threads that use a shared tail seldom wait for the shard, and may need
+    /// its CPU.
+    pub(crate) fn forfeit_credit(&mut self) {
+        self.credit = SpinCredit::new(self.policy);
+    }
+
     /// Records a spin that found work.
     pub(crate) fn record_hit(&mut self) {
         self.misses = 0;

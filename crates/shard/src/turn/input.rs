@@ -99,6 +99,7 @@ impl Shard {
         let mut appends = 0;
         self.inbox.take_appends(|slot| {
             appends += 1;
+            self.parker.forfeit_credit();
             let _ = self.broker.handle(Event::Appended { slot }, now);
         });
         let (mut budget, mut published) = (ITEMS_PER_TURN_MAX, Published::default());

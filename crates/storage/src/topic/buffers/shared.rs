@@ -23,7 +23,8 @@ const SPARE_BYTES_MAX: usize = 1 << 20;
 const SPARES_BEFORE_GROWTH: usize = 4;
 /// The spares grow if they are refilled more often than this.
 const GROW_NS: u64 = 10_000_000;
-/// A tail that has grown is too large if it needed no refill for this long.
+/// A tail that has grown rests, and then is too large, if it needed no refill for this long.
+const REST_NS: u64 = 50_000_000;
 const SHRINK_NS: u64 = 1_000_000_000;
 
 /// A tail while it is open. Its current block is the last of [`Buffers::frozen`].
@@ -217,9 +218,10 @@ impl Buffers {
     pub(in crate::topic) fn tail_size(&self, now_ns: u64) -> TailSize {
         match &self.tail {
             Some(tail) if tail.spare_bytes > BYTES_MIN || class_bytes(tail.class) > BYTES_MIN => {
-                match now_ns.wrapping_sub(tail.refilled_ns) < SHRINK_NS {
-                    true => TailSize::Grown,
-                    false => TailSize::Oversized,
+                match now_ns.wrapping_sub(tail.refilled_ns) {
+                    ..REST_NS => TailSize::Grown,
+                    SHRINK_NS.. => TailSize::Oversized,
+                    since_ns => TailSize::Resting(now_ns + (SHRINK_NS - since_ns)),
                 }
             }
             _ => TailSize::Least,
@@ -269,6 +271,8 @@ pub enum TailSize {
     Least,
     /// More, which it uses.
     Grown,
+    /// More, which is too much unless it needs a refill before this time.
+    Resting(u64),
     /// More than it has needed for a while.
     Oversized,
 }

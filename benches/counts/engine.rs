@@ -53,10 +53,41 @@ impl Driven {
         self.driver.run_once().items
     }
 
+    fn streaming() -> Driven {
+        let mut driven = Driven::warm();
+        driven.stream(100_000);
+        driven
+    }
+
+    #[inline(always)]
+    fn send(&mut self) {
+        assert!(self.producer.send(black_box(&[7; 64])).is_ok());
+    }
+
+    /// Receives, reads and acks a message with the calls of the README.
+    #[inline(always)]
+    fn receive(&mut self) {
+        let Ok(message) = self.consumer.recv_message() else {
+            panic!("a lease needs no turn");
+        };
+        black_box(message.payload());
+        message.ack();
+    }
+
+    /// Passes `messages` in bursts of 250, with a turn for each.
+    #[inline(always)]
+    fn stream(&mut self, messages: u32) {
+        for _ in 0..messages / 250 {
+            (0..250).for_each(|_| self.send());
+            self.turn();
+            (0..250).for_each(|_| self.receive());
+        }
+    }
+
     /// Sends, delivers, receives and acks one message.
     #[inline(always)]
     fn pass_message(&mut self) {
-        assert!(self.producer.send(black_box(&[7; 64])).is_ok());
+        self.send();
         self.turn();
         match self.consumer.try_recv() {
             Ok(Some(delivery)) => delivery.ack(),
@@ -65,7 +96,7 @@ impl Driven {
     }
 }
 
-// The turn for each message also collects the previous ack.
+// With a turn for each message, although the shard has no work in most of them.
 #[library_benchmark(config = limit("lone_message_x1000"))]
 #[bench::run(Driven::warm())]
 fn lone_message_x1000(mut driven: Driven) -> Driven {
@@ -80,14 +111,25 @@ fn recorded_lone_message_x1000(mut driven: Driven) -> Driven {
     driven
 }
 
-// When no message follows within a microsecond, the ack takes a turn.
-#[library_benchmark(config = limit("lone_message_and_ack_turn_x1000"))]
+// As with a shard on its own thread, which is woken once per block. The smallest holds 36 messages.
+#[library_benchmark(config = limit("lone_message_without_idle_turns_x1024"))]
 #[bench::run(Driven::warm())]
-fn lone_message_and_ack_turn_x1000(mut driven: Driven) -> Driven {
-    for _ in 0..1_000 {
-        driven.pass_message();
-        assert!(driven.turn() > 0);
+fn lone_message_without_idle_turns_x1024(mut driven: Driven) -> Driven {
+    for _ in 0..32 {
+        for _ in 0..32 {
+            driven.send();
+            driven.receive();
+            assert!(matches!(driven.consumer.try_recv_message(), Ok(None)));
+        }
+        driven.turn();
     }
+    driven
+}
+
+#[library_benchmark(config = limit("stream_x10000"))]
+#[bench::run(Driven::streaming())]
+fn stream_x10000(mut driven: Driven) -> Driven {
+    driven.stream(10_000);
     driven
 }
 
@@ -103,7 +145,8 @@ library_benchmark_group!(
     benchmarks = [
         lone_message_x1000,
         recorded_lone_message_x1000,
-        lone_message_and_ack_turn_x1000,
+        lone_message_without_idle_turns_x1024,
+        stream_x10000,
         empty_turn_x1000
     ]
 );

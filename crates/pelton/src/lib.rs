@@ -133,7 +133,8 @@
 //! # Threads
 //!
 //! Each topic belongs to one [shard](Builder::shards), a thread named `pelton-shard-N`. Handles
-//! communicate with shards through ring buffers.
+//! communicate with shards through ring buffers. On a memory topic, a plain message goes from its
+//! producer straight to a subscription's only consumer, and the shard accounts for it afterwards.
 //!
 //! - [`Engine`] and [`Topic`] can be shared between threads.
 //! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread.

@@ -206,6 +206,12 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Returns the message at the start of an encoded body, or an empty one if that is malformed.
+    #[inline(always)]
+    pub(crate) fn first_of(body: &'a [u8]) -> Message<'a> {
+        Frame::split(body).map_or_else(Message::default, |(frame, _)| Message::from_frame(frame))
+    }
+
     #[inline(always)]
     pub(crate) fn from_frame(frame: Frame<'a>) -> Message<'a> {
         Message {

@@ -18,4 +18,5 @@ pub(crate) use pelton_shard::port::{
     ShardStats, UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread, partition,
     reply,
 };
+pub(crate) use pelton_shard::rings::{Lender, Loan};
 pub(crate) use pelton_shard::{Owners, nanos};

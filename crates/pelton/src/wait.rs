@@ -83,6 +83,11 @@ impl Waiter {
         self.policy.may_block()
     }
 
+    /// Returns whether this thread may wait for another by spinning.
+    pub(crate) fn may_spin(&self) -> bool {
+        !matches!(self.policy.idle, Idle::Park) && self.may_block()
+    }
+
     /// Calls `attempt` until it returns a value or `timeout` elapses. When given a waker, `attempt`
     /// must register it before checking its condition.
     pub(crate) fn wait<T>(

@@ -51,6 +51,7 @@ mod sync;
 
 mod block;
 mod cell;
+mod loan;
 mod positions;
 mod slots;
 mod spsc;
@@ -68,6 +69,7 @@ pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, Shape};
 pub use cell::RevocableCursor;
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Wake};
+pub use loan::{Lender, Loan};
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };

@@ -89,5 +89,7 @@ pub mod net {
 
 /// The rings that handles and shards share.
 pub mod rings {
-    pub use pelton_rings::{Full, Receiver, Sender, SlotReceiver, SlotSender, slots, spsc};
+    pub use pelton_rings::{
+        Full, Lender, Loan, Receiver, Sender, SlotReceiver, SlotSender, slots, spsc,
+    };
 }

@@ -7,7 +7,7 @@ use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
     AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
-    NackChunks,
+    EntryBuf, Lender, NackChunks,
 };
 use crate::shards::Shards;
 
@@ -51,8 +51,8 @@ impl Acker {
         shards: &Shards,
         on_drop: OnDrop,
         rewinds: bool,
-    ) -> Arc<Acker> {
-        Arc::new(Acker {
+    ) -> Lender<Acker, EntryBuf> {
+        Lender::new(Acker {
             shards: shards.clone(),
             signal: Arc::clone(handle.signal()),
             id: handle.id(),
@@ -65,7 +65,7 @@ impl Acker {
     }
 
     /// Returns the replacement for this `Acker` after a seek.
-    pub(super) fn after_reset(&self, handle: &ConsumerHandle<Shards>) -> Arc<Acker> {
+    pub(super) fn after_reset(&self, handle: &ConsumerHandle<Shards>) -> Lender<Acker, EntryBuf> {
         Acker::new(
             handle,
             &self.shards,
@@ -154,15 +154,9 @@ impl Acker {
         });
     }
 
-    /// Nacks the entries of a delivery.
-    pub(super) fn nack(self: &Arc<Self>, entries: &[Position], delay_ms: Option<u32>) {
-        // The consumer and that delivery are the only holders.
-        self.nack_entries(entries, delay_ms, Arc::strong_count(self) <= 2);
-    }
-
     /// Nacks an entry, or the chunks of a message. `is_alone` means that the application holds no
     /// other delivery.
-    pub(super) fn nack_entries(&self, entries: &[Position], delay_ms: Option<u32>, is_alone: bool) {
+    pub(super) fn nack(&self, entries: &[Position], delay_ms: Option<u32>, is_alone: bool) {
         let consumer = self.id;
         if self.rewinds.is_enabled() {
             let position = entries[0];
@@ -200,10 +194,10 @@ impl Acker {
 
     /// Releases an entry, or the chunks of a message. The broker returns all chunks with any one, so
     /// a second item could return the message again after its redelivery.
-    pub(super) fn release(self: &Arc<Self>, entries: &[Position]) {
+    pub(super) fn release(&self, entries: &[Position], is_alone: bool) {
         // Prefetched entries must not overtake it, but other deliveries stay with the application.
-        if self.rewinds.is_enabled() && Arc::strong_count(self) <= 2 && !self.rewinds.has_kept() {
-            return self.nack(entries, None);
+        if self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
+            return self.nack(entries, None, is_alone);
         }
         let consumer = self.id;
         if let Some(&position) = entries.last() {
@@ -220,13 +214,13 @@ impl Acker {
     }
 
     /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
-    pub(super) fn dropped(self: &Arc<Self>, entries: &[Position]) {
+    pub(super) fn dropped(&self, entries: &[Position], is_alone: bool) {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
         match self.on_drop {
-            OnDrop::Nack => self.nack(entries, None),
-            OnDrop::Release => self.release(entries),
+            OnDrop::Nack => self.nack(entries, None, is_alone),
+            OnDrop::Release => self.release(entries, is_alone),
             OnDrop::Keep => self.rewinds.record_kept(),
         }
     }

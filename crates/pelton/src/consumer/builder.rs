@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Consumer;
 use super::acks::{Acker, OnDrop};
 use super::handler::{HandlerDelivery, HandlerGuard, wrap};
+use super::pacer::Pacer;
 use super::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
@@ -215,6 +216,7 @@ impl SubscribeBuilder {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
+                pacer: Pacer::new(),
                 acker: Acker::new(&handle, shards, builder.on_drop, builder.rewinds()),
                 handle,
                 window,

@@ -42,24 +42,27 @@ impl Consumer {
     /// }
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[inline]
+    #[inline(always)]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
-        match self.take_single() {
-            Some(message) => Ok(message),
-            None => self.wait_for_message(),
+        if let Some(message) = self.take_single() {
+            return Ok(message);
         }
+        // If the call wrote the result itself, the path above would have to pass through memory too.
+        let message = self.wait_for_message()?;
+        Ok(message)
     }
 
     /// Returns the next message if it is a whole entry of the current run or the next.
     #[inline(always)]
     fn take_single(&mut self) -> Option<ReceivedMessage> {
+        self.pace();
         if self.batch.rest.is_some() || self.next()? != Next::Run {
             return None;
         }
         self.current
             .as_ref()
             .filter(|it| it.messages == it.count && it.still.is_none())?;
-        self.take_from_run().map(ReceivedMessage::single)
+        self.take_from_run::<true>().map(ReceivedMessage::single)
     }
 
     #[inline(never)]
@@ -133,7 +136,7 @@ impl Consumer {
         loop {
             if let Some(rest) = &mut self.batch.rest {
                 // A seek revokes the rest.
-                let is_valid = |delivery: &Delivery| Arc::ptr_eq(delivery.acker(), &self.acker);
+                let is_valid = |delivery: &Delivery| std::ptr::eq(delivery.acker(), &*self.acker);
                 if !self.handle.is_reset_pending()
                     && rest.delivery().is_some_and(is_valid)
                     && let Some(message) = rest.next()

@@ -171,7 +171,7 @@ impl Consumer {
             self.handle.grant(messages);
         }
         self.taken += 1;
-        self.current.take_if(|run| self.taken == run.count);
+        self.drop_finished_run();
     }
 
     /// Removes what [`Next::Converted`] refers to.
@@ -184,8 +184,13 @@ impl Consumer {
             return None;
         };
         let messages = converted.entry.meta.messages;
-        let (storage, acker) = (Storage::Converted(converted), Arc::clone(&self.acker));
-        let delivery = Delivery::new(storage, messages, redeliveries, part, acker);
+        let storage = Storage {
+            loan: self.acker.lend(None),
+            slot: 0,
+            ordinal: converted.ordinal,
+            converted: Some(converted),
+        };
+        let delivery = Delivery::new(storage, messages, redeliveries, part);
         count_received(&mut self.handle, &mut self.window, delivery.message_count());
         Some(delivery)
     }

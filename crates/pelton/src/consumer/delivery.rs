@@ -9,7 +9,7 @@ use super::convert::Converted;
 use super::entry::{Entry, Meta};
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, EntryBuf};
+use crate::port::{AckSet, EntryBuf, Loan};
 
 /// An entry received by a consumer: one message, or a whole batch.
 ///
@@ -22,7 +22,6 @@ use crate::port::{AckSet, EntryBuf};
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
     storage: Storage,
-    acker: Arc<Acker>,
     batch_messages: u32,
     redeliveries: u32,
     settled: bool,
@@ -32,13 +31,13 @@ pub struct Delivery {
 
 /// Where a delivery's entry is.
 #[derive(Clone)]
-pub(super) enum Storage {
-    Shared {
-        block: Arc<EntryBuf>,
-        slot: u32,
-        ordinal: u64,
-    },
-    Converted(Arc<Converted>),
+pub(super) struct Storage {
+    /// The consumer's acker, and the entry's block unless it is converted.
+    pub(super) loan: Loan<Acker, EntryBuf>,
+    pub(super) converted: Option<Arc<Converted>>,
+    pub(super) slot: u32,
+    /// It has no meaning for a chunked message.
+    pub(super) ordinal: u64,
 }
 
 impl Delivery {
@@ -48,11 +47,9 @@ impl Delivery {
         batch_messages: u32,
         redeliveries: u32,
         part: Option<AckSet>,
-        acker: Arc<Acker>,
     ) -> Delivery {
         Delivery {
             storage,
-            acker,
             batch_messages,
             redeliveries,
             settled: false,
@@ -66,15 +63,30 @@ impl Delivery {
     /// The ack becomes durable with a later commit;
     /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
     /// briefly if the shard's queue is full, except on a thread that runs a shard.
-    #[inline]
+    #[inline(always)]
     pub fn ack(mut self) {
+        self.ack_in_place();
+    }
+
+    #[inline(always)]
+    pub(super) fn ack_in_place(&mut self) {
         self.settled = true;
-        let ordinal = match &self.storage {
-            Storage::Shared { ordinal, .. } => *ordinal,
-            Storage::Converted(it) if it.entry.chunks.is_empty() => it.ordinal,
-            Storage::Converted(it) => return ack_chunks(it, &self.acker),
-        };
-        self.acker.ack_received(ordinal, 1, |_| self.position());
+        match self.storage.loan.item() {
+            Some(block) => {
+                let (ordinal, slot) = (self.storage.ordinal, self.storage.slot);
+                (self.acker()).ack_received(ordinal, 1, move |_| block.position(slot));
+            }
+            None => self.ack_converted(),
+        }
+    }
+
+    #[inline(never)]
+    fn ack_converted(&self) {
+        let (acker, entry) = (self.acker(), &self.converted().entry);
+        match &*entry.chunks {
+            [] => acker.ack_received(self.storage.ordinal, 1, |_| entry.meta.position),
+            chunks => chunks.iter().for_each(|&chunk| acker.ack(chunk)),
+        }
     }
 
     /// Negatively acknowledges the entry, so that it is redelivered.
@@ -85,8 +97,12 @@ impl Delivery {
     /// the next entry received is its first unacknowledged one, and the others follow. Entries that
     /// are acknowledged before the next receive do not return. A nack returns no permits.
     pub fn nack(mut self) {
+        self.nack_in_place(None);
+    }
+
+    pub(super) fn nack_in_place(&mut self, delay_ms: Option<u32>) {
         self.settled = true;
-        self.with_positions(|it| self.acker.nack(it, None));
+        self.with_positions(|it| self.acker().nack(it, delay_ms, self.is_alone()));
     }
 
     /// Acknowledges the message at [batch index](Messages::index) `index`.
@@ -102,10 +118,10 @@ impl Delivery {
             return;
         }
         if part.left() > 0 {
-            return self.acker.ack_message(self.position(), index);
+            return self.acker().ack_message(self.position(), index);
         }
         self.settled = true;
-        self.with_positions(|all| all.iter().for_each(|&it| self.acker.ack(it)));
+        self.with_positions(|all| all.iter().for_each(|&it| self.acker().ack(it)));
     }
 
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
@@ -114,8 +130,7 @@ impl Delivery {
     /// The delay is rounded up to milliseconds and capped at about 49 days. A subscription that
     /// rewinds ignores it.
     pub fn nack_after(mut self, delay: Duration) {
-        self.settled = true;
-        self.with_positions(|it| self.acker.nack(it, Some(delay_ms(delay))));
+        self.nack_in_place(Some(delay_ms(delay)));
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
@@ -124,7 +139,7 @@ impl Delivery {
     /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
     pub fn release(mut self) {
         self.settled = true;
-        self.with_positions(|it| self.acker.release(it));
+        self.with_positions(|it| self.acker().release(it, self.is_alone()));
     }
 
     /// Sends the entry to the [dead-letter topic](crate#dead-letters).
@@ -132,8 +147,12 @@ impl Delivery {
     /// Without a dead-letter policy, the entry is dropped and counted in
     /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
     pub fn reject(mut self) {
+        self.reject_in_place();
+    }
+
+    pub(super) fn reject_in_place(&mut self) {
         self.settled = true;
-        self.with_positions(|it| self.acker.reject(it));
+        self.with_positions(|it| self.acker().reject(it));
     }
 
     /// Frees the delivery but leaves the entry unacknowledged, regardless of
@@ -143,22 +162,28 @@ impl Delivery {
     /// [`ack_position`](crate::Consumer::ack_position).
     pub fn keep(mut self) {
         self.settled = true;
-        self.acker.rewinds.record_kept();
+        self.acker().rewinds.record_kept();
     }
 
     /// Borrows the entry.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn entry(&self) -> Entry<'_> {
-        let (meta, body) = match &self.storage {
-            Storage::Shared { block, slot, .. } => (Meta::InBlock(block, *slot), block.body(*slot)),
-            Storage::Converted(it) => (
-                Meta::Own(&it.entry.meta, &it.entry.annotations),
-                &*it.entry.body,
-            ),
+        let meta = match self.storage.loan.item() {
+            Some(block) => Meta::InBlock(block, self.storage.slot),
+            None => {
+                let entry = &self.converted().entry;
+                Meta::Own(&entry.meta, &entry.annotations)
+            }
         };
         let unacked = self.part.as_ref().map(AckSet::words);
-        Entry::new(body, meta, self.batch_messages, self.redeliveries, unacked)
+        Entry::new(
+            self.body(),
+            meta,
+            self.batch_messages,
+            self.redeliveries,
+            unacked,
+        )
     }
 
     /// See [`Entry::position`].
@@ -242,21 +267,41 @@ impl Delivery {
         self.redeliveries
     }
 
-    pub(super) fn acker(&self) -> &Arc<Acker> {
-        &self.acker
+    #[inline(always)]
+    pub(super) fn acker(&self) -> &Acker {
+        self.storage.loan.value()
+    }
+
+    #[inline(always)]
+    pub(super) fn body(&self) -> &[u8] {
+        match self.storage.loan.item() {
+            Some(block) => block.body(self.storage.slot),
+            None => &self.converted().entry.body,
+        }
+    }
+
+    #[inline(always)]
+    fn converted(&self) -> &Converted {
+        let converted = self.storage.converted.as_ref();
+        converted.expect("an entry without a block is converted")
+    }
+
+    /// Returns whether the application holds no other delivery of the consumer.
+    fn is_alone(&self) -> bool {
+        self.storage.loan.loans() <= 1
     }
 
     /// Calls `f` with the entries of the log that it stands for: several for a chunked message.
     fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
-        match &self.storage {
-            Storage::Converted(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
+        match &self.storage.converted {
+            Some(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
             _ => f(&[self.position()]),
         }
     }
 
     #[inline(never)]
     fn on_dropped(&self) {
-        self.with_positions(|it| self.acker.dropped(it));
+        self.with_positions(|it| self.acker().dropped(it, self.is_alone()));
     }
 
     /// Returns its set of unacknowledged messages, and makes it do nothing when it is dropped.
@@ -270,7 +315,6 @@ impl Delivery {
     pub(super) fn share(&self) -> Delivery {
         Delivery {
             storage: self.storage.clone(),
-            acker: Arc::clone(&self.acker),
             batch_messages: self.batch_messages,
             redeliveries: self.redeliveries,
             settled: true,
@@ -278,15 +322,10 @@ impl Delivery {
         }
     }
 
-    /// Applies the [`OnDrop`](crate::OnDrop) action, even if dropping it would do nothing.
-    pub(super) fn drop_unsettled(mut self) {
+    /// Has the [`OnDrop`](crate::OnDrop) action applied when it is dropped.
+    pub(super) fn unsettle(&mut self) {
         self.settled = false;
     }
-}
-
-#[cold]
-fn ack_chunks(converted: &Converted, acker: &Acker) {
-    (converted.entry.chunks.iter()).for_each(|&chunk| acker.ack(chunk));
 }
 
 /// Rounds a redelivery delay up to milliseconds, saturating.
@@ -295,7 +334,7 @@ pub(super) fn delay_ms(delay: Duration) -> u32 {
 }
 
 impl Drop for Delivery {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
         if !self.settled {
             self.on_dropped();

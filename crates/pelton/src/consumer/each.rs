@@ -1,7 +1,5 @@
 //! Receiving entries by reference.
 
-use std::sync::Arc;
-
 use pelton_codec::Stored;
 
 use super::acks::Acker;
@@ -10,7 +8,7 @@ use super::window::Window;
 use super::{Consumer, Delivery, Entry, Next, PREFETCH_ENTRIES, count_received};
 use crate::Verdict;
 use crate::error::RecvError;
-use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf};
+use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf, Lender};
 use crate::shards::Shards;
 
 impl Consumer {
@@ -48,8 +46,9 @@ impl Consumer {
         let mut count = 0;
         // A seek from another thread can revoke the entry that ended the wait.
         while count == 0 && max > 0 {
+            self.pace();
             self.wait_for_entry(None)?;
-            count = self.drain(max, &mut handle);
+            count = self.drain::<true>(max, &mut handle);
         }
         Ok(count)
     }
@@ -63,14 +62,19 @@ impl Consumer {
         max: usize,
         handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> Result<usize, RecvError> {
-        match self.drain(max, handle) {
+        match self.drain::<false>(max, handle) {
             0 => self.check_end().map(|()| 0),
             count => Ok(count),
         }
     }
 
+    /// If `IS_PACED`, it stops where the next blocking receive would pause.
     #[inline]
-    fn drain(&mut self, max: usize, mut handle: impl FnMut(Entry<'_>) -> Verdict) -> usize {
+    fn drain<const IS_PACED: bool>(
+        &mut self,
+        max: usize,
+        mut handle: impl FnMut(Entry<'_>) -> Verdict,
+    ) -> usize {
         let mut count = 0;
         while count < max
             && let Some(next) = self.next()
@@ -80,6 +84,9 @@ impl Consumer {
                 Next::Converted => self.drain_converted(&mut handle),
                 Next::Failure => break,
             };
+            if IS_PACED && self.pacer.is_due() {
+                break;
+            }
         }
         count
     }
@@ -119,8 +126,7 @@ impl Consumer {
             }
         }
         drop(verdicts);
-        // The block is not kept while the application is away.
-        self.current.take_if(|run| self.taken == run.count);
+        self.drop_finished_run();
         (self.taken - first) as usize
     }
 
@@ -147,7 +153,7 @@ impl Consumer {
 
 /// Applies the verdicts on consecutive entries. Finishes on drop, so a panic loses none.
 struct Verdicts<'a> {
-    acker: &'a Arc<Acker>,
+    acker: &'a Lender<Acker, EntryBuf>,
     handle: &'a mut ConsumerHandle<Shards>,
     window: &'a mut Window,
     block: &'a EntryBuf,
@@ -186,10 +192,10 @@ impl Verdicts<'_> {
             self.acker.id(),
             self.block.position(self.first_slot + *self.taken),
         );
-        let is_alone = Arc::strong_count(self.acker) == 1;
+        let is_alone = self.acker.loans() == 0;
         match verdict {
             Verdict::Reject => self.acker.push(Data::Reject { consumer, position }),
-            _ => self.acker.nack_entries(&[position], None, is_alone),
+            _ => self.acker.nack(&[position], None, is_alone),
         }
         self.unsent += 1;
     }

@@ -172,9 +172,12 @@ impl<'a> Entry<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn first(&self) -> Message<'a> {
-        self.messages().next().unwrap_or_default()
+        match self.unacked {
+            None => Message::first_of(self.body),
+            Some(_) => self.messages().next().unwrap_or_default(),
+        }
     }
 }
 

@@ -9,10 +9,12 @@ mod each;
 mod entry;
 mod handler;
 mod key_check;
+mod pacer;
 pub(crate) mod position;
 mod reader;
 mod received;
 mod rewind;
+mod take;
 mod window;
 
 use std::fmt;
@@ -24,15 +26,16 @@ use std::time::Duration;
 use self::acks::Acker;
 use self::by_message::OpenBatch;
 use self::convert::Converter;
-use self::delivery::Storage;
 use self::key_check::KeyCheck;
+use self::pacer::Pacer;
 use self::position::Cursor;
+use self::take::{Next, PREFETCH_ENTRIES, count_received};
 use self::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, Data, Encoding, Popped, Request, Run};
+use crate::port::{AckSet, ConsumerHandle, Data, EntryBuf, Lender, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo};
@@ -75,9 +78,9 @@ pub use received::{IntoMessages, ReceivedMessage};
 /// ```
 pub struct Consumer {
     handle: ConsumerHandle<Shards>,
-    acker: Arc<Acker>,
+    acker: Lender<Acker, EntryBuf>,
     window: Window,
-    /// The last run popped, until all of its entries are taken.
+    /// The last run, until all of its entries are taken and no lease can continue it.
     current: Option<Run>,
     /// The number of entries taken from `current`.
     taken: u32,
@@ -85,24 +88,13 @@ pub struct Consumer {
     batch: OpenBatch,
     key_check: KeyCheck,
     waiter: Waiter,
+    pacer: Pacer,
     coop: Coop,
     topic: Arc<TopicContext>,
     subscription: String,
     /// Whether no entry overtakes another, which cumulative acks rely on.
     is_ordered: bool,
     name: String,
-}
-
-/// How many entries ahead a receive starts loading, to hide the transfer from the producer's core.
-const PREFETCH_ENTRIES: u32 = 4;
-
-/// Where the next entry is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
-    Run,
-    Converted,
-    /// There is an entry that cannot be decoded.
-    Failure,
 }
 
 impl Consumer {
@@ -135,6 +127,7 @@ impl Consumer {
     /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
     #[inline]
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
+        self.pace();
         if let Some(delivery) = self.take() {
             return Ok(delivery);
         }
@@ -160,6 +153,7 @@ impl Consumer {
     /// # Errors
     /// Same as [`Consumer::recv`].
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
+        self.pace();
         self.recv_at_most(Some(timeout))
     }
 
@@ -316,7 +310,7 @@ impl Consumer {
                 subscription,
             });
         }
-        Ok(Arc::ptr_eq(delivery.acker(), &self.acker))
+        Ok(std::ptr::eq(delivery.acker(), &*self.acker))
     }
 
     /// Like [`Consumer::ack_cumulative`], but only up to and including the message at [batch
@@ -487,142 +481,6 @@ impl Consumer {
         self.handle.signal().at_end().then(|| self.end_of_topic())
     }
 
-    fn has_entry(&mut self) -> bool {
-        self.next().is_some()
-    }
-
-    #[inline(always)]
-    fn take(&mut self) -> Option<Delivery> {
-        let next = self.next()?;
-        self.take_next(next)
-    }
-
-    #[inline(always)]
-    fn take_next(&mut self, next: Next) -> Option<Delivery> {
-        match next {
-            Next::Run => self.take_from_run(),
-            Next::Converted | Next::Failure => self.take_converted(),
-        }
-    }
-
-    #[inline(always)]
-    fn take_from_run(&mut self) -> Option<Delivery> {
-        let run = self.current.as_ref()?;
-        let (slot, redeliveries) = (run.first_slot.wrapping_add(self.taken), run.redeliveries);
-        let batch_messages = run.block.messages(slot);
-        run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
-        // A partly acked entry is a run of its own.
-        let part = (run.still.as_deref()).map(|still| AckSet::of(batch_messages, still));
-        let messages = part.as_ref().map_or(batch_messages, AckSet::left);
-        let ordinal = run.first_ordinal.wrapping_add(self.taken.into());
-        self.taken = self.taken.wrapping_add(1);
-        let block = match self.taken == run.count {
-            true => self.current.take()?.block,
-            false => Arc::clone(&run.block),
-        };
-        count_received(&mut self.handle, &mut self.window, messages);
-        let storage = Storage::Shared {
-            block,
-            slot,
-            ordinal,
-        };
-        let acker = Arc::clone(&self.acker);
-        Some(Delivery::new(
-            storage,
-            batch_messages,
-            redeliveries,
-            part,
-            acker,
-        ))
-    }
-
-    #[inline(always)]
-    fn next(&mut self) -> Option<Next> {
-        match self.acker.rewinds.is_pending() {
-            true => self.next_after_rewind(),
-            false => self.next_queued(),
-        }
-    }
-
-    #[inline(always)]
-    fn next_queued(&mut self) -> Option<Next> {
-        if !self.handle.is_reset_pending() && self.converter.is_idle() {
-            if let Some(run) = &self.current {
-                let slot = run.first_slot.wrapping_add(self.taken);
-                if self.taken < run.count && run.block.encoding(slot) == Encoding::Native {
-                    return Some(Next::Run);
-                }
-            } else if self.take_leased() {
-                return Some(Next::Run);
-            } else if self.handle.is_empty() {
-                self.handle.ask();
-                self.handle.resume_dispatch();
-                return None;
-            }
-        }
-        self.pop_next()
-    }
-
-    /// Makes entries from the topic's shared tail the current run. They are in the library's format.
-    #[inline(always)]
-    fn take_leased(&mut self) -> bool {
-        let Some((run, _)) = self.handle.take_leased() else {
-            return false;
-        };
-        (self.current, self.taken) = (Some(run), 0);
-        true
-    }
-
-    /// Takes runs, leased or from the ring, until an entry is next.
-    #[inline(never)]
-    fn pop_next(&mut self) -> Option<Next> {
-        loop {
-            if !self.handle.is_reset_pending()
-                && let Some(next) = self.next_in_run()
-            {
-                return Some(next);
-            }
-            self.current = None;
-            if self.take_leased() {
-                continue;
-            }
-            let popped = self.handle.pop();
-            self.handle.resume_dispatch();
-            match popped {
-                Some(Popped::Run(run)) => {
-                    self.key_check.check_run(&run, &self.topic);
-                    (self.current, self.taken) = (Some(run), 0);
-                }
-                Some(Popped::Lease) => {}
-                Some(Popped::Reset) => self.restart(),
-                None => {
-                    self.handle.ask();
-                    return None;
-                }
-            }
-        }
-    }
-
-    /// Discards the entries that precede pending resets.
-    #[cold]
-    fn skip_to_reset(&mut self) {
-        self.current = None;
-        while self.handle.is_reset_pending()
-            && let Some(Popped::Reset) = self.handle.pop()
-        {
-            self.restart();
-        }
-    }
-
-    /// Switches to the handle's new id after a reset, and grants the initial permits.
-    #[cold]
-    fn restart(&mut self) {
-        self.acker = self.acker.after_reset(&self.handle);
-        self.converter = Converter::default();
-        let permits = self.window.reset(self.handle.resets());
-        self.handle.grant(permits);
-    }
-
     #[cold]
     fn closed(&self) -> RecvError {
         RecvError::Closed {
@@ -645,15 +503,6 @@ impl Consumer {
             topic: self.topic().to_owned(),
             subscription: self.subscription().to_owned(),
         }
-    }
-}
-
-/// Records that the application has received `messages`, and refills the window if that is due.
-#[inline(always)]
-fn count_received(handle: &mut ConsumerHandle<Shards>, window: &mut Window, messages: u32) {
-    handle.received(messages);
-    if let Some(permits) = window.receive(messages) {
-        handle.grant(permits);
     }
 }
 

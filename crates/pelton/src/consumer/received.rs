@@ -26,9 +26,9 @@ use crate::port::AckSet;
 /// discarded because another was rejected.
 #[must_use = "a message that is dropped without an ack is redelivered by default"]
 pub struct ReceivedMessage {
-    /// `None` once it is settled.
-    delivery: Option<Delivery>,
-    /// Present if the entry has other messages. `delivery` then does nothing when it is dropped.
+    delivery: Delivery,
+    /// Present if the entry has other messages, until this one is settled. `delivery` then does
+    /// nothing when it is dropped.
     tally: Option<Arc<Tally>>,
     index: u32,
     /// Where its frame starts in the body.
@@ -63,13 +63,13 @@ impl Tally {
     }
 }
 
-fn apply(outcome: Outcome, delivery: Delivery) {
+fn apply(outcome: Outcome, delivery: &mut Delivery) {
     match outcome {
-        ACK => delivery.ack(),
-        REJECT => delivery.reject(),
-        DROP => delivery.drop_unsettled(),
-        NACK => delivery.nack(),
-        _ => delivery.nack_after(Duration::from_millis(outcome - NACK_AFTER)),
+        ACK => delivery.ack_in_place(),
+        REJECT => delivery.reject_in_place(),
+        DROP => delivery.unsettle(),
+        NACK => delivery.nack_in_place(None),
+        _ => delivery.nack_in_place(Some((outcome - NACK_AFTER) as u32)),
     }
 }
 
@@ -78,7 +78,7 @@ impl ReceivedMessage {
     #[inline(always)]
     pub(super) fn single(delivery: Delivery) -> ReceivedMessage {
         ReceivedMessage {
-            delivery: Some(delivery),
+            delivery,
             tally: None,
             index: 0,
             offset: 0,
@@ -87,15 +87,15 @@ impl ReceivedMessage {
 
     /// Returns the message: its payload, key, properties and event time.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn message(&self) -> Message<'_> {
-        let frame = Frame::split(&self.entry().body()[self.offset..]);
-        frame.map_or_else(Message::default, |(frame, _)| Message::from_frame(frame))
+        Message::first_of(&self.delivery.body()[self.offset..])
     }
 
-    /// Returns the application's data.
+    /// Returns the application's data. It starts at a multiple of 8 bytes if the library has sent the
+    /// message alone, or as the first of a batch.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn payload(&self) -> &[u8] {
         self.message().payload
     }
@@ -124,7 +124,7 @@ impl ReceivedMessage {
     /// See [`Delivery::start_position`].
     #[must_use]
     pub fn start_position(&self) -> Position {
-        self.delivery().start_position()
+        self.delivery.start_position()
     }
 
     /// Returns the message's zero-based index in its entry.
@@ -143,22 +143,15 @@ impl ReceivedMessage {
     #[must_use]
     #[inline]
     pub fn entry(&self) -> Entry<'_> {
-        self.delivery().entry()
-    }
-
-    #[inline]
-    fn delivery(&self) -> &Delivery {
-        self.delivery
-            .as_ref()
-            .expect("settling consumes the message")
+        self.delivery.entry()
     }
 
     /// Acknowledges this message. See [`Delivery::ack`].
-    #[inline]
+    #[inline(always)]
     pub fn ack(mut self) {
-        match self.delivery.take_if(|_| self.tally.is_none()) {
-            Some(delivery) => delivery.ack(),
-            None => self.settle(ACK),
+        match self.tally {
+            None => self.delivery.ack_in_place(),
+            Some(_) => self.settle(ACK),
         }
     }
 
@@ -180,10 +173,8 @@ impl ReceivedMessage {
 
     #[inline(never)]
     fn settle(&mut self, outcome: Outcome) {
-        let Some(delivery) = self.delivery.take() else {
-            return;
-        };
-        let Some(tally) = &self.tally else {
+        let delivery = &mut self.delivery;
+        let Some(tally) = self.tally.take() else {
             return apply(outcome, delivery);
         };
         if outcome == ACK {
@@ -200,9 +191,9 @@ impl ReceivedMessage {
 }
 
 impl Drop for ReceivedMessage {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
-        if self.delivery.is_some() {
+        if self.tally.is_some() {
             self.settle(DROP);
         }
     }
@@ -278,7 +269,7 @@ impl Iterator for IntoMessages {
         let delivery = self.delivery.as_ref()?;
         let (mut index, mut offset) = (0, 0);
         if self.tally.is_some() {
-            let body = delivery.entry().body();
+            let body = delivery.body();
             loop {
                 (index, offset) = (self.index, self.offset);
                 let (_, rest) = Frame::split(&body[offset..])?;
@@ -290,8 +281,8 @@ impl Iterator for IntoMessages {
         }
         self.left -= 1;
         let (delivery, tally) = match self.left {
-            0 => (self.delivery.take(), self.tally.take()),
-            _ => (Some(delivery.share()), self.tally.clone()),
+            0 => (self.delivery.take()?, self.tally.take()),
+            _ => (delivery.share(), self.tally.clone()),
         };
         Some(ReceivedMessage {
             delivery,
@@ -312,7 +303,7 @@ impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
         if let Some(tally) = &self.tally
-            && let Some(delivery) = self.delivery.take()
+            && let Some(delivery) = &mut self.delivery
             && let Some(outcome) = tally.record(DROP, self.left)
         {
             apply(outcome, delivery);

@@ -40,8 +40,9 @@ const BURST_ENTRIES: usize = 32;
 /// [`Topic::producer`](crate::Topic::producer).
 ///
 /// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
-/// storage. In steady state, sending a plain message does not allocate, and makes a system call
-/// only to wake a parked shard. To publish from several threads, open a producer for each.
+/// storage. On a memory topic it usually appends the message itself, and the receipt is complete.
+/// In steady state, sending a plain message does not allocate, and makes a system call only to wake
+/// a parked thread. To publish from several threads, open a producer for each.
 ///
 /// Entries that are still queued when the producer is dropped are published.
 ///
@@ -113,9 +114,22 @@ impl Producer {
     /// # Errors
     /// Fails if the message is too large, the producer is closed or the topic does not accept
     /// entries. The message is then not queued. Later failures are reported by the [`Receipt`].
-    #[inline]
+    #[inline(always)]
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
-        self.send_message(Message::new(payload.as_ref()))
+        let payload = payload.as_ref();
+        if framed_bytes(None, payload.len()) <= self.topic.entry_limit.bytes
+            && let Some(receipt) = self.append(&Message::new(payload))
+        {
+            return Ok(receipt);
+        }
+        // If the call wrote the result itself, the path above would have to pass through memory too.
+        let receipt = self.send_payload(payload)?;
+        Ok(receipt)
+    }
+
+    #[inline(never)]
+    fn send_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
+        self.send_message(Message::new(payload))
     }
 
     /// Like [`Producer::send`], for a [`Message`] with a key or delivery options.

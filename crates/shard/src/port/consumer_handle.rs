@@ -8,7 +8,7 @@ use pelton_broker::storage::{Position, Taken};
 use pelton_broker::{ConsumerId, Request, Run};
 use pelton_rings::{Receiver, spsc};
 
-use super::lease_holder::{LeaseHolder, to_run};
+use super::lease_holder::LeaseHolder;
 use super::{Arrival, ConsumerSignal, Data, Ports, Route, ShardHandle};
 
 /// A consumer whose `Subscribe` request has not been answered yet.
@@ -133,11 +133,17 @@ impl<R: Route> ConsumerHandle<R> {
         self.will_sleep = true;
     }
 
-    /// Takes entries under a read lease, which only a consumer that [accepts
-    /// them](Account::accept_leases) gets. It must have received all earlier ones. Also returns whether
-    /// the tail had no more.
+    /// Returns whether it has a read lease, which only a consumer that [accepts
+    /// them](Account::accept_leases) gets.
     #[inline(always)]
-    pub fn take_leased(&mut self) -> Option<(Run, bool)> {
+    pub fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Takes entries under the lease into `run`, which is `None` or holds the last ones. All earlier
+    /// entries must have been received. Returns their number, and whether the tail had no more.
+    #[inline(always)]
+    pub fn take_leased(&mut self, run: &mut Option<Run>) -> Option<(u32, bool)> {
         let lease = self.lease.as_mut()?;
         let shard = self.route.shard(|| self.signal.home());
         let taken = lease.take(&mut self.granter, self.will_sleep, &shard.clock);
@@ -145,10 +151,10 @@ impl<R: Route> ConsumerHandle<R> {
             shard.granted(self.id.slot);
         }
         match taken {
-            Taken::Run(run) => {
+            Taken::Run(taken) => {
                 self.will_sleep = false;
-                let is_last = run.is_last;
-                return Some((to_run(run), is_last));
+                lease.update_run(&taken, run);
+                return Some((taken.count, taken.is_last));
             }
             Taken::Nothing => self.will_sleep = false,
             Taken::Revoked => self.lease = None,
@@ -186,7 +192,10 @@ impl<R: Route> ConsumerHandle<R> {
                     self.lease = Some(LeaseHolder::new(reader));
                     return Some(Popped::Lease);
                 }
-                Arrival::Run(run) => return Some(Popped::Run(run)),
+                Arrival::Run(run) => {
+                    self.lease = None;
+                    return Some(Popped::Run(run));
+                }
                 Arrival::Reset { becomes, granter } => {
                     (self.id, self.granter) = (becomes, granter);
                     self.resets = self.resets.wrapping_add(1);

@@ -1,5 +1,7 @@
 //! A consumer's takes under a read lease, which bypass its ring.
 
+use std::sync::Arc;
+
 use pelton_broker::Run;
 use pelton_broker::flow::{Granter, Timing};
 use pelton_broker::storage::{LeaseReader, Taken, TakenRun};
@@ -46,7 +48,7 @@ impl LeaseHolder {
             Taken::Run(run) => {
                 let end = run.first_ordinal.wrapping_add(run.count.into());
                 self.wants_settling = (run.first_ordinal ^ end) >> SETTLE_BITS != 0;
-                if run.block.meta(run.first_slot).appended_ns >= self.sample_from_ns {
+                if self.reader.block().meta(run.first_slot).appended_ns >= self.sample_from_ns {
                     self.sample(run, granter, clock);
                 }
             }
@@ -68,10 +70,13 @@ impl LeaseHolder {
     /// sample, so that a stalled consumer does not sample least when its latency is highest.
     #[cold]
     fn sample(&mut self, run: &TakenRun, granter: &mut Granter, clock: &Clock) {
-        let interval_ns = self.reader.lease().sample_interval_ns();
+        let (block, interval_ns) = (
+            self.reader.block(),
+            self.reader.lease().sample_interval_ns(),
+        );
         let is_sampled = granter.start_timing(|| {
-            let first = run.block.meta(run.first_slot);
-            let last_ns = run.block.meta(run.first_slot + run.count - 1).appended_ns;
+            let first = block.meta(run.first_slot);
+            let last_ns = block.meta(run.first_slot + run.count - 1).appended_ns;
             let last = run.first_ordinal + u64::from(run.count) - 1;
             let before = (first.appended_ns, run.first_ordinal.wrapping_sub(1));
             let (since_ns, after) = self.sampled.replace((last_ns, last)).unwrap_or(before);
@@ -87,22 +92,32 @@ impl LeaseHolder {
         });
         let from_ns = match (is_sampled, self.sampled) {
             (true, Some((last_ns, _))) => last_ns,
-            _ => run.block.meta(run.first_slot).appended_ns,
+            _ => block.meta(run.first_slot).appended_ns,
         };
         self.sample_from_ns = from_ns.saturating_add(interval_ns);
     }
-}
 
-/// Returns leased entries as the run that a pass would have delivered.
-#[inline(always)]
-pub(super) fn to_run(taken: TakenRun) -> Run {
-    Run {
-        block: taken.block,
-        first_slot: taken.first_slot,
-        first_ordinal: taken.first_ordinal,
-        count: taken.count,
-        messages: taken.messages,
-        redeliveries: 0,
-        still: None,
+    /// Makes `run` what a pass would have delivered for `taken`. Keeping its block, if that is the
+    /// same, saves two atomic operations.
+    #[inline(always)]
+    pub(super) fn update_run(&self, taken: &TakenRun, run: &mut Option<Run>) {
+        let block = self.reader.block();
+        match run {
+            Some(run) if Arc::ptr_eq(&run.block, block) => {
+                (run.first_slot, run.first_ordinal) = (taken.first_slot, taken.first_ordinal);
+                (run.count, run.messages) = (taken.count, taken.messages);
+            }
+            _ => {
+                *run = Some(Run {
+                    block: Arc::clone(block),
+                    first_slot: taken.first_slot,
+                    first_ordinal: taken.first_ordinal,
+                    count: taken.count,
+                    messages: taken.messages,
+                    redeliveries: 0,
+                    still: None,
+                });
+            }
+        }
     }
 }

@@ -94,11 +94,9 @@ pub enum Taken {
     Revoked,
 }
 
-/// Consecutive entries of one block.
+/// Consecutive entries of the [reader's block](LeaseReader::block).
 #[derive(Debug)]
 pub struct TakenRun {
-    /// The block.
-    pub block: Arc<EntryBuf>,
     /// The slot of the first entry.
     pub first_slot: u32,
     /// The ordinal of the first entry.
@@ -135,6 +133,13 @@ impl LeaseReader {
         &self.lease
     }
 
+    /// Returns the block of the last entries taken.
+    #[inline(always)]
+    #[must_use]
+    pub fn block(&self) -> &Arc<EntryBuf> {
+        &self.block
+    }
+
     /// Takes entries until they have at least `permits` messages. If there are none and `will_sleep`
     /// is set, the next append calls the [waker](ReadLease::set_waker).
     #[inline(always)]
@@ -162,7 +167,6 @@ impl LeaseReader {
             }
             return Taken::Run(TakenRun {
                 is_last: messages < permits && block.find(end) != Found::Seal,
-                block: Arc::clone(&self.block),
                 first_slot: std::mem::replace(&mut self.slot, end),
                 first_ordinal: std::mem::replace(&mut self.ordinal, next_ordinal),
                 count,

@@ -1,0 +1,82 @@
+//! Keeps a consumer a little behind a fast producer.
+//!
+//! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
+//! stream to a third. So a blocking receive leaves the tail alone for a moment after a long run. Lone
+//! messages never cause a pause.
+
+use crate::Clock;
+use crate::wait::Waiter;
+
+/// The least time between a long run that has reached the end and the next poll.
+const PAUSE_NS: u64 = 2_000;
+
+/// A run is long from this many entries on.
+const LONG_RUN_ENTRIES: u32 = 16;
+
+/// A consumer that polls closely sees only short runs, so one in this many counts as long.
+const TRIAL_RUNS: u32 = 64;
+
+#[derive(Debug)]
+pub(super) struct Pacer {
+    /// Real time, even if the engine has a manual clock.
+    clock: Clock,
+    /// The end of the pause that is due, or 0.
+    until_ns: u64,
+    short_runs: u32,
+}
+
+impl Pacer {
+    pub(super) fn new() -> Pacer {
+        Pacer {
+            clock: Clock::new(),
+            until_ns: 0,
+            short_runs: 0,
+        }
+    }
+
+    /// Records a leased run, and whether it was all that the tail had.
+    #[inline(always)]
+    pub(super) fn record_run(&mut self, entries: u32, is_last: bool) {
+        self.until_ns = 0;
+        if entries > 1 && is_last {
+            self.record_last_run(entries);
+        }
+    }
+
+    #[inline(never)]
+    fn record_last_run(&mut self, entries: u32) {
+        self.short_runs += 1;
+        if entries >= LONG_RUN_ENTRIES || self.short_runs == TRIAL_RUNS {
+            (self.until_ns, self.short_runs) = (self.clock.now_ns() + PAUSE_NS, 0);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn is_due(&self) -> bool {
+        self.until_ns != 0
+    }
+
+    #[inline(never)]
+    pub(super) fn pause(&mut self, waiter: &Waiter) {
+        let until_ns = std::mem::take(&mut self.until_ns);
+        while self.clock.now_ns() < until_ns && waiter.may_spin() {
+            std::hint::spin_loop();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_runs_of_several_entries_that_reach_the_end_cause_pauses() {
+        let pauses = |entries, is_last| {
+            let mut pacer = Pacer::new();
+            let mut is_due = |_: &u32| (pacer.record_run(entries, is_last), pacer.is_due()).1;
+            (0..2 * TRIAL_RUNS).filter(&mut is_due).count()
+        };
+        let runs = [(1, true), (100, false), (2, true), (16, true)];
+        assert_eq!(runs.map(|(n, is_last)| pauses(n, is_last)), [0, 0, 2, 128]);
+    }
+}

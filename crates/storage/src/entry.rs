@@ -120,6 +120,19 @@ pub fn payload_offset(body: &[u8]) -> usize {
     (key_end + properties.map_or(0, |&low| 4 + usize::from(low))) % 8
 }
 
+/// The first payload of an entry in the library's format starts at a multiple of this in memory.
+pub(crate) const PAYLOAD_ALIGN: usize = 8;
+
+/// Returns how far the first payload would lie past a multiple of [`PAYLOAD_ALIGN`], if `body` were
+/// at `address`. It is 0 for other encodings, which are not read in place.
+#[inline(always)]
+pub(crate) fn misalignment(address: usize, body: &[u8], encoding: Encoding) -> usize {
+    match encoding {
+        Encoding::Native => address.wrapping_add(payload_offset(body)) % PAYLOAD_ALIGN,
+        _ => 0,
+    }
+}
+
 /// The fields of an entry that are available without reading it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hints {

@@ -354,3 +354,43 @@ fn intended_send_times_arrive_with_the_entry() {
     assert!(arrived[0] >= before_ns);
     assert_eq!(arrived[1..], [77, 88]);
 }
+
+#[test]
+fn payloads_are_aligned_in_the_tail_in_buffers_and_after_a_read() {
+    use pelton::Durability::{Memory, Synced};
+
+    const PROPERTIES: [(&str, &str); 2] = [("a", "bc"), ("def", "g")];
+    for (durability, restarts) in [(Memory, false), (Synced, false), (Synced, true)] {
+        let mut fixture = crate::fixture::Fixture::new(durability);
+        let mut consumer = fixture.join(pelton::SubscriptionKind::Exclusive, |it| it);
+        let bytes = Vec::from_iter((0..20_000).map(|it| it as u8));
+        // 506 and 4,090 bytes fill a buffer exactly.
+        let sizes = (0..40).chain([506, 4_090, 20_000, 1, 2, 3]);
+        let messages = Vec::from_iter(sizes.map(|size| {
+            let message = Message::new(&bytes[..size]);
+            match size % 5 {
+                2 => message.key(&bytes[..size / 3]),
+                3 => message.properties(&PROPERTIES[..size % 3]),
+                4 => message.event_time_ms(7).key(b"k"),
+                _ => message,
+            }
+        }));
+        for &message in &messages {
+            let receipt = fixture.producer.send_message(message).unwrap();
+            fixture.driver.run_until(receipt).unwrap();
+        }
+        if restarts {
+            fixture = fixture.after_power_cut();
+            consumer = fixture.join(pelton::SubscriptionKind::Exclusive, |it| it);
+        }
+        let got = fixture.take(&mut consumer);
+        assert_eq!(got.len(), messages.len());
+        for (delivery, sent) in got.iter().zip(messages) {
+            assert_eq!(
+                (delivery.payload(), delivery.key()),
+                (sent.payload, sent.key)
+            );
+            assert_eq!(delivery.payload().as_ptr().addr() % 8, 0, "{delivery:?}");
+        }
+    }
+}

@@ -7,13 +7,17 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 
 use crate::cache::record::{Origin, SharedBlock, meta_of};
-use crate::entry::{Encoding, EntryMeta, NewEntry};
+use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
 use crate::page::PageBuf;
 use crate::position::Position;
 
 /// Entries per buffer. With 64-byte bodies that is 32 KiB of data and 48 KiB of metadata, which
 /// stays in a core's private cache between producer and consumer.
 pub(super) const SLOTS_MAX: usize = 512;
+
+/// The most bytes that align an entry. A buffer has this many more than its capacity, so that an
+/// entry of that size fits.
+pub(super) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
 
 /// Consecutive entries of one topic in memory, shared through an `Arc` once frozen. A block of
 /// a [shared tail](crate::SharedTail) is shared from the start, and grows.
@@ -52,7 +56,7 @@ struct Pages {
 impl EntryBuf {
     pub(super) fn with_capacity(bytes: usize) -> EntryBuf {
         EntryBuf {
-            data: Vec::with_capacity(bytes),
+            data: Vec::with_capacity(bytes + PADDING_MAX),
             metas: Vec::with_capacity((bytes / 64).clamp(4, SLOTS_MAX)),
             pages: None,
             shared: None,
@@ -91,7 +95,8 @@ impl EntryBuf {
     pub fn capacity(&self) -> usize {
         match &self.shared {
             Some(block) => block.capacity(),
-            None => self.data.capacity(),
+            None if self.was_read() => self.data.capacity(),
+            None => self.data.capacity().saturating_sub(PADDING_MAX),
         }
     }
 
@@ -234,7 +239,8 @@ impl EntryBuf {
     /// Returns whether a payload of `bytes` fits without reallocation.
     #[inline]
     pub(crate) fn has_room(&self, bytes: usize) -> bool {
-        self.metas.len() < SLOTS_MAX && self.data.capacity() - self.data.len() >= bytes
+        self.metas.len() < SLOTS_MAX
+            && self.data.capacity() - self.data.len() >= bytes.wrapping_add(PADDING_MAX)
     }
 
     /// With `IN_REGISTERS`, the metadata is written first, so that the entry's fields are not spilled
@@ -246,6 +252,7 @@ impl EntryBuf {
         position: &Position,
         appended_ns: u64,
     ) {
+        self.pad(entry.properties.len(), entry.body, entry.encoding);
         if !entry.properties.is_empty() {
             self.data.extend_from_slice(entry.properties);
         }
@@ -256,6 +263,19 @@ impl EntryBuf {
             self.data.extend_from_slice(entry.body);
             let offset = self.data.len().wrapping_sub(entry.body.len());
             self.push_meta(entry, position, offset, appended_ns);
+        }
+    }
+
+    /// Aligns the payload of the entry that is pushed next.
+    #[inline(always)]
+    fn pad(&mut self, properties_bytes: usize, body: &[u8], encoding: Encoding) {
+        let end = self.data.as_ptr_range().end.addr();
+        let past = misalignment(end.wrapping_add(properties_bytes), body, encoding);
+        if past != 0 {
+            // A copy of a fixed length is not a call.
+            self.data.extend_from_slice(&[0; PADDING_MAX]);
+            self.data
+                .truncate(self.data.len().wrapping_sub(past.wrapping_sub(1)));
         }
     }
 
@@ -315,11 +335,21 @@ impl EntryBuf {
     pub(crate) fn push_read(&mut self, mut meta: EntryMeta) {
         let start = self.pages.map_or(0, |pages| pages.start);
         meta.offset += start as u32;
+        let body = meta.offset as usize..meta.offset as usize + meta.bytes as usize;
+        let bytes = &self.data[body.clone()];
+        // The stored header has been parsed, so the entry can move into its last bytes.
+        if let past @ 1.. = misalignment(bytes.as_ptr().addr(), bytes, meta.encoding) {
+            let first = body.start - meta.properties_bytes as usize;
+            self.data.copy_within(first..body.end, first - past);
+            meta.offset -= past as u32;
+        }
         self.metas.push(meta);
     }
 
     /// Adds a copy of an entry that was read.
     pub(crate) fn push_copy(&mut self, meta: EntryMeta, payload: &[u8]) {
+        let (properties, body) = payload.split_at(meta.properties_bytes as usize);
+        self.pad(properties.len(), body, meta.encoding);
         let offset = self.data.len() as u32 + meta.properties_bytes;
         self.data.extend_from_slice(payload);
         self.metas.push(EntryMeta { offset, ..meta });

@@ -224,7 +224,10 @@ impl Cache {
         metas: &[EntryMeta],
         now_ns: u64,
     ) -> FrozenBuf {
-        let total = metas.iter().map(|meta| meta.payload_bytes() as usize).sum();
+        let total = metas
+            .iter()
+            .map(|meta| meta.payload_bytes() as usize + buffer::PADDING_MAX)
+            .sum();
         let (mut entries, class) = self.pool.take(class_for(total));
         let inner = unshared(&mut entries);
         for meta in metas {

@@ -11,14 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_rings::{Block, Shape};
 
-use crate::entry::{Encoding, EntryMeta};
+use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN};
 use crate::position::Position;
 
 const HEAD_BYTES: usize = 34;
 const ARRIVAL_BYTES: usize = 8;
-
-/// Payloads start at a multiple of this.
-pub(crate) const PAYLOAD_ALIGN: usize = 8;
 
 /// The most bytes that a record takes in addition to its body.
 pub(crate) const RECORD_OVERHEAD_MAX: usize = HEAD_BYTES + ARRIVAL_BYTES + 2 * PAYLOAD_ALIGN;

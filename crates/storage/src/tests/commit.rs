@@ -344,7 +344,9 @@ fn a_buffered_write_waits_for_zeros_in_flight_and_ends_zeroing() {
 #[test]
 fn a_zeroing_failure_leaves_the_log_usable() {
     let mut world = with_long_segments();
-    turn_except_zeroing(&mut world);
+    for _ in 0..2 {
+        turn_except_zeroing(&mut world);
+    }
     let slot = world.topic_slot();
     let index = world.in_flight.iter().position(is_prewrite).unwrap();
     let id = world.in_flight.remove(index).unwrap().op.id;

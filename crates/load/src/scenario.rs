@@ -13,7 +13,7 @@ use crate::workload::spec::{Arrivals, Workload};
 /// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// Short runs of `rtt`, `throughput`, `batch` and `synced`, about 10 s in total.
+    /// Short runs of `rtt`, `throughput`, `batch`, `synced` and `channel`, about 10 s in total.
     Mix,
     /// One message in flight, to a consumer on another thread and to a handler on the shard.
     Rtt,
@@ -46,13 +46,15 @@ pub enum Scenario {
     AckHoles,
     /// 10 to 10,000 consumers on one subscription, Shared and KeyShared.
     Consumers,
+    /// A memory topic in place of a channel between two threads.
+    Channel,
     /// The user's own [`Options::workload`].
     Run,
 }
 
 impl Scenario {
     /// The fixed scenarios, which are all but [`Scenario::Run`].
-    pub const ALL: [Scenario; 16] = [
+    pub const ALL: [Scenario; 17] = [
         Scenario::Mix,
         Scenario::Rtt,
         Scenario::Throughput,
@@ -69,6 +71,7 @@ impl Scenario {
         Scenario::KeyChurn,
         Scenario::AckHoles,
         Scenario::Consumers,
+        Scenario::Channel,
     ];
 
     /// Returns the name used on the command line and in reports.
@@ -91,6 +94,7 @@ impl Scenario {
             Scenario::KeyChurn => "key-churn",
             Scenario::AckHoles => "ack-holes",
             Scenario::Consumers => "consumers",
+            Scenario::Channel => "channel",
             Scenario::Run => "run",
         }
     }
@@ -99,7 +103,9 @@ impl Scenario {
     #[must_use]
     pub fn help(self) -> &'static str {
         match self {
-            Scenario::Mix => "10 s overview: short runs of rtt, throughput, batch and synced",
+            Scenario::Mix => {
+                "10 s overview: short runs of rtt, throughput, batch, synced and channel"
+            }
             Scenario::Rtt => "latency to a consumer and to a handler, one message in flight",
             Scenario::Throughput => "single-message entries, at maximum rate",
             Scenario::Batch => "entries of 100 messages, at maximum rate",
@@ -113,6 +119,7 @@ impl Scenario {
             Scenario::Balance => "rebalance 20 unevenly loaded topics that start on one shard",
             Scenario::Move => "a topic moved 1,000 times between two shards at 70 % load",
             Scenario::Replay => "replay a JSON Lines or CSV file (--input), paced by its times",
+            Scenario::Channel => "a memory topic against a crossbeam channel, between two threads",
             Scenario::Run => "a workload of your own",
             Scenario::IdleTopics => "100,000 idle topics: memory and open time of each",
             Scenario::KeyChurn => "ordering of 10,000 keys while 16 consumers join and leave",
@@ -374,6 +381,9 @@ impl Options {
                 ),
                 "specify an existing one with --dir DIR",
             ),
+            () if scenario == Scenario::Channel && self.message_bytes.is_some() => {
+                invalid(not_applicable("--size"), "omit it: channel sends 64 bytes")
+            }
             () if scenario == Scenario::Rtt && self.shards > 1 => invalid(
                 not_applicable("--shards"),
                 "omit it: rtt uses a single shard",
@@ -415,7 +425,10 @@ impl Options {
             () if !memory
                 && matches!(
                     scenario,
-                    Scenario::IdleTopics | Scenario::Consumers | Scenario::Balance
+                    Scenario::IdleTopics
+                        | Scenario::Consumers
+                        | Scenario::Balance
+                        | Scenario::Channel
                 ) =>
             {
                 invalid(

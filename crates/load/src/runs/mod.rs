@@ -3,6 +3,7 @@
 mod backlog;
 mod balance;
 mod blocking;
+mod channel;
 mod churn;
 mod consumers;
 mod control;

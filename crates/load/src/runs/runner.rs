@@ -102,6 +102,7 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Control => (vec![runs::control::run(bench, &engine, seconds)?], 0),
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
+        Scenario::Channel => (vec![runs::channel::run(bench, &engine, seconds)?], 0),
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
     };
     close(bench, &engine)?;
@@ -145,7 +146,7 @@ fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Pa
 /// shutdown.
 const MEASURED_SHARE: f64 = 0.6;
 
-/// Runs five short parts in `seconds` overall. A part that overruns shortens the later ones.
+/// Runs six short parts in `seconds` overall. A part that overruns shortens the later ones.
 fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
     let options = bench.options;
     let end_ns = bench.clock.now_ns() + (seconds * 1e9) as u64;
@@ -158,9 +159,9 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
     bench.work()?;
     let memory = bench.engine(Durability::Memory, "memory")?;
     let mut parts = Vec::new();
-    let rtt_s = part_s(bench, 5);
+    let rtt_s = part_s(bench, 6);
     parts.push(runs::rtt::run(bench, &memory, rtt_s)?);
-    for (scenario, parts_left) in [(Scenario::Throughput, 4), (Scenario::Batch, 3)] {
+    for (scenario, parts_left) in [(Scenario::Throughput, 5), (Scenario::Batch, 4)] {
         if bench.stopped() {
             break;
         }
@@ -176,14 +177,25 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
         return Ok((parts, 1));
     }
     let durable = bench.engine(Durability::Synced, "synced")?;
-    let depth_1_s = part_s(bench, 2);
+    let depth_1_s = part_s(bench, 3);
     parts.push(runs::synced::depth_1(bench, &durable, depth_1_s)?);
     if !bench.stopped() {
         let size = ("synced, 256 B", "synced_256_vs_write_bandwidth", 256);
-        let saturated_s = part_s(bench, 1);
+        let saturated_s = part_s(bench, 2);
         parts.push(runs::synced::saturated(bench, &durable, size, saturated_s)?);
     }
     close(bench, &durable)?;
+    if !bench.stopped() {
+        // A trace is that of the synced parts.
+        let trace = bench.trace.take();
+        let (engine, channel_s) = (
+            bench.engine(Durability::Memory, "channel")?,
+            part_s(bench, 1),
+        );
+        parts.push(runs::channel::run(bench, &engine, channel_s)?);
+        close(bench, &engine)?;
+        bench.trace = trace;
+    }
     Ok((parts, 1))
 }
 
@@ -228,6 +240,7 @@ mod tests {
             (Scenario::Control, 4),
             (Scenario::Move, 1),
             (Scenario::Balance, 1),
+            (Scenario::Channel, 1),
         ] {
             let verdict = run_verified(&short(scenario)).verdict();
             let name = scenario.name();
@@ -240,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn mix_compares_all_five_parts() {
+    fn mix_compares_all_six_parts() {
         let parent = temp_dir("tour-time");
         let options = Options {
             seconds: Some(3.0),
@@ -248,7 +261,7 @@ mod tests {
             ..Options::new(Scenario::Mix)
         };
         let report = run_verified(&options);
-        assert_eq!(report.parts.len(), 5);
+        assert_eq!(report.parts.len(), 6);
         for part in &report.parts {
             assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
         }

@@ -89,9 +89,14 @@ impl Driven {
     fn pass_message(&mut self) {
         self.send();
         self.turn();
+        self.try_receive();
+    }
+
+    #[inline(always)]
+    fn try_receive(&mut self) {
         match self.consumer.try_recv() {
             Ok(Some(delivery)) => delivery.ack(),
-            _ => panic!("a message is delivered in the turn that appends it"),
+            _ => panic!("the message is not delivered"),
         }
     }
 }
@@ -118,8 +123,7 @@ fn lone_message_without_idle_turns_x1024(mut driven: Driven) -> Driven {
     for _ in 0..32 {
         for _ in 0..32 {
             driven.send();
-            driven.receive();
-            assert!(matches!(driven.consumer.try_recv_message(), Ok(None)));
+            driven.try_receive();
         }
         driven.turn();
     }

@@ -42,6 +42,9 @@ impl Broker {
 
     #[inline(always)]
     pub(super) fn before_event(&mut self, event: &Event<'_>) {
+        if self.cx.scheduler.tails.open.is_empty() {
+            return;
+        }
         let (slot, acked, revokes) = match *event {
             Event::Acked { slot } => (slot, None, false),
             Event::Granted { consumer } => (consumer.slot, None, false),
@@ -83,9 +86,7 @@ impl Broker {
             | Event::Limit { .. }
             | Event::Tick => return,
         };
-        if !self.cx.scheduler.tails.open.is_empty() {
-            self.settle_consumer(Port(slot), acked, revokes);
-        }
+        self.settle_consumer(Port(slot), acked, revokes);
     }
 
     /// Settles a consumer's topic. Its lease ends if `revokes`, or if it has not taken `acked`.

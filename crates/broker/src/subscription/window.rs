@@ -273,7 +273,16 @@ impl Window {
     #[inline(never)]
     fn pop_run(&mut self, code: u64, most: u64) -> (u64, u64) {
         let (mut entries, mut messages) = (0_usize, 0_u64);
-        for &word in self.states.range(..self.states.len().min(most as usize)) {
+        let end = self.states.len().min(most as usize);
+        // Most runs are of equal entries, which can be compared many at a time.
+        let (front, _) = self.states.as_slices();
+        if let Some(&first) = front.first().filter(|&it| it >> STATE_SHIFT == code) {
+            let (chunks, _) = front[..end.min(front.len())].as_chunks::<16>();
+            let is_equal = |it: &&[u64; 16]| it.iter().fold(0, |all, word| all | word ^ first) == 0;
+            entries = 16 * chunks.iter().take_while(is_equal).count();
+            messages = entries as u64 * u64::from(first as u32);
+        }
+        for &word in self.states.range(entries..end) {
             if word >> STATE_SHIFT != code {
                 break;
             }

@@ -15,6 +15,9 @@ pub(super) struct OpenBatch {
     rest: Option<IntoMessages>,
     /// Kept for the next batch, to save an allocation.
     tally: Option<Arc<Tally>>,
+    /// The result of a wait. If that returned it, the compiler would pass every message through
+    /// memory, also those that need no wait.
+    awaited: Option<ReceivedMessage>,
 }
 
 impl Consumer {
@@ -44,31 +47,31 @@ impl Consumer {
     /// ```
     #[inline(always)]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
-        if let Some(message) = self.take_single() {
-            return Ok(message);
+        self.pace();
+        if self.is_next_single() {
+            return Ok(ReceivedMessage::single(self.take_from_run::<true>()));
         }
-        // If the call wrote the result itself, the path above would have to pass through memory too.
-        let message = self.wait_for_message()?;
-        Ok(message)
+        self.wait_for_message()?;
+        Ok(self
+            .batch
+            .awaited
+            .take()
+            .expect("the wait has ended with one"))
     }
 
-    /// Returns the next message if it is a whole entry of the current run or the next.
+    /// Returns whether the next message is a whole entry of the current run.
     #[inline(always)]
-    fn take_single(&mut self) -> Option<ReceivedMessage> {
-        self.pace();
-        if self.batch.rest.is_some() || self.next()? != Next::Run {
-            return None;
-        }
-        self.current
-            .as_ref()
-            .filter(|it| it.messages == it.count && it.still.is_none())?;
-        self.take_from_run::<true>().map(ReceivedMessage::single)
+    fn is_next_single(&mut self) -> bool {
+        self.batch.rest.is_none()
+            && self.next() == Some(Next::Run)
+            && (self.current.as_ref())
+                .is_some_and(|it| it.messages == it.count && it.still.is_none())
     }
 
     #[inline(never)]
-    fn wait_for_message(&mut self) -> Result<ReceivedMessage, RecvError> {
-        let message = self.next_message(|consumer| consumer.recv().map(Some))?;
-        Ok(message.expect("a wait without a timeout returns a value"))
+    fn wait_for_message(&mut self) -> Result<(), RecvError> {
+        self.batch.awaited = self.next_message(|consumer| consumer.recv().map(Some))?;
+        Ok(())
     }
 
     /// Like [`Consumer::recv_message`], but returns `Ok(None)` after `timeout`.

@@ -33,15 +33,15 @@ impl Consumer {
     #[inline(always)]
     pub(super) fn take_next(&mut self, next: Next) -> Option<Delivery> {
         match next {
-            Next::Run => self.take_from_run::<false>(),
+            Next::Run => Some(self.take_from_run::<false>()),
             Next::Converted | Next::Failure => self.take_converted(),
         }
     }
 
-    /// `IS_SINGLE` says that each entry of the run is one whole message.
+    /// Removes what [`Next::Run`] refers to. `IS_SINGLE` says that each entry of the run is one whole message.
     #[inline(always)]
-    pub(super) fn take_from_run<const IS_SINGLE: bool>(&mut self) -> Option<Delivery> {
-        let run = self.current.as_ref()?;
+    pub(super) fn take_from_run<const IS_SINGLE: bool>(&mut self) -> Delivery {
+        let run = self.current.as_ref().expect("a run is next");
         let (slot, redeliveries) = (run.first_slot.wrapping_add(self.taken), run.redeliveries);
         let batch_messages = if IS_SINGLE {
             1
@@ -68,7 +68,7 @@ impl Consumer {
             slot,
             ordinal,
         };
-        Some(Delivery::new(storage, batch_messages, redeliveries, part))
+        Delivery::new(storage, batch_messages, redeliveries, part)
     }
 
     /// Lets go of the block, so that it is not kept while the application is away. A lease keeps it

@@ -96,12 +96,10 @@ impl Shard {
 
     #[inline(always)]
     pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
-        let mut appends = 0;
-        self.inbox.take_appends(|slot| {
-            appends += 1;
-            self.parker.forfeit_credit();
-            let _ = self.broker.handle(Event::Appended { slot }, now);
-        });
+        let appends = match self.inbox.has_appends() {
+            true => self.settle_appends(now),
+            false => 0,
+        };
         let (mut budget, mut published) = (ITEMS_PER_TURN_MAX, Published::default());
         let is_drained = self.inbox.take_polled(
             &mut budget,
@@ -142,6 +140,18 @@ impl Shard {
                 }
             },
         );
+    }
+
+    /// Settles the shared tails whose producers have asked for it. Returns their number.
+    #[inline(never)]
+    fn settle_appends(&mut self, now: Now) -> u32 {
+        let mut appends = 0;
+        self.inbox.take_appends(|slot| {
+            appends += 1;
+            let _ = self.broker.handle(Event::Appended { slot }, now);
+        });
+        self.parker.forfeit_credit();
+        appends
     }
 
     /// Takes up to `budget` items from all sources, in the order that the inbox schedules.

@@ -252,30 +252,37 @@ impl EntryBuf {
         position: &Position,
         appended_ns: u64,
     ) {
-        self.pad(entry.properties.len(), entry.body, entry.encoding);
+        let padding = self.padding(entry.properties.len(), entry.body, entry.encoding);
+        let before = padding.wrapping_add(entry.properties.len());
+        let offset = self.data.len().wrapping_add(before);
+        if IN_REGISTERS {
+            self.push_meta(entry, position, offset, appended_ns);
+        }
+        self.pad(padding);
         if !entry.properties.is_empty() {
             self.data.extend_from_slice(entry.properties);
         }
-        if IN_REGISTERS {
-            self.push_meta(entry, position, self.data.len(), appended_ns);
-            self.data.extend_from_slice(entry.body);
-        } else {
-            self.data.extend_from_slice(entry.body);
-            let offset = self.data.len().wrapping_sub(entry.body.len());
+        self.data.extend_from_slice(entry.body);
+        if !IN_REGISTERS {
             self.push_meta(entry, position, offset, appended_ns);
         }
     }
 
-    /// Aligns the payload of the entry that is pushed next.
+    /// Returns the bytes that align the payload of the entry that is pushed next.
     #[inline(always)]
-    fn pad(&mut self, properties_bytes: usize, body: &[u8], encoding: Encoding) {
+    fn padding(&self, properties_bytes: usize, body: &[u8], encoding: Encoding) -> usize {
         let end = self.data.as_ptr_range().end.addr();
         let past = misalignment(end.wrapping_add(properties_bytes), body, encoding);
-        if past != 0 {
+        past.wrapping_neg() % PAYLOAD_ALIGN
+    }
+
+    #[inline(always)]
+    fn pad(&mut self, padding: usize) {
+        if padding != 0 {
             // A copy of a fixed length is not a call.
+            let len = self.data.len().wrapping_add(padding);
             self.data.extend_from_slice(&[0; PADDING_MAX]);
-            self.data
-                .truncate(self.data.len().wrapping_sub(past.wrapping_sub(1)));
+            self.data.truncate(len);
         }
     }
 
@@ -349,7 +356,7 @@ impl EntryBuf {
     /// Adds a copy of an entry that was read.
     pub(crate) fn push_copy(&mut self, meta: EntryMeta, payload: &[u8]) {
         let (properties, body) = payload.split_at(meta.properties_bytes as usize);
-        self.pad(properties.len(), body, meta.encoding);
+        self.pad(self.padding(properties.len(), body, meta.encoding));
         let offset = self.data.len() as u32 + meta.properties_bytes;
         self.data.extend_from_slice(payload);
         self.metas.push(EntryMeta { offset, ..meta });

@@ -53,7 +53,7 @@ pub struct PlainEntry {
     pub bytes: usize,
     /// The offset in the body that is aligned to 8 bytes.
     pub payload_offset: usize,
-    /// Number of messages, at least 1.
+    /// Number of messages, from 1 to 2^21.
     pub messages: u32,
     /// Hash of its key, 0 if it has none.
     pub key_hash: u32,

@@ -158,7 +158,8 @@ impl LeaseReader {
                 if messages >= permits {
                     break;
                 }
-                (end, messages) = (end.wrapping_add(1), messages.saturating_add(shape.tag));
+                // A block has at most 1,024 entries.
+                (end, messages) = (end.wrapping_add(1), messages.wrapping_add(shape.tag));
             }
             let count = end.wrapping_sub(self.slot);
             let next_ordinal = self.ordinal.wrapping_add(count.into());

@@ -144,12 +144,15 @@ impl Buffers {
         while self.tail.is_some() {
             let (buffer, start) = self.current();
             let (block, mut end) = (buffer.shared_block(), start);
+            let (mut messages, mut bytes) = (0_u32, 0_u32);
             for shape in block.shapes_from(start) {
-                // The sums of a few blocks.
+                // A block has at most 1,024 entries.
                 end = end.wrapping_add(1);
-                settled.messages = settled.messages.wrapping_add(shape.tag.into());
-                settled.bytes = settled.bytes.wrapping_add(shape.body.into());
+                messages = messages.wrapping_add(shape.tag);
+                bytes = bytes.wrapping_add(shape.body.into());
             }
+            settled.messages += u64::from(messages);
+            settled.bytes += u64::from(bytes);
             let is_sealed = block.find(end) == Found::Seal;
             settled.entries += u64::from(end - start);
             let buf = &mut self.frozen.back_mut().expect("it was just read").buf;

@@ -234,4 +234,27 @@ mod loom_tests {
             assert!(taken.into_iter().eq(accepted.into_iter().flatten()));
         });
     }
+
+    #[test]
+    fn an_ack_is_reported_or_found_when_the_quiet_ends() {
+        loom::model(|| {
+            let counter = Arc::new(AckCounter::new());
+            counter.set_quiet(true);
+            let consumer = {
+                let counter = Arc::clone(&counter);
+                loom::thread::spawn(move || [1, 2].map(|ordinal| counter.add(ordinal, 1)))
+            };
+            let mut taken: Vec<u64> = counter.take().collect();
+            if counter.set_quiet(false) {
+                taken.extend(counter.take());
+            }
+            // The shard now sleeps until it is told of an ack.
+            let counted = consumer.join().unwrap();
+            for (ordinal, counted) in (1..).zip(counted) {
+                assert!(counted == Counted::Notify || taken.contains(&ordinal));
+            }
+            taken.extend(counter.take());
+            assert_eq!(taken, [1, 2]);
+        });
+    }
 }

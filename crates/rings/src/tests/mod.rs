@@ -1,6 +1,8 @@
 //! Ring tests. With `--cfg loom`, the concurrency models run instead.
 
 #[cfg(not(loom))]
+mod block;
+#[cfg(not(loom))]
 mod cases;
 #[cfg(not(loom))]
 mod lanes;
@@ -9,6 +11,8 @@ mod slots;
 #[cfg(not(loom))]
 mod spsc;
 
+#[cfg(loom)]
+mod block_models;
 #[cfg(loom)]
 mod models;
 #[cfg(loom)]

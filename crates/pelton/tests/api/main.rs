@@ -42,6 +42,7 @@ mod rates;
 mod redelivery;
 mod retention;
 mod rewinds;
+mod shared_tail;
 mod shrink;
 mod shutdown;
 mod simulated;

@@ -297,6 +297,31 @@ fn a_full_backlog_blocks_the_producer() {
 }
 
 #[test]
+fn an_idle_topic_gives_its_blocks_back() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it.window(10_000));
+    open_tail(&mut fixture, &mut [&mut consumer]);
+    let backlog = |fixture: &mut Fixture| {
+        // The log takes a few turns to find the blocks that handles have let go of.
+        let ask = |_| fixture.driver.run_until(fixture.engine.begin_memory());
+        (0..8).map(ask).last().unwrap().unwrap()[0].backlog
+    };
+    for _ in 0..5_000 {
+        fixture.producer.send([0; 500]).unwrap();
+        fixture.driver.run_once();
+    }
+    let held = take_leased(&mut consumer);
+    assert!(held.len() == 5_000 && backlog(&mut fixture) > 5_000 * 500);
+    // The acks come after the tail has shrunk.
+    fixture.driver.run_for(Duration::from_secs(2));
+    held.into_iter().for_each(Delivery::ack);
+    assert_eq!(fixture.read(&mut consumer), "");
+    // Each handle may keep the block that it used last, which for the producer is a large one.
+    let left = backlog(&mut fixture);
+    assert!(left < 100 << 10, "{left}");
+}
+
+#[test]
 fn a_send_to_a_full_queue_fails_once_the_shard_is_gone() {
     let mut fixture = Fixture::new(Memory);
     let producer = fixture.topic.producer().queue(2).begin();

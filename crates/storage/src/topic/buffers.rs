@@ -241,8 +241,9 @@ impl Buffers {
     #[inline(never)]
     fn release_below(&mut self, before: u64, cache: &mut Cache) {
         // A block of an open tail may grow, or a lease at its end may need its link.
-        let margin = u64::from(self.tail.is_some());
-        while let Some(frozen) = (self.frozen).pop_front_if(|it| it.buf.end() + margin <= before) {
+        let opened_at = self.tail.as_ref().map_or(u64::MAX, |it| it.opened_at);
+        let is_free = |buf: &FrozenBuf| buf.end() + u64::from(buf.first() >= opened_at) <= before;
+        while let Some(frozen) = self.frozen.pop_front_if(|it| is_free(&it.buf)) {
             cache.release(frozen.buf);
         }
     }

@@ -34,7 +34,7 @@ pub(super) struct OpenTail {
     /// The blocks that are linked after the current one.
     spares: VecDeque<Spare>,
     /// The ordinal of the first entry.
-    opened_at: u64,
+    pub(super) opened_at: u64,
     /// See [`Origin::zero`].
     zero: Position,
     /// The size class of new blocks, which never falls.

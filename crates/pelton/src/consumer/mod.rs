@@ -234,6 +234,7 @@ impl Consumer {
         self.window.check_grant(self.permits_after(seeks), n)?;
         if seeks == self.handle.resets() {
             self.handle.grant(n);
+            self.handle.wake_if_leased();
         } else {
             self.window.defer_grant(seeks, n);
             self.skip_to_reset();

@@ -160,6 +160,24 @@ fn a_lease_takes_only_what_manual_permits_allow() {
 }
 
 #[test]
+fn a_grant_wakes_a_task_that_entries_wait_for() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Shared, |it| it.manual_permits());
+    consumer.grant(1).unwrap();
+    open_tail(&mut fixture, &mut [&mut consumer]);
+    append(&mut fixture, "a");
+    let wakes = Arc::new(Wakes::default());
+    let waker = Waker::from(Arc::clone(&wakes));
+    let mut context = Context::from_waker(&waker);
+    assert!(consumer.poll_recv(&mut context).is_pending());
+    consumer.grant(1).unwrap();
+    // No time passes, so this does not rely on the check for stalled leases.
+    while fixture.driver.run_once().items > 0 {}
+    assert_eq!(wakes.take(), 1);
+    assert!(consumer.poll_recv(&mut context).is_ready());
+}
+
+#[test]
 fn a_lease_stops_at_the_unacked_limit_until_half_is_acked() {
     let mut fixture = Fixture::new(Memory);
     fixture.set_policy(&Policy {

@@ -244,6 +244,13 @@ impl<R: Route> ConsumerHandle<R> {
         }
     }
 
+    /// Wakes a task that has polled before a grant. Under a lease, no delivery from the shard would.
+    pub fn wake_if_leased(&self) {
+        if self.lease.is_some() {
+            self.signal.notify();
+        }
+    }
+
     /// Grants permits and always notifies the shard, which records the time of the grant. Returns
     /// `false` if the grant was ignored.
     pub fn grant_and_notify(&mut self, messages: u32) -> bool {

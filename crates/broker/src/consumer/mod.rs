@@ -303,6 +303,11 @@ impl Consumer {
         self.blocked = cap.blocks(self.blocked, self.unacked);
     }
 
+    /// Blocks the consumer only if it is at the limit now.
+    pub(crate) fn forget_peak(&mut self, cap: &Cap) {
+        self.blocked = cap.blocks(false, self.unacked);
+    }
+
     /// Returns the end-of-topic notification, once per attachment.
     pub(crate) fn notify_end(&mut self) -> Option<Effect> {
         let is_first = !std::mem::replace(&mut self.end_notified, true);

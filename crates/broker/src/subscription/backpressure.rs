@@ -144,6 +144,13 @@ impl Backpressure {
         }
     }
 
+    /// Lifts the caps that are not reached now, for a subscription with only this consumer.
+    pub(super) fn forget_peak(&mut self, consumer: &mut Consumer) {
+        consumer.forget_peak(&self.consumer_cap);
+        self.holds.was_at_cap = self.cap.is_reached(false, self.unacked);
+        self.blocked = self.holds.was_at_cap || self.holds.any();
+    }
+
     /// Notes that entries waiting behind a removed one may now be deliverable.
     pub(super) fn request_pass(&mut self) {
         self.needs_pass = true;

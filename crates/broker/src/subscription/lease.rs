@@ -141,6 +141,7 @@ impl Subscription {
         let acked = std::mem::take(&mut leased.acked);
         let mut more_acked = std::mem::take(&mut leased.more_acked);
         let is_revoked = leased.lease.is_revoked();
+        let was_free = !self.backpressure.blocked() && cx.consumers[port].can_hold_lease();
         while self.cursor.read() < taken {
             self.hold_taken(taken, port, cx);
         }
@@ -149,6 +150,10 @@ impl Subscription {
         }
         self.apply_counted_acks(port, acked, cx);
         self.apply_ack_ranges(port, &mut more_acked, cx);
+        if was_free {
+            // The acks may have come before the takes, and then no limit was reached.
+            self.backpressure.forget_peak(&mut cx.consumers[port]);
+        }
         if is_revoked {
             self.lease = None;
             self.schedule(cx);

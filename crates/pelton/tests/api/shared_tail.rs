@@ -198,6 +198,29 @@ fn a_lease_stops_at_the_unacked_limit_until_half_is_acked() {
 }
 
 #[test]
+fn a_consumer_that_stays_below_an_unacked_limit_is_never_blocked() {
+    for (per_consumer, per_subscription) in [(6, 0), (0, 6)] {
+        let mut fixture = Fixture::new(Memory);
+        fixture.set_policy(&Policy {
+            max_unacked_messages_per_consumer: per_consumer,
+            max_unacked_messages_per_subscription: per_subscription,
+            ..Policy::default()
+        });
+        let mut consumer = fixture.join(Shared, |it| it);
+        open_tail(&mut fixture, &mut [&mut consumer]);
+        append(&mut fixture, "abcd");
+        let _held = fixture.take(&mut consumer);
+        // It holds more than half of the limit throughout, and one more at a time.
+        for round in 0..10 {
+            append(&mut fixture, "e");
+            let delivery = consumer.try_recv().unwrap();
+            let delivery = delivery.or_else(|| fixture.take(&mut consumer).pop());
+            delivery.unwrap_or_else(|| panic!("round {round}")).ack();
+        }
+    }
+}
+
+#[test]
 fn a_burst_stays_in_order_when_it_changes_between_the_tail_and_the_queue() {
     let mut fixture = Fixture::new(Memory);
     let mut consumer = fixture.join(Exclusive, |it| it);

@@ -35,7 +35,7 @@ try() { # NAME FILE OLD NEW
   (cd "$copy" && cargo test -q --locked -p pelton-sim --test sim --no-run) >"$log" 2>&1 ||
     { cat "$log" >&2; echo "mutants: $name does not compile" >&2; exit 3; }
   began=$(date +%s%N)
-  if (cd "$copy" && holds regression_seeds && holds every_rule_holds && holds every_rule_of_times && holds collection_keeps) >"$log" 2>&1; then
+  if (cd "$copy" && holds regression_seeds && holds shared_tails && holds every_rule_holds && holds every_rule_of_times && holds collection_keeps) >"$log" 2>&1; then
     survivors+=("$name")
     printf '%-44s NOT caught\n' "$name"
   else

@@ -12,7 +12,7 @@
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-    use pelton_sim::{Failure, Totals, run_moves, run_packs, run_seed, run_times};
+    use pelton_sim::{Failure, Totals, run_moves, run_packs, run_seed, run_tails, run_times};
 
     const SEEDS: u64 = 200;
     const STEPS: u64 = 400;
@@ -99,6 +99,13 @@ mod tests {
     }
 
     #[test]
+    fn shared_tails_behave_like_rings() {
+        let totals = run_all(run_tails, 1);
+        assert!(totals.appended > totals.entries / 4 && totals.leased > totals.delivered / 16);
+        assert!(totals.switches > 0 && totals.revocations > 0 && totals.moves > 0);
+    }
+
+    #[test]
     fn regression_seeds_pass() {
         let general =
             [3_415, 3_568, 3_903, 4_966, 4_991, 47_321].map(|seed| (run_seed as Run, seed));
@@ -118,6 +125,11 @@ mod tests {
     #[test]
     fn replay_packs() {
         run_again(run_packs);
+    }
+
+    #[test]
+    fn replay_tails() {
+        run_again(run_tails);
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Granter};
 use pelton_broker::storage::{
-    CursorState, DiskDone, Durability, EntryMeta, Log, Options as LogOptions, Position, Recovered,
-    SubKey, TopicKey,
+    CursorState, DiskDone, Durability, EntryBuf, LeaseReader, Log, Options as LogOptions, Position,
+    Recovered, SubKey, TopicKey,
 };
 use pelton_broker::{
     Broker, BrokerStats, ConsumerId, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
@@ -30,6 +30,9 @@ pub(crate) struct Driver {
 #[derive(Debug)]
 pub(crate) enum Output {
     Delivery(Delivery),
+    Lease(ConsumerId, LeaseReader),
+    /// The limit of a consumer's lease may have changed.
+    Wake(ConsumerId),
     /// A seek replaced the first consumer id with the second.
     Reset(ConsumerId, ConsumerId, Granter),
     /// The consumer reached the end of a terminated topic.
@@ -70,15 +73,16 @@ pub(crate) struct DeliveredEntry {
 }
 
 impl DeliveredEntry {
-    fn new(meta: &EntryMeta, properties: &[u8], body: &[u8]) -> DeliveredEntry {
+    pub(crate) fn at(block: &EntryBuf, slot: u32) -> DeliveredEntry {
+        let meta = block.meta(slot);
         DeliveredEntry {
             position: meta.position,
-            body: body.to_vec(),
+            body: block.body(slot).to_vec(),
             messages: meta.messages,
             key_hash: meta.key_hash,
             sequence: meta.sequence,
             publish_ms: meta.publish_ms,
-            properties: properties.to_vec(),
+            properties: block.properties(slot).to_vec(),
         }
     }
 }
@@ -110,6 +114,8 @@ pub(crate) enum ClientRequest {
     Letter(Box<Letter>),
     BeginCopy(Box<CopyHead>),
     EndCopy(CopyId, Box<CopyEnd>),
+    /// A request that needs no translation.
+    Other(Request),
 }
 
 /// An ack or redelivery command from a consumer.
@@ -235,6 +241,7 @@ impl Driver {
             ClientRequest::Terminate(topic) => Request::Terminate { topic },
             ClientRequest::BeginCopy(head) => Request::BeginCopy(head),
             ClientRequest::EndCopy(copy, end) => Request::EndCopy(copy, end),
+            ClientRequest::Other(request) => request,
             ClientRequest::Letter(letter) => Request::DeadLetter(letter),
             ClientRequest::LastPosition(topic, subscription) => Request::LastPosition {
                 topic,
@@ -311,10 +318,15 @@ impl Driver {
 
     pub(crate) fn tick(&mut self, now: Now) {
         self.broker.dispatch(now);
+        self.commit();
+    }
+
+    /// The second half of [`Driver::tick`].
+    pub(crate) fn commit(&mut self) {
         self.receipts.extend(self.broker.commit());
     }
 
-    fn event(&mut self, event: Event<'_>, now: Now) {
+    pub(crate) fn event(&mut self, event: Event<'_>, now: Now) {
         let handled = self.broker.handle(event, now);
         assert_eq!(handled, Handled::Taken, "only publishes are held");
     }
@@ -388,17 +400,11 @@ impl Driver {
         let mut out = Vec::new();
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
-                Effect::Lease { .. } => unreachable!("no client accepts leases"),
+                Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, reader)),
+                Effect::Wake { consumer } => out.push(Output::Wake(consumer)),
                 Effect::HandOver { consumer, run } => {
                     let slots = run.first_slot..run.first_slot + run.count;
-                    let entry = |slot| {
-                        let block = &run.block;
-                        DeliveredEntry::new(
-                            &block.meta(slot),
-                            block.properties(slot),
-                            block.body(slot),
-                        )
-                    };
+                    let entry = |slot| DeliveredEntry::at(&run.block, slot);
                     out.push(Output::Delivery(Delivery {
                         consumer,
                         first_ordinal: run.first_ordinal,
@@ -441,7 +447,7 @@ impl Driver {
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Limit { .. } | Effect::Wake { .. }) => {
+                other @ (Effect::Fenced { .. } | Effect::Limit { .. }) => {
                     unreachable!("unexpected effect {other:?}")
                 }
             }

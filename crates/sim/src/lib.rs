@@ -5,12 +5,13 @@
 //! sees only the broker's inputs and outputs checks for a [`Violation`]. A [`Failure`] prints the
 //! command that reproduces it, and [`Failure::shrink`] minimizes its steps.
 //!
-//! Four scenarios interpret the same steps:
+//! Five scenarios interpret the same steps:
 //!
 //! - [`run_seed`]: dispatch, acks, metadata changes and recovery.
 //! - [`run_times`]: delayed delivery, expiry and dead letters, with a looser model of ordering.
 //! - [`run_moves`]: migration of a topic between shards.
 //! - [`run_packs`]: collection, the paged index, and migration of packed topics.
+//! - [`run_tails`]: direct appends to a memory topic, read leases and settling.
 //!
 //! To simulate a new operation, add a variant in `steps`, execute it in `scenario`, translate it
 //! for the broker in `driver`, and describe its expected result in `model`.
@@ -26,5 +27,5 @@ mod shrink;
 mod steps;
 
 pub use check::Violation;
-pub use run::{Failure, run_bytes, run_moves, run_packs, run_seed, run_times};
+pub use run::{Failure, run_bytes, run_moves, run_packs, run_seed, run_tails, run_times};
 pub use scenario::Totals;

@@ -7,7 +7,7 @@ use std::sync::Once;
 
 use crate::check::Violation;
 use crate::scenario::general::World;
-use crate::scenario::{Totals, migration, packs, timing};
+use crate::scenario::{Totals, migration, packs, tails, timing};
 use crate::shrink;
 use crate::steps::{Step, from_bytes, from_seed, run_steps};
 
@@ -18,6 +18,7 @@ enum Kind {
     Times,
     Moves,
     Packs,
+    Tails,
 }
 
 /// A run that violated an invariant.
@@ -64,6 +65,14 @@ pub fn run_moves(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
 /// Returns the first violated invariant.
 pub fn run_packs(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
     run(Kind::Packs, seed, steps, from_seed(seed, steps))
+}
+
+/// Like [`run_seed`], for the shared tail of a memory topic and its read leases.
+///
+/// # Errors
+/// Returns the first violated invariant.
+pub fn run_tails(seed: u64, steps: usize) -> Result<Totals, Box<Failure>> {
+    run(Kind::Tails, seed, steps, from_seed(seed, steps))
 }
 
 /// Decodes fuzzer input into steps and runs them. The first two bytes are the seed.
@@ -121,6 +130,7 @@ impl fmt::Display for Failure {
             Kind::Times => "replay_times",
             Kind::Moves => "replay_moves",
             Kind::Packs => "replay_packs",
+            Kind::Tails => "replay_tails",
         };
         writeln!(
             f,
@@ -144,6 +154,7 @@ fn try_steps(kind: Kind, seed: u64, steps: &[Step]) -> Result<Totals, (usize, Vi
             Kind::Times => return timing::run(seed, steps, &at),
             Kind::Moves => return migration::run(seed, steps, &at),
             Kind::Packs => return packs::run(seed, steps, &at),
+            Kind::Tails => return tails::run(seed, steps, &at),
         }
         let mut world = World::new(seed)?;
         run_steps(steps, &at, |step| world.step(step))?;

@@ -4,6 +4,7 @@ pub(crate) mod general;
 pub(crate) mod migration;
 pub(crate) mod packs;
 mod shards;
+pub(crate) mod tails;
 pub(crate) mod timing;
 
 /// Counters of a completed run.
@@ -27,6 +28,14 @@ pub struct Totals {
     pub packs: u64,
     /// Index pages read from packs.
     pub pages: u64,
+    /// Entries that producers appended to a shared tail themselves.
+    pub appended: u64,
+    /// Changes between such entries and those from a ring.
+    pub switches: u64,
+    /// Entries taken under a read lease.
+    pub leased: u64,
+    /// Leases that a consumer found revoked.
+    pub revocations: u64,
 }
 
 impl std::ops::AddAssign for Totals {
@@ -40,5 +49,9 @@ impl std::ops::AddAssign for Totals {
         self.moves += other.moves;
         self.packs += other.packs;
         self.pages += other.pages;
+        self.appended += other.appended;
+        self.switches += other.switches;
+        self.leased += other.leased;
+        self.revocations += other.revocations;
     }
 }

@@ -395,6 +395,7 @@ impl World {
                     None => Ok(()),
                 }
             }
+            Output::Lease(..) | Output::Wake(_) => unreachable!("no client accepts leases"),
             Output::Letter(_, letter) => {
                 ensure("dead-letter cause", false, || format!("{letter:?}"))
             }

@@ -130,7 +130,6 @@ fn a_revoked_cursor_keeps_its_position() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the test needs real threads")]
 fn threads_agree_on_the_order_and_the_end_of_a_block() {
     for round in 0..100 {
         let (block, writers) = writers::<3>(BLOCK_BYTES_MAX);

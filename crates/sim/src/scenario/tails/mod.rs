@@ -251,7 +251,7 @@ impl World {
             }
         }
         self.producers[at].appender.leave();
-        if how > 250 && size % 4 == 0 {
+        if how > 250 && size.is_multiple_of(4) {
             bytes = SHARED_BODY_BYTES_MAX + 1;
         }
         // A topic that has had a deadline opens no tail again, so it must be rare.

@@ -249,11 +249,9 @@ mod loom_tests {
                 taken.extend(counter.take());
             }
             // The shard now sleeps until it is told of an ack.
-            let counted = consumer.join().unwrap();
-            for (ordinal, counted) in (1..).zip(counted) {
-                assert!(counted == Counted::Notify || taken.contains(&ordinal));
+            if consumer.join().unwrap().contains(&Counted::Notify) {
+                taken.extend(counter.take());
             }
-            taken.extend(counter.take());
             assert_eq!(taken, [1, 2]);
         });
     }

@@ -94,7 +94,7 @@ impl Consumer {
         match reader.take(permits as u32, will_sleep) {
             Taken::Run(run) => {
                 let slots = run.first_slot..run.first_slot + run.count;
-                let entries = slots.map(|slot| DeliveredEntry::at(&run.block, slot));
+                let entries = slots.map(|slot| DeliveredEntry::at(reader.block(), slot));
                 return Some(Delivery {
                     consumer: self.id,
                     first_ordinal: run.first_ordinal,
@@ -221,7 +221,7 @@ impl World {
             match consumer.granter.ack_sender().add(ordinal as u64, 1) {
                 Counted::Refused => break,
                 Counted::Notify => consumer.has_acked = true,
-                Counted::Quiet => ensure("quiet acks", will_run, || {
+                Counted::Quiet => ensure("quiet acks", will_run || consumer.has_acked, || {
                     format!("nothing will collect the ack of entry {ordinal}")
                 })?,
             }

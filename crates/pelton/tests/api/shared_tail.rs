@@ -43,6 +43,13 @@ fn take_leased(consumer: &mut Consumer) -> Vec<Delivery> {
     std::iter::from_fn(|| consumer.try_recv().unwrap()).collect()
 }
 
+/// Returns the memory of the backlog, after the few turns that the log takes to find the buffers
+/// that handles have let go of.
+fn backlog(fixture: &mut Fixture) -> u64 {
+    let ask = |()| fixture.driver.run_until(fixture.engine.begin_memory());
+    [(); 8].map(ask)[7].as_ref().unwrap()[0].backlog
+}
+
 fn next(consumer: &mut Consumer) -> Delivery {
     consumer.recv_timeout(LONG).unwrap().expect("an entry")
 }
@@ -342,11 +349,6 @@ fn an_idle_topic_gives_its_blocks_back() {
     let mut fixture = Fixture::new(Memory);
     let mut consumer = fixture.join(Exclusive, |it| it.window(10_000));
     open_tail(&mut fixture, &mut [&mut consumer]);
-    let backlog = |fixture: &mut Fixture| {
-        // The log takes a few turns to find the blocks that handles have let go of.
-        let ask = |_| fixture.driver.run_until(fixture.engine.begin_memory());
-        (0..8).map(ask).last().unwrap().unwrap()[0].backlog
-    };
     for _ in 0..5_000 {
         fixture.producer.send([0; 500]).unwrap();
         fixture.driver.run_once();
@@ -360,6 +362,18 @@ fn an_idle_topic_gives_its_blocks_back() {
     // Each handle may keep the block that it used last, which for the producer is a large one.
     let left = backlog(&mut fixture);
     assert!(left < 100 << 10, "{left}");
+}
+
+#[test]
+fn the_entry_that_opened_a_tail_is_freed_by_its_ack() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    fixture.producer.send([0; 1_000]).unwrap();
+    let held = fixture.take(&mut consumer);
+    let before = backlog(&mut fixture);
+    held.into_iter().for_each(Delivery::ack);
+    fixture.settle();
+    assert!(backlog(&mut fixture) + 1_000 <= before);
 }
 
 #[test]

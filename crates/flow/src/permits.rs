@@ -175,13 +175,13 @@ impl Granter {
     }
 }
 
-/// Counts a consumer's consecutive acks, from any thread.
+/// Counts a consumer's acks, from any thread.
 #[derive(Clone, Debug)]
 pub struct AckSender(Arc<Permits>);
 
 impl AckSender {
-    /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. They
-    /// must continue the acks that have not been taken yet, of which there can be 65,535.
+    /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. The
+    /// acks that have not been taken yet can form 30 ranges of 65,535.
     #[inline(always)]
     pub fn add(&self, first: u64, entries: u32) -> Counted {
         self.0.acks.add(first, entries)

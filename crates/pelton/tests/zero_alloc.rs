@@ -46,8 +46,10 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
 
 /// Counts allocations while the shard's thread and the client park for each message.
 fn threaded(messages: u64) -> Counted {
+    // On a real clock, the spare blocks would follow the rate that the host allows.
+    let (clock, _manual_clock) = pelton::Clock::manual();
     let engine = Engine::in_memory().idle(Idle::Park).waiting(Idle::Park);
-    let engine = engine.open().unwrap();
+    let engine = engine.clock(clock).open().unwrap();
     let topic = engine.topic("t").open().unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     let mut producer = topic.producer().open().unwrap();
@@ -58,8 +60,8 @@ fn threaded(messages: u64) -> Counted {
             consumer.recv().unwrap().ack();
         }
     };
-    // Each slot of the producer's ring allocates its buffer on first use.
-    transfer();
+    // The topic's blocks grow to their full size and number.
+    (0..8).for_each(|_| transfer());
     ALLOCATOR.arm();
     transfer();
     ALLOCATOR.disarm()

@@ -44,7 +44,8 @@ pub struct Policy {
     pub dispatch_throttling_on_batch_message_enabled: bool,
     /// Entries a consumer gets before the next one's turn.
     pub dispatcher_max_round_robin_batch_size: u32,
-    /// The maximum entries per dispatch pass, at least 1.
+    /// The maximum entries per dispatch pass, at least 1. A pass to the library's consumers of a memory
+    /// topic may have ten times as many.
     pub dispatcher_max_read_batch_size: u32,
     /// The stored bytes at which a dispatch pass ends, at least 1.
     pub dispatcher_max_read_size_bytes: u64,

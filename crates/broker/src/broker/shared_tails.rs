@@ -40,6 +40,14 @@ impl Broker {
         }
     }
 
+    /// Settles the tails that are not dormant. The others notify the shard of their next entry.
+    pub fn settle_awake_tails(&mut self, now: Now) {
+        self.cx.now = now;
+        for id in self.cx.scheduler.tails.listed().to_vec() {
+            self.settle_topic(id);
+        }
+    }
+
     #[inline(always)]
     pub(super) fn before_event(&mut self, event: &Event<'_>) {
         if self.cx.scheduler.tails.open.is_empty() {

@@ -21,9 +21,9 @@ pub(crate) struct Tails {
 }
 
 impl Tails {
-    /// Returns the number of tails that have been active lately.
-    pub(crate) fn awake(&self) -> usize {
-        self.listed.len()
+    /// Returns the tails that have been active lately.
+    pub(crate) fn listed(&self) -> &[TopicId] {
+        &self.listed
     }
 
     pub(crate) fn disable(&mut self) {

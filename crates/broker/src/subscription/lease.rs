@@ -109,7 +109,7 @@ impl Subscription {
         let consumer = &cx.consumers[leased.port];
         let headroom = self.backpressure.headroom(consumer.capped_unacked());
         let limit = (consumer.account().delivered()).saturating_add_signed(headroom);
-        let interval_ns = cx.sampler.interval_ns(cx.scheduler.tails.awake());
+        let interval_ns = cx.sampler.interval_ns(cx.scheduler.tails.listed().len());
         leased.lease.set_terms(limit, interval_ns);
     }
 
@@ -122,14 +122,14 @@ impl Subscription {
     }
 
     /// Reads the acks and then the takes. The appends must be read after both, so that acked entries
-    /// are known as taken, and taken ones as appended.
-    pub(crate) fn observe_lease(&mut self, cx: &Ctx) {
-        if let Some(leased) = &mut self.lease {
-            leased.acked = cx.consumers[leased.port]
-                .account()
-                .take_acks(&mut leased.more_acked);
-            leased.taken = leased.lease.taken();
-        }
+    /// are known as taken, and taken ones as appended. Returns whether there are any.
+    pub(crate) fn observe_lease(&mut self, cx: &Ctx) -> bool {
+        self.lease.as_mut().is_some_and(|leased| {
+            let account = cx.consumers[leased.port].account();
+            leased.acked = account.take_acks(&mut leased.more_acked);
+            let before = std::mem::replace(&mut leased.taken, leased.lease.taken());
+            before < leased.taken || !leased.acked.is_empty() || !leased.more_acked.is_empty()
+        })
     }
 
     /// Applies what [`Self::observe_lease`] has read. Returns `false` if the lease has ended.

@@ -250,14 +250,15 @@ impl Topic {
         let Some(open) = self.tail.as_mut().and_then(|it| it.open.as_mut()) else {
             return;
         };
-        (open.leased.iter()).for_each(|&id| subs[id].observe_lease(cx));
+        let mut has_moved = false;
+        (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_lease(cx));
         let first = cx.log.end(self.info.slot);
         let settled = match closes {
             true => cx.log.close_tail(self.info.slot),
             false => cx.log.settle_tail(self.info.slot),
         };
         open.leased.retain(|&id| subs[id].settle_lease(cx));
-        if !open.leased.is_empty() || settled.entries > 0 {
+        if has_moved || settled.entries > 0 {
             let own = std::mem::take(&mut open.own);
             cx.metrics.count_appended(settled, own);
             self.mark_active(cx);

@@ -510,7 +510,7 @@ fn an_abandoned_chunk_is_no_message_and_is_reported_once_the_library_sends_on() 
     assert_eq!(reader.read().unwrap().payload(), b"next");
 }
 
-/// A lone message of a memory topic is lent to its consumer instead of being shared.
+/// Each message of a client closes the shared tail that the library's messages open.
 #[test]
 fn lone_messages_of_both_sides_reach_every_consumer_of_one_engine() {
     let engine = Engine::in_memory().open().unwrap();

@@ -200,7 +200,7 @@ impl Producer {
     /// Sends each message as its own entry until the queue is full, without blocking.
     ///
     /// This is cheaper than repeated sends because it notifies the shard once. Messages that do not
-    /// fit stay in the iterator. Returns the number sent and the receipt of the last one.
+    /// fit, or exceed a full queue's worth, stay in the iterator. Returns the number sent and the receipt of the last one.
     ///
     /// The shard may see no message before the call returns, so the iterator should not block.
     ///
@@ -229,6 +229,8 @@ impl Producer {
             stored = pushed.0.append(&message);
             if stored.is_some() {
                 appended += 1;
+                // The tail may never be full, and the iterator may have no end.
+                room = appended < pushed.0.handle.capacity();
                 continue;
             }
             pushed.0.handle.reserve_admitted(message.framed_bytes());

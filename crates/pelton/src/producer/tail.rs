@@ -84,7 +84,7 @@ impl Producer {
         let mut waiter = self.waiter.clone();
         let drained = waiter.wait(Some(DRAIN_WAIT), |it| self.poll_drained(it).then_some(()));
         self.waiter = waiter;
-        drained.is_some()
+        drained.is_some() && self.handle.queued() == 0
     }
 
     /// Returns `false`, after registering `waker`, while only the queue keeps sends from the tail.

@@ -636,3 +636,35 @@ fn a_topic_is_deleted_only_after_its_stream_and_leaves_no_memory() {
     // The log takes a few turns to find the blocks that handles have let go of.
     assert!((0..1_000).any(|_| engine.memory().unwrap()[0].backlog == 0));
 }
+
+#[test]
+fn a_send_does_not_overtake_an_earlier_request() {
+    let mut fixture = Fixture::new(Memory);
+    let mut first = fixture.join(Shared, |it| it);
+    fixture.send("ab");
+    assert_eq!(fixture.read(&mut first), "ab");
+
+    let subscribing = fixture.topic.subscribe("late").begin();
+    fixture.producer.send("c").unwrap();
+    let mut late = fixture.driver.run_until(subscribing).unwrap();
+    assert_eq!(fixture.read(&mut late), "c");
+    assert_eq!(fixture.read(&mut first), "c");
+
+    drop(first);
+    fixture.producer.send("d").unwrap();
+    assert_eq!(fixture.stats().delivered_messages, 3);
+
+    // The requests are handled, so sends bypass the shard again.
+    assert!(fixture.producer.send("e").unwrap().try_get().is_some());
+}
+
+#[test]
+fn try_send_each_ends_although_the_tail_has_room() {
+    let mut fixture = Fixture::new(Memory);
+    let producer = fixture.topic.producer().queue(4).begin();
+    let mut producer = fixture.driver.run_until(producer).unwrap();
+    let receipt = producer.send("a").unwrap();
+    fixture.driver.run_until(receipt).unwrap();
+    let (sent, last) = producer.try_send_each(&mut std::iter::repeat("b")).unwrap();
+    assert_eq!((sent, last.unwrap().try_get().is_some()), (4, true));
+}

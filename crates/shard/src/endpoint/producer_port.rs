@@ -243,10 +243,10 @@ impl ProducerPort {
         let Some(entry) = entry else {
             return Popped::Empty;
         };
-        self.blocked = !refuse && sink(id, &entry) == Handled::Held;
-        if self.blocked {
-            return Popped::Blocked;
+        if !refuse && sink(id, &entry) == Handled::Held {
+            return self.block();
         }
+        self.blocked = false;
         match &mut self.source {
             Source::Ring { ring, pages, .. } => {
                 ring.pop_with(|publish| publish.body.release());
@@ -267,6 +267,17 @@ impl ProducerPort {
             return Popped::LastEntry;
         }
         self.count_accepted()
+    }
+
+    #[cold]
+    fn block(&mut self) -> Popped {
+        // A send that waits for the ring to drain can use the room that there is.
+        if !mem::replace(&mut self.blocked, true)
+            && let Source::Ring { signal, .. } = &self.source
+        {
+            signal.space_freed();
+        }
+        Popped::Blocked
     }
 
     #[inline(always)]

@@ -33,6 +33,7 @@ mod moving;
 mod overflow;
 mod pages;
 pub mod partition;
+mod precedence;
 mod producer_handle;
 mod publish;
 mod ready;
@@ -64,6 +65,7 @@ pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pages::ShardTotals;
+use precedence::{Precedence, Precedences};
 pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub(crate) use ready::{ReadyBits, for_each_bit};
@@ -474,7 +476,7 @@ impl ShardHandle {
         reason = "returns the item without allocating"
     )]
     pub fn control(&self, control: Control) -> Result<(), PushError<Control>> {
-        let item = Stamped::new(control, self.clock.now_ns());
+        let item = self.stamp(control);
         let pushed = match self.shared.overflow.control.is_empty() {
             true => self.shared.inbox.push_control(item),
             false => Err(Full(item)),
@@ -496,7 +498,7 @@ impl ShardHandle {
         reason = "returns the item without allocating"
     )]
     pub fn keep_control(&self, control: Control) -> Result<(), PushError<Control>> {
-        let item = Stamped::new(control, self.clock.now_ns());
+        let item = self.stamp(control);
         let kept = self.shared.overflow.control.send(item);
         self.shared.ring();
         kept.map_err(|back| PushError::Closed(back.control))
@@ -630,6 +632,13 @@ impl ShardHandle {
         self.shared.inbox.is_closed()
     }
 
+    fn stamp(&self, control: Control) -> Stamped {
+        Stamped {
+            _precedence: self.shared.precedences.of(&control),
+            ..Stamped::new(control, self.clock.now_ns())
+        }
+    }
+
     fn pushed<T>(
         &self,
         result: Result<Wake, Full<T>>,
@@ -666,6 +675,7 @@ pub(crate) struct Stamped {
     pub(crate) pushed_ns: u64,
     /// Whether the item had to wait for earlier data from the same client.
     pub(crate) fenced: bool,
+    _precedence: Option<Precedence>,
 }
 
 impl Stamped {
@@ -674,6 +684,7 @@ impl Stamped {
             control,
             pushed_ns,
             fenced: false,
+            _precedence: None,
         }
     }
 }
@@ -714,6 +725,7 @@ pub(crate) struct Shared {
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
     pub(crate) appends: ReadyBits,
+    precedences: Precedences,
     pub(crate) grants: ReadyBits,
     pub(crate) acks: ReadyBits,
     /// One bit per peer that pushed into its mesh ring of this lane: control, data.
@@ -749,6 +761,7 @@ impl Shared {
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),
             appends: ReadyBits::new(PORTS_MAX),
+            precedences: Precedences::default(),
             grants: ReadyBits::new(PORTS_MAX),
             acks: ReadyBits::new(PORTS_MAX),
             mesh: [ReadyWords::new(shards), ReadyWords::new(shards)],

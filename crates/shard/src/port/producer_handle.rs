@@ -136,7 +136,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         if !tail.is_ring_drained {
             tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
         }
-        tail.is_ring_drained && self.signal.is_open()
+        tail.is_ring_drained && self.signal.is_open() && !self.shard().shared.precedences.any()
     }
 
     /// Appends an entry, whose body `fill` writes, and returns its position. It gets no receipt.
@@ -195,6 +195,11 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     #[inline]
     pub fn has_room(&mut self) -> bool {
         self.ring.has_room()
+    }
+
+    /// Returns the number of entries that the ring holds when it is full.
+    pub fn capacity(&self) -> usize {
+        self.ring.capacity()
     }
 
     /// Returns the number of pushes that will succeed.

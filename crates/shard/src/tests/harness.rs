@@ -105,9 +105,20 @@ pub(super) struct TestReceipt {
 }
 
 impl TestProducer {
+    /// The topic's shared tail stays closed, so that it sets no timer.
     pub(super) fn open(handle: &ShardHandle, topic: TopicId, queue: usize) -> TestProducer {
-        let (ring, receiver) = slots(queue);
-        let signal = Arc::new(ProducerSignal::new());
+        let signal = ProducerSignal::new();
+        signal.tail.get_or_init(Arc::default);
+        TestProducer::open_with(handle, topic, queue, signal)
+    }
+
+    pub(super) fn open_with(
+        handle: &ShardHandle,
+        topic: TopicId,
+        queue: usize,
+        signal: ProducerSignal,
+    ) -> TestProducer {
+        let ((ring, receiver), signal) = (slots(queue), Arc::new(signal));
         let ports = Ports::Producer {
             ring: receiver,
             signal: Arc::clone(&signal),

@@ -10,6 +10,7 @@ use super::harness::{
     TIMEOUT, TestConsumer, TestProducer, is_stored, memory_topic, open_handler,
     open_stalled_handler, options, spawn, stats,
 };
+use crate::port::ProducerSignal;
 use crate::{Data, EngineOptions, Idle, Runtime, ShardHandle, Verdict, open};
 
 /// Observes a shard's thread through procfs.
@@ -76,7 +77,8 @@ fn busypoll_quota_idle_shard_sleeps_under_any_parking_policy() {
         })
         .unwrap();
         let (handle, topic) = memory_topic(&runtime, "idle");
-        let mut producer = TestProducer::open(handle, topic, 16);
+        // This one opens the topic's shared tail.
+        let mut producer = TestProducer::open_with(handle, topic, 16, ProducerSignal::new());
         let thread = ShardThread::of(&runtime, "idle");
         for _ in 0..100 {
             assert!(is_stored(producer.send(b"x").unwrap().wait()));

@@ -61,7 +61,7 @@ impl Shard {
             Control::Load { round, reply } => {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());
-                self.broker.settle_tails(now);
+                self.broker.settle_awake_tails(now);
                 let topics = self.broker.take_loads();
                 reply.send(self.observer.take_load(self.shared.index, round, topics));
             }

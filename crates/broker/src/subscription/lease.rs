@@ -156,6 +156,7 @@ impl Subscription {
         }
         if is_revoked {
             self.lease = None;
+            self.sample_untaken(cx);
             self.schedule(cx);
         } else if let Some(leased) = &mut self.lease {
             leased.more_acked = more_acked;

@@ -111,6 +111,35 @@ impl Subscription {
         }
     }
 
+    /// Samples the entries that a lease has left untaken. Their consumer would have done that, and they
+    /// are the ones that wait longest.
+    pub(super) fn sample_untaken(&mut self, cx: &Ctx) {
+        let (first, end) = (self.cursor.read(), cx.log.end(self.slot()));
+        let meta = |ordinal| cx.log.meta(self.info.topic.slot, ordinal);
+        let Some((oldest, newest)) = (first < end)
+            .then(|| meta(first).zip(meta(end - 1)))
+            .flatten()
+        else {
+            return;
+        };
+        let interval_ns = cx.sampler.interval_ns(1);
+        if cx.now.mono_ns.saturating_sub(oldest.appended_ns) < interval_ns {
+            return;
+        }
+        let intervals = 1 + newest.appended_ns.saturating_sub(oldest.appended_ns) / interval_ns;
+        let weight = intervals.min(end - first);
+        let count = weight.min(SAMPLES_MAX as u64);
+        for index in 0..count {
+            let ordinal = first + (end - first) * index / count;
+            let Some(meta) = meta(ordinal) else { continue };
+            let samples = u32::try_from((weight + index) / count).unwrap_or(u32::MAX);
+            let mut sample = Sample::new(ordinal, meta.arrived_ns, samples);
+            sample.enter(Stage::Planned, meta.appended_ns);
+            self.stats.samples.reserve();
+            self.stats.samples.0.push(sample);
+        }
+    }
+
     /// Ends the stages that were passed within this turn at `at_ns`.
     pub(crate) fn time_samples(&mut self, at_ns: u64) {
         for sample in &mut self.stats.samples.0 {

@@ -668,3 +668,26 @@ fn try_send_each_ends_although_the_tail_has_room() {
     let (sent, last) = producer.try_send_each(&mut std::iter::repeat("b")).unwrap();
     assert_eq!((sent, last.unwrap().try_get().is_some()), (4, true));
 }
+
+#[test]
+fn the_latency_of_a_stalled_lessee_includes_the_entries_that_it_has_left() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    fixture.send("a");
+    fixture
+        .take(&mut consumer)
+        .into_iter()
+        .for_each(Delivery::ack);
+    for _ in 0..500 {
+        fixture.producer.send("b").unwrap();
+        fixture.driver.run_for(Duration::from_millis(1));
+    }
+    std::iter::from_fn(|| consumer.try_recv().unwrap()).for_each(Delivery::ack);
+    fixture.driver.run_for(Duration::from_millis(1));
+    let metrics = fixture.driver.run_until(fixture.engine.begin_metrics());
+    let stages = metrics.unwrap().merged().stages;
+    let latencies = stages.end_to_end().as_hdr();
+    assert!(latencies.len() >= 450, "{} samples", latencies.len());
+    // A subscription tracks eight samples, so the oldest stands for up to a quarter of the entries.
+    assert!(latencies.max() >= 375_000_000, "{} ns", latencies.max());
+}

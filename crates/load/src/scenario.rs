@@ -15,7 +15,7 @@ use crate::workload::spec::{Arrivals, Workload};
 pub enum Scenario {
     /// Short runs of `rtt`, `throughput`, `batch`, `synced` and `channel`, about 10 s in total.
     Mix,
-    /// One message in flight, to a consumer on another thread and to a handler on the shard.
+    /// One message in flight, to a consumer on the sender's thread and to a handler on the shard.
     Rtt,
     /// Single-message entries, at maximum rate.
     Throughput,

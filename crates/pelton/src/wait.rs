@@ -24,6 +24,10 @@ const MISSES_MAX: u32 = 8;
 /// The number of waits for which spinning stays suspended.
 const SKIPPED_WAITS: u32 = 64;
 
+/// The spin after skipped ones may be this many times as long. Two threads that answer each other
+/// otherwise keep parking, once waking the other takes longer than a spin.
+const LONG_SPIN_FACTOR: u64 = 5;
+
 /// Determines whether and how a thread waits for one engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitPolicy {
@@ -68,6 +72,8 @@ pub(crate) struct Waiter {
     policy: WaitPolicy,
     misses: u32,
     skip: u32,
+    /// Whether a long spin would have outlasted the last wait that was skipped.
+    is_long_spin_due: bool,
 }
 
 impl Waiter {
@@ -76,6 +82,7 @@ impl Waiter {
             policy,
             misses: 0,
             skip: 0,
+            is_long_spin_due: false,
         }
     }
 
@@ -101,9 +108,20 @@ impl Waiter {
         // Timeouts use real time, even if the engine has a manual clock.
         let clock = Clock::new();
         let deadline_ns = timeout.map(|timeout| clock.now_ns().saturating_add(nanos(timeout)));
-        if let Some(value) = self.spin(&clock, deadline_ns, &mut attempt) {
-            return Some(value);
+        let last_skip_ns = (self.skip == 1).then(|| clock.now_ns());
+        let value = (self.spin(&clock, deadline_ns, &mut attempt))
+            .or_else(|| Self::park(&clock, deadline_ns, &mut attempt));
+        if let (Some(start_ns), Idle::Adaptive { ceiling_ns }) = (last_skip_ns, self.policy.idle) {
+            self.is_long_spin_due = (clock.now_ns() - start_ns) / LONG_SPIN_FACTOR < ceiling_ns;
         }
+        value
+    }
+
+    fn park<T>(
+        clock: &Clock,
+        deadline_ns: Option<u64>,
+        attempt: &mut impl FnMut(Option<&Waker>) -> Option<T>,
+    ) -> Option<T> {
         let waker = this_thread();
         loop {
             waker.parker.notified.store(false, Ordering::Release);
@@ -137,7 +155,10 @@ impl Waiter {
                 self.skip -= 1;
                 return None;
             }
-            Idle::Adaptive { ceiling_ns } => ceiling_ns,
+            Idle::Adaptive { ceiling_ns } => match std::mem::take(&mut self.is_long_spin_due) {
+                true => ceiling_ns.saturating_mul(LONG_SPIN_FACTOR),
+                false => ceiling_ns,
+            },
             Idle::Busy => u64::MAX,
         };
         let end_ns = clock.now_ns().saturating_add(ceiling_ns);

@@ -138,6 +138,9 @@ impl Shard {
         if let Some(recorder) = self.observer.recorder() {
             recorder.record_start(self.clock.now_ns());
         }
+        if self.parker.never_sleeps() {
+            self.broker.enable_tail_polling();
+        }
         while !self.is_stopped() {
             let work = self.turn();
             // Cheaper than an empty turn, which would delay the next message.

@@ -230,7 +230,10 @@ impl Broker {
     #[inline(always)]
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.cx.scheduler.is_idle() || !self.cx.effects.is_empty() || self.scans.is_runnable()
+        !self.cx.scheduler.is_idle()
+            || !self.cx.effects.is_empty()
+            || self.scans.is_runnable()
+            || (!self.cx.scheduler.tails.polled.is_empty() && self.has_polled_appends())
     }
 
     /// Begins an orderly shutdown: refuses new publishes, commits the accepted ones and marks the

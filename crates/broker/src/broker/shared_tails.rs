@@ -31,6 +31,29 @@ impl Broker {
         self.catch_up_all(Needs::Closed);
     }
 
+    /// Promises that the caller keeps calling [`Broker::has_work`] instead of sleeping.
+    /// Producers then need not notify it of appends that a pass delivers.
+    pub fn enable_tail_polling(&mut self) {
+        self.cx.scheduler.tails.may_poll = true;
+    }
+
+    #[inline(never)]
+    pub(super) fn has_polled_appends(&self) -> bool {
+        let mut polled = self.cx.scheduler.tails.polled.iter();
+        polled.any(|&id| (self.topics.get(id)).is_some_and(|it| it.has_unsettled_appends(&self.cx)))
+    }
+
+    #[inline(never)]
+    pub(super) fn settle_polled_tails(&mut self) {
+        // Settling does not close a tail, so the list stays as it is.
+        for index in 0..self.cx.scheduler.tails.polled.len() {
+            let topic = self.topics.get_mut(self.cx.scheduler.tails.polled[index]);
+            if let Some(topic) = topic.filter(|it| it.has_unsettled_appends(&self.cx)) {
+                topic.settle_tail(&mut self.subs, &mut self.cx);
+            }
+        }
+    }
+
     /// Settles every open tail, and frees what was acked.
     pub fn settle_tails(&mut self, now: Now) {
         self.cx.now = now;

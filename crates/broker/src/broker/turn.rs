@@ -23,6 +23,9 @@ impl Broker {
     #[inline(always)]
     pub fn dispatch(&mut self, now: Now) {
         self.cx.now = now;
+        if !self.cx.scheduler.tails.polled.is_empty() {
+            self.settle_polled_tails();
+        }
         while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
             self.on_timer(timer);
         }

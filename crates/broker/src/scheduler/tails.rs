@@ -8,6 +8,9 @@ use crate::api::TopicId;
 /// The interval at which a tail is settled if nothing else causes that.
 pub(super) const SWEEP_NS: u64 = 100_000_000;
 
+/// The most tails that a shard polls. Each lengthens its spin loop.
+const POLLED_MAX: usize = 4;
+
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
     pub(crate) open: BTreeSet<TopicId>,
@@ -16,6 +19,9 @@ pub(crate) struct Tails {
     /// Topics for the next sweep, and the memory of the previous list.
     listed: Vec<TopicId>,
     spare: Vec<TopicId>,
+    /// Topics whose next append the shard finds by itself, if it never sleeps.
+    pub(crate) polled: Vec<TopicId>,
+    pub(crate) may_poll: bool,
     is_timer_set: bool,
     is_disabled: bool,
 }
@@ -24,6 +30,16 @@ impl Tails {
     /// Returns the tails that have been active lately.
     pub(crate) fn listed(&self) -> &[TopicId] {
         &self.listed
+    }
+
+    /// Returns whether the shard will poll a tail until its next append.
+    pub(crate) fn poll(&mut self, id: TopicId) -> bool {
+        if self.polled.contains(&id) {
+            return true;
+        }
+        let has_room = self.may_poll && self.polled.len() < POLLED_MAX;
+        self.polled.extend(has_room.then_some(id));
+        has_room
     }
 
     pub(crate) fn disable(&mut self) {

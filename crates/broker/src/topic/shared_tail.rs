@@ -77,6 +77,11 @@ impl Topic {
         self.tail.as_ref().is_some_and(|it| it.open.is_some())
     }
 
+    #[inline(always)]
+    pub(crate) fn has_unsettled_appends(&self, cx: &Ctx) -> bool {
+        cx.log.has_unsettled_appends(self.info.slot)
+    }
+
     /// Appends an entry from a ring to the open tail, or else closes that.
     pub(super) fn append_to_tail(
         &mut self,
@@ -219,6 +224,7 @@ impl Topic {
         };
         tail.appender.leave();
         cx.scheduler.tails.open.remove(&self.info.id);
+        cx.scheduler.tails.polled.retain(|&id| id != self.info.id);
         self.schedule_trim(cx);
     }
 
@@ -354,7 +360,15 @@ impl Topic {
                 is_settled = false;
             }
         }
-        is_settled && (!must_watch || cx.log.watch_tail(self.info.slot))
+        let tails = &mut cx.scheduler.tails;
+        if is_dormant {
+            // It makes room for a tail in use.
+            tails.polled.retain(|&id| id != self.info.id);
+        }
+        is_settled
+            && (!must_watch
+                || (!is_dormant && tails.poll(self.info.id))
+                || cx.log.watch_tail(self.info.slot))
     }
 
     /// The periodic check of a tail that is not dormant. Returns whether it needs another.

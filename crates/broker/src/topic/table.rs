@@ -49,7 +49,7 @@ impl Topics {
         Some(self.by_id.get_mut(id)?)
     }
 
-    fn get(&self, id: TopicId) -> Option<&Topic> {
+    pub(crate) fn get(&self, id: TopicId) -> Option<&Topic> {
         Some(self.by_id.get(id)?)
     }
 

@@ -86,7 +86,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         shape.message_bytes,
         durability_name(shape.durability)
     );
-    part.description = "publish-to-delivery latency on an otherwise idle engine";
+    part.description = "publish-to-delivery latency on an otherwise idle engine; on a memory topic, only the handler is on another thread";
     let against = "the round trip over two rings";
     let figure = Figure::LatencyNs;
     part.comparisons.extend(Comparison::from_rounds(

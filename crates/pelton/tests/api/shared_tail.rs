@@ -691,3 +691,35 @@ fn the_latency_of_a_stalled_lessee_includes_the_entries_that_it_has_left() {
     // A subscription tracks eight samples, so the oldest stands for up to a quarter of the entries.
     assert!(latencies.max() >= 375_000_000, "{} ns", latencies.max());
 }
+
+#[test]
+fn a_shard_that_never_sleeps_finds_the_appends_of_more_tails_than_it_polls() {
+    let engine = Engine::in_memory().shards(2).idle(pelton::Idle::Busy);
+    let (engine, (sender, handled)) = (engine.open().unwrap(), mpsc::channel());
+    let mut open = |index: u8| {
+        let (topic, sender) = (
+            engine.topic(format!("t{index}")).open().unwrap(),
+            sender.clone(),
+        );
+        let guard = topic.subscribe("s").handler(move |delivery| {
+            sender.send(delivery.payload().to_vec()).unwrap();
+            Verdict::Ack
+        });
+        (topic.producer().open().unwrap(), guard.unwrap(), topic)
+    };
+    let mut topics = Vec::from_iter((0..12).map(&mut open));
+    for round in 0..6 {
+        for (index, (producer, _, topic)) in (0..).zip(&mut topics) {
+            if round == 3 && index % 3 == 0 {
+                engine
+                    .move_topic(topic.name(), 1 - topic.shard() as u32, "test")
+                    .unwrap();
+            }
+            producer.send([round, index]).unwrap();
+            assert_eq!(
+                handled.recv_timeout(crate::common::LONG).unwrap(),
+                [round, index]
+            );
+        }
+    }
+}

@@ -247,6 +247,10 @@ impl Parker {
         }
     }
 
+    pub(crate) fn never_sleeps(&self) -> bool {
+        self.policy == Idle::Busy
+    }
+
     /// Drops the earned spin. Threads that use a shared tail seldom wait for the shard, and may need
     /// its CPU.
     pub(crate) fn forfeit_credit(&mut self) {

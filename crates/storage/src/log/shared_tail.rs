@@ -52,6 +52,13 @@ impl Log {
         self.topics.get(slot).is_some_and(|it| it.watch_tail())
     }
 
+    /// Returns whether an open tail has something to settle.
+    #[inline]
+    #[must_use]
+    pub fn has_unsettled_appends(&self, slot: TopicSlot) -> bool {
+        (self.topics.get(slot)).is_some_and(|it| it.has_unsettled_appends())
+    }
+
     /// Returns how much memory an open tail has for its rate.
     #[must_use]
     pub fn tail_size(&self, slot: TopicSlot, now_ns: u64) -> TailSize {

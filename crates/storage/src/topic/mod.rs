@@ -234,6 +234,11 @@ impl TopicState {
         self.buffers.watch_tail()
     }
 
+    #[inline]
+    pub(crate) fn has_unsettled_appends(&self) -> bool {
+        self.buffers.has_unsettled_appends()
+    }
+
     pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
         self.buffers.tail_size(now_ns)
     }

@@ -217,6 +217,12 @@ impl Buffers {
         buffer.shared_block().sleep(end, SHARD)
     }
 
+    #[inline]
+    pub(in crate::topic) fn has_unsettled_appends(&self) -> bool {
+        let (buffer, end) = self.current();
+        buffer.shared_block().find(end) != Found::Empty
+    }
+
     /// Returns whether the tail has more than the least memory, and whether it should give it up.
     pub(in crate::topic) fn tail_size(&self, now_ns: u64) -> TailSize {
         match &self.tail {

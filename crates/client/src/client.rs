@@ -151,7 +151,7 @@ impl Client {
     pub fn open_producer(&mut self, topic: &str) -> Result<ProducerId, ClientError> {
         let id = ProducerId(self.handles.producers.len());
         let mut producer = Producer::new(id, topic, self.next_lane());
-        producer.attach(&mut self.pool)?;
+        self.attach_when_ready(|pool| producer.attach(pool))?;
         self.handles.producers.push(producer);
         Ok(id)
     }
@@ -163,9 +163,27 @@ impl Client {
     pub fn subscribe(&mut self, subscription: Subscription) -> Result<ConsumerId, ClientError> {
         let id = ConsumerId(self.handles.consumers.len());
         let mut consumer = Consumer::new(id, subscription, self.next_lane());
-        consumer.attach(&mut self.pool)?;
+        self.attach_when_ready(|pool| consumer.attach(pool))?;
         self.handles.consumers.push(consumer);
         Ok(id)
+    }
+
+    /// Apache Pulsar also refuses a new producer or consumer while it unloads the topic.
+    fn attach_when_ready(
+        &mut self,
+        attach: impl FnMut(&mut Pool) -> Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        let is_pelton = self.is_pelton();
+        retry(&mut self.pool, attach, |error| {
+            !is_pelton
+                && matches!(
+                    error,
+                    ClientError::Refused {
+                        code: ServerError::ServiceNotReady,
+                        ..
+                    }
+                )
+        })
     }
 
     fn next_lane(&self) -> usize {
@@ -339,7 +357,6 @@ impl Client {
     )]
     fn reattach(&mut self, handle: Handle) -> Result<(), ClientError> {
         let now_ns = self.pool.clock().now_ns();
-        let deadline_ns = now_ns + REATTACH_NS;
         // A server can also accept a producer each time, and close it for what it resends.
         if let Handle::Producer(index) = handle
             && let producer = &mut self.handles.producers[index]
@@ -355,17 +372,31 @@ impl Client {
                 }
             }
         }
-        loop {
-            let result = match handle {
-                Handle::Producer(index) => self.handles.producers[index].attach(&mut self.pool),
-                Handle::Consumer(index) => self.handles.consumers[index].attach(&mut self.pool),
-            };
-            match result {
-                Err(error) if error.is_transient() && self.pool.clock().now_ns() < deadline_ns => {
-                    std::thread::sleep(RETRY_DELAY);
-                }
-                result => return result,
+        let attach = |pool: &mut Pool| match handle {
+            Handle::Producer(index) => self.handles.producers[index].attach(pool),
+            Handle::Consumer(index) => self.handles.consumers[index].attach(pool),
+        };
+        retry(&mut self.pool, attach, ClientError::is_transient)
+    }
+}
+
+/// Repeats `attach` for up to [`REATTACH_NS`], as long as its error is transient.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a client does not run on a shard"
+)]
+fn retry(
+    pool: &mut Pool,
+    mut attach: impl FnMut(&mut Pool) -> Result<(), ClientError>,
+    is_transient: impl Fn(&ClientError) -> bool,
+) -> Result<(), ClientError> {
+    let deadline_ns = pool.clock().now_ns() + REATTACH_NS;
+    loop {
+        match attach(pool) {
+            Err(error) if is_transient(&error) && pool.clock().now_ns() < deadline_ns => {
+                std::thread::sleep(RETRY_DELAY);
             }
+            result => return result,
         }
     }
 }

@@ -149,8 +149,14 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
         .unsubscribe("holder")
         .expect("space is reserved for deletes");
 
-    // Every segment has live entries, so only collection can make room.
-    backlog.await_room(&mut producer(&engine));
+    // Every segment has live entries, so only collection can make lasting room. Some sends may fit
+    // before it has written a pack.
+    let mut sender = producer(&engine);
+    while packs(root).is_empty() {
+        backlog.await_room(&mut sender);
+    }
+    backlog.await_room(&mut sender);
+    drop(sender);
     assert!(!packs(root).is_empty() && balloon.exists());
     assert!(engine.shutdown(DEADLINE).clean);
     drop((topic, engine));

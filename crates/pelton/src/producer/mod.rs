@@ -117,7 +117,7 @@ impl Producer {
     #[inline(always)]
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         let payload = payload.as_ref();
-        if framed_bytes(None, payload.len()) <= self.topic.entry_limit.bytes
+        if self.fits(framed_bytes(None, payload.len()), 0)
             && let Some(receipt) = self.append(&Message::new(payload))
         {
             return Ok(receipt);
@@ -400,10 +400,15 @@ impl Producer {
     #[inline(always)]
     fn check(&self, key: Option<&[u8]>, payload_bytes: usize) -> Result<(), SendError> {
         let (bytes, key_bytes) = (framed_bytes(key, payload_bytes), key.map_or(0, <[u8]>::len));
-        if bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX {
+        if self.fits(bytes, key_bytes) {
             return Ok(());
         }
         Err(self.size_error(bytes, key_bytes))
+    }
+
+    #[inline(always)]
+    fn fits(&self, bytes: usize, key_bytes: usize) -> bool {
+        bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX
     }
 
     #[cold]

@@ -58,10 +58,12 @@ impl Producer {
     /// Like [`Producer::append`], for the encoded messages in `self.batch`.
     pub(super) fn append_batch(&mut self, attributes: &EntryAttributes) -> Option<Receipt> {
         let outline = attributes.outline(&self.batch)?;
+        if !self.handle.can_append() {
+            return None;
+        }
         let fill = |body: &mut [u8]| body.copy_from_slice(&self.batch);
-        let position =
-            (self.handle.can_append()).then(|| self.handle.append(&outline, &self.clock, fill));
-        position.flatten().map(Receipt::stored)
+        let position = self.handle.append(&outline, &self.clock, fill);
+        position.map(Receipt::stored)
     }
 
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether

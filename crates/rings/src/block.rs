@@ -201,8 +201,7 @@ impl<H> Block<H> {
         }
     }
 
-    /// Asks for the bit `sleeper` to be reported to whoever fills a cell. Returns `false` if it is
-    /// filled already.
+    /// Registers the waiter bit `sleeper` in a cell. Returns `false` if the cell is already filled.
     #[inline]
     pub fn sleep(&self, index: u32, sleeper: u8) -> bool {
         self.cells[index as usize].sleep(sleeper)

@@ -35,7 +35,7 @@ impl Cell {
         }
     }
 
-    /// Returns `true` if whoever fills the cell will see `sleeper`, which may then park.
+    /// Registers a waiter bit. Returns `true` if the cell is still empty, so the reader may park.
     #[inline]
     pub(crate) fn sleep(&self, sleeper: u8) -> bool {
         let mark = |word| (word < SEAL).then_some(word | u64::from(sleeper));

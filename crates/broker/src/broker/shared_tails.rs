@@ -8,7 +8,7 @@ use super::Broker;
 use crate::api::{ConsumerId, Event, Now, Request, TopicId};
 use crate::ids::Port;
 
-/// What a request needs of a topic whose tail is open. Each includes the earlier ones.
+/// The preconditions of a request on a topic with an open tail. Each implies the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Needs {
     /// Every entry is counted, and delivered as far as permits allow.

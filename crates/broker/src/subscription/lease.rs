@@ -20,7 +20,7 @@ use crate::selector::Selector;
 pub(super) struct Leased {
     lease: Arc<ReadLease>,
     port: Port,
-    /// What was last read of the consumer's progress, until it is applied.
+    /// A snapshot of the consumer's takes and acks, which settling applies.
     taken: u64,
     acked: Range<u64>,
     more_acked: Vec<Range<u64>>,

@@ -46,7 +46,7 @@ struct Opening {
     opened_ns: u64,
     first: u64,
     leased: Vec<SubId>,
-    /// What the shard has appended and not settled. It has counted those as it popped them.
+    /// Unsettled entries from producer rings, which the metrics already include.
     own: Settled,
     /// A dormant tail is not settled periodically. Its next append or ack notifies the shard.
     is_dormant: bool,

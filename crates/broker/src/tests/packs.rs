@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, Position};
 
 use super::disk::FakeDisk;
-use super::keeping::{keeps, limits};
+use super::retention::{keeps, limits};
 use super::world::World;
 use crate::{
     Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, OpenProducer, Options,

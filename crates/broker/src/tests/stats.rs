@@ -3,7 +3,7 @@
 use pelton_metrics::{Counter, Lapse, ShardMetrics};
 use pelton_storage::{Durability, Position};
 
-use super::limits::PER_S;
+use super::dispatch_rate::PER_S;
 use super::world::World;
 use crate::keys::KeyRange;
 use crate::{DeadLetter, Event, PausedBy, Policy, SubscriptionKind, Timestamps, Why};

@@ -4,8 +4,8 @@ use pelton_flow::{DispatchRate, ScopeKind, Unit};
 use pelton_storage::Durability;
 use proptest::prelude::*;
 
-use super::leases::{carry_news, run_all};
-use super::limits::{AMPLE, PER_S, SECOND};
+use super::dispatch_rate::{AMPLE, PER_S, SECOND};
+use super::engine_rate::{carry_news, run_all};
 use super::world::World;
 use crate::{InitialPosition, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, Why};
 

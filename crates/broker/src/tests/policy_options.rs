@@ -1,6 +1,6 @@
 //! Policy options, changed by name while consumers are attached.
 
-use super::reads::cold;
+use super::reads_in_flight::cold;
 use super::world::World;
 use crate::{Backoff, Event, Policy, Reply, Request, SubscriptionKind};
 

@@ -3,8 +3,8 @@
 use pelton_flow::{Grant, Messages};
 use pelton_storage::Durability;
 
+use super::engine_rate::carry_news;
 use super::explain::{settle_all, whys};
-use super::leases::carry_news;
 use super::world::World;
 use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, SubscriptionKind, Why};
 

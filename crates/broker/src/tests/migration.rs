@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pelton_flow::{DispatchRate, Grant};
 use pelton_storage::{Log, Options as LogOptions, Position};
 
-use super::limits::{PER_S, SECOND, leave};
+use super::dispatch_rate::{PER_S, SECOND, leave};
 use super::world::World;
 use crate::{
     Backoff, Broker, ConsumerId, Event, Options, Outcome, Policy, ReleaseError, Request,

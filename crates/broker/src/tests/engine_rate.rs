@@ -3,7 +3,7 @@
 use pelton_flow::{DispatchRate, Unit};
 use proptest::prelude::*;
 
-use super::limits::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
+use super::dispatch_rate::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
 use super::world::World;
 use crate::{Event, Policy, Request, Why};
 

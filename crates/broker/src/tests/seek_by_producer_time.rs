@@ -3,7 +3,7 @@
 use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
-use super::reads::Rng;
+use super::reads_in_flight::Rng;
 use super::world::World;
 use crate::{
     EntryFormat, Event, InitialPosition, Options, Publish, ReleaseError, Request, RequestError,

@@ -2,7 +2,7 @@
 
 use pelton_storage::Durability;
 
-use super::limits::PER_S;
+use super::dispatch_rate::PER_S;
 use super::world::World;
 use crate::Policy;
 

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use pelton_storage::{Durability, Position};
 
 use super::explain::{kinds, settle_all};
-use super::reads::{cold, numbers};
+use super::reads_in_flight::{cold, numbers};
 use super::world::World;
 use crate::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
 use crate::{Chunk, ConsumerId, Publish};

@@ -1,7 +1,7 @@
 //! Worked examples of permits, round-robin dispatch, unacked limits and acks.
 
 use super::explain::{kinds, settle_all, whys};
-use super::reads::{Rng, cold, numbers};
+use super::reads_in_flight::{Rng, cold, numbers};
 use super::world::World;
 use crate::{ConsumerId, Event, Reply, Request, RequestError, SubscriptionKind, Why};
 

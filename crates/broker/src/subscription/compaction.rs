@@ -9,7 +9,7 @@ use std::ops::Range;
 use pelton_storage::{Log, Place, Position};
 
 use super::Subscription;
-use super::window::State;
+use super::cursor::window::State;
 use crate::api::{AckSet, COMPACTION_SUBSCRIPTION, Reply, RequestError, Run};
 use crate::context::Ctx;
 

@@ -6,56 +6,33 @@
 //!
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
 
-mod acks;
-mod backlog;
-mod backpressure;
-mod chunks;
 mod compaction;
 mod cursor;
-mod dead_letter;
-mod delayed;
 mod dispatch;
-mod expiry;
-mod explain;
-mod fetch;
-mod key_shared;
-mod lease;
 mod membership;
-mod memory;
-mod non_persistent;
-mod pages;
-mod reads;
+mod observe;
 mod redelivery;
-mod replay;
-mod runs;
 mod seek;
-mod stages;
-mod stats;
 mod table;
-mod throttle;
-mod timing;
-mod waits;
-mod warnings;
-mod window;
 
 use std::sync::Arc;
 
 use pelton_storage::{CursorState, Durability, Log, Position, SubKey, TopicSlot};
 
-use self::backpressure::Backpressure;
-use self::chunks::Chunks;
 use self::compaction::Compacted;
 use self::cursor::Cursor;
-use self::delayed::DelayedIndex;
-use self::lease::Leased;
-use self::pages::Estimates;
-use self::reads::Reads;
+use self::cursor::pages::Estimates;
+use self::dispatch::backpressure::Backpressure;
+use self::dispatch::chunks::Chunks;
+use self::dispatch::lease::Leased;
+use self::dispatch::reads::Reads;
+use self::dispatch::throttle::RateState;
+use self::observe::stats::Stats;
+use self::observe::warnings::Warnings;
 use self::redelivery::Redeliveries;
-use self::replay::Replay;
+use self::redelivery::delayed::DelayedIndex;
+use self::redelivery::replay::Replay;
 use self::seek::Seeks;
-use self::stats::Stats;
-use self::throttle::RateState;
-use self::warnings::Warnings;
 use crate::api::{
     Policy, Subscribe, SubscriptionKind, SubscriptionProperties, SubscriptionRecord, TopicId,
     TopicSummary, Wait,
@@ -66,12 +43,12 @@ use crate::scheduler::{Deadline, Timer};
 use crate::selector::Selector;
 
 pub(crate) use dispatch::Pass;
-pub(crate) use expiry::SWEEP_ENTRIES_MAX;
+pub(crate) use observe::stats::Removal;
 pub(crate) use redelivery::Return;
+pub(crate) use redelivery::expiry::SWEEP_ENTRIES_MAX;
+pub(crate) use redelivery::timing::Lifetime;
 pub(crate) use seek::Start;
-pub(crate) use stats::Removal;
 pub(crate) use table::Subscriptions;
-pub(crate) use timing::Lifetime;
 
 /// The identity of a topic on this shard.
 #[derive(Clone, Debug)]

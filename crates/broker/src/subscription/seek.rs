@@ -7,9 +7,9 @@
 use pelton_storage::{Durability, Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
-use super::chunks::Chunks;
+use super::dispatch::chunks::Chunks;
+use super::redelivery::timing::{Lifetime, Timing};
 use super::redelivery::{Redeliveries, Return};
-use super::timing::{Lifetime, Timing};
 use crate::api::{AckSet, ConsumerId, InitialPosition, Reason, Reply, RequestError, SeekTo, Why};
 use crate::context::{Ctx, Serials};
 

@@ -7,8 +7,8 @@ use pelton_storage::Position;
 use slab::Slab;
 
 use super::Subscription;
+use super::cursor::window::State;
 use super::redelivery::Return;
-use super::window::State;
 use crate::api::{ConsumerId, Effect};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};

@@ -19,21 +19,21 @@ use pelton_metrics::Counter;
 use pelton_storage::{EntryBuf, Log};
 
 use self::messages::{Fate, INCOMPLETE_MAX, Messages};
-use super::Subscription;
-use super::dispatch::{Candidate, OfferOutcome};
 use super::key_shared::hash_of;
-use super::window::State;
+use super::{Candidate, OfferOutcome};
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::scheduler::DueQueue;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
 
 /// The chunked messages of a subscription. `parked_by_owner` is the inverse of `parked`.
 #[derive(Debug, Default)]
-pub(super) struct Chunks {
-    pub(super) messages: Messages,
+pub(crate) struct Chunks {
+    pub(crate) messages: Messages,
     /// The consumer's port, by ordinal.
     parked: BTreeMap<u64, Port>,
     parked_by_owner: BTreeSet<(Port, u64)>,
@@ -46,17 +46,17 @@ impl Chunks {
         self.parked.len() as u64
     }
 
-    pub(super) fn next_due_ns(&self) -> Option<u64> {
+    pub(crate) fn next_due_ns(&self) -> Option<u64> {
         self.rechecks.next_due()
     }
 
     /// Returns how many gaps between acks may be chunks that cannot be acked until more is read.
-    pub(super) fn ack_gaps(&self) -> u64 {
+    pub(crate) fn ack_gaps(&self) -> u64 {
         self.messages.unfinished_entries().min(INCOMPLETE_MAX)
     }
 
     /// Returns the entries of the message of which `ordinal` is a chunk.
-    pub(super) fn entries_with(&self, ordinal: u64) -> Option<Vec<u64>> {
+    pub(crate) fn entries_with(&self, ordinal: u64) -> Option<Vec<u64>> {
         let message = self.messages.get(self.messages.key_at(ordinal)?)?;
         Some(message.entries().collect())
     }
@@ -86,7 +86,7 @@ impl Chunks {
 impl Subscription {
     /// Returns the chunk that an entry is, if any.
     #[inline]
-    pub(super) fn chunk_at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
+    pub(in crate::subscription) fn chunk_at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
         let meta = block.meta(slot);
         if meta.properties_bytes == 0 || meta.messages != 1 {
             return None;
@@ -97,7 +97,7 @@ impl Subscription {
     /// Returns why the consumer at `port` cannot have this chunk now.
     #[cold]
     #[inline(never)]
-    pub(super) fn check_chunk(
+    pub(in crate::subscription) fn check_chunk(
         &mut self,
         chunk: Chunk,
         ordinal: u64,
@@ -132,7 +132,12 @@ impl Subscription {
 
     /// Returns whether a chunk's owner can have it now, and parks the chunk if not.
     #[cold]
-    pub(super) fn route_chunk(&mut self, candidate: Candidate, owner: Port, cx: &mut Ctx) -> bool {
+    pub(in crate::subscription) fn route_chunk(
+        &mut self,
+        candidate: Candidate,
+        owner: Port,
+        cx: &mut Ctx,
+    ) -> bool {
         if !self.follows_parked_chunk(candidate.ordinal, owner)
             && cx
                 .consumers
@@ -156,7 +161,7 @@ impl Subscription {
 
     /// Records that `consumer` holds a chunk. Returns true if that is free of the unacked limits.
     #[cold]
-    pub(super) fn on_chunk_delivered(
+    pub(in crate::subscription) fn on_chunk_delivered(
         &mut self,
         chunk: Chunk,
         ordinal: u64,
@@ -187,7 +192,11 @@ impl Subscription {
     /// Prepares the release of a held entry, if it is a chunk.
     #[cold]
     #[inline(never)]
-    pub(super) fn on_chunk_released(&mut self, ordinal: u64, holder: &mut Consumer) {
+    pub(in crate::subscription) fn on_chunk_released(
+        &mut self,
+        ordinal: u64,
+        holder: &mut Consumer,
+    ) {
         let messages = &mut self.dispatcher.chunks.messages;
         let Some((key, was_uncapped)) = messages.release(ordinal) else {
             return;
@@ -205,7 +214,7 @@ impl Subscription {
 
     /// Counts the messages whose last chunk is in `slots`.
     #[cold]
-    pub(super) fn count_chunked(
+    pub(in crate::subscription) fn count_chunked(
         &mut self,
         consumer: &mut Consumer,
         block: &EntryBuf,
@@ -217,7 +226,7 @@ impl Subscription {
         consumer.count_chunked(messages);
     }
 
-    pub(super) fn unpark_chunk(&mut self, port: Port) {
+    pub(in crate::subscription) fn unpark_chunk(&mut self, port: Port) {
         if let Some(ordinal) = self.dispatcher.chunks.first_of(port) {
             self.dispatcher.chunks.remove(ordinal);
             self.replay.insert(ordinal);
@@ -226,7 +235,7 @@ impl Subscription {
 
     /// Unparks all chunks of a consumer that has closed or returned a chunk. They follow whichever
     /// consumer next receives the first chunk of their message.
-    pub(super) fn release_chunks(&mut self, port: Port) {
+    pub(in crate::subscription) fn release_chunks(&mut self, port: Port) {
         while self.dispatcher.chunks.first_of(port).is_some() {
             self.unpark_chunk(port);
         }

@@ -4,12 +4,12 @@
 //! acked all that it can may use a reserve. So stalled consumers do not stop those that work. An
 //! application that asks for an entry always gets it: it may need more before it acks any.
 
-use super::Subscription;
-use super::dispatch::Pass;
+use super::Pass;
 use crate::api::{MemoryPart, Reason};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::scheduler::Timer;
+use crate::subscription::Subscription;
 
 /// The size of a pass, which bounds what one more stalled consumer can hold.
 const PASS_BYTES_MAX: u64 = 64 << 10;
@@ -19,7 +19,7 @@ const RETRY_NS: u64 = 5_000_000;
 
 /// The entry that waits for memory.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Withheld {
+pub(crate) struct Withheld {
     ordinal: u64,
     since_ns: u64,
     retry_ns: u64,
@@ -30,7 +30,7 @@ impl Subscription {
     /// next pass.
     #[cold]
     #[inline(never)]
-    pub(super) fn admit_delivery(
+    pub(in crate::subscription) fn admit_delivery(
         &mut self,
         ordinal: u64,
         port: Port,
@@ -61,7 +61,7 @@ impl Subscription {
     }
 
     /// Describes an entry that waits for memory and has a retry pending.
-    pub(super) fn memory_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn memory_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
         let withheld = self.reads.withheld().filter(|it| it.ordinal == ordinal)?;
         let is_pending = cx.now.mono_ns < withheld.retry_ns || cx.log.is_short_for_deliveries();
         let why = MemoryPart::Deliveries.full(cx.log.delivery_memory(), (None, None));

@@ -6,15 +6,15 @@
 use pelton_flow::{Allowance, Budget, Stop};
 use pelton_storage::Fetch;
 
-use super::Subscription;
-use super::dispatch::{Candidate, Pass};
 use super::key_shared::hash_of;
-use super::timing::Timing;
-use super::window::State;
+use super::{Candidate, Pass};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::timing::Timing;
 
 /// The most reads in one plan.
 const RANGES_MAX: usize = 8;
@@ -42,7 +42,7 @@ impl Subscription {
     /// the next pass.
     #[cold]
     #[inline(never)]
-    pub(super) fn fetch(
+    pub(in crate::subscription) fn fetch(
         &mut self,
         next: Candidate,
         port: Port,
@@ -68,7 +68,7 @@ impl Subscription {
         }
     }
 
-    pub(super) fn wait_for_buffer(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn wait_for_buffer(&mut self, cx: &mut Ctx) {
         self.reads.set_starved(true);
         cx.scheduler.starved.push(self.info.id);
     }
@@ -77,7 +77,7 @@ impl Subscription {
     /// disk, so that the disk works while the consumer does.
     #[cold]
     #[inline(never)]
-    pub(super) fn read_ahead(
+    pub(in crate::subscription) fn read_ahead(
         &mut self,
         next: Candidate,
         entries: u32,

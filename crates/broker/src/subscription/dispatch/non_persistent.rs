@@ -6,18 +6,22 @@
 
 use pelton_flow::{Budget, Bytes, Entries, Messages};
 
-use super::Subscription;
-use super::dispatch::{Candidate, Pass};
 use super::key_shared::{hash_of, ready_owner};
-use super::stats::Removal;
-use super::window::State;
+use super::{Candidate, Pass};
 use crate::api::{Effect, Run};
 use crate::context::Ctx;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::observe::stats::Removal;
 
 impl Subscription {
     #[inline(never)]
-    pub(super) fn dispatch_non_persistent(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+    pub(in crate::subscription) fn dispatch_non_persistent(
+        &mut self,
+        pass: &mut Pass,
+        cx: &mut Ctx,
+    ) {
         let (entries_per_turn, end) = (self.entries_per_turn(), cx.log.end(self.slot()));
         let mut delivered = 0;
         while self.cursor.read() < end {

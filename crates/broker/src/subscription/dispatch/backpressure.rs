@@ -4,18 +4,18 @@
 //! number of ack ranges and the engine's unacked messages. A blocked subscription reads no new
 //! entries, but still redelivers.
 
-use super::Subscription;
 use super::key_shared::hash_of;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
 use crate::consumer::{Cap, Consumer, Consumers};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
 
 /// Decides whether the subscription and its consumers are blocked. `unacked` and `uncapped` are
 /// sums over all its consumers.
 #[derive(Debug, Default)]
-pub(super) struct Backpressure {
+pub(crate) struct Backpressure {
     unacked: u64,
     /// Held chunks that count towards no cap, and are not in `unacked`.
     uncapped: u64,
@@ -48,11 +48,11 @@ impl Holds {
 }
 
 impl Backpressure {
-    pub(super) fn blocked(&self) -> bool {
+    pub(crate) fn blocked(&self) -> bool {
         self.blocked
     }
 
-    pub(super) fn consumer_cap(&self) -> &Cap {
+    pub(crate) fn consumer_cap(&self) -> &Cap {
         &self.consumer_cap
     }
 
@@ -69,22 +69,22 @@ impl Backpressure {
 
     /// Returns how many more messages a consumer with this many unacked ones may receive.
     #[inline]
-    pub(super) fn headroom(&self, consumer_unacked: u64) -> i64 {
+    pub(crate) fn headroom(&self, consumer_unacked: u64) -> i64 {
         let own = self.consumer_cap.headroom(consumer_unacked);
         i64::try_from(own.min(self.cap.headroom(self.unacked))).unwrap_or(i64::MAX)
     }
 
-    pub(super) fn total_headroom(&self) -> i64 {
+    pub(crate) fn total_headroom(&self) -> i64 {
         i64::try_from(self.cap.headroom(self.unacked)).unwrap_or(i64::MAX)
     }
 
     /// Returns whether even redeliveries have to wait.
     #[inline(always)]
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.blocked && self.headroom(0) <= 0
     }
 
-    pub(super) fn is_at_cap(&self) -> bool {
+    pub(crate) fn is_at_cap(&self) -> bool {
         let was_at_cap = if self.holds.any() {
             self.holds.was_at_cap
         } else {
@@ -93,15 +93,15 @@ impl Backpressure {
         self.cap.is_reached(was_at_cap, self.unacked)
     }
 
-    pub(super) fn has_too_many_ranges(&self) -> bool {
+    pub(crate) fn has_too_many_ranges(&self) -> bool {
         self.holds.ranges_ns.is_some()
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub(crate) fn is_paused(&self) -> bool {
         self.paused_ns.is_some()
     }
 
-    pub(super) fn is_paused_by_operator(&self) -> bool {
+    pub(crate) fn is_paused_by_operator(&self) -> bool {
         self.paused_by_operator
     }
 
@@ -114,19 +114,19 @@ impl Backpressure {
     }
 
     #[inline(always)]
-    pub(super) fn add(&mut self, consumer: &mut Consumer, messages: u64) {
+    pub(crate) fn add(&mut self, consumer: &mut Consumer, messages: u64) {
         consumer.add_unacked(messages, &self.consumer_cap);
         self.unacked += messages;
         self.blocked = self.cap.blocks(self.blocked, self.unacked);
     }
 
-    pub(super) fn add_uncapped(&mut self, consumer: &mut Consumer) {
+    pub(crate) fn add_uncapped(&mut self, consumer: &mut Consumer) {
         consumer.add_uncapped();
         self.uncapped += 1;
     }
 
     /// Turns an uncapped chunk into an ordinary message that is about to be removed.
-    pub(super) fn recap(&mut self, consumer: &mut Consumer) {
+    pub(crate) fn recap(&mut self, consumer: &mut Consumer) {
         consumer.recap();
         (self.uncapped, self.unacked) = (self.uncapped - 1, self.unacked + 1);
     }
@@ -145,23 +145,23 @@ impl Backpressure {
     }
 
     /// Lifts the caps that are not reached now, for a subscription with only this consumer.
-    pub(super) fn forget_peak(&mut self, consumer: &mut Consumer) {
+    pub(crate) fn forget_peak(&mut self, consumer: &mut Consumer) {
         consumer.forget_peak(&self.consumer_cap);
         self.holds.was_at_cap = self.cap.is_reached(false, self.unacked);
         self.blocked = self.holds.was_at_cap || self.holds.any();
     }
 
     /// Notes that entries waiting behind a removed one may now be deliverable.
-    pub(super) fn request_pass(&mut self) {
+    pub(crate) fn request_pass(&mut self) {
         self.needs_pass = true;
     }
 
-    pub(super) fn clear_wakeups(&mut self) {
+    pub(crate) fn clear_wakeups(&mut self) {
         self.needs_pass = false;
         self.unblocked.clear();
     }
 
-    pub(super) fn pause_reason(&self, now: Now) -> Option<Reason> {
+    pub(crate) fn pause_reason(&self, now: Now) -> Option<Reason> {
         let by = if self.paused_by_operator {
             PausedBy::Operator
         } else {
@@ -186,7 +186,7 @@ impl Subscription {
         }
     }
 
-    pub(super) fn apply_caps(&mut self, consumers: &mut Consumers) {
+    pub(in crate::subscription) fn apply_caps(&mut self, consumers: &mut Consumers) {
         self.backpressure
             .set_caps(self.dispatcher.kind, &self.policy);
         for &port in &self.dispatcher.consumers {
@@ -197,7 +197,13 @@ impl Subscription {
     /// Accounts for messages that the consumer at `port` no longer holds. Follow with
     /// [`Self::wake_unblocked`].
     #[inline(always)]
-    pub(super) fn release_held(&mut self, port: Port, ordinal: u64, messages: u64, cx: &mut Ctx) {
+    pub(in crate::subscription) fn release_held(
+        &mut self,
+        port: Port,
+        ordinal: u64,
+        messages: u64,
+        cx: &mut Ctx,
+    ) {
         let holder = &mut cx.consumers[port];
         if !self.dispatcher.chunks.messages.is_empty() {
             self.on_chunk_released(ordinal, holder);
@@ -222,7 +228,7 @@ impl Subscription {
 
     /// Schedules a pass if acks or returns have unblocked anything.
     #[inline(always)]
-    pub(super) fn wake_unblocked(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn wake_unblocked(&mut self, cx: &mut Ctx) {
         if self.backpressure.needs_pass {
             self.wake_unblocked_slow(cx);
         }
@@ -289,7 +295,7 @@ impl Subscription {
     }
 
     /// `engine_cap` describes the engine's unacked limit.
-    pub(super) fn backpressure_reasons(
+    pub(in crate::subscription) fn backpressure_reasons(
         &self,
         engine_cap: Option<Why>,
         now: Now,

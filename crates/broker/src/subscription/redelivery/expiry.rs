@@ -3,13 +3,13 @@
 use pelton_metrics::{Counter, Lapse};
 use pelton_storage::{Hints, Log};
 
-use super::Subscription;
-use super::stats::Removal;
 use super::timing::{Lifetime, Timing, Undeliverable};
-use super::window::State;
 use crate::api::DeadlineAction;
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::observe::stats::Removal;
 
 /// The most entries that one sweep removes from a subscription. A later turn continues.
 pub(crate) const SWEEP_ENTRIES_MAX: u64 = 10_000;
@@ -105,7 +105,12 @@ impl Subscription {
 
     /// Disposes of an entry that no consumer holds.
     #[cold]
-    pub(super) fn discard_undeliverable(&mut self, ordinal: u64, why: Undeliverable, cx: &mut Ctx) {
+    pub(in crate::subscription) fn discard_undeliverable(
+        &mut self,
+        ordinal: u64,
+        why: Undeliverable,
+        cx: &mut Ctx,
+    ) {
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),

@@ -9,15 +9,15 @@ use std::ops::Range;
 
 use pelton_storage::{Log, TopicSlot};
 
-use super::Subscription;
 use super::window::{State, Window};
+use crate::subscription::Subscription;
 
 /// The most delayed entries that one search for the oldest entry passes.
 const PASSED_MAX: u64 = 10_000;
 
 /// What earlier queries have found out about a cursor.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     size: RefCell<Option<Box<Size>>>,
     ages: RefCell<Option<Box<Ages>>>,
 }
@@ -25,19 +25,19 @@ pub(super) struct Backlog {
 impl Backlog {
     /// Returns whether every ack has to be reported to [`Self::on_acked`].
     #[inline(always)]
-    pub(super) fn tracks_acks(&mut self) -> bool {
+    pub(crate) fn tracks_acks(&mut self) -> bool {
         self.size.get_mut().is_some()
     }
 
     #[inline(always)]
-    pub(super) fn on_acked(&mut self, ordinal: u64) {
+    pub(crate) fn on_acked(&mut self, ordinal: u64) {
         if let Some(size) = self.size.get_mut() {
             size.push_acked(ordinal);
         }
     }
 
     /// Has the next query count again.
-    pub(super) fn forget_size(&mut self) {
+    pub(crate) fn forget_size(&mut self) {
         *self.size.get_mut() = None;
     }
 
@@ -230,7 +230,7 @@ impl Subscription {
         }
     }
 
-    pub(super) fn correct_backlog_bytes(&mut self, log: &Log) {
+    pub(in crate::subscription) fn correct_backlog_bytes(&mut self, log: &Log) {
         self.settle_backlog_bytes(log);
         if let Some(size) = &mut *self.cursor.backlog().size.borrow_mut() {
             size.correct(self.cursor.window(), self.slot(), log);

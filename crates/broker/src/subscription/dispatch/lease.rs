@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use pelton_storage::ReadLease;
 
-use super::Subscription;
-use super::dispatch::Taken;
+use super::Taken;
 use crate::api::{Effect, Wait};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
 
 #[derive(Debug)]
-pub(super) struct Leased {
+pub(crate) struct Leased {
     lease: Arc<ReadLease>,
     port: Port,
     /// A snapshot of the consumer's takes and acks, which settling applies.

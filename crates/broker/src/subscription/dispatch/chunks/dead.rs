@@ -11,8 +11,8 @@ use crate::api::{Reason, Why, fnv1a};
 use crate::context::Ctx;
 use crate::dead_letter::{ChunkCopy, DeadEntry};
 use crate::subscription::Subscription;
-use crate::subscription::stats::Removal;
-use crate::subscription::window::State;
+use crate::subscription::cursor::window::State;
+use crate::subscription::observe::stats::Removal;
 
 /// A message that has had no further chunk for this long is copied as it is.
 const ABANDONED_AFTER_MS: u64 = 10 * 60_000;

@@ -1,19 +1,25 @@
 //! Nacks, redelivery counts and redelivery delays.
 
+pub(super) mod dead_letter;
+pub(super) mod delayed;
+pub(super) mod expiry;
+pub(super) mod replay;
+pub(super) mod timing;
+
 use std::collections::BTreeMap;
 
 use pelton_metrics::Counter;
 use pelton_storage::Log;
 
-use super::Subscription;
-use super::timing::Timing;
-use super::window::State;
+use self::timing::Timing;
 use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::scheduler::DueQueue;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
 
 /// Why an entry returns from its consumer unacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +38,7 @@ pub(crate) enum Return {
 
 /// The history of entries that were returned. An entry with a timer always has a history.
 #[derive(Debug, Default)]
-pub(super) struct Redeliveries {
+pub(crate) struct Redeliveries {
     entries: BTreeMap<u64, Redelivery>,
     /// Entries in [`State::RedeliveryDelay`].
     timers: DueQueue,
@@ -51,15 +57,15 @@ struct Redelivery {
 
 impl Redeliveries {
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    pub(super) fn next_due_ns(&self) -> Option<u64> {
+    pub(crate) fn next_due_ns(&self) -> Option<u64> {
         self.timers.next_due()
     }
 
-    pub(super) fn delayed_entries(&self) -> u64 {
+    pub(crate) fn delayed_entries(&self) -> u64 {
         self.timers.len()
     }
 
@@ -68,14 +74,14 @@ impl Redeliveries {
     }
 
     #[inline(always)]
-    pub(super) fn forget(&mut self, ordinal: u64) {
+    pub(crate) fn forget(&mut self, ordinal: u64) {
         if !self.is_empty() {
             self.entries.remove(&ordinal);
         }
     }
 
     /// Gives a chunk without a timer the history of the first chunk of its message.
-    pub(super) fn inherit(&mut self, ordinal: u64, first: u64) {
+    pub(crate) fn inherit(&mut self, ordinal: u64, first: u64) {
         if let Some(&history) = self.entries.get(&first) {
             self.entries.insert(ordinal, history);
         }
@@ -122,7 +128,7 @@ impl Redeliveries {
         (redelivery.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
     }
 
-    pub(super) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
+    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
         let why = Why::RedeliveryDelay {
             entries: self.timers.len(),
             next_due_unix_ms: now.wall_ms_at(self.next_due_ns()?),
@@ -134,7 +140,7 @@ impl Redeliveries {
 impl Subscription {
     /// A subscription that rewinds always reports 0.
     #[inline]
-    pub(super) fn redelivery_count(&self, ordinal: u64) -> u32 {
+    pub(in crate::subscription) fn redelivery_count(&self, ordinal: u64) -> u32 {
         if self.redeliveries.is_empty() || !self.dispatcher.reorders.nacks {
             return 0;
         }
@@ -142,7 +148,13 @@ impl Subscription {
     }
 
     /// Takes an entry back, with the other chunks of its message. Ignored unless the consumer at `port` holds it.
-    pub(super) fn nack(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
+    pub(in crate::subscription) fn nack(
+        &mut self,
+        port: Port,
+        ordinal: u64,
+        why: Return,
+        cx: &mut Ctx,
+    ) {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
         }
@@ -161,7 +173,7 @@ impl Subscription {
 
     /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions without a
     /// backoff preserve order by rewinding to the first unacked entry.
-    pub(super) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
+    pub(in crate::subscription) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
         if !self.dispatcher.reorders.nacks {
             return self.rewind_from(0, cx);
         }
@@ -171,7 +183,7 @@ impl Subscription {
     }
 
     /// Redelivers the held entries from the ordinal `first` on, in order.
-    pub(super) fn rewind_from(&mut self, first: u64, cx: &mut Ctx) {
+    pub(in crate::subscription) fn rewind_from(&mut self, first: u64, cx: &mut Ctx) {
         self.stats.next_read_epoch();
         self.take_back_from(first, None, Return::Rewound, cx);
         self.wake_unblocked(cx);
@@ -179,7 +191,12 @@ impl Subscription {
     }
 
     /// Takes back the entries of one consumer, or of all.
-    pub(super) fn take_back_all(&mut self, port: Option<Port>, why: Return, cx: &mut Ctx) {
+    pub(in crate::subscription) fn take_back_all(
+        &mut self,
+        port: Option<Port>,
+        why: Return,
+        cx: &mut Ctx,
+    ) {
         self.take_back_from(0, port, why, cx);
     }
 
@@ -196,7 +213,12 @@ impl Subscription {
 
     /// Accounts for an entry that its consumer has not acked, and returns its messages. The caller
     /// sets its new state.
-    pub(super) fn return_held(&mut self, port: Port, ordinal: u64, cx: &mut Ctx) -> u32 {
+    pub(in crate::subscription) fn return_held(
+        &mut self,
+        port: Port,
+        ordinal: u64,
+        cx: &mut Ctx,
+    ) -> u32 {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
         self.stats.count_returned(messages);
@@ -244,7 +266,7 @@ impl Subscription {
     }
 
     /// Makes a chunk wait for the redelivery delay that it has inherited.
-    pub(super) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
+    pub(in crate::subscription) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
         self.unlist(log, ordinal, self.cursor.state(ordinal));
         let due_ns = self.redeliveries.entries[&ordinal].due_ns;
         self.redeliveries.timers.arm(due_ns, ordinal);
@@ -253,13 +275,13 @@ impl Subscription {
     }
 
     /// Queues the entries whose redelivery delay ends by `until_ns`.
-    pub(super) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
+    pub(in crate::subscription) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
         while let Some(ordinal) = self.redeliveries.timers.pop_due(until_ns) {
             self.queue_replay(log, ordinal);
         }
     }
 
-    pub(super) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
+    pub(in crate::subscription) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
         if let Some(redelivery) = self.redeliveries.entries.get(&ordinal) {
             self.redeliveries.timers.disarm(redelivery.due_ns, ordinal);
         }
@@ -267,13 +289,13 @@ impl Subscription {
     }
 
     /// Queues an entry for delivery ahead of the unread ones.
-    pub(super) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
+    pub(in crate::subscription) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
         self.cursor.set_state(ordinal, State::Replay);
         self.replay.insert(ordinal);
         self.update_key(log, ordinal, KeyOrder::insert_replay);
     }
 
-    pub(super) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {
+    pub(in crate::subscription) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {
         self.replay.remove(ordinal);
         self.dispatcher.chunks.remove(ordinal);
         if self.reads.forget_unreadable(ordinal) {
@@ -284,7 +306,7 @@ impl Subscription {
     }
 
     /// Counts the entries in [`State::Replay`], including parked ones.
-    pub(super) fn replay_entries(&self) -> u64 {
+    pub(in crate::subscription) fn replay_entries(&self) -> u64 {
         self.replay.entries()
             + self.dispatcher.chunks.parked()
             + self.reads.unreadable().len() as u64

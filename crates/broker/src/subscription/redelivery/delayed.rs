@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use pelton_metrics::Lapse;
 use pelton_storage::Log;
 
-use super::Subscription;
-use super::dispatch::Candidate;
-use super::window::State;
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, DueQueue, Scheduler, WallTimer};
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::dispatch::Candidate;
 
 /// The entries in [`State::DeliveryDelay`]. `batch_extra_sum` is the sum of `batch_extra`.
 #[derive(Debug, Default)]
-pub(super) struct DelayedIndex {
+pub(crate) struct DelayedIndex {
     queue: DueQueue,
     /// Messages beyond the first in each batch, so single messages take no space here.
     batch_extra: BTreeMap<u64, u32>,
@@ -25,11 +25,11 @@ pub(super) struct DelayedIndex {
 }
 
 impl DelayedIndex {
-    pub(super) fn queue(&self) -> &DueQueue {
+    pub(crate) fn queue(&self) -> &DueQueue {
         &self.queue
     }
 
-    pub(super) fn messages(&self) -> u64 {
+    pub(crate) fn messages(&self) -> u64 {
         self.queue.len() + self.batch_extra_sum
     }
 
@@ -38,12 +38,12 @@ impl DelayedIndex {
         self.set_messages(ordinal, messages);
     }
 
-    pub(super) fn remove(&mut self, ordinal: u64, at_ms: u64) {
+    pub(crate) fn remove(&mut self, ordinal: u64, at_ms: u64) {
         self.queue.disarm(at_ms, ordinal);
         self.set_messages(ordinal, 0);
     }
 
-    pub(super) fn set_messages(&mut self, ordinal: u64, messages: u32) {
+    pub(crate) fn set_messages(&mut self, ordinal: u64, messages: u32) {
         self.batch_extra_sum -= u64::from(self.batch_extra.remove(&ordinal).unwrap_or(0));
         if messages > 1 {
             self.batch_extra.insert(ordinal, messages - 1);
@@ -51,7 +51,7 @@ impl DelayedIndex {
         }
     }
 
-    pub(super) fn cancel_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
+    pub(crate) fn cancel_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
         scheduler
             .wall_timers
             .cancel(WallTimer::DelayedDelivery(id), &mut self.deadline);
@@ -59,12 +59,12 @@ impl DelayedIndex {
 }
 
 impl Subscription {
-    pub(super) fn honors_delays(&self) -> bool {
+    pub(in crate::subscription) fn honors_delays(&self) -> bool {
         self.dispatcher.reorders.delays && self.policy.delayed_delivery_enabled
     }
 
     /// Parks a candidate until `at_ms`. Returns false if the index is full.
-    pub(super) fn delay(
+    pub(in crate::subscription) fn delay(
         &mut self,
         log: &Log,
         Candidate { ordinal, state, .. }: Candidate,
@@ -90,7 +90,7 @@ impl Subscription {
         self.release_delayed(cx.now.wall_ms, cx);
     }
 
-    pub(super) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
         if !self.honors_delays() {
             self.release_delayed(u64::MAX, cx);
         }
@@ -110,7 +110,7 @@ impl Subscription {
         self.schedule(cx);
     }
 
-    pub(super) fn arm_delayed(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn arm_delayed(&mut self, cx: &mut Ctx) {
         let index = &mut self.delayed;
         let mut at_ms = index.queue.next_due().unwrap_or(u64::MAX);
         if index.overflow_ms > cx.now.wall_ms {

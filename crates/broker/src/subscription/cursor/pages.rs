@@ -7,14 +7,14 @@ use std::ops::Range;
 
 use pelton_storage::{Fetch, Log};
 
-use super::Subscription;
-use super::dispatch::Candidate;
 use super::window::State;
 use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::Candidate;
 
 /// Entries that have left the backlog without their page, and the messages they were taken for.
 #[derive(Debug, Default)]
-pub(super) struct Estimates(Vec<(Range<u64>, u64)>);
+pub(crate) struct Estimates(Vec<(Range<u64>, u64)>);
 
 impl Subscription {
     /// Returns whether the page of these entries must stay in memory.
@@ -27,7 +27,11 @@ impl Subscription {
     /// Limits a candidate to its page. If that is not loaded, returns `None` and has a later pass
     /// continue.
     #[cold]
-    pub(super) fn with_page(&mut self, candidate: Candidate, cx: &mut Ctx) -> Option<Candidate> {
+    pub(in crate::subscription) fn with_page(
+        &mut self,
+        candidate: Candidate,
+        cx: &mut Ctx,
+    ) -> Option<Candidate> {
         let (slot, ordinal) = (self.slot(), candidate.ordinal);
         if cx.log.unloaded(slot, ordinal).is_none() {
             let end = candidate.end.min(cx.log.live_from(slot, ordinal).end);
@@ -45,7 +49,11 @@ impl Subscription {
     /// Returns the end of the unread entries from the start of `ordinals` on that share a page which
     /// is not loaded, and their messages. The state of the first is not examined.
     #[cold]
-    pub(super) fn count_unloaded(&mut self, ordinals: Range<u64>, log: &mut Log) -> (u64, u64) {
+    pub(in crate::subscription) fn count_unloaded(
+        &mut self,
+        ordinals: Range<u64>,
+        log: &mut Log,
+    ) -> (u64, u64) {
         let (slot, first) = (self.slot(), ordinals.start);
         let most = log
             .live_from(slot, first)
@@ -92,7 +100,7 @@ impl Subscription {
     }
 
     /// Prepares a new or moved cursor on a topic that has had `appended` messages.
-    pub(super) fn on_placed(&mut self, appended: u64, log: &mut Log) {
+    pub(in crate::subscription) fn on_placed(&mut self, appended: u64, log: &mut Log) {
         let slot = self.slot();
         self.cursor.skip_holes(slot, log);
         self.stats

@@ -9,10 +9,10 @@ use std::ops::Range;
 use pelton_flow::Timing;
 use pelton_metrics::{Stage, StageTimes};
 
-use super::Subscription;
-use super::window::State;
 use crate::api::Effect;
 use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
 
 /// The most samples that a subscription tracks at once.
 const SAMPLES_MAX: usize = 8;
@@ -49,14 +49,14 @@ impl Sample {
 
 /// The samples of a subscription, in log order.
 #[derive(Debug, Default)]
-pub(super) struct Samples(Vec<Sample>);
+pub(crate) struct Samples(Vec<Sample>);
 
 impl Samples {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(super) fn remove(&mut self, ordinals: &Range<u64>) {
+    pub(crate) fn remove(&mut self, ordinals: &Range<u64>) {
         self.0.retain(|sample| !ordinals.contains(&sample.ordinal));
     }
 
@@ -97,7 +97,7 @@ impl Subscription {
     }
 
     /// Reports a sample that a leased consumer has taken, or tracks it until its ack.
-    pub(super) fn adopt_sample(&mut self, timing: Timing, cx: &mut Ctx) {
+    pub(in crate::subscription) fn adopt_sample(&mut self, timing: Timing, cx: &mut Ctx) {
         let mut sample = Sample::new(timing.ordinal, timing.arrived_ns, timing.weight);
         sample.enter(Stage::HandedOver, timing.appended_ns);
         sample.enter(Stage::Acked, timing.taken_ns);
@@ -113,7 +113,7 @@ impl Subscription {
 
     /// Samples the entries that a lease has left untaken. Their consumer would have done that, and they
     /// are the ones that wait longest.
-    pub(super) fn sample_untaken(&mut self, cx: &Ctx) {
+    pub(in crate::subscription) fn sample_untaken(&mut self, cx: &Ctx) {
         let (first, end) = (self.cursor.read(), cx.log.end(self.slot()));
         let meta = |ordinal| cx.log.meta(self.info.topic.slot, ordinal);
         let Some((oldest, newest)) = (first < end)

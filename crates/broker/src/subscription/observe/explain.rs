@@ -2,15 +2,15 @@
 //!
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
-use super::Subscription;
-use super::key_shared::hash_of;
-use super::timing::Timing;
 use crate::api::{Explanation, Reason, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::key_shared::hash_of;
+use crate::subscription::redelivery::timing::Timing;
 
 /// The most keys listed for one kind of reason.
 const KEYS_LISTED_MAX: usize = 16;
@@ -99,7 +99,7 @@ impl Subscription {
     }
 
     /// Returns what the next entry waits for, other than a consumer.
-    pub(super) fn next_entry_reason(&self, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn next_entry_reason(&self, cx: &Ctx) -> Option<Reason> {
         let position = |ordinal| cx.log.position(self.slot(), ordinal);
         let replay = match &self.dispatcher.selector {
             Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),

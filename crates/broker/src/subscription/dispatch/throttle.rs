@@ -5,18 +5,18 @@ use pelton_flow::{
 };
 use pelton_storage::{Durability, Log};
 
-use super::Subscription;
-use super::dispatch::{EXAMINED_MAX, Pass};
 use super::key_shared::hash_of;
-use super::timing::Timing;
-use super::window::State;
+use super::{EXAMINED_MAX, Pass};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::probe;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::timing::Timing;
 
 #[derive(Debug, Default)]
-pub(super) struct RateState {
+pub(crate) struct RateState {
     /// Overrides the policy's per-subscription rate.
     own: Option<DispatchRate>,
     /// Set once any limit has applied. Other subscriptions pay only for this check.
@@ -27,11 +27,11 @@ pub(super) struct RateState {
 }
 
 impl RateState {
-    pub(super) fn wake_ns(&self) -> Option<u64> {
+    pub(crate) fn wake_ns(&self) -> Option<u64> {
         self.wake_ns
     }
 
-    pub(super) fn expire(&mut self, now_ns: u64) {
+    pub(crate) fn expire(&mut self, now_ns: u64) {
         self.wake_ns = self.wake_ns.filter(|&at_ns| at_ns > now_ns);
     }
 }
@@ -56,7 +56,7 @@ impl Subscription {
     }
 
     #[inline]
-    pub(super) fn waits_for_tokens(&self) -> bool {
+    pub(in crate::subscription) fn waits_for_tokens(&self) -> bool {
         self.rate.waiting
     }
 
@@ -98,7 +98,7 @@ impl Subscription {
     }
 
     /// Returns the cost of delivering an entry, from the index.
-    pub(super) fn cost(&self, log: &Log, ordinal: u64) -> (Messages, Bytes) {
+    pub(in crate::subscription) fn cost(&self, log: &Log, ordinal: u64) -> (Messages, Bytes) {
         let messages = self.unacked_in(log, ordinal);
         let bytes = log.bytes(self.slot(), ordinal);
         (
@@ -108,7 +108,12 @@ impl Subscription {
     }
 
     #[cold]
-    pub(super) fn is_allowed(&self, log: &Log, ordinal: u64, allowance: &Allowance) -> bool {
+    pub(in crate::subscription) fn is_allowed(
+        &self,
+        log: &Log,
+        ordinal: u64,
+        allowance: &Allowance,
+    ) -> bool {
         let (messages, bytes) = self.cost(log, ordinal);
         let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
         alone.admit(messages, bytes).is_ok()
@@ -117,7 +122,7 @@ impl Subscription {
     /// Returns what the pass would still deliver without rate limits: the next entries that are due
     /// and whose consumers have permits.
     #[cold]
-    pub(super) fn withheld(&self, pass: &Pass, cx: &Ctx) -> Withheld {
+    pub(in crate::subscription) fn withheld(&self, pass: &Pass, cx: &Ctx) -> Withheld {
         if !pass.allowance.is_some_and(|allowance| allowance.counts()) {
             return Withheld::default();
         }

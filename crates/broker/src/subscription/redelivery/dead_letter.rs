@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use pelton_storage::{EntryBuf, Place};
 
-use super::Subscription;
-use super::stats::Removal;
-use super::table::Subscriptions;
-use super::window::State;
 use crate::api::{
     ACK_SET_PROPERTY, AckSet, Chunk, DeadLetter, Effect, Letter, NAME_BYTES_MAX, Policy,
     Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::observe::stats::Removal;
+use crate::subscription::table::Subscriptions;
 
 impl Subscriptions {
     /// Sends the pending copies, as far as the outbox allows.
@@ -54,7 +54,12 @@ impl Subscriptions {
 impl Subscription {
     /// Dead-letters an entry that no consumer holds, or discards it if there is no dead-letter
     /// policy.
-    pub(super) fn dead_letter(&mut self, ordinal: u64, reason: DeadReason, cx: &mut Ctx) {
+    pub(in crate::subscription) fn dead_letter(
+        &mut self,
+        ordinal: u64,
+        reason: DeadReason,
+        cx: &mut Ctx,
+    ) {
         if self.policy.dead_letter.is_none() {
             let cause = match reason {
                 DeadReason::Deadline => Removal::Late,
@@ -181,7 +186,7 @@ impl Subscription {
     /// Acks the messages of a dead letter that were acked in its original batch. Returns false if no
     /// others are left.
     #[cold]
-    pub(super) fn inherit_acks(
+    pub(in crate::subscription) fn inherit_acks(
         &mut self,
         ordinal: u64,
         block: &EntryBuf,
@@ -215,7 +220,7 @@ impl Subscription {
     }
 
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    pub(super) fn dead_letter_topic(&self, original: &Policy) -> String {
+    pub(in crate::subscription) fn dead_letter_topic(&self, original: &Policy) -> String {
         if let Some(name) = &self.dead_letter_policy(original).topic {
             return name.clone();
         }
@@ -229,7 +234,7 @@ impl Subscription {
     }
 
     /// Describes the oldest copy that could not be read or appended.
-    pub(super) fn dead_letter_reason(&self, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn dead_letter_reason(&self, cx: &Ctx) -> Option<Reason> {
         cx.dead_letters
             .pending(self.info.id)
             .filter(|(entry, _)| self.cursor.state(entry.ordinal) == State::DeadLettering)

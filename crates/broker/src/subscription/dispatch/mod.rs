@@ -4,30 +4,40 @@
 //! of consecutive slots of one block. Others are fetched, and the completed read schedules another
 //! pass. Permits are debited on delivery, by the exact message count of each entry.
 
+pub(super) mod backpressure;
+pub(super) mod chunks;
+pub(super) mod fetch;
+pub(super) mod key_shared;
+pub(super) mod lease;
+pub(super) mod memory;
+pub(super) mod non_persistent;
+pub(super) mod reads;
+pub(super) mod throttle;
+
 use std::ops::Range;
 
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
 use pelton_storage::{Durability, EntryBuf};
 
-use super::Subscription;
-use super::timing::{Timing, Undeliverable};
-use super::window::State;
 use crate::api::{AckSet, Effect, Policy, Run};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::timing::{Timing, Undeliverable};
 
 /// The most undeliverable entries that one pass examines. The next turn continues.
-pub(super) const EXAMINED_MAX: u64 = 400;
+pub(crate) const EXAMINED_MAX: u64 = 400;
 
 /// The next entry to consider.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Candidate {
-    pub(super) ordinal: u64,
+pub(crate) struct Candidate {
+    pub(crate) ordinal: u64,
     /// One past the last ordinal that may be in the same run.
-    pub(super) end: u64,
-    pub(super) state: State,
+    pub(crate) end: u64,
+    pub(crate) state: State,
 }
 
 /// The remaining budget of a pass.
@@ -44,7 +54,7 @@ pub(crate) struct Pass {
 
 /// The result of offering a candidate to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OfferOutcome {
+pub(crate) enum OfferOutcome {
     /// This many entries were delivered.
     Delivered(u64),
     /// The entry is damaged and was skipped.
@@ -63,7 +73,7 @@ pub(super) enum OfferOutcome {
 }
 
 /// The result of checking a candidate's times.
-pub(super) enum Screened {
+pub(crate) enum Screened {
     Due,
     Removed,
     EndOfPass,
@@ -82,31 +92,31 @@ impl Pass {
     }
 
     /// Counts an examined entry. Returns true at the limit.
-    pub(super) fn examine(&mut self) -> bool {
+    pub(crate) fn examine(&mut self) -> bool {
         self.examined_left = self.examined_left.saturating_sub(1);
         self.examined_left == 0
     }
 
     #[inline]
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.entries_left == 0 || self.bytes_left == 0 || self.examined_left == 0
     }
 
-    pub(super) fn limit_bytes(&mut self, bytes: u64) {
+    pub(crate) fn limit_bytes(&mut self, bytes: u64) {
         self.bytes_left = self.bytes_left.min(bytes);
     }
 
-    pub(super) fn budget(&self, permits: i64) -> Budget {
+    pub(crate) fn budget(&self, permits: i64) -> Budget {
         Budget::new(permits, Entries(self.entries_left), Bytes(self.bytes_left))
     }
 }
 
 /// The entries selected for one delivery.
 #[derive(Debug, Default)]
-pub(super) struct Taken {
+pub(crate) struct Taken {
     count: u32,
     /// Unacked messages, which the permits pay for.
-    pub(super) messages: u32,
+    pub(crate) messages: u32,
     /// Messages as published, for the average batch size.
     whole_messages: u64,
     bytes: u64,
@@ -117,7 +127,7 @@ pub(super) struct Taken {
 
 impl Taken {
     /// Returns the first delivery of entries without properties.
-    pub(super) fn whole(block: &EntryBuf, slots: Range<u32>) -> Taken {
+    pub(crate) fn whole(block: &EntryBuf, slots: Range<u32>) -> Taken {
         let mut taken = Taken::default();
         block.visit_sizes(slots, |size| {
             taken.add(size.messages, size.bytes.into());
@@ -156,7 +166,7 @@ impl Subscription {
     /// Charges a delivery to the consumer's permits, and `capped` of its messages to the unacked
     /// caps.
     #[inline(always)]
-    pub(super) fn debit(
+    pub(in crate::subscription) fn debit(
         &mut self,
         taken: &Taken,
         capped: u32,
@@ -174,7 +184,7 @@ impl Subscription {
     }
 
     #[inline]
-    pub(super) fn entries_per_turn(&self) -> u64 {
+    pub(in crate::subscription) fn entries_per_turn(&self) -> u64 {
         u64::from(self.policy.dispatcher_max_round_robin_batch_size).max(1)
     }
 
@@ -260,7 +270,7 @@ impl Subscription {
 
     /// Parks a candidate that is early, and discards one that has expired.
     #[inline(never)]
-    pub(super) fn screen(
+    pub(in crate::subscription) fn screen(
         &mut self,
         candidate: Candidate,
         pass: &mut Pass,
@@ -286,7 +296,7 @@ impl Subscription {
     /// Delivers up to `entries_max` entries of the candidate's run that are in memory and within
     /// every limit.
     #[inline(always)]
-    pub(super) fn offer(
+    pub(in crate::subscription) fn offer(
         &mut self,
         candidate: Candidate,
         port: Port,
@@ -435,7 +445,7 @@ impl Subscription {
 
     /// Marks the `taken` entries, which start at `ordinal` and `first_slot`, as held.
     #[inline(always)]
-    pub(super) fn hold(
+    pub(in crate::subscription) fn hold(
         &mut self,
         ordinal: u64,
         port: Port,
@@ -468,7 +478,7 @@ impl Subscription {
     }
 
     /// Moves on from a candidate without delivering it.
-    pub(super) fn pass_over(&mut self, candidate: Candidate) {
+    pub(in crate::subscription) fn pass_over(&mut self, candidate: Candidate) {
         match candidate.state {
             State::Replay => self.replay.remove(candidate.ordinal),
             _ => self.cursor.read_to(candidate.ordinal + 1),

@@ -1,23 +1,29 @@
 //! The position and ack state of a subscription, and its records in the log.
 
+pub(super) mod acks;
+pub(super) mod backlog;
+pub(super) mod pages;
+pub(super) mod runs;
+pub(super) mod window;
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use pelton_storage::{AckDelta, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
-use super::Subscription;
-use super::backlog::Backlog;
-use super::seek::Start;
-use super::window::{State, Window};
+use self::backlog::Backlog;
+use self::window::{State, Window};
 use crate::api::AckSet;
 use crate::ids::Port;
+use crate::subscription::Subscription;
+use crate::subscription::seek::Start;
 
 /// The state of every entry from the mark-delete position on.
 ///
 /// No entry before `read` is unread. `partial` holds only unacked entries. Every ack after the floor
 /// is in `journal` until the end of the turn.
 #[derive(Debug)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     window: Window,
     read: u64,
     /// The unacked messages of partially acked batches.
@@ -46,7 +52,7 @@ struct Journal {
 }
 
 impl Cursor {
-    pub(super) fn new(floor: u64) -> Self {
+    pub(crate) fn new(floor: u64) -> Self {
         Self {
             window: Window::new(floor),
             read: floor,
@@ -61,41 +67,41 @@ impl Cursor {
         }
     }
 
-    pub(super) fn window(&self) -> &Window {
+    pub(crate) fn window(&self) -> &Window {
         &self.window
     }
 
-    pub(super) fn backlog(&self) -> &Backlog {
+    pub(crate) fn backlog(&self) -> &Backlog {
         &self.backlog
     }
 
     #[inline(always)]
-    pub(super) fn backlog_mut(&mut self) -> &mut Backlog {
+    pub(crate) fn backlog_mut(&mut self) -> &mut Backlog {
         &mut self.backlog
     }
 
-    pub(super) fn read(&self) -> u64 {
+    pub(crate) fn read(&self) -> u64 {
         self.read
     }
 
-    pub(super) fn starts_after(&self) -> Option<(u64, u64)> {
+    pub(crate) fn starts_after(&self) -> Option<(u64, u64)> {
         self.journal.starts_after
     }
 
     #[inline]
-    pub(super) fn state(&self, ordinal: u64) -> State {
+    pub(crate) fn state(&self, ordinal: u64) -> State {
         self.window.get(ordinal)
     }
 
     /// Changes the state of an unacked entry that no consumer will hold.
     #[inline]
-    pub(super) fn set_state(&mut self, ordinal: u64, state: State) {
+    pub(crate) fn set_state(&mut self, ordinal: u64, state: State) {
         self.window.set(ordinal, state, 0);
     }
 
     /// Marks consecutive entries as held by the consumer at `port`.
     #[inline(always)]
-    pub(super) fn hold(
+    pub(crate) fn hold(
         &mut self,
         first: u64,
         port: Port,
@@ -105,13 +111,13 @@ impl Cursor {
     }
 
     #[inline]
-    pub(super) fn read_to(&mut self, ordinal: u64) {
+    pub(crate) fn read_to(&mut self, ordinal: u64) {
         self.read = ordinal;
     }
 
     /// Advances the read position to the first unread entry before `ready_end` and returns it.
     #[inline(always)]
-    pub(super) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
+    pub(crate) fn next_unread(&mut self, ready_end: u64) -> Option<u64> {
         self.read = self.read.max(self.window.floor());
         if self.read < self.window.end() {
             self.read = self.first_unread().min(ready_end.max(self.read));
@@ -120,7 +126,7 @@ impl Cursor {
     }
 
     /// Returns the first unread ordinal, which may not exist yet.
-    pub(super) fn first_unread(&self) -> u64 {
+    pub(crate) fn first_unread(&self) -> u64 {
         let found = self
             .window
             .find(self.read..u64::MAX, |it| it == State::Unread);
@@ -128,47 +134,47 @@ impl Cursor {
     }
 
     /// Returns the first entry among `ordinals` that has been read and is not acked.
-    pub(super) fn first_pending(&self, ordinals: Range<u64>) -> Option<u64> {
+    pub(crate) fn first_pending(&self, ordinals: Range<u64>) -> Option<u64> {
         self.window.find(ordinals, State::is_pending)
     }
 
     /// Returns whether the index page of these entries is needed to handle acks and returns.
-    pub(super) fn uses_page(&self, ordinals: Range<u64>) -> bool {
+    pub(crate) fn uses_page(&self, ordinals: Range<u64>) -> bool {
         (ordinals.start + 1..ordinals.end).contains(&self.window.floor())
             || self.partial.range(ordinals.clone()).next().is_some()
             || self.first_pending(ordinals).is_some()
     }
 
     #[inline]
-    pub(super) fn has_partial(&self) -> bool {
+    pub(crate) fn has_partial(&self) -> bool {
         !self.partial.is_empty()
     }
 
     #[inline(always)]
-    pub(super) fn partial(&self, ordinal: u64) -> Option<&AckSet> {
+    pub(crate) fn partial(&self, ordinal: u64) -> Option<&AckSet> {
         self.partial.get(&ordinal)
     }
 
     /// Returns the partially acked batches from `ordinal` on.
-    pub(super) fn partials_from(&self, ordinal: u64) -> impl Iterator<Item = (u64, &AckSet)> {
+    pub(crate) fn partials_from(&self, ordinal: u64) -> impl Iterator<Item = (u64, &AckSet)> {
         self.partial.range(ordinal..).map(|(&at, set)| (at, set))
     }
 
     /// Forgets the messages that are not in `kept` of an unacked batch that no consumer holds,
     /// without recording acks. Returns how many remain; if none, the entry must be forgotten.
-    pub(super) fn narrow(&mut self, ordinal: u64, kept: &AckSet) -> u32 {
+    pub(crate) fn narrow(&mut self, ordinal: u64, kept: &AckSet) -> u32 {
         let set = self.partial.entry(ordinal).or_insert_with(|| kept.clone());
         set.merge(kept.words());
         set.left()
     }
 
     /// Returns the number of acked ranges and partially acked batches. Each needs a stored record.
-    pub(super) fn ack_ranges(&self) -> u64 {
+    pub(crate) fn ack_ranges(&self) -> u64 {
         self.window.acked_ranges() + self.partial.len() as u64
     }
 
     /// Returns whether an unread entry precedes an ack, as it can after a restart.
-    pub(super) fn has_unread_holes(&self) -> bool {
+    pub(crate) fn has_unread_holes(&self) -> bool {
         let partial_end = self
             .partial
             .last_key_value()
@@ -177,13 +183,13 @@ impl Cursor {
     }
 
     /// Counts the unacked entries of a topic that ends at `end`, up to `most`.
-    pub(super) fn backlog_entries(&self, end: u64, most: u64) -> u64 {
+    pub(crate) fn backlog_entries(&self, end: u64, most: u64) -> u64 {
         let unacked = end.saturating_sub(self.window.floor()) - self.window.acked_entries();
         unacked.min(most)
     }
 
     /// Counts the unacked messages.
-    pub(super) fn backlog_messages(&self, slot: TopicSlot, log: &Log) -> u64 {
+    pub(crate) fn backlog_messages(&self, slot: TopicSlot, log: &Log) -> u64 {
         let entries = self.window.unacked(log.end(slot));
         let whole: u64 = entries.map(|run| log.messages_in(slot, run)).sum();
         let acked_in = |(&ordinal, set): (&u64, &AckSet)| {
@@ -196,12 +202,12 @@ impl Cursor {
     /// Marks an entry acked. Returns its previous state and, if it was held, its messages. Unless
     /// it was acked already, [`Cursor::finish_ack`] must follow.
     #[inline(always)]
-    pub(super) fn begin_ack(&mut self, ordinal: u64) -> (State, u32) {
+    pub(crate) fn begin_ack(&mut self, ordinal: u64) -> (State, u32) {
         self.window.ack(ordinal)
     }
 
     #[inline(always)]
-    pub(super) fn finish_ack(&mut self, ordinal: u64) {
+    pub(crate) fn finish_ack(&mut self, ordinal: u64) {
         if !self.partial.is_empty() {
             self.partial.remove(&ordinal);
         }
@@ -213,7 +219,7 @@ impl Cursor {
     }
 
     /// Acks unread entries.
-    pub(super) fn ack_unread(&mut self, ordinals: Range<u64>) {
+    pub(crate) fn ack_unread(&mut self, ordinals: Range<u64>) {
         let count = ordinals.end - ordinals.start;
         self.journal.acks.push((ordinals.start, count));
         self.backlog.forget_size();
@@ -223,7 +229,7 @@ impl Cursor {
     /// See [`Window::ack_held`]. There must be no partial acks. The floor records these acks, so
     /// the journal need not.
     #[inline(always)]
-    pub(super) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
+    pub(crate) fn ack_held(&mut self, most: u64) -> Option<(Port, u64, u64)> {
         if self.backlog.tracks_acks() {
             return None;
         }
@@ -231,7 +237,7 @@ impl Cursor {
     }
 
     /// Records that only the messages in `unacked` remain of a batch.
-    pub(super) fn ack_partially(&mut self, ordinal: u64, unacked: AckSet) {
+    pub(crate) fn ack_partially(&mut self, ordinal: u64, unacked: AckSet) {
         if let state @ State::Held(_) = self.state(ordinal) {
             self.window.set(ordinal, state, unacked.left());
         }
@@ -240,27 +246,27 @@ impl Cursor {
     }
 
     /// Removes the set of a partially acked batch, which must then be put back or acked.
-    pub(super) fn take_partial(&mut self, ordinal: u64) -> Option<AckSet> {
+    pub(crate) fn take_partial(&mut self, ordinal: u64) -> Option<AckSet> {
         self.partial.remove(&ordinal)
     }
 
     /// Returns the ordinals before `end` that no earlier call has returned.
-    pub(super) fn advance_cumulative(&mut self, end: u64) -> Range<u64> {
+    pub(crate) fn advance_cumulative(&mut self, end: u64) -> Range<u64> {
         let first = self.window.floor().max(self.cumulative_end);
         self.cumulative_end = first.max(end);
         first..end
     }
 
-    pub(super) fn swept(&self) -> u64 {
+    pub(crate) fn swept(&self) -> u64 {
         self.swept.max(self.window.floor())
     }
 
-    pub(super) fn sweep_from(&mut self, ordinal: u64) {
+    pub(crate) fn sweep_from(&mut self, ordinal: u64) {
         self.swept = ordinal;
     }
 
     /// Forgets entries without recording acks.
-    pub(super) fn forget(&mut self, ordinals: Range<u64>) {
+    pub(crate) fn forget(&mut self, ordinals: Range<u64>) {
         while let Some((&first, _)) = self.partial.range(ordinals.clone()).next() {
             self.partial.remove(&first);
         }
@@ -269,14 +275,14 @@ impl Cursor {
     }
 
     /// Forgets the entries that the log has removed, after the cursor was placed.
-    pub(super) fn skip_holes(&mut self, slot: TopicSlot, log: &Log) {
+    pub(crate) fn skip_holes(&mut self, slot: TopicSlot, log: &Log) {
         for hole in log.holes(slot, self.window.floor()) {
             self.window.ack_range(hole);
         }
     }
 
     /// Moves the cursor: everything before `ordinal` is acked, and nothing after it.
-    pub(super) fn reset(&mut self, ordinal: u64, partial: Option<AckSet>) {
+    pub(crate) fn reset(&mut self, ordinal: u64, partial: Option<AckSet>) {
         self.window = Window::new(ordinal);
         self.read = ordinal;
         self.cumulative_end = 0;
@@ -288,7 +294,7 @@ impl Cursor {
 
     /// Writes the starting point to the log. Otherwise a crash could move it back to trimmed
     /// entries that recovery finds again.
-    pub(super) fn open(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
+    pub(crate) fn open(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
         let floor = self.window.floor();
         let before = log.position_before(slot, floor);
         self.journal.ticket = Some(log.open_sub(slot, key, before));
@@ -296,7 +302,7 @@ impl Cursor {
     }
 
     /// Applies a recovered cursor to a new one.
-    pub(super) fn restore(&mut self, cursor: &CursorState, slot: TopicSlot, log: &Log) {
+    pub(crate) fn restore(&mut self, cursor: &CursorState, slot: TopicSlot, log: &Log) {
         if let Some(mark_delete) = cursor.mark_delete {
             self.window
                 .ack_range(0..log.ordinal_after(slot, mark_delete));
@@ -319,7 +325,7 @@ impl Cursor {
     }
 
     /// Like [`Cursor::restore`], from the metadata, if a crash came before the first cursor record.
-    pub(super) fn restore_start(
+    pub(crate) fn restore_start(
         &mut self,
         after: Position,
         slot: TopicSlot,
@@ -335,7 +341,7 @@ impl Cursor {
     }
 
     /// Writes a seek to the log without moving the cursor.
-    pub(super) fn write_reset(
+    pub(crate) fn write_reset(
         &mut self,
         ordinal: u64,
         partial: Option<&AckSet>,
@@ -354,7 +360,7 @@ impl Cursor {
     }
 
     #[inline(never)]
-    pub(super) fn write_journal(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
+    pub(crate) fn write_journal(&mut self, slot: TopicSlot, key: SubKey, log: &mut Log) {
         let journal = &mut self.journal;
         let floor = self.window.floor();
         if floor > journal.floor
@@ -389,7 +395,7 @@ impl Cursor {
     }
 
     #[inline]
-    pub(super) fn clear_journal(&mut self) {
+    pub(crate) fn clear_journal(&mut self) {
         self.journal.acks.clear();
         self.journal.partial.clear();
     }

@@ -5,13 +5,13 @@ use std::ops::Range;
 use pelton_metrics::Counter;
 use pelton_storage::{Durability, Log, Position};
 
-use super::Subscription;
-use super::stats::Removal;
 use super::window::State;
 use crate::api::{AckSet, Acks, Reply, RequestError, Resource, SkipTo};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::observe::stats::Removal;
 
 /// The most entries that one skip request acks, to keep the turn short.
 const SKIP_ENTRIES_MAX: u64 = 10_000;
@@ -19,7 +19,7 @@ const SKIP_ENTRIES_MAX: u64 = 10_000;
 impl Subscription {
     /// Applies the acks in the counter of the consumer at `port`, unless they are part of a lease.
     #[inline(always)]
-    pub(super) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
+    pub(in crate::subscription) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
         if !self.is_leased() {
             let acked = cx.consumers[port].account().take_acks(&mut cx.ack_ranges);
             self.apply_counted_acks(port, acked, cx);
@@ -32,7 +32,7 @@ impl Subscription {
     }
 
     #[inline(never)]
-    pub(super) fn apply_ack_ranges(
+    pub(in crate::subscription) fn apply_ack_ranges(
         &mut self,
         port: Port,
         ranges: &mut Vec<Range<u64>>,
@@ -42,7 +42,12 @@ impl Subscription {
     }
 
     #[inline(always)]
-    pub(super) fn apply_counted_acks(&mut self, port: Port, acked: Range<u64>, cx: &mut Ctx) {
+    pub(in crate::subscription) fn apply_counted_acks(
+        &mut self,
+        port: Port,
+        acked: Range<u64>,
+        cx: &mut Ctx,
+    ) {
         if acked.is_empty() {
             return;
         }
@@ -59,7 +64,7 @@ impl Subscription {
     }
 
     #[inline(always)]
-    pub(super) fn ack(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
         // Acks usually come in order, and only these parts track single entries.
         let tracks_entries = self.cursor.has_partial()
             || !self.redeliveries.is_empty()
@@ -114,7 +119,7 @@ impl Subscription {
     }
 
     #[inline(always)]
-    pub(super) fn after_acks(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn after_acks(&mut self, cx: &mut Ctx) {
         cx.scheduler
             .acked
             .push(self.info.id, &mut self.wakeup.acks_queued);
@@ -123,14 +128,14 @@ impl Subscription {
 
     /// Returns the number of unacked messages in an entry that is not fully acked.
     #[inline]
-    pub(super) fn unacked_in(&self, log: &Log, ordinal: u64) -> Option<u32> {
+    pub(in crate::subscription) fn unacked_in(&self, log: &Log, ordinal: u64) -> Option<u32> {
         let partial = self.cursor.partial(ordinal).map(AckSet::left);
         partial.or_else(|| log.messages(self.slot(), ordinal))
     }
 
     /// Removes an entry from the index that belongs to its `state`.
     #[inline(never)]
-    pub(super) fn unlist(&mut self, log: &Log, ordinal: u64, state: State) {
+    pub(in crate::subscription) fn unlist(&mut self, log: &Log, ordinal: u64, state: State) {
         match state {
             State::Replay => self.cancel_replay(log, ordinal),
             State::RedeliveryDelay => self.cancel_redelivery(log, ordinal),
@@ -144,7 +149,12 @@ impl Subscription {
     }
 
     /// Acks the messages of a batch that are not in `unacked`. Earlier acks are never undone.
-    pub(super) fn ack_batch(&mut self, ordinal: u64, unacked: &[u64], cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack_batch(
+        &mut self,
+        ordinal: u64,
+        unacked: &[u64],
+        cx: &mut Ctx,
+    ) {
         if self.cursor.state(ordinal) == State::Acked {
             return;
         }
@@ -167,7 +177,7 @@ impl Subscription {
     }
 
     /// Acks one message of a batch. Unlike [`Self::ack_batch`], it takes constant time.
-    pub(super) fn ack_message(&mut self, ordinal: u64, index: u32, cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack_message(&mut self, ordinal: u64, index: u32, cx: &mut Ctx) {
         if self.cursor.state(ordinal) == State::Acked {
             return;
         }
@@ -189,7 +199,13 @@ impl Subscription {
     }
 
     /// Records that `acked` more messages of a batch are acked, and that those in `set` are not.
-    pub(super) fn ack_part(&mut self, ordinal: u64, set: AckSet, acked: u32, cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack_part(
+        &mut self,
+        ordinal: u64,
+        set: AckSet,
+        acked: u32,
+        cx: &mut Ctx,
+    ) {
         let left = set.left();
         self.cursor.ack_partially(ordinal, set);
         match self.cursor.state(ordinal) {
@@ -202,7 +218,12 @@ impl Subscription {
     }
 
     /// Acks everything through `last`, except for its messages in `unacked`.
-    pub(super) fn ack_cumulative(&mut self, last: u64, unacked: &[u64], cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack_cumulative(
+        &mut self,
+        last: u64,
+        unacked: &[u64],
+        cx: &mut Ctx,
+    ) {
         if self.dispatcher.reorders.delays || self.dispatcher.reorders.nacks {
             return cx.metrics.count(Counter::AcksCumulativeOnShared);
         }
@@ -221,7 +242,11 @@ impl Subscription {
     }
 
     /// A dead letter is acked only when its copy is durable.
-    pub(super) fn ack_except_letters(&mut self, mut rest: Range<u64>, cx: &mut Ctx) {
+    pub(in crate::subscription) fn ack_except_letters(
+        &mut self,
+        mut rest: Range<u64>,
+        cx: &mut Ctx,
+    ) {
         while !rest.is_empty() {
             let is_letter = |state| state == State::DeadLettering;
             let letter = self
@@ -258,7 +283,7 @@ impl Subscription {
         Ok(())
     }
 
-    pub(super) fn not_possible(&self, why: &'static str) -> RequestError {
+    pub(in crate::subscription) fn not_possible(&self, why: &'static str) -> RequestError {
         RequestError::not_possible(Resource::Subscription, &self.info.name, why)
     }
 
@@ -356,7 +381,7 @@ impl Subscription {
         self.arm_timer(cx);
     }
 
-    pub(super) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
+    pub(in crate::subscription) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
         if self.info.topic.durability == Durability::NonPersistent {
             return Err(self.not_possible("is on a non-persistent topic: it has no backlog"));
         }

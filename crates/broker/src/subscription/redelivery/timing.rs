@@ -4,13 +4,13 @@
 
 use pelton_storage::{Hints, Log};
 
-use super::Subscription;
-use super::key_shared::hash_of;
 use crate::api::Policy;
 use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::key_shared::hash_of;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Timing {
+pub(crate) enum Timing {
     Due,
     /// Due at this Unix millisecond.
     NotBefore(u64),
@@ -18,7 +18,7 @@ pub(super) enum Timing {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Undeliverable {
+pub(crate) enum Undeliverable {
     /// Older than the topic's TTL.
     Expired,
     /// Past its delivery deadline.
@@ -31,11 +31,11 @@ pub(super) enum Undeliverable {
 /// The times at which an entry becomes undeliverable. `u64::MAX` means never.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lifetime {
-    pub(super) ttl_ms: u64,
+    pub(crate) ttl_ms: u64,
     /// The deadline from the policy's maximum delivery lag.
-    pub(super) lag_ms: u64,
+    pub(crate) lag_ms: u64,
     /// The earlier of `lag_ms` and the entry's own deadline.
-    pub(super) late_ms: u64,
+    pub(crate) late_ms: u64,
 }
 
 impl Lifetime {
@@ -84,7 +84,7 @@ impl Subscription {
         self.dispatcher.timed = true;
     }
 
-    pub(super) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
+    pub(in crate::subscription) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
         if !self.dispatcher.timed {
             return Timing::Due;
         }
@@ -100,7 +100,7 @@ impl Subscription {
 
     /// Returns whether the consumer is a reader whose key ranges exclude the entry.
     #[inline]
-    pub(super) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {
+    pub(in crate::subscription) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {
         let ranges = self.dispatcher.selector.reader_ranges();
         ranges.is_some_and(|ranges| {
             let hash = hash_of(log, self.slot(), ordinal);
@@ -110,7 +110,7 @@ impl Subscription {
 
     /// Counts up to `most` consecutive due entries, given that the one at `first` is due.
     #[inline(never)]
-    pub(super) fn due_run(&self, first: u64, most: u64, cx: &Ctx) -> u64 {
+    pub(in crate::subscription) fn due_run(&self, first: u64, most: u64, cx: &Ctx) -> u64 {
         let is_due = |at: &u64| self.timing(first + at, cx) == Timing::Due;
         1 + (1..most).take_while(is_due).count() as u64
     }

@@ -3,13 +3,13 @@
 use pelton_flow::{Bytes, Entries, Messages};
 use pelton_metrics::{Lapse, Throttled};
 
-use super::Subscription;
-use super::key_shared::Drains;
 use super::stages::Samples;
 use crate::api::{MESSAGES_PER_ENTRY_MAX, SubscriptionStats, Timestamps, Wait, Waited, Waits};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::probe;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::key_shared::Drains;
 
 /// Why messages ended without an ack.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub(crate) enum Removal {
 /// Counts are in messages unless named otherwise. The backlog is the topic's messages minus `acked`
 /// and `skipped`.
 #[derive(Debug)]
-pub(super) struct Stats {
+pub(crate) struct Stats {
     delivered: u64,
     delivered_entries: u64,
     delivered_bytes: u64,
@@ -42,9 +42,9 @@ pub(super) struct Stats {
     floor: u64,
     floor_ns: u64,
     history: History,
-    pub(super) waits: Waits,
-    pub(super) samples: Samples,
-    pub(super) drains: Drains,
+    pub(crate) waits: Waits,
+    pub(crate) samples: Samples,
+    pub(crate) drains: Drains,
 }
 
 /// Counters that the hot path does not touch.
@@ -65,7 +65,7 @@ struct History {
 }
 
 impl Stats {
-    pub(super) fn new(floor: u64, now_ns: u64) -> Self {
+    pub(crate) fn new(floor: u64, now_ns: u64) -> Self {
         Self {
             delivered: 0,
             delivered_entries: 0,
@@ -85,25 +85,25 @@ impl Stats {
         }
     }
 
-    pub(super) fn acked(&self) -> u64 {
+    pub(crate) fn acked(&self) -> u64 {
         self.acked
     }
 
-    pub(super) fn sent_ns(&self) -> u64 {
+    pub(crate) fn sent_ns(&self) -> u64 {
         self.sent_ns
     }
 
-    pub(super) fn no_consumer_ns(&self) -> u64 {
+    pub(crate) fn no_consumer_ns(&self) -> u64 {
         self.history.no_consumer_ns
     }
 
     /// Returns since when there have been entries to deliver but no delivery.
-    pub(super) fn stalled_ns(&self) -> u64 {
+    pub(crate) fn stalled_ns(&self) -> u64 {
         self.sent_ns.max(self.waits.behind_ns())
     }
 
     #[inline(always)]
-    pub(super) fn count_delivered(&mut self, entries: u64, messages: u64, bytes: u64, now_ns: u64) {
+    pub(crate) fn count_delivered(&mut self, entries: u64, messages: u64, bytes: u64, now_ns: u64) {
         probe!(dispatch, messages, bytes);
         self.sent_ns = now_ns;
         self.delivered += messages;
@@ -112,56 +112,56 @@ impl Stats {
     }
 
     #[inline(always)]
-    pub(super) fn count_acked(&mut self, messages: u64) {
+    pub(crate) fn count_acked(&mut self, messages: u64) {
         probe!(ack, messages);
         self.acked += messages;
     }
 
-    pub(super) fn count_skipped(&mut self, messages: u64) {
+    pub(crate) fn count_skipped(&mut self, messages: u64) {
         self.skipped += messages.cast_signed();
     }
 
-    pub(super) fn count_removed(&mut self, cause: Removal, messages: u64) {
+    pub(crate) fn count_removed(&mut self, cause: Removal, messages: u64) {
         self.history.removed[cause as usize] += messages;
     }
 
-    pub(super) fn count_returned(&mut self, messages: u32) {
+    pub(crate) fn count_returned(&mut self, messages: u32) {
         self.history.returned_messages += u64::from(messages);
     }
 
-    pub(super) fn count_chunked(&mut self, messages: u64) {
+    pub(crate) fn count_chunked(&mut self, messages: u64) {
         self.history.chunked_messages += messages;
     }
 
     /// Recounts the acks since the total was `before` as removals.
-    pub(super) fn reclassify_acks(&mut self, before: u64, cause: Removal) {
+    pub(crate) fn reclassify_acks(&mut self, before: u64, cause: Removal) {
         let messages = std::mem::replace(&mut self.acked, before) - before;
         self.count_skipped(messages);
         self.count_removed(cause, messages);
     }
 
     /// Replaces an estimate of messages that have left the backlog.
-    pub(super) fn recount(&mut self, estimate: u64, exact: u64) {
+    pub(crate) fn recount(&mut self, estimate: u64, exact: u64) {
         self.skipped += exact.cast_signed() - estimate.cast_signed();
     }
 
-    pub(super) fn set_backlog(&mut self, appended: u64, backlog: u64) {
+    pub(crate) fn set_backlog(&mut self, appended: u64, backlog: u64) {
         self.skipped = appended.saturating_sub(backlog).cast_signed() - self.acked.cast_signed();
     }
 
     #[inline(always)]
-    pub(super) fn observe_floor(&mut self, floor: u64, now_ns: u64) {
+    pub(crate) fn observe_floor(&mut self, floor: u64, now_ns: u64) {
         if floor > self.floor {
             (self.floor, self.floor_ns) = (floor, now_ns);
         }
     }
 
-    pub(super) fn next_read_epoch(&mut self) {
+    pub(crate) fn next_read_epoch(&mut self) {
         self.history.read_epoch += 1;
     }
 
     /// Records that dispatch stopped outside a pass.
-    pub(super) fn interrupt(&mut self, wait: Wait, now_ns: u64) {
+    pub(crate) fn interrupt(&mut self, wait: Wait, now_ns: u64) {
         if wait == Wait::NoConsumer {
             self.history.no_consumer_ns = now_ns;
         }
@@ -169,18 +169,18 @@ impl Stats {
         self.waits.enter(wait, now_ns);
     }
 
-    pub(super) fn on_seek(&mut self, floor: u64) {
+    pub(crate) fn on_seek(&mut self, floor: u64) {
         self.floor = floor;
         self.samples.remove(&(0..u64::MAX));
         self.next_read_epoch();
     }
 
-    pub(super) fn on_active_changed(&mut self, is_failover: bool, now_ns: u64) {
+    pub(crate) fn on_active_changed(&mut self, is_failover: bool, now_ns: u64) {
         self.next_read_epoch();
         self.history.failover_ns = is_failover.then(|| self.history.failover_ns.unwrap_or(now_ns));
     }
 
-    pub(super) fn on_failover_complete(&mut self, cx: &mut Ctx) {
+    pub(crate) fn on_failover_complete(&mut self, cx: &mut Ctx) {
         if let Some(since_ns) = self.history.failover_ns.take() {
             cx.metrics
                 .lapse_ns(Lapse::FailoverGap, cx.now.mono_ns.saturating_sub(since_ns));
@@ -189,7 +189,7 @@ impl Stats {
 
     /// Adds the totals of an attachment that ends, and returns whether its permits add up: its debt
     /// is less than one entry, and all attachments together were debited what was delivered.
-    pub(super) fn settle(&mut self, consumer: &Consumer, is_last: bool) -> bool {
+    pub(crate) fn settle(&mut self, consumer: &Consumer, is_last: bool) -> bool {
         let (history, account) = (&mut self.history, consumer.account());
         let (flow_ns, acked_ns) = consumer.last_active_ns();
         history.flow_ns = history.flow_ns.max(flow_ns);
@@ -213,7 +213,7 @@ impl Subscription {
 
     /// Returns whether every message is either finished or held by a consumer.
     #[inline(always)]
-    pub(super) fn has_sent_all(&self, appended: u64) -> bool {
+    pub(in crate::subscription) fn has_sent_all(&self, appended: u64) -> bool {
         let done = self.stats.acked.wrapping_add(self.unacked());
         done.wrapping_add_signed(self.stats.skipped) >= appended
     }

@@ -2,12 +2,12 @@
 //!
 //! Unlike `explain`, which lists every reason, this examines one entry and one consumer.
 
-use super::Subscription;
-use super::key_shared::hash_of;
 use crate::api::{Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::key_shared::hash_of;
 
 impl Subscription {
     /// Starts the wait that follows a pass. `token_wait` classifies a wait at a rate limit.

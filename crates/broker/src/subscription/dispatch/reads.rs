@@ -8,21 +8,21 @@ use std::collections::BTreeSet;
 
 use pelton_storage::{Log, Place, Position};
 
-use super::Subscription;
-use super::dispatch::{Candidate, OfferOutcome};
 use super::memory::Withheld;
-use super::stats::Removal;
-use super::window::State;
+use super::{Candidate, OfferOutcome};
 use crate::api::{Reason, Why};
 use crate::context::Ctx;
 use crate::keys::KeyOrder;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::observe::stats::Removal;
 
 /// More entries than one bad page holds. Beyond this the disk is failing, and the subscription
 /// waits.
 const UNREADABLE_MAX: usize = 128;
 
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(crate) struct Reads {
     /// When dispatch began to wait for the next entry to be read.
     waiting_ns: Option<u64>,
     /// True while waiting for a read buffer.
@@ -36,45 +36,45 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    pub(super) fn unreadable(&self) -> &BTreeSet<u64> {
+    pub(crate) fn unreadable(&self) -> &BTreeSet<u64> {
         &self.unreadable
     }
 
-    pub(super) fn damaged(&self) -> &BTreeSet<u64> {
+    pub(crate) fn damaged(&self) -> &BTreeSet<u64> {
         &self.damaged
     }
 
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(crate) fn is_waiting(&self) -> bool {
         self.waiting_ns.is_some()
     }
 
-    pub(super) fn begin_wait(&mut self, now_ns: u64) {
+    pub(crate) fn begin_wait(&mut self, now_ns: u64) {
         self.waiting_ns.get_or_insert(now_ns);
     }
 
     #[inline]
-    pub(super) fn end_wait(&mut self) {
+    pub(crate) fn end_wait(&mut self) {
         self.waiting_ns = None;
     }
 
-    pub(super) fn set_starved(&mut self, starved: bool) {
+    pub(crate) fn set_starved(&mut self, starved: bool) {
         self.starved = starved;
     }
 
-    pub(super) fn withheld(&self) -> Option<Withheld> {
+    pub(crate) fn withheld(&self) -> Option<Withheld> {
         self.withheld
     }
 
     /// Returns the previous value.
-    pub(super) fn set_withheld(&mut self, withheld: Option<Withheld>) -> Option<Withheld> {
+    pub(crate) fn set_withheld(&mut self, withheld: Option<Withheld>) -> Option<Withheld> {
         std::mem::replace(&mut self.withheld, withheld)
     }
 
-    pub(super) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
+    pub(crate) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
         self.unreadable.remove(&ordinal)
     }
 
-    pub(super) fn forget_damaged(&mut self, ordinal: u64) {
+    pub(crate) fn forget_damaged(&mut self, ordinal: u64) {
         self.damaged.remove(&ordinal);
     }
 }
@@ -82,7 +82,7 @@ impl Reads {
 impl Subscription {
     /// Handles a candidate that is not in memory.
     #[cold]
-    pub(super) fn on_cache_miss(
+    pub(in crate::subscription) fn on_cache_miss(
         &mut self,
         candidate: Candidate,
         log: &mut Log,
@@ -104,7 +104,12 @@ impl Subscription {
     }
 
     #[cold]
-    pub(super) fn wait_for_retry(&mut self, log: &Log, ordinal: u64, now_ns: u64) -> OfferOutcome {
+    pub(in crate::subscription) fn wait_for_retry(
+        &mut self,
+        log: &Log,
+        ordinal: u64,
+        now_ns: u64,
+    ) -> OfferOutcome {
         if self.dispatcher.kind.is_single() || self.reads.unreadable.len() >= UNREADABLE_MAX {
             self.reads.begin_wait(now_ns);
             return OfferOutcome::Pending;
@@ -125,7 +130,7 @@ impl Subscription {
     }
 
     #[cold]
-    pub(super) fn mark_damaged(&mut self, ordinal: u64, now_ns: u64) {
+    pub(in crate::subscription) fn mark_damaged(&mut self, ordinal: u64, now_ns: u64) {
         if self.reads.damaged.is_empty() {
             self.reads.damaged_ns = now_ns;
         }
@@ -135,7 +140,7 @@ impl Subscription {
 
     /// Discards the damaged entries if the policy allows it.
     #[cold]
-    pub(super) fn skip_damaged(&mut self, cx: &mut Ctx) {
+    pub(in crate::subscription) fn skip_damaged(&mut self, cx: &mut Ctx) {
         if self.policy.auto_skip_non_recoverable_data {
             while let Some(ordinal) = self.reads.damaged.pop_first() {
                 self.discard(ordinal..ordinal + 1, Removal::Damaged, cx);
@@ -143,18 +148,18 @@ impl Subscription {
         }
     }
 
-    pub(super) fn first_damaged(&self, cx: &Ctx) -> Option<Position> {
+    pub(in crate::subscription) fn first_damaged(&self, cx: &Ctx) -> Option<Position> {
         cx.log.position(self.slot(), *self.reads.damaged.first()?)
     }
 
-    pub(super) fn damage_reason(&self, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn damage_reason(&self, cx: &Ctx) -> Option<Reason> {
         let (position, entries) = (self.first_damaged(cx), self.reads.damaged.len() as u64);
         let why = Why::Damaged { position, entries };
         (entries > 0).then(|| cx.now.reason(self.reads.damaged_ns, why))
     }
 
     /// Describes an entry that is not in memory and has a wake-up pending.
-    pub(super) fn read_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn read_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
         if let Some(withheld) = self.memory_reason(ordinal, cx) {
             return Some(withheld);
         }
@@ -179,7 +184,7 @@ impl Subscription {
         (reads > 0).then(|| cx.now.reason(since_ns, why))
     }
 
-    pub(super) fn read_failed(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+    pub(in crate::subscription) fn read_failed(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
         let failure = cx.log.read_failure(self.slot(), ordinal)?;
         let why = Why::ReadFailed {
             position: cx.log.position(self.slot(), ordinal),

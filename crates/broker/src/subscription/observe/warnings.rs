@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use pelton_metrics::Warning;
 
-use super::Subscription;
 use crate::context::Ctx;
+use crate::subscription::Subscription;
 use crate::warning::Warner;
 
 /// An entry is in a loop after this many returns, each within [`LOOP_GAP_NS`] of the last. A client
@@ -16,7 +16,7 @@ const LOOP_GAP_NS: u64 = 100_000_000;
 /// Watches one returned entry at a time, until it stops returning. An entry in a loop returns so
 /// often that it is soon the one.
 #[derive(Debug, Default)]
-pub(super) struct Warnings {
+pub(crate) struct Warnings {
     watched: u64,
     returns: u32,
     watched_until_ns: u64,
@@ -26,7 +26,12 @@ pub(super) struct Warnings {
 
 impl Subscription {
     /// Records that an entry has returned and is redelivered without a delay.
-    pub(super) fn watch_redelivery(&mut self, ordinal: u64, messages: u32, cx: &mut Ctx) {
+    pub(in crate::subscription) fn watch_redelivery(
+        &mut self,
+        ordinal: u64,
+        messages: u32,
+        cx: &mut Ctx,
+    ) {
         let (state, now_ns) = (&mut self.warnings, cx.now.mono_ns);
         if now_ns >= state.watched_until_ns {
             (state.watched, state.returns) = (ordinal, 0);
@@ -44,7 +49,7 @@ impl Subscription {
 
     /// Counts the entries of a delivery that are early because of the subscription's type.
     #[inline(never)]
-    pub(super) fn check_delays(&mut self, delivered: Range<u64>, cx: &mut Ctx) {
+    pub(in crate::subscription) fn check_delays(&mut self, delivered: Range<u64>, cx: &mut Ctx) {
         if self.dispatcher.reorders.delays || !self.policy.delayed_delivery_enabled {
             return;
         }

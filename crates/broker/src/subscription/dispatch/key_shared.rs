@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use pelton_metrics::{Counter, Lapse};
 use pelton_storage::{Log, TopicSlot};
 
-use super::Subscription;
-use super::dispatch::{Candidate, OfferOutcome, Pass, Screened};
-use super::window::State;
+use super::{Candidate, OfferOutcome, Pass, Screened};
 use crate::api::KeyStats;
 use crate::consumer::Consumers;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::keys::{KeyOrder, Owners, look_ahead_limit};
 use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
 
 /// Returns the routing hash of an entry. Entries without a key are spread by ordinal.
 #[inline]
-pub(super) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
+pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
     match log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash) {
         0 => fold(ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48),
         hash => fold(u64::from(hash)),
@@ -32,7 +32,7 @@ fn fold(hash: u64) -> u16 {
 impl Subscription {
     /// Delivers waiting entries, oldest first, then unread ones up to the look-ahead limit.
     #[inline(never)]
-    pub(super) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+    pub(in crate::subscription) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let look_ahead = self.look_ahead();
         let ready_end = cx.log.ready_end(self.slot());
         let tail_start = cx.log.tail_start(self.slot());
@@ -115,7 +115,7 @@ impl Subscription {
     }
 
     /// Returns how many entries may wait in replay before reading stops.
-    pub(super) fn look_ahead(&self) -> u64 {
+    pub(in crate::subscription) fn look_ahead(&self) -> u64 {
         let policy = &self.policy;
         look_ahead_limit(
             self.dispatcher.consumers.len() as u64,
@@ -127,7 +127,7 @@ impl Subscription {
 
     /// Calls `update` with the entry's ordinal and hash, if this is a Key_Shared subscription.
     #[inline]
-    pub(super) fn update_key(
+    pub(in crate::subscription) fn update_key(
         &mut self,
         log: &Log,
         ordinal: u64,
@@ -139,7 +139,7 @@ impl Subscription {
     }
 
     /// Registers the waiting entries with a new selector.
-    pub(super) fn index_waiting_keys(&mut self, log: &Log) {
+    pub(in crate::subscription) fn index_waiting_keys(&mut self, log: &Log) {
         let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
             return;
         };
@@ -159,7 +159,7 @@ impl Subscription {
 /// Returns the consumer that can have the entry now. An owner without permits becomes ineligible
 /// until its next grant.
 #[inline(always)]
-pub(super) fn ready_owner(
+pub(crate) fn ready_owner(
     order: &mut KeyOrder,
     next: Candidate,
     hash: u16,
@@ -180,7 +180,7 @@ pub(super) fn ready_owner(
 
 /// Statistics on hashes that wait for their previous owner to finish.
 #[derive(Debug, Default)]
-pub(super) struct Drains {
+pub(crate) struct Drains {
     /// The start time and the holder's port, by hash.
     active: BTreeMap<u16, (u64, Port)>,
     /// Drains that have ended and are not yet in `total`.
@@ -189,12 +189,12 @@ pub(super) struct Drains {
 }
 
 impl Drains {
-    pub(super) fn finish(&mut self, hash: u16) {
+    pub(crate) fn finish(&mut self, hash: u16) {
         self.finished.push(hash);
     }
 
     /// Starts and ends drains after hashes have changed owners.
-    pub(super) fn reconcile(&mut self, selector: &Selector, cx: &mut Ctx) {
+    pub(crate) fn reconcile(&mut self, selector: &Selector, cx: &mut Ctx) {
         self.count_finished(cx);
         let Selector::KeyShared(order) = selector else {
             return;
@@ -210,7 +210,7 @@ impl Drains {
         self.count_finished(cx);
     }
 
-    pub(super) fn count_finished(&mut self, cx: &mut Ctx) {
+    pub(crate) fn count_finished(&mut self, cx: &mut Ctx) {
         while let Some(hash) = self.finished.pop() {
             // The hashes of a closing consumer are released without ever being waited for.
             let Some((since_ns, holder)) = self.active.remove(&hash) else {
@@ -225,7 +225,7 @@ impl Drains {
         }
     }
 
-    pub(super) fn stats(&self, selector: &Selector) -> Option<KeyStats> {
+    pub(crate) fn stats(&self, selector: &Selector) -> Option<KeyStats> {
         let Selector::KeyShared(order) = selector else {
             return None;
         };

@@ -1,0 +1,7 @@
+//! What a subscription reports: counters, latencies, wait times, explanations and warnings.
+
+pub(super) mod explain;
+pub(super) mod stages;
+pub(super) mod stats;
+pub(super) mod waits;
+pub(super) mod warnings;

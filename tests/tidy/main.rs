@@ -5,6 +5,7 @@ mod arrows;
 mod cases;
 mod cycles;
 mod lex;
+mod manual;
 mod mutants;
 mod skips;
 mod source;

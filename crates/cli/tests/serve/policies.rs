@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use pelton_wire::commands::{Command, RedeliverUnacknowledgedMessages, SubType};
 use pelton_wire::{Entry, KeyValue, MessageId, MessageMetadata, Values};
+use serde_json::{Value, json};
 
 use crate::client::{Client, send_frame, send_frame_with};
 use crate::server::{Server, TIMEOUT};
@@ -186,5 +187,43 @@ fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
         let applied = server.get(&format!("{topics}/{topic}/policies?applied=true"));
         assert_eq!(applied["maxDeliveryLagMillis"], lag_ms, "{applied}");
         assert_eq!(applied["deadLetter"].is_null(), lag_ms == 0);
+    }
+}
+
+/// Returns the defaults in the manual's policy tables, in the form of `policies?applied=true`.
+fn documented_defaults() -> Value {
+    let page = include_str!("../../../../docs/POLICIES.md");
+    let tables = page.split("| Policy | Default | Meaning |\n").skip(1);
+    let rows = tables.flat_map(|table| table.lines().skip(1).take_while(|row| !row.is_empty()));
+    let mut defaults = json!({});
+    for row in rows {
+        let [_, name, default, meaning, _] = row.split('|').collect::<Vec<_>>()[..] else {
+            panic!("expected three cells: {row}");
+        };
+        assert!(!meaning.trim().is_empty(), "{row}");
+        let code = |cell: &'static str| cell.split('`').nth(1).expect(row);
+        let value = match default.starts_with(" As ") {
+            true => defaults[code(default)].clone(),
+            false => serde_json::from_str(code(default)).expect(row),
+        };
+        let path = code(name).split('.');
+        *path.fold(&mut defaults, |object, key| &mut object[key]) = value;
+    }
+    defaults
+}
+
+#[test]
+fn the_manual_has_every_policy_with_its_default() {
+    let server = Server::start(&[]);
+    let actual = server.get("/admin/v2/namespaces/public/default/policies?applied=true");
+    let documented = documented_defaults();
+    for side in [&actual, &documented] {
+        for name in side.as_object().expect("an object").keys() {
+            assert_eq!(
+                documented.get(name),
+                actual.get(name),
+                "{name} in docs/POLICIES.md"
+            );
+        }
     }
 }

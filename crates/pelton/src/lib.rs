@@ -26,21 +26,39 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # Overview
+//! # The main types
+//!
+//! Most programs need only these. The other types are options, errors and statistics, which their
+//! methods link to.
+//!
+//! | Type | Purpose | From |
+//! |---|---|---|
+//! | [`Builder`] | Sets an engine's shards, memory and disk | [`Engine::builder`], [`Engine::in_memory`] |
+//! | [`Engine`] | Owns the threads and the data directory | [`Builder::open`] |
+//! | [`Topic`] | A named, ordered log of messages | [`Engine::topic`] |
+//! | [`Policy`] | A topic's retention, rates, quotas and dead letters | [`Topic::update_policy`] |
+//! | [`Producer`] | Sends to a topic | [`Topic::producer`] |
+//! | [`Message`] | A payload with a key, properties or a delay | [`Message::new`] |
+//! | [`Receipt`] | Confirms that a send is stored | [`Producer::send`] |
+//! | [`SubscribeBuilder`] | Sets a consumer's [subscription type](SubscriptionKind), permits and backoff | [`Topic::subscribe`] |
+//! | [`Consumer`] | Receives from a subscription | [`SubscribeBuilder::open`] |
+//! | [`ReceivedMessage`] | One message, to ack or nack | [`Consumer::recv_message`] |
+//! | [`Delivery`] | The same for a whole batch, which is faster | [`Consumer::recv`] |
+//! | [`Reader`] | Replays a topic without a durable subscription | [`Topic::reader`] |
 //!
 //! | To | Use |
 //! |---|---|
-//! | open and configure an engine | [`Engine`], [`Builder`] |
-//! | create and configure topics | [`Topic`], [`PartitionedTopic`], [`Topic::update_policy`] |
+//! | spread a topic over several threads | [`PartitionedTopic`] |
 //! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
-//! | publish | [`Producer`], [`Message`], [`Receipt`] |
-//! | consume | [`Consumer`], [`ReceivedMessage`], [`Delivery`], [`SubscriptionKind`] |
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
-//! | replay a topic | [`Reader`], [`Topic::seek`] |
+//! | rewind a subscription | [`Topic::seek`] |
 //! | monitor, or find out why a consumer is idle | [`Engine::metrics`], [`Engine::explain`] |
-//! | back up a running engine | [`Engine::backup`] |
+//! | back up, check or repair a data directory | [`Engine::backup`], [`inspect`], [`repair`] |
 //! | run the engine in your own event loop | [`Driver`] |
 //! | test your code against crashes and disk faults | [`Simulation`] |
+//! | serve Pulsar clients, or run a standby engine | the [feature flags](#feature-flags) |
+//!
+//! The repository has a tutorial and the manual in `docs/`.
 //!
 //! # Entries and messages
 //!
@@ -87,9 +105,10 @@
 //! Entries are never split. One permit is enough for a whole batch, and later grants repay the
 //! overshoot, so `delivered - granted` is always less than the largest batch.
 //!
-//! A slow consumer does not delay others. Entries waiting to be received may use 64 MiB per shard, in
-//! addition to the [tail cache](Builder::tail_bytes). Above that, dispatch pauses for consumers that
-//! have 16 reads' worth of entries queued.
+//! A slow consumer does not delay others. Entries waiting to be received may use 16 MiB per shard, or
+//! about 64 MiB in an engine without a directory, in addition to the [tail cache](Builder::tail_bytes).
+//! Both sizes scale with the [memory limit](Builder::memory_limit). Above that, dispatch pauses for
+//! consumers that have 16 reads' worth of entries queued.
 //!
 //! # Rate limits
 //!
@@ -174,6 +193,7 @@
 //! - `stream`: implements `futures_core::Stream` for [`Consumer`].
 //! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
 //! - `cluster`: the module `cluster`, which runs two engines as an active/standby pair.
+//! - `usdt`: probes for bpftrace and perf.
 #![forbid(unsafe_code)]
 
 mod consumer;
@@ -226,6 +246,9 @@ pub use pelton_shard::broker::{
     PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, StorageStats,
     SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, Why,
 };
+// The machine baselines of `pelton bench`.
+#[doc(hidden)]
+pub use pelton_shard::limits;
 pub use pelton_shard::metrics::{self, ShardMetrics, Warning};
 pub use pelton_shard::port::memory::MemoryStats;
 pub use pelton_shard::port::{CloseReason, MoveError, MoveRecord, ShardStats, Verdict};
@@ -233,5 +256,5 @@ pub use pelton_shard::{
     Activity, BackupError, BackupReport, Clock, DiskChoice as Disk, DiskOperation, DiskReport,
     Fact, FactVerdict, FailureKind, Fault, HostReport, HotSpot, Idle, LongTurn, ManualClock,
     OpenError, Outlook, SHARDS_MAX, ShardHealth, ShardReport, ShutdownReport, Span, TopicMove,
-    TopicMoved, Trace, TurnWork, Unhealthy, Work, host_report, inspect, limits, repair,
+    TopicMoved, Trace, TurnWork, Unhealthy, Work, host_report, inspect, repair,
 };

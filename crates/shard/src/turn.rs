@@ -1,7 +1,8 @@
 //! The event loop of a shard. Start reading here.
 //!
-//! One iteration is a *turn*. A turn never blocks, and each of its steps is bounded. When no work
-//! is left, the shard spins briefly and then parks (`turn/wait.rs`).
+//! One iteration is a *turn*. Each of its steps is bounded, and none blocks unless a node of a
+//! cluster has lost its ownership lease. When no work is left, the shard spins briefly and then
+//! parks (`turn/wait.rs`).
 //!
 //! ```text
 //!          handles on other threads                          other shards

@@ -1,4 +1,4 @@
-# What the scripts beside it share; sourced from this directory. PELTON names the binary. The server they
+# Helpers of the scripts beside it; sourced from this directory. PELTON names the binary. The server they
 # drive has free ports and a directory of its own, and ends with them.
 
 bin=${PELTON:?name the binary: PELTON=target/debug/pelton}

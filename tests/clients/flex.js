@@ -1,4 +1,4 @@
-// What the `pulsar-flex` client does with `pelton serve`: each ack is answered, and what was not acked comes again.
+// Tests the `pulsar-flex` client against `pelton serve`: each ack is answered, and unacked messages are redelivered.
 //
 //     flex.js HOST:PORT ADMIN
 const assert = require('node:assert');

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from history import History
 
-# What two owners of one log cause. The other rules can also be broken by a cluster that is merely stuck.
+# The violations that two owners of one log cause. The other rules can also be broken by a cluster that is merely stuck.
 SPLIT_LOG = {"lost", "misplaced", "id reused", "phantom", "stored twice", "reordered"}
 
 

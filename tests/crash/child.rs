@@ -15,7 +15,7 @@ pub(crate) const FIRST_VARIABLE: &str = "PELTON_CRASH_CHILD_FIRST";
 /// The name of the [`Workload`].
 pub(crate) const WORKLOAD_VARIABLE: &str = "PELTON_CRASH_CHILD_WORKLOAD";
 
-/// What the child does.
+/// The workload of the child process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
     /// One topic on one shard.

@@ -36,7 +36,7 @@ pub enum DecodeError {
     #[error("it is corrupt: {why}")]
     #[non_exhaustive]
     Corrupt {
-        /// What is wrong.
+        /// A description of the fault.
         why: String,
     },
     /// It is a chunk of a message whose other chunks have not all arrived.

@@ -14,7 +14,7 @@ pub(crate) const REASON_PROPERTY: &str = "PELTON_REASON";
 pub struct Stored<'a> {
     /// The entry's metadata.
     pub meta: EntryMeta,
-    /// What the engine has recorded, such as the origin of a dead letter, in the format of
+    /// Properties that the engine has added, such as the origin of a dead letter, in the format of
     /// [`pelton_broker::Properties`].
     pub annotations: &'a [u8],
     /// The messages, as their producer encoded them.

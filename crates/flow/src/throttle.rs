@@ -45,7 +45,7 @@ pub struct Throttle {
     pub(crate) saved_turns: Scopes,
     /// Remaining messages and bytes of a step that ran out of tokens.
     pub(crate) step_left: Option<(u64, u64)>,
-    /// What it has taken from each scope while others wanted tokens too.
+    /// The tokens that it has taken from each scope while others wanted some too.
     pub(crate) shares: [Share; 3],
     /// Scopes that count it as a claimant.
     pub(crate) claimed: Scopes,

@@ -21,7 +21,7 @@ struct Shared<O> {
     value: O,
     /// The loans of the group plus `unlent`. It is 0 while there is no group.
     group: AtomicU64,
-    /// What is left of the prepayment. Only the lender writes it.
+    /// The prepaid references that are not lent yet. Only the lender writes it.
     unlent: AtomicU64,
 }
 

@@ -1,4 +1,4 @@
-//! What the steps of the storage rows share: an engine, a workload and ways to observe them.
+//! The fixture of the storage rows: an engine, a workload and ways to observe them.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;

@@ -56,7 +56,7 @@ impl Progress {
     }
 }
 
-/// What to do with a published chunk.
+/// The action for a published chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkAction {
     /// It is already stored.

@@ -1,6 +1,6 @@
 //! The deliveries of a topic, which [`crate::TopicStats`] has no field for.
 
-/// What a topic has delivered since the engine was opened, also to subscriptions that have ended.
+/// A topic's delivery totals since the engine was opened, including subscriptions that have ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delivered {
     /// Entries.

@@ -295,7 +295,7 @@ pub struct Numbered {
     /// One past the highest [`Publish::sequence`] whose failure the application had seen when it
     /// sent this entry; 0 if it had seen none.
     pub failures_seen: u64,
-    /// What happens to a batch that has duplicates and other messages.
+    /// The action for a batch that has duplicates and other messages.
     pub overlap: Overlap,
 }
 

@@ -21,7 +21,7 @@ pub struct Options {
     /// Acked entries that a durable topic without retention keeps for seeks, as long as they are in
     /// the log's two newest segments.
     pub acked_tail_entries: u64,
-    /// What the core reads from entry bodies.
+    /// The functions by which the core looks into entry bodies.
     pub format: EntryFormat,
     /// Messages that all Shared and KeyShared subscriptions of the engine may hold unacked
     /// (`maxUnackedMessagesPerBroker`); 0 means unlimited.
@@ -47,7 +47,7 @@ impl Default for Options {
 /// Reads the producer's publish time from a body, in Unix milliseconds.
 pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
 
-/// What the engine knows about entry bodies. By default they are opaque.
+/// Functions that read and edit entry bodies. By default they are opaque.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntryFormat {
     /// The time used for seeks. Defaults to the time at which an entry was stored.

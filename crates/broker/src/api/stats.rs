@@ -11,7 +11,7 @@ use crate::keys::{Draining, KeyRange};
 /// One part of a walk over a shard's topics in name order, small enough for a turn.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Paged<T> {
-    /// What was collected from these topics.
+    /// The results for this page's topics.
     pub content: T,
     /// If more topics follow, the name to continue after.
     pub next: Option<String>,

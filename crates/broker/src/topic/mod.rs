@@ -69,7 +69,7 @@ pub(crate) struct Topic {
     load: Load,
 }
 
-/// What the topic knows about its entries beyond the log's index.
+/// The topic's own state about appended entries, beside the log's index.
 #[derive(Debug, Default)]
 struct Appends {
     /// Messages appended in this run, plus those recovered.

@@ -1,4 +1,4 @@
-//! What a topic's subscriptions and retention need of its packed entries.
+//! Decides which of a topic's packed entries and index pages are still needed.
 
 use std::ops::Range;
 

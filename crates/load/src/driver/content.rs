@@ -1,4 +1,4 @@
-//! What a run sends, and the check that it arrived unchanged.
+//! The payloads of a run, and the check that they arrived unchanged.
 
 use std::io::Write as _;
 use std::sync::Arc;

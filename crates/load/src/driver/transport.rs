@@ -1,4 +1,4 @@
-//! What the driver needs from an embedded engine or a server.
+//! The driver's interface to an embedded engine or a server.
 //!
 //! Partitions are numbered over all topics. Producers and consumers each belong to one partition,
 //! and are numbered in the order of those.

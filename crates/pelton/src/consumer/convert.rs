@@ -19,7 +19,7 @@ const CHUNKED_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct Converter {
     decoder: Decoder,
-    /// What comes before the rest of the current run.
+    /// Results to return before the rest of the current run.
     ready: VecDeque<Ready>,
     /// The entries of the latest chunked messages, by the position that the application knows.
     chunked: BTreeMap<Position, Box<[Position]>>,
@@ -31,7 +31,7 @@ enum Ready {
     Failure(Position, DecodeError),
 }
 
-/// What a delivery holds in place of a block of the log.
+/// A decoded entry, which its delivery holds in place of a block of the log.
 #[derive(Debug)]
 pub(super) struct Converted {
     pub(super) entry: Decoded,

@@ -184,7 +184,8 @@ impl Builder {
     /// default is 256 MiB, or 112 MiB with a directory, and scales with [`Builder::memory_limit`].
     ///
     /// The last eighth is reserved for topics with little backlog, so the producers of the others
-    /// wait earlier. An entry can take up to twice its length, and is refused if it could never fit.
+    /// wait earlier. An entry counts with its whole buffer, which can be several times its length.
+    /// One that could never fit is refused.
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Builder {
         self.options.log.memory_backlog_bytes = bytes;
         self.options.memory.keeps_backlog_bytes = true;

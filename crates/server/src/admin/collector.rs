@@ -17,7 +17,7 @@ use super::measured::{Measured, Sample};
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
 
-/// What a shard reports of a topic.
+/// A topic's statistics and delivery totals, as its shard reports them.
 pub(super) type Reported = (TopicStats, Delivered);
 
 /// The two newest samples of each shard and topic.

@@ -62,7 +62,7 @@ pub(crate) enum Operation {
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Done,
-    /// What was to be created already exists.
+    /// The object to be created already exists.
     Exists,
     /// The tenant or namespace to be deleted contains this namespace or topic.
     InUse(String),

@@ -136,7 +136,7 @@ impl Request {
 struct Watched {
     request: Request,
     regex: Regex,
-    /// What the client has been told; `None` before the first scan.
+    /// The topics that the client has been told of; `None` before the first scan.
     known: Option<BTreeSet<String>>,
 }
 

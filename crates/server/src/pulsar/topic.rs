@@ -32,7 +32,7 @@ pub(crate) struct OpenOptions {
     pub(crate) role: Role,
 }
 
-/// What a client opens a topic for.
+/// The purpose for which a client opens a topic.
 pub(crate) enum Role {
     Producer,
     /// With `may_register`, its schema becomes the first one of an unused topic.

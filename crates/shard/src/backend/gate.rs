@@ -33,7 +33,7 @@ struct Backup {
     overwritten: Overwritten,
 }
 
-/// What an operation does to the files that a backup lists.
+/// The effect of an operation on the files that a backup lists.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Change {
     None,

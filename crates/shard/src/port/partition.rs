@@ -44,7 +44,7 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
     check_name(Resource::Topic, &name(topic, count - 1)).map_err(CountError::InvalidName)
 }
 
-/// What new partitions take over from the existing ones: their durable subscriptions, and the
+/// The state that new partitions copy from existing ones: their durable subscriptions, and the
 /// spelling of their name.
 ///
 /// A topic without subscriptions retains nothing, so a partition created without them would lose

@@ -1,4 +1,4 @@
-//! What a shard's flight recorder keeps.
+//! The spans of a shard's flight recorder.
 
 use crate::port::TurnWork;
 
@@ -10,7 +10,7 @@ pub struct Span {
     pub started_ns: u64,
     /// Duration in nanoseconds.
     pub took_ns: u64,
-    /// What happened.
+    /// The kind of work or wait.
     pub activity: Activity,
 }
 
@@ -31,7 +31,7 @@ impl Span {
     }
 }
 
-/// What a shard did or waited for during a [`Span`].
+/// The kind of work or wait during a [`Span`].
 ///
 /// A turn of 1 ms or more contains spans of `OwnWork`, `Blocked` and `LostCpu`. They give the total
 /// of each cause, and not when in the turn it occurred.

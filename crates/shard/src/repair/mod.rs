@@ -131,7 +131,7 @@ fn partitioned(metadata: &RebuiltMetadata, shards: usize) -> Vec<(String, u32)> 
     Vec::from_iter(counts)
 }
 
-/// What is wrong with a directory, and the metadata that it should have.
+/// The faults of a directory, and the metadata that it should have.
 struct Findings {
     /// The damaged shards, each with its fault.
     damaged: Vec<(u32, String, Salvage)>,

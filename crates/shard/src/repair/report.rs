@@ -1,4 +1,4 @@
-//! What a repair found, kept and lost.
+//! The report of a repair: the damage, and the entries kept and lost.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ use crate::inspect::EntryRun;
 pub struct RepairReport {
     /// The shards whose log is replaced.
     pub shards: Vec<RepairedShard>,
-    /// What was wrong with `meta.redb`, if it is rebuilt from the logs.
+    /// The fault of `meta.redb`, if it is rebuilt from the logs.
     pub metadata: Option<&'static str>,
-    /// What was wrong with `server.redb`, if its loss is accepted.
+    /// The fault of `server.redb`, if its loss is accepted.
     pub server_store: Option<&'static str>,
     /// If `server.redb` is lost, the topics that have durable partitions, each with the count that
     /// their names imply. These counts must be set again before clients connect.
@@ -58,7 +58,7 @@ pub struct FileDamage {
     pub file: String,
     /// The byte offset in it.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the damage.
     pub what: &'static str,
 }
 

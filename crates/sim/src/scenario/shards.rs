@@ -21,7 +21,7 @@ pub(crate) struct Shards {
     pub(crate) cores: Vec<Driver>,
     pub(crate) disks: [Disk; SHARDS],
     pub(crate) totals: Totals,
-    /// What clients have received and the scenario has not checked yet.
+    /// Outputs to clients that the scenario has not checked yet.
     pub(crate) outputs: Vec<Output>,
     options: LogOptions,
     meta: Meta,

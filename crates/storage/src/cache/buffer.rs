@@ -35,7 +35,7 @@ pub struct EntryBuf {
     next: ArcSwapOption<EntryBuf>,
 }
 
-/// What dispatch needs to know of an entry.
+/// The sizes of an entry that dispatch needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntrySize {
     /// The number of messages.

@@ -1,4 +1,4 @@
-//! What repair needs from a log: the topics of a sound one, and a way to fill a new one.
+//! The log's interface for repair: lists the topics of a sound log, and fills a new one.
 
 use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
@@ -9,7 +9,7 @@ use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::LedgerList;
 use crate::topic::recovered::RecoveredTopic;
 
-/// What a log says about one of its topics.
+/// A topic as its log records it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FoundTopic {
     /// Its key in this log.

@@ -49,7 +49,7 @@ pub(super) struct Carved {
     pub(super) first: Position,
     last: Position,
     pub(super) count: u64,
-    /// What looks like their head in the bytes since the previous run. No checksum covers it.
+    /// Their probable head, from the bytes since the previous run. No checksum covers it.
     head: Option<Head>,
 }
 

@@ -24,7 +24,7 @@ pub(super) struct Run {
     pub(super) is_stray: bool,
 }
 
-/// What a segment or pack holds.
+/// The contents of a segment or pack.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     pub(super) runs: Vec<Run>,

@@ -40,7 +40,7 @@ impl SegmentFile {
     }
 }
 
-/// What the headers and sections of the usable blocks show, in whatever order they are read.
+/// A summary of the usable blocks' headers and sections, independent of the order of reading.
 #[derive(Debug, Default)]
 struct Outline {
     log_id: Option<u128>,

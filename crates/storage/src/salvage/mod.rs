@@ -62,11 +62,11 @@ pub struct Damage {
     pub file: SegmentId,
     /// The byte offset in it.
     pub offset: u64,
-    /// What is wrong there.
+    /// A description of the damage.
     pub what: &'static str,
 }
 
-/// What became of a kept topic.
+/// The result of salvaging a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SalvagedTopic {
     /// The entries that were copied.
@@ -97,7 +97,7 @@ pub struct Salvaged {
     pub end: u64,
 }
 
-/// What the files hold of one topic.
+/// The entries of one topic that were found in the files.
 #[derive(Debug, Default)]
 struct Stored {
     packed: Vec<(SegmentId, Run)>,

@@ -27,7 +27,7 @@ pub(crate) const LEASES_MAX: usize = 4;
 /// The shard's bit among the sleepers of a cell. The lower ones belong to the leases.
 pub(crate) const SHARD: u8 = 1 << LEASES_MAX;
 
-/// What the producers of a topic share with its log. It outlives each opening of the tail.
+/// The state that a topic's producers share with its log. It outlives each opening of the tail.
 #[derive(Debug, Default)]
 pub struct SharedTail {
     /// The last block that the log has entered, while the tail is open.

@@ -1,4 +1,4 @@
-//! What the scheduler has done with a thread.
+//! The scheduler's statistics for a thread.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

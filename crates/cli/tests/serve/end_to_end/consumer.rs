@@ -41,7 +41,7 @@ struct Assembly {
     payloads: Vec<Vec<u8>>,
 }
 
-/// What a consumer forgets with its connection.
+/// A consumer's state that ends with its connection.
 #[derive(Default)]
 struct Session {
     /// By UUID.

@@ -1,4 +1,4 @@
-//! What was sent, and what each subscription must deliver.
+//! The record of sent messages, and of those that each subscription must deliver.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -8,7 +8,7 @@ use super::message::{Layout, Message, Schema};
 use super::producer::Producer;
 use super::world::Context;
 
-/// What a client knows of its partition.
+/// A client's view of its partition.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) name: &'a str,

@@ -1,4 +1,4 @@
-//! What the readers of both formats take and produce.
+//! The input and output types of the readers of both formats.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! What happened in about the last second: the rates and stuck subscriptions of the overview.
+//! The overview's rates and stuck subscriptions, measured over about the last second.
 //!
 //! Scrapes and Pulsar's statistics average over 10 to 20 s, which is too slow for a live view.
 

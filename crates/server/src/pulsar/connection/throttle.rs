@@ -6,7 +6,7 @@ use pelton_wire::Command;
 
 use crate::pulsar::context::Context;
 
-/// What a paused connection waits for.
+/// The condition on which a paused connection resumes.
 #[derive(Clone, Copy)]
 pub(super) enum Pause {
     /// A wake-up: room in a producer's ring or in the memory budget, or the result of authentication.

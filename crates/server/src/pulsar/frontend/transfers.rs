@@ -14,7 +14,7 @@ use crate::state::{Shared, count};
 pub(super) struct Arrival {
     pub(super) socket: Socket,
     pub(super) peer: SocketAddr,
-    /// What has been read from the socket, starting with CONNECT.
+    /// The bytes already read from the socket, starting with CONNECT.
     pub(super) input: Vec<u8>,
 }
 

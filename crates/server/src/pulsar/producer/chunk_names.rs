@@ -10,7 +10,7 @@ use pelton_wire::{Entry, MessageMetadata, encode_entry_before};
 
 #[derive(Debug)]
 pub(super) struct ChunkNames {
-    /// What earlier producers of this name left in the log.
+    /// The chunks that earlier producers of this name left in the log.
     stored: RecentChunks,
     /// The new UUID of the last message that this producer renamed.
     renamed: Option<String>,

@@ -24,7 +24,7 @@ pub(super) struct Prepared {
     pub(super) key_hash: u32,
 }
 
-/// What the response to a SEND needs.
+/// The fields of a SEND that its response needs.
 #[derive(Clone, Copy, Default)]
 pub(super) struct InFlight {
     pub(super) sequence_id: u64,

@@ -1,4 +1,4 @@
-//! What each subscription of a topic must, may and must not be sent.
+//! The model of the entries that each subscription must, may and must not be sent.
 
 use pelton_broker::storage::Position;
 

@@ -1,4 +1,4 @@
-//! What the threads of producers and consumers do without the shard, as the library's handles would.
+//! Producers and consumers that work without the shard, as the library's handles do.
 //! They only set flags for the shard, which sees those in a later turn.
 
 use std::cell::RefCell;

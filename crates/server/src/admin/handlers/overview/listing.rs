@@ -76,7 +76,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// What a request asks for.
+/// The query parameters of the overview.
 pub(super) struct Selection {
     /// In lower case.
     search: String,

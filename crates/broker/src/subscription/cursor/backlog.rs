@@ -15,7 +15,7 @@ use crate::subscription::Subscription;
 /// The most delayed entries that one search for the oldest entry passes.
 const PASSED_MAX: u64 = 10_000;
 
-/// What earlier queries have found out about a cursor.
+/// Cached results of earlier backlog queries on a cursor.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     size: RefCell<Option<Box<Size>>>,

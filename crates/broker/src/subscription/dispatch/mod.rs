@@ -48,7 +48,7 @@ pub(crate) struct Pass {
     examined_left: u64,
     /// The tokens available, if rate limits apply.
     pub(crate) allowance: Option<Allowance>,
-    /// What the pass would have delivered if it had not run out of tokens.
+    /// The amount that the pass withheld because it ran out of tokens.
     pub(crate) refused: Option<Withheld>,
 }
 

@@ -1,4 +1,4 @@
-//! What a subscription reports: counters, latencies, wait times, explanations and warnings.
+//! The reports of a subscription: counters, latencies, wait times, explanations and warnings.
 
 pub(super) mod explain;
 pub(super) mod stages;

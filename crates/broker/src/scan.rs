@@ -135,7 +135,10 @@ impl Scans {
             return Some((Goal::PublishedSince(ms), 0));
         }
         if let Request::ReadCompacted { from, .. } = *request {
-            return Some((Goal::LoadEntry, topic.view(subs)?.next_kept(from, log)));
+            return Some((
+                Goal::LoadEntry,
+                topic.view(subs)?.as_view().next_kept(from, log),
+            ));
         }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
     }
@@ -322,7 +325,12 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
             SkipTo::PublishedAt { unix_ms } => missing(log.first_published_since(slot, unix_ms)),
             SkipTo::End | SkipTo::Messages(_) => None,
         };
-        missing(subs[topic.find_sub(name, subs)?].skip_start(after, log)).or_else(end)
+        missing(
+            subs[topic.find_sub(name, subs)?]
+                .cursor()
+                .unacked_after(after, slot, log),
+        )
+        .or_else(end)
     };
     // A whole entry can be acked without its page.
     let ack = |entries: &[(Position, Box<[u64]>)]| {
@@ -354,7 +362,7 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         } => skip(subscription, *to, *after),
         Request::LastPosition { subscription, .. } => missing(
             match topic.view_of(topic.find_sub(subscription, subs)?, subs) {
-                Some(view) => view.last_kept(log.ready_end(slot))?,
+                Some(view) => view.as_view().last_kept(log.ready_end(slot))?,
                 None => log.live_before(slot, log.ready_end(slot))?,
             },
         ),

@@ -115,7 +115,7 @@ impl UnackedLimit {
         self.full = self.limit > 0 && self.total() >= threshold;
         let share = (self.limit as f64 * HELD_ABOVE) as u64;
         for sub in subs.iter_mut() {
-            let allowed = if sub.has_engine_hold() {
+            let allowed = if sub.backpressure().has_engine_hold() {
                 share / 2
             } else {
                 share

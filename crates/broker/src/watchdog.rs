@@ -106,10 +106,10 @@ fn is_stuck(sub: &Subscription, limits: &RateLimits, cx: &Ctx) -> bool {
 
 /// Returns the timer for the second check, if the subscription is a suspect.
 fn suspect(sub: &Subscription, limits: &RateLimits, cx: &Ctx) -> Option<Timer> {
-    let is_suspect = cx.now.mono_ns > sub.last_sent_ns() + IDLE_NS
+    let is_suspect = cx.now.mono_ns > sub.counters().sent_ns() + IDLE_NS
         && is_stuck(sub, limits, cx)
         && sub.policy().unblock_stuck_subscription_enabled;
-    let (_, messages, _) = sub.delivered();
+    let (_, messages, _) = sub.counters().delivered();
     is_suspect.then_some(Timer::Watchdog(sub.info().id, sub.info().key, messages.0))
 }
 

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU32;
 
+use pelton_storage::EntryBuf;
+
 use super::{Chunk, Properties, push_property};
 
 /// The property that marks a chunk. Its value is `message:id:count`, with `message` in hexadecimal.
@@ -32,5 +34,15 @@ impl Chunk {
             id: parts.next()?.parse().ok()?,
             count: parts.next()?.parse::<NonZeroU32>().ok()?,
         })
+    }
+
+    /// Returns the chunk that an entry is, if any.
+    #[inline]
+    pub(crate) fn at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
+        let meta = block.meta(slot);
+        if meta.properties_bytes == 0 || meta.messages != 1 {
+            return None;
+        }
+        Chunk::read(block.properties(slot))
     }
 }

@@ -66,7 +66,7 @@ impl Broker {
 
     fn objects_in(&self, topic: &Topic) -> usize {
         let subs = topic.subs_in(&self.subs);
-        1 + subs.map(|sub| 1 + sub.consumer_count()).sum::<usize>()
+        1 + subs.map(|sub| 1 + sub.ports().len()).sum::<usize>()
     }
 
     fn stats_of(&self, topics: &[&Topic], is_first_page: bool) -> BrokerStats {
@@ -94,7 +94,9 @@ impl Broker {
         let sub = &self.subs[sub];
         Ok(Some(Reply::ConsumerStats {
             stats: Box::new(self.cx.consumers[Port(id.slot)].stats(self.cx.now)),
-            backlog_messages: sub.backlog_messages(self.topics[sub.info().topic.id].messages()),
+            backlog_messages: sub
+                .counters()
+                .backlog_messages(self.topics[sub.info().topic.id].messages()),
         }))
     }
 
@@ -141,7 +143,10 @@ impl Broker {
         let now = self.cx.now;
         let mut explanations = Vec::new();
         for topic in topics {
-            for sub in topic.subs_in(&self.subs).filter(|it| !it.is_compaction()) {
+            for sub in topic
+                .subs_in(&self.subs)
+                .filter(|it| !it.info().is_compaction())
+            {
                 let rate_limits = self.rate_limits.reasons(sub, now);
                 let mut reasons = sub.reasons(self.unacked_limit.why(), rate_limits, &self.cx);
                 reasons.extend(topic.hot_reason(now));
@@ -210,7 +215,7 @@ impl Broker {
     pub fn record_stage_end(&mut self, at_ns: u64) {
         for id in self.cx.sampler.drain() {
             if let Some(sub) = self.subs.get_mut(id) {
-                sub.time_samples(at_ns);
+                sub.samples_mut().end_untimed_stages(at_ns);
             }
         }
     }

@@ -169,7 +169,9 @@ impl Broker {
             }
             Request::ReadCompacted { topic, from } => {
                 let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
-                Ok(Some(self.subs[view].read_kept(from, &mut self.cx.log)))
+                Ok(Some(
+                    self.subs[view].as_view().read_kept(from, &mut self.cx.log),
+                ))
             }
             Request::Compact {
                 topic,
@@ -376,8 +378,8 @@ impl Broker {
             }
             Change::SubscriptionRate(sub, rate) => {
                 let sub = &mut subs[sub];
-                sub.set_own_rate(rate);
-                if sub.is_rate_limited() {
+                sub.rate_mut().set_own(rate);
+                if sub.rate().is_limited() {
                     self.rate_limits
                         .configure(&topics[sub.info().topic.id], subs, cx);
                 }

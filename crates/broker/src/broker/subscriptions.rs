@@ -55,7 +55,7 @@ impl Broker {
     ) -> Response {
         check_name(Resource::Subscription, &name)?;
         if let Some(sub) = self.topics.find(topic)?.find_sub(&name, &self.subs) {
-            self.subs[sub].check_durable(true)?;
+            self.subs[sub].info().check_durable(true)?;
             return Ok(Some(Reply::Done));
         }
         let key = SubKey(self.metadata.new_key());
@@ -132,9 +132,13 @@ impl Broker {
             return Err(RequestError::InUse { what, name, users });
         }
         let change = Change::Unsubscribe(sub.info().id);
-        self.change(id, sub.info().topic.id, sub.is_stored(), change, |record| {
-            record.subscriptions.retain(|it| it.key != key.0)
-        })
+        self.change(
+            id,
+            sub.info().topic.id,
+            sub.info().is_stored(),
+            change,
+            |record| record.subscriptions.retain(|it| it.key != key.0),
+        )
     }
 
     pub(super) fn delete_subscription(&mut self, id: SubId) {
@@ -153,11 +157,17 @@ impl Broker {
     ) -> Response {
         let sub = &self.subs[sub];
         let key = sub.info().key;
-        self.change(id, sub.info().topic.id, sub.is_stored(), change, |record| {
-            if let Some(stored) = record.subscriptions.iter_mut().find(|it| it.key == key.0) {
-                edit(stored);
-            }
-        })
+        self.change(
+            id,
+            sub.info().topic.id,
+            sub.info().is_stored(),
+            change,
+            |record| {
+                if let Some(stored) = record.subscriptions.iter_mut().find(|it| it.key == key.0) {
+                    edit(stored);
+                }
+            },
+        )
     }
 
     pub(super) fn set_subscription_rate(
@@ -178,7 +188,11 @@ impl Broker {
         let sub = self
             .find_sub(acks.topic, &acks.subscription)
             .ok()
-            .filter(|&sub| self.subs[sub].accepts_acks_from(acks.consumer, self.serials))
+            .filter(|&sub| {
+                self.subs[sub]
+                    .seeks()
+                    .accepts_acks_from(acks.consumer, self.serials)
+            })
             .ok_or_else(|| RequestError::no_consumer(acks.consumer))?;
         if self.topics[acks.topic].info().durability == Durability::NonPersistent {
             return Ok(Some(Reply::Done));
@@ -192,7 +206,7 @@ impl Broker {
         self.subs.collect_all_acks(sub, &mut self.cx);
         self.record_acks();
         let sub = &self.subs[sub];
-        let Some(ticket) = sub.ack_ticket() else {
+        let Some(ticket) = sub.cursor().ticket() else {
             return Ok(Some(Reply::Done));
         };
         let durability = sub.info().topic.durability;
@@ -204,7 +218,7 @@ impl Broker {
     }
 
     pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
-        self.subs[sub_id].check_seekable(&self.cx)?;
+        self.subs[sub_id].info().check_seekable(&self.cx)?;
         // Earlier acks must precede the seek in the log.
         self.subs.collect_all_acks(sub_id, &mut self.cx);
         self.record_acks();
@@ -212,7 +226,7 @@ impl Broker {
         let start = Start::resolve(&cx.log, sub.info().topic.slot, to);
         let violations = sub.reset_consumers(&mut self.serials, cx);
         self.watchdog.count_permit_violations(violations);
-        if sub.is_stored() {
+        if sub.info().is_stored() {
             self.commits.seek(id, sub, start, cx);
             return Ok(None);
         }

@@ -52,7 +52,7 @@ impl Broker {
     /// for their turn, so that a request still overtakes their work.
     pub(super) fn fill_windows(&mut self, id: SubId) {
         let sub = &self.subs[id];
-        if !sub.is_rate_limited() && sub.has_only_handles(&self.cx) {
+        if !sub.rate().is_limited() && sub.members().has_only_handles(&self.cx) {
             for _ in 0..CATCH_UP_PASSES_MAX {
                 if self.subs[id].is_scheduled() {
                     self.run_pass(id, false);
@@ -114,11 +114,11 @@ impl Broker {
         if topic.info().durability != Durability::NonPersistent {
             sub.complete_failover(cx);
         }
-        if sub.is_rate_limited() {
+        if sub.rate().is_limited() {
             return dispatch_limited(id, topic, limits, subs, cx);
         }
         let mut pass = Pass::new(sub.policy());
-        if topic.has_open_tail() && sub.has_few_handles(cx) {
+        if topic.has_open_tail() && sub.members().has_few_handles(cx) {
             pass.entries_left *= TAIL_PASS_FACTOR;
         }
         sub.dispatch(&mut pass, cx);

@@ -136,10 +136,11 @@ impl RateLimits {
     ) {
         let sub = &mut subs[id];
         let rate = sub
-            .own_rate()
+            .rate()
+            .own()
             .unwrap_or(topic.policy().subscription_dispatch_rate);
         let of_topic = self.topics.get(topic.info().id);
-        let applies = sub.is_rate_limited()
+        let applies = sub.rate().is_limited()
             || rate.limits(of_topic.map_or((0, 0), |it| it.published)) != Limits::default()
             || of_topic.is_some_and(|it| it.local.scope.is_on())
             || self.shared.scope(LimitId::ENGINE).is_on();
@@ -147,7 +148,7 @@ impl RateLimits {
             return;
         }
         self.apply_claims(cx);
-        sub.enable_rate_limits();
+        sub.rate_mut().enable_limits();
         let of_topic = self.topics.entry(topic.info().id).get_or_insert_default();
         of_topic.is_relative |= rate.relative_to_publish_rate;
         self.subs.entry(id).get_or_insert_with(|| {

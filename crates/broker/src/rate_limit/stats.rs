@@ -40,7 +40,11 @@ impl RateLimits {
             let buckets = self.scope(id, scope);
             let refuses = |unit: &Unit| !buckets.bucket(*unit).admits();
             let unit = Unit::ALL.into_iter().find(refuses);
-            refusals.push((scope, unit.unwrap_or(Unit::Messages), sub.last_sent_ns()));
+            refusals.push((
+                scope,
+                unit.unwrap_or(Unit::Messages),
+                sub.counters().sent_ns(),
+            ));
         }
         let reasons = refusals.into_iter().map(|(scope, unit, since_ns)| {
             let bucket = self.scope(id, scope).bucket(unit);

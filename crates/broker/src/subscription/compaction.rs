@@ -1,16 +1,17 @@
 //! The compacted view of a topic, and the subscriptions that read it.
 //!
-//! The view is the unacked messages of [`COMPACTION_SUBSCRIPTION`]. Its cursor is stored, moved and
+//! The view is the unacked messages of [`crate::COMPACTION_SUBSCRIPTION`]. Its cursor is stored, moved and
 //! collected like any other. A subscription that reads the view copies that cursor's acks when it is
 //! placed, so dispatch knows nothing of compaction.
 
 use std::ops::Range;
 
-use pelton_storage::{Log, Place, Position};
+use pelton_storage::{Log, Place, Position, TopicSlot};
 
 use super::Subscription;
+use super::cursor::Cursor;
 use super::cursor::window::State;
-use crate::api::{AckSet, COMPACTION_SUBSCRIPTION, Reply, RequestError, Run};
+use crate::api::{AckSet, Reply, RequestError, Run};
 use crate::context::Ctx;
 
 /// One read of the view ends after this many entries, or with the run that reaches this many bytes.
@@ -25,15 +26,23 @@ pub(super) struct Compacted {
     ranges: u64,
 }
 
-/// The subscription that holds the view.
-impl Subscription {
-    pub(crate) fn is_compaction(&self) -> bool {
-        self.info.durable && &*self.info.name == COMPACTION_SUBSCRIPTION
+impl Compacted {
+    pub(super) fn ranges(&self) -> u64 {
+        self.ranges
     }
+}
 
+/// The unacked messages of the subscription that holds the view.
+#[derive(Clone, Copy)]
+pub(crate) struct View<'a> {
+    cursor: &'a Cursor,
+    slot: TopicSlot,
+}
+
+impl View<'_> {
     /// Returns the first ordinal of the view from a position on, which may not exist yet.
     pub(crate) fn next_kept(&self, from: Option<Position>, log: &Log) -> u64 {
-        let from = from.map_or(0, |from| log.ordinal_at_or_after(self.slot(), from));
+        let from = from.map_or(0, |from| log.ordinal_at_or_after(self.slot, from));
         self.cursor.window().next_unacked(from)
     }
 
@@ -49,7 +58,7 @@ impl Subscription {
 
     /// Returns entries of the view, up to the first that is not in memory.
     pub(crate) fn read_kept(&self, from: Option<Position>, log: &mut Log) -> Reply {
-        let (slot, window) = (self.slot(), self.cursor.window());
+        let (slot, window) = (self.slot, self.cursor.window());
         let (mut ordinal, end) = (self.next_kept(from, log), log.ready_end(slot));
         let (mut runs, mut entries, mut bytes) = (Vec::new(), 0, 0);
         while ordinal < end && entries < READ_ENTRIES_MAX && bytes < READ_BYTES_MAX {
@@ -73,7 +82,7 @@ impl Subscription {
 
     /// Returns whole entries from `ordinal` on, or the rest of one batch.
     fn kept_run(&self, ordinal: u64, most: u32, log: &mut Log) -> Option<Run> {
-        let (block, first_slot, found) = log.run(self.slot(), ordinal, most)?;
+        let (block, first_slot, found) = log.run(self.slot, ordinal, most)?;
         let part = self.cursor.partial(ordinal);
         let is_whole =
             |at| self.cursor.state(at) != State::Acked && self.cursor.partial(at).is_none();
@@ -89,6 +98,16 @@ impl Subscription {
             count,
             redeliveries: 0,
         })
+    }
+}
+
+/// The subscription that holds the view.
+impl Subscription {
+    pub(crate) fn as_view(&self) -> View<'_> {
+        View {
+            cursor: &self.cursor,
+            slot: self.slot(),
+        }
     }
 
     /// Reduces each entry to the messages in its ack set, and removes it if the set is empty. Entries
@@ -114,7 +133,7 @@ impl Subscription {
             // while its tombstone is removed.
             let messages = cx.log.messages(self.slot(), ordinal);
             let messages =
-                messages.ok_or_else(|| self.not_possible("has an unreadable index page"))?;
+                messages.ok_or_else(|| self.info.not_possible("has an unreadable index page"))?;
             let set = self.cursor.partial(ordinal).cloned();
             let mut set = set.unwrap_or_else(|| AckSet::full(messages));
             match (set.merge(kept), set.left()) {
@@ -131,10 +150,6 @@ impl Subscription {
 impl Subscription {
     pub(crate) fn reads_compacted(&self) -> bool {
         self.compacted.is_some()
-    }
-
-    pub(super) fn compacted_ranges(&self) -> u64 {
-        self.compacted.as_ref().map_or(0, |it| it.ranges)
     }
 
     /// Returns the first ordinal that may yet be delivered. A durable subscription delivers its
@@ -187,7 +202,7 @@ impl Subscription {
             self.redeliveries.forget(ordinal);
             rest.start = ordinal + 1;
         }
-        self.stats.samples.remove(&ordinals);
+        self.samples.remove(&ordinals);
         self.cursor.forget(ordinals);
     }
 }

@@ -1,8 +1,9 @@
 //! Attaches and detaches consumers, and applies Failover elections.
 
+use super::Subscription;
 use super::compaction::Compacted;
+use super::members::Reorders;
 use super::redelivery::Return;
-use super::{Reorders, Subscription};
 use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, Wait};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -13,7 +14,7 @@ impl Subscription {
     /// Checks that a consumer is compatible with the subscription and its other consumers.
     pub(crate) fn check_subscribe(&self, request: &Subscribe) -> Result<(), RequestError> {
         let (topic, subscription) = (self.info.topic.name.to_string(), self.info.name.to_string());
-        let (kind, consumers) = (self.dispatcher.kind, self.dispatcher.consumers.len());
+        let (kind, consumers) = (self.members.kind(), self.ports().len());
         let limit = self.policy.max_consumers_per_subscription;
         let conflicts = kind == SubscriptionKind::Exclusive || request.kind != kind;
         if consumers > 0 && conflicts {
@@ -23,12 +24,7 @@ impl Subscription {
                 kind,
                 consumers,
             })
-        } else if consumers > 0
-            && !self
-                .dispatcher
-                .selector
-                .accepts_key_mode(&request.key_shared)
-        {
+        } else if consumers > 0 && !self.selector.accepts_key_mode(&request.key_shared) {
             Err(RequestError::KeySharedMode {
                 topic,
                 subscription,
@@ -39,24 +35,16 @@ impl Subscription {
                 subscription,
                 limit,
             })
-        } else if consumers > 0 && Reorders::of(request) != self.dispatcher.reorders {
-            Err(self.not_possible(
+        } else if consumers > 0 && Reorders::of(request) != self.members.reorders() {
+            Err(self.info.not_possible(
                 "has consumers that differ in delayed_delivery or redelivery_backoff: use each on all of them or on none",
             ))
         } else if consumers > 0 && request.read_compacted != self.reads_compacted() {
-            Err(self.not_possible(
+            Err(self.info.not_possible(
                 "has consumers that differ in read_compacted: use it on all of them or on none",
             ))
         } else {
-            self.check_durable(request.durable)
-        }
-    }
-
-    pub(crate) fn check_durable(&self, durable: bool) -> Result<(), RequestError> {
-        let why = "already exists with a different durability (durable or non-durable)";
-        match self.info.durable == durable {
-            true => Ok(()),
-            false => Err(self.not_possible(why)),
+            self.info.check_durable(request.durable)
         }
     }
 
@@ -67,63 +55,56 @@ impl Subscription {
         serial: u32,
         cx: &mut Ctx,
     ) -> Result<ConsumerId, RequestError> {
-        let (port, is_first) = (Port(request.slot), self.dispatcher.consumers.is_empty());
+        let (port, is_first) = (Port(request.slot), self.ports().is_empty());
         if is_first {
             self.retry_unreadable(&cx.log);
-            self.dispatcher.selector = self.info.topic.new_selector(&request, &self.policy);
-            if self.dispatcher.selector.reader_ranges().is_some() {
+            self.selector = self.info.topic.new_selector(&request, &self.policy);
+            if self.selector.reader_ranges().is_some() {
                 self.enable_timing();
             }
-            self.dispatcher.kind = request.kind;
+            self.members.set_type(&request);
             self.compacted = request.read_compacted.then(Compacted::default);
-            self.dispatcher.reorders = Reorders::of(&request);
-            if !self.dispatcher.reorders.nacks {
+            if !self.members.reorders().nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
                 self.release_redeliveries(u64::MAX, &cx.log);
             }
             self.index_waiting_keys(&cx.log);
         }
-        self.dispatcher
-            .selector
-            .assign_keys(&request, &self.info.topic.name)?;
+        self.selector.assign_keys(&request, &self.info.topic.name)?;
         let mut consumer = Consumer::new(request, serial, self.info.id, cx.now.mono_ns);
         consumer.set_paused(self.backpressure.is_paused());
         cx.consumers.insert(port, consumer);
-        self.dispatcher.consumers.push(port);
+        self.members.add(port);
         self.seeks.end_grace();
-        self.apply_caps(&mut cx.consumers);
+        self.backpressure
+            .apply_caps(&self.members, &self.policy, &mut cx.consumers);
         if is_first {
             self.release_delayed_if_disabled(cx);
         }
-        let step = self
-            .dispatcher
-            .selector
-            .join(&cx.consumers[port], cx.now.mono_ns);
+        let step = self.selector.join(&cx.consumers[port], cx.now.mono_ns);
         self.wake_consumer(port, cx);
         self.apply_election(step, cx);
-        self.stats.drains.reconcile(&self.dispatcher.selector, cx);
+        self.drains.reconcile(&self.selector, cx);
         Ok(cx.consumers[port].id())
     }
 
     /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
-        self.dispatcher.consumers.retain(|&other| other != port);
-        let is_last = self.dispatcher.consumers.is_empty();
+        self.members.remove(port);
+        let is_last = self.ports().is_empty();
         if is_last {
             self.stats.interrupt(Wait::NoConsumer, cx.now.mono_ns);
         }
-        self.dispatcher
-            .selector
-            .remove(port, &mut cx.consumers[port]);
-        self.release_chunks(port);
+        self.selector.remove(port, &mut cx.consumers[port]);
+        self.chunks.unpark_all(port, &mut self.replay);
         if cx.consumers[port].unacked() > 0 {
             self.take_back_all(Some(port), Return::Ended, cx);
         }
-        if let Selector::Failover(election) = &mut self.dispatcher.selector {
+        if let Selector::Failover(election) = &mut self.selector {
             let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);
         }
-        self.stats.drains.reconcile(&self.dispatcher.selector, cx);
+        self.drains.reconcile(&self.selector, cx);
         let consumer = cx.consumers.remove(port).expect("consumer is attached");
         let balanced = self.stats.settle(&consumer, is_last);
         consumer.close();
@@ -135,35 +116,23 @@ impl Subscription {
     /// Makes a consumer selectable again and schedules a pass.
     pub(super) fn wake_consumer(&mut self, port: Port, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.get_mut(port) {
-            self.dispatcher.selector.list(port, consumer);
-            if self.dispatcher.chunks.parked() > 0 {
-                self.unpark_chunk(port);
+            self.selector.list(port, consumer);
+            if self.chunks.parked() > 0 {
+                self.chunks.unpark_first(port, &mut self.replay);
             }
             self.schedule(cx);
         }
     }
 
     pub(crate) fn wake_consumers(&mut self, cx: &mut Ctx) {
-        for port in self.dispatcher.consumers.clone() {
+        for port in self.ports().to_vec() {
             self.wake_consumer(port, cx);
         }
     }
 
-    pub(super) fn attached<'a>(&self, cx: &'a Ctx) -> impl Iterator<Item = &'a Consumer> {
-        self.dispatcher
-            .consumers
-            .iter()
-            .map(|&port| &cx.consumers[port])
-    }
-
-    /// Returns the consumer at `port`, unless the port now belongs to another subscription.
-    pub(super) fn consumer_at<'a>(&self, port: Port, cx: &'a Ctx) -> Option<&'a Consumer> {
-        cx.consumers.get(port).filter(|it| it.sub() == self.info.id)
-    }
-
     /// Notifies consumers of an election result, before the new active consumer's first entry.
     pub(super) fn apply_election(&mut self, step: Step, cx: &mut Ctx) {
-        let Selector::Failover(election) = &mut self.dispatcher.selector else {
+        let Selector::Failover(election) = &mut self.selector else {
             return;
         };
         let mut notices: Vec<(u32, bool)> = election.notices(step).collect();
@@ -173,10 +142,7 @@ impl Subscription {
             self.stats
                 .on_active_changed(old.and(new).is_some(), cx.now.mono_ns);
             if let Some(old) = old {
-                let consumer = cx
-                    .consumers
-                    .get(Port(old))
-                    .filter(|it| it.sub() == self.info.id);
+                let consumer = self.info.consumer_at(Port(old), cx);
                 election.report_unacked(old, consumer.map_or(0, Consumer::unacked));
             }
         }
@@ -191,7 +157,7 @@ impl Subscription {
     /// Takes back what former active consumers hold, once the new one has stopped waiting for them.
     #[inline(always)]
     pub(crate) fn complete_failover(&mut self, cx: &mut Ctx) {
-        if let Selector::Failover(election) = &self.dispatcher.selector
+        if let Selector::Failover(election) = &self.selector
             && let Some(active) = election.may_start()
         {
             self.take_over(Port(active), cx);
@@ -200,8 +166,8 @@ impl Subscription {
 
     #[inline(never)]
     fn take_over(&mut self, active: Port, cx: &mut Ctx) {
-        for at in 0..self.dispatcher.consumers.len() {
-            let port = self.dispatcher.consumers[at];
+        for at in 0..self.ports().len() {
+            let port = self.ports()[at];
             self.collect_acks(port, cx);
             if port != active && cx.consumers[port].unacked() > 0 {
                 self.take_back_all(Some(port), Return::Rewound, cx);
@@ -215,7 +181,7 @@ impl Subscription {
     #[cold]
     pub(crate) fn notify_if_drained(&self, cx: &mut Ctx) {
         if !self.is_seeking() && self.floor() >= cx.log.end(self.slot()) {
-            for &port in &self.dispatcher.consumers {
+            for &port in self.ports() {
                 cx.effects.extend(cx.consumers[port].notify_end());
             }
         }

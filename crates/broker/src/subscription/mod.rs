@@ -1,48 +1,62 @@
 //! A subscription, composed of parts that each own one aspect of its state.
 //!
 //! The cursor holds the one state of every entry. The replay set, the redelivery timers and the
-//! delayed index each list exactly the entries in the matching state. Each file defines a part
-//! together with the `Subscription` methods that drive it.
+//! delayed index each list exactly the entries in the matching state.
+//!
+//! Only a part's own methods change its fields. `Subscription` has the methods that join several
+//! parts, each in the file of the part that it is mostly about.
+//!
+//! | folder | parts |
+//! |---|---|
+//! | `cursor` | the state of each entry, acks, skips and the size of the backlog |
+//! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
+//! | `redelivery` | nacks, the replay set, delays, expiry and dead letters |
+//! | `observe` | counters, latency samples, wait times, explanations and warnings |
 //!
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
 
 mod compaction;
 mod cursor;
 mod dispatch;
+mod info;
+mod members;
 mod membership;
 mod observe;
 mod redelivery;
 mod seek;
 mod table;
+mod wakeup;
 
 use std::sync::Arc;
 
-use pelton_storage::{CursorState, Durability, Log, Position, SubKey, TopicSlot};
+use pelton_storage::{CursorState, Log, Position, TopicSlot};
 
 use self::compaction::Compacted;
 use self::cursor::Cursor;
 use self::cursor::pages::Estimates;
 use self::dispatch::backpressure::Backpressure;
 use self::dispatch::chunks::Chunks;
+use self::dispatch::key_shared::Drains;
 use self::dispatch::lease::Leased;
+use self::dispatch::memory::MemoryWait;
 use self::dispatch::reads::Reads;
 use self::dispatch::throttle::RateState;
+use self::members::Members;
+use self::observe::stages::Samples;
 use self::observe::stats::Stats;
 use self::observe::warnings::Warnings;
 use self::redelivery::Redeliveries;
 use self::redelivery::delayed::DelayedIndex;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
-use crate::api::{
-    Policy, Subscribe, SubscriptionKind, SubscriptionProperties, SubscriptionRecord, TopicId,
-    TopicSummary, Wait,
-};
+use self::wakeup::Wakeup;
+use crate::api::{Policy, SubscriptionProperties, SubscriptionRecord, Wait};
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
-use crate::scheduler::{Deadline, Timer};
 use crate::selector::Selector;
 
 pub(crate) use dispatch::Pass;
+pub(crate) use info::{SubInfo, TopicInfo};
 pub(crate) use observe::stats::Removal;
 pub(crate) use redelivery::Return;
 pub(crate) use redelivery::expiry::SWEEP_ENTRIES_MAX;
@@ -50,116 +64,35 @@ pub(crate) use redelivery::timing::Lifetime;
 pub(crate) use seek::Start;
 pub(crate) use table::Subscriptions;
 
-/// The identity of a topic on this shard.
-#[derive(Clone, Debug)]
-pub(crate) struct TopicInfo {
-    pub(crate) id: TopicId,
-    pub(crate) name: Arc<str>,
-    pub(crate) slot: TopicSlot,
-    pub(crate) durability: Durability,
-}
-
-impl TopicInfo {
-    /// Returns the partitioned topic's name and the partition number, if this is a partition.
-    pub(crate) fn partition(&self) -> Option<(&str, u32)> {
-        let (parent, number) = self.name.rsplit_once("-partition-")?;
-        Some((parent, number.parse().ok()?))
-    }
-
-    pub(crate) fn summary(&self) -> TopicSummary {
-        TopicSummary {
-            name: self.name.to_string(),
-            durability: self.durability,
-        }
-    }
-
-    pub(crate) fn new_selector(&self, first: &Subscribe, policy: &Policy) -> Selector {
-        let partition = self.partition().map(|(_, number)| number);
-        Selector::new(first, &self.name, partition, policy)
-    }
-}
-
-/// The identity of a subscription on this shard.
-#[derive(Debug)]
-pub(crate) struct SubInfo {
-    pub(crate) id: SubId,
-    pub(crate) name: Box<str>,
-    pub(crate) key: SubKey,
-    /// Whether it outlives its consumers and keeps unacked entries from being trimmed.
-    pub(crate) durable: bool,
-    pub(crate) topic: TopicInfo,
-}
-
 #[derive(Debug)]
 pub(crate) struct Subscription {
     info: SubInfo,
     policy: Arc<Policy>,
     cursor: Cursor,
-    dispatcher: Dispatcher,
+    members: Members,
+    selector: Selector,
+    chunks: Chunks,
+    /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
+    /// checks.
+    is_timed: bool,
     lease: Option<Box<Leased>>,
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
     delayed: DelayedIndex,
     reads: Reads,
+    memory: MemoryWait,
     estimates: Estimates,
     seeks: Seeks,
     rate: RateState,
     wakeup: Wakeup,
     stats: Stats,
+    samples: Samples,
+    drains: Drains,
     warnings: Warnings,
     /// Present if its consumers read the compacted view, or the last one did.
     compacted: Option<Compacted>,
     properties: SubscriptionProperties,
-}
-
-/// The attached consumers and how entries are routed to them.
-#[derive(Debug)]
-struct Dispatcher {
-    kind: SubscriptionKind,
-    reorders: Reorders,
-    /// Port slots in order of arrival.
-    consumers: Vec<Port>,
-    selector: Selector,
-    chunks: Chunks,
-    /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
-    /// checks.
-    timed: bool,
-}
-
-/// The causes for which later entries overtake an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Reorders {
-    /// Its delivery time.
-    delays: bool,
-    /// A nack. Otherwise that rewinds the subscription.
-    nacks: bool,
-}
-
-impl Reorders {
-    const SHARED: Reorders = Reorders {
-        delays: true,
-        nacks: true,
-    };
-
-    fn of(request: &Subscribe) -> Reorders {
-        match request.kind.is_single() {
-            true => Reorders {
-                delays: request.delays.delivery,
-                nacks: request.delays.redelivery.is_some(),
-            },
-            false => Reorders::SHARED,
-        }
-    }
-}
-
-/// The subscription's entries in the scheduler.
-#[derive(Debug, Default)]
-struct Wakeup {
-    /// True while in the run queue, so repeated wake-ups cause one pass.
-    dispatch_scheduled: bool,
-    acks_queued: bool,
-    deadline: Deadline,
 }
 
 impl Subscription {
@@ -169,25 +102,24 @@ impl Subscription {
             info,
             policy,
             cursor: Cursor::new(floor),
-            dispatcher: Dispatcher {
-                kind: SubscriptionKind::Shared,
-                reorders: Reorders::SHARED,
-                consumers: Vec::new(),
-                selector: Selector::default(),
-                chunks: Chunks::default(),
-                timed: false,
-            },
+            members: Members::default(),
+            selector: Selector::default(),
+            chunks: Chunks::default(),
+            is_timed: false,
             lease: None,
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),
             delayed: DelayedIndex::default(),
             reads: Reads::default(),
+            memory: MemoryWait::default(),
             estimates: Estimates::default(),
             seeks: Seeks::default(),
             rate: RateState::default(),
             wakeup: Wakeup::default(),
             stats: Stats::new(floor, now_ns),
+            samples: Samples::default(),
+            drains: Drains::default(),
             warnings: Warnings::default(),
             compacted: None,
             properties: SubscriptionProperties::new(),
@@ -225,14 +157,14 @@ impl Subscription {
         }
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
         self.on_placed(appended, &mut cx.log);
-        self.set_own_rate(record.dispatch_rate);
+        self.rate.set_own(record.dispatch_rate);
         self.set_properties(record.properties.clone());
         self.set_paused(record.paused, cx);
     }
 
     pub(crate) fn record(&self) -> SubscriptionRecord {
         SubscriptionRecord {
-            dispatch_rate: self.own_rate(),
+            dispatch_rate: self.rate.own(),
             paused: self.backpressure.is_paused_by_operator(),
             starts_after: self.cursor.starts_after(),
             properties: self.properties.clone(),
@@ -242,6 +174,44 @@ impl Subscription {
 
     pub(crate) fn info(&self) -> &SubInfo {
         &self.info
+    }
+
+    #[inline]
+    pub(crate) fn cursor(&self) -> &Cursor {
+        &self.cursor
+    }
+
+    #[inline]
+    pub(crate) fn members(&self) -> &Members {
+        &self.members
+    }
+
+    #[inline]
+    pub(crate) fn backpressure(&self) -> &Backpressure {
+        &self.backpressure
+    }
+
+    #[inline]
+    pub(crate) fn seeks(&self) -> &Seeks {
+        &self.seeks
+    }
+
+    #[inline]
+    pub(crate) fn counters(&self) -> &Stats {
+        &self.stats
+    }
+
+    #[inline]
+    pub(crate) fn rate(&self) -> &RateState {
+        &self.rate
+    }
+
+    pub(crate) fn rate_mut(&mut self) -> &mut RateState {
+        &mut self.rate
+    }
+
+    pub(crate) fn samples_mut(&mut self) -> &mut Samples {
+        &mut self.samples
     }
 
     pub(crate) fn properties(&self) -> &SubscriptionProperties {
@@ -262,8 +232,9 @@ impl Subscription {
     }
 
     /// Returns the port slots of the attached consumers.
+    #[inline]
     pub(crate) fn ports(&self) -> &[Port] {
-        &self.dispatcher.consumers
+        self.members.ports()
     }
 
     /// Returns the first unacked ordinal.
@@ -272,15 +243,9 @@ impl Subscription {
         self.cursor.window().floor()
     }
 
-    /// Returns whether the subscription survives a restart.
-    #[inline]
-    pub(crate) fn is_stored(&self) -> bool {
-        self.info.topic.durability.is_stored() && self.info.durable
-    }
-
     #[inline]
     pub(crate) fn is_scheduled(&self) -> bool {
-        self.wakeup.dispatch_scheduled
+        self.wakeup.is_scheduled()
     }
 
     /// Returns the first ordinal that must not be trimmed. A non-durable subscription pins entries
@@ -294,8 +259,9 @@ impl Subscription {
     /// Applies a new policy, also to pending entries.
     pub(crate) fn set_policy(&mut self, policy: Arc<Policy>, cx: &mut Ctx) {
         self.policy = policy;
-        self.apply_caps(&mut cx.consumers);
-        self.dispatcher.selector.set_policy(&self.policy);
+        self.backpressure
+            .apply_caps(&self.members, &self.policy, &mut cx.consumers);
+        self.selector.set_policy(&self.policy);
         self.update_pause(cx);
         self.release_delayed_if_disabled(cx);
         self.check_ack_ranges(cx);
@@ -307,63 +273,55 @@ impl Subscription {
     /// Queues a dispatch pass for the next tick.
     #[inline(always)]
     pub(crate) fn schedule(&mut self, cx: &mut Ctx) {
-        if !self.wakeup.dispatch_scheduled {
-            self.wakeup.dispatch_scheduled = true;
-            cx.scheduler.run_queue.push_back(self.info.id);
-            if self.is_rate_limited() {
-                cx.scheduler.claims.push(self.info.id);
-            }
+        if self.wakeup.queue_pass(self.info.id, &mut cx.scheduler) && self.rate.is_limited() {
+            cx.scheduler.claims.push(self.info.id);
         }
     }
 
     /// Records that the subscription was taken from the run queue.
     #[inline]
     pub(crate) fn dequeue(&mut self) {
-        self.wakeup.dispatch_scheduled = false;
+        self.wakeup.dequeue_pass();
     }
 
     /// Sets the monotonic timer to the earliest deadline of any part.
     pub(crate) fn arm_timer(&mut self, cx: &mut Ctx) {
-        let election = match &self.dispatcher.selector {
+        let election = match &self.selector {
             Selector::Failover(election) => election.next_deadline_ns(),
             _ => None,
         };
         let deadlines = [
             self.redeliveries.next_due_ns(),
-            self.dispatcher.chunks.next_due_ns(),
+            self.chunks.next_due_ns(),
             election,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
         ];
         let next_ns = deadlines.into_iter().flatten().min().unwrap_or(u64::MAX);
-        let timer = Timer::Subscription(self.info.id);
-        cx.scheduler
-            .timers
-            .set(timer, &mut self.wakeup.deadline, next_ns);
+        self.wakeup
+            .set_timer(self.info.id, next_ns, &mut cx.scheduler);
     }
 
     pub(crate) fn on_timer(&mut self, cx: &mut Ctx) {
         let now_ns = cx.now.mono_ns;
-        self.wakeup.deadline.clear();
+        self.wakeup.on_timer();
         self.rate.expire(now_ns);
-        if let Selector::Failover(election) = &mut self.dispatcher.selector {
+        if let Selector::Failover(election) = &mut self.selector {
             let step = election.tick(now_ns);
             self.apply_election(step, cx);
         }
         self.release_redeliveries(now_ns, &cx.log);
-        self.copy_abandoned(cx);
+        self.chunks
+            .copy_abandoned(&self.info, self.cursor.window(), cx);
         self.arm_timer(cx);
         self.schedule(cx);
     }
 
     /// Cancels the timers and queued work on this shard.
     fn unschedule(&mut self, cx: &mut Ctx) {
-        cx.scheduler
-            .timers
-            .cancel(Timer::Subscription(self.info.id), &mut self.wakeup.deadline);
-        self.wakeup = Wakeup::default();
+        self.wakeup.cancel(self.info.id, &mut cx.scheduler);
         self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
-        self.reads.set_starved(false);
+        self.reads.end_buffer_wait();
         cx.dead_letters.cancel(self.info.id);
     }
 
@@ -376,20 +334,20 @@ impl Subscription {
     pub(crate) fn rebind(&mut self, id: SubId, topic: TopicInfo, log: &Log) {
         (self.info.id, self.info.topic) = (id, topic);
         // The new log has its own count of appended bytes.
-        self.cursor.backlog_mut().forget_size();
+        self.cursor.forget_backlog_bytes();
         // The timers for read retries stayed on the old shard.
         self.retry_unreadable(log);
     }
 
     /// Restarts timers and dispatch after a migration.
     pub(crate) fn resume(&mut self, cx: &mut Ctx) {
-        for port in self.dispatcher.consumers.clone() {
+        for port in self.ports().to_vec() {
             if cx.consumers[port].rebind(self.info.id) {
                 self.wake_consumer(port, cx);
             }
         }
         self.arm_timer(cx);
-        self.arm_delayed(cx);
+        self.delayed.arm_timer(self.info.id, cx);
         self.schedule(cx);
     }
 }

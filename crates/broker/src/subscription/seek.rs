@@ -4,13 +4,13 @@
 //! The cursor moves once the seek's record is as durable as the topic. Until then nothing is
 //! delivered or acked. If the log fails, the cursor stays and held entries are redelivered.
 
-use pelton_storage::{Durability, Log, Position, Ticket, TopicSlot};
+use pelton_storage::{Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
 use super::dispatch::chunks::Chunks;
 use super::redelivery::timing::{Lifetime, Timing};
 use super::redelivery::{Redeliveries, Return};
-use crate::api::{AckSet, ConsumerId, InitialPosition, Reason, Reply, RequestError, SeekTo, Why};
+use crate::api::{AckSet, ConsumerId, InitialPosition, Policy, Reason, Reply, SeekTo, Why};
 use crate::context::{Ctx, Serials};
 
 /// The most undeliverable entries at the end of a topic that one request looks past.
@@ -94,7 +94,7 @@ impl Start {
 
 /// The seeks of a subscription that are not yet durable.
 #[derive(Debug)]
-pub(super) struct Seeks {
+pub(crate) struct Seeks {
     pending: u32,
     /// The lowest pending target, or `u64::MAX`.
     lowest_target: u64,
@@ -132,42 +132,60 @@ impl Seeks {
     pub(super) fn end_grace(&mut self) {
         self.grace_until_ns = None;
     }
+
+    fn begin_grace(&mut self, policy: &Policy, now_ns: u64) {
+        let grace_ns = policy.non_durable_seek_grace_ms.saturating_mul(1_000_000);
+        self.grace_until_ns = Some(now_ns.saturating_add(grace_ns));
+    }
+
+    fn grace_until_ns(&self) -> Option<u64> {
+        self.grace_until_ns
+    }
+
+    #[inline]
+    fn is_pending(&self) -> bool {
+        self.pending > 0
+    }
+
+    fn begin(&mut self, target: u64, now_ns: u64) {
+        self.pending += 1;
+        self.lowest_target = self.lowest_target.min(target);
+        self.last_target = target;
+        self.last_ns = now_ns;
+    }
+
+    fn end(&mut self) {
+        self.pending -= 1;
+        if !self.is_pending() {
+            self.lowest_target = u64::MAX;
+        }
+    }
+
+    /// Returns whether acks from a consumer, even a closed one, still apply.
+    pub(crate) fn accepts_acks_from(&self, consumer: ConsumerId, serials: Serials) -> bool {
+        let age = |serial: u32| serial.wrapping_sub(self.first_serial);
+        !self.is_pending() && age(consumer.serial) < age(serials.peek())
+    }
+
+    pub(super) fn reason(&self, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {
+        self.is_pending().then(|| {
+            let target = cx.log.position(slot, self.last_target);
+            cx.now.reason(self.last_ns, Why::Seeking { target })
+        })
+    }
 }
 
 impl Subscription {
     #[inline]
     pub(crate) fn is_seeking(&self) -> bool {
-        self.seeks.pending > 0
-    }
-
-    /// Returns whether acks from a consumer, even a closed one, still apply.
-    pub(crate) fn accepts_acks_from(&self, consumer: ConsumerId, serials: Serials) -> bool {
-        let age = |serial: u32| serial.wrapping_sub(self.seeks.first_serial);
-        !self.is_seeking() && age(consumer.serial) < age(serials.peek())
+        self.seeks.is_pending()
     }
 
     /// Returns when a non-durable subscription without consumers is to be deleted.
     pub(crate) fn abandoned_at_ns(&self) -> Option<u64> {
         self.seeks
-            .grace_until_ns
-            .filter(|_| self.dispatcher.consumers.is_empty())
-    }
-
-    pub(crate) fn check_seekable(&self, cx: &Ctx) -> Result<(), RequestError> {
-        if self.info.topic.durability == Durability::NonPersistent {
-            return Err(
-                self.not_possible("is on a non-persistent topic: it has no position to seek")
-            );
-        }
-        if self.is_compaction() {
-            return Err(self.not_possible(
-                "holds the compacted view, and a seek could bring back deleted keys",
-            ));
-        }
-        if self.is_stored() {
-            cx.check_log()?;
-        }
-        Ok(())
+            .grace_until_ns()
+            .filter(|_| self.ports().is_empty())
     }
 
     /// Takes back all entries and resets every consumer. Returns the number whose permits did not
@@ -178,7 +196,7 @@ impl Subscription {
         self.seeks.fence(*serials);
         let (paused, now_ns) = (self.backpressure.is_paused(), cx.now.mono_ns);
         let mut violations = 0;
-        for port in self.dispatcher.consumers.clone() {
+        for port in self.ports().to_vec() {
             let consumer = &mut cx.consumers[port];
             violations += u64::from(!self.stats.settle(consumer, false));
             cx.effects
@@ -186,31 +204,21 @@ impl Subscription {
             self.wake_consumer(port, cx);
         }
         if !self.info.durable {
-            let grace_ns = self
-                .policy
-                .non_durable_seek_grace_ms
-                .saturating_mul(1_000_000);
-            self.seeks.grace_until_ns = Some(now_ns.saturating_add(grace_ns));
+            self.seeks.begin_grace(&self.policy, now_ns);
         }
         violations
     }
 
     /// Writes a seek to the log and suspends dispatch until [`Self::end_seek`].
     pub(crate) fn begin_seek(&mut self, start: &Start, cx: &mut Ctx) -> Ticket {
-        let seeks = &mut self.seeks;
-        seeks.pending += 1;
-        seeks.lowest_target = seeks.lowest_target.min(start.ordinal);
-        (seeks.last_target, seeks.last_ns) = (start.ordinal, cx.now.mono_ns);
+        self.seeks.begin(start.ordinal(), cx.now.mono_ns);
         let (slot, key) = (self.info.topic.slot, self.info.key);
         self.cursor
             .write_reset(start.ordinal, start.part.as_ref(), slot, key, &mut cx.log)
     }
 
     pub(crate) fn end_seek(&mut self) {
-        self.seeks.pending -= 1;
-        if !self.is_seeking() {
-            self.seeks.lowest_target = u64::MAX;
-        }
+        self.seeks.end();
     }
 
     /// Moves the cursor, on a topic that has had `appended` messages.
@@ -227,21 +235,15 @@ impl Subscription {
         }
         self.cursor.reset(ordinal, part);
         cx.dead_letters.cancel(self.info.id);
-        self.dispatcher.chunks = Chunks::default();
+        self.chunks = Chunks::default();
         self.redeliveries = Redeliveries::default();
         self.stats.on_seek(ordinal);
+        self.samples.remove(&(0..u64::MAX));
         self.on_placed(appended, &mut cx.log);
         self.arm_timer(cx);
         self.check_ack_ranges(cx);
-        self.arm_delayed(cx);
+        self.delayed.arm_timer(self.info.id, cx);
         self.schedule(cx);
-    }
-
-    pub(super) fn seek_reason(&self, cx: &Ctx) -> Option<Reason> {
-        self.is_seeking().then(|| {
-            let target = cx.log.position(self.slot(), self.seeks.last_target);
-            cx.now.reason(self.seeks.last_ns, Why::Seeking { target })
-        })
     }
 
     /// Returns the last entry that dispatch would not discard, with its message count.
@@ -250,7 +252,7 @@ impl Subscription {
         let mut ordinal = cx.log.ready_end(slot);
         for passed in 0.. {
             ordinal = match view {
-                Some(view) => view.last_kept(ordinal)?,
+                Some(view) => view.as_view().last_kept(ordinal)?,
                 None => cx.log.live_before(slot, ordinal)?,
             };
             let is_expired = matches!(self.timing(ordinal, cx), Timing::Undeliverable(_));
@@ -261,7 +263,7 @@ impl Subscription {
             }
             if !is_discarded || passed >= LOOK_BACK_ENTRIES_MAX {
                 // The request has loaded only the last page.
-                let messages = view.and_then(|it| it.kept_end(ordinal));
+                let messages = view.and_then(|it| it.as_view().kept_end(ordinal));
                 let messages = messages.or(cx.log.messages(slot, ordinal)).unwrap_or(1);
                 return Some((cx.log.position(slot, ordinal)?, messages));
             }

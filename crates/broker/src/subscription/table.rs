@@ -181,7 +181,7 @@ impl Subscriptions {
         cx: &mut Ctx,
     ) {
         if let Some((sub, end)) = self.resolve(id, before, true, cx)
-            && sub.dispatcher.kind.is_single()
+            && sub.members.kind().is_single()
         {
             let start = cx.log.ordinal_after(sub.slot(), after).max(sub.floor());
             sub.ack_except_letters(start..end, cx);
@@ -282,7 +282,7 @@ impl Subscriptions {
     pub(crate) fn wake_starved(&mut self, cx: &mut Ctx) {
         for id in std::mem::take(&mut cx.scheduler.starved) {
             if let Some(sub) = self.get_mut(id) {
-                sub.reads.set_starved(false);
+                sub.reads.end_buffer_wait();
                 sub.schedule(cx);
             }
         }

@@ -444,7 +444,12 @@ impl World {
     /// Checks that wait time is attributed to one of the reported reasons.
     fn check_wait(&self, reasons: &[crate::Reason]) {
         let sub = self.broker.first_sub();
-        let (counted, _) = sub.waited(1 << 62).iter().max_by_key(|it| it.1).unwrap();
+        let (counted, _) = sub
+            .counters()
+            .waited(1 << 62)
+            .iter()
+            .max_by_key(|it| it.1)
+            .unwrap();
         let is_it = |reason| serde_json::to_value(reason).unwrap()["kind"] == counted;
         // Unsynced entries and log failures do not schedule a dispatch.
         let is_older = sub.is_scheduled() || counted == "caught_up";

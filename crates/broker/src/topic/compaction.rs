@@ -8,7 +8,7 @@ use crate::subscription::{Subscription, Subscriptions};
 impl Topic {
     /// Returns the subscription that holds the compacted view, if the topic was ever compacted.
     pub(crate) fn view<'a>(&self, subs: &'a Subscriptions) -> Option<&'a Subscription> {
-        self.subs_in(subs).find(|sub| sub.is_compaction())
+        self.subs_in(subs).find(|sub| sub.info().is_compaction())
     }
 
     /// Returns the view if the subscription reads it.
@@ -17,7 +17,7 @@ impl Topic {
         id: SubId,
         subs: &'a Subscriptions,
     ) -> Option<&'a Subscription> {
-        let reads_view = subs[id].reads_compacted() && !subs[id].is_compaction();
+        let reads_view = subs[id].reads_compacted() && !subs[id].info().is_compaction();
         reads_view.then(|| self.view(subs))?
     }
 

@@ -91,7 +91,7 @@ impl Load {
 }
 
 fn add_deliveries(total: Delivered, sub: &Subscription) -> Delivered {
-    let (entries, messages, bytes) = sub.delivered();
+    let (entries, messages, bytes) = sub.counters().delivered();
     Delivered {
         entries: total.entries + entries.0,
         messages: total.messages + messages.0,

@@ -446,7 +446,9 @@ impl Topic {
         if self.info.durability != Durability::NonPersistent {
             for &id in &self.subs {
                 if !subs[id].is_leased() {
-                    subs[id].start_sample(ordinal, arrived_ns, appended_ns, cx);
+                    subs[id]
+                        .samples_mut()
+                        .start(id, ordinal, arrived_ns, appended_ns, cx);
                 }
             }
         }

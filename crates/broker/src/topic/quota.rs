@@ -237,13 +237,13 @@ impl Topic {
 
 /// The compacted view is never consumed, so it would exceed any quota for good.
 fn has_backlog(sub: &Subscription) -> bool {
-    sub.info().durable && !sub.is_compaction()
+    sub.info().durable && !sub.info().is_compaction()
 }
 
-/// Like [`Subscription::backlog_bytes`], but 0 if `quota` does not limit the size.
+/// Returns the size of the backlog as the cursor does, or 0 if `quota` does not limit the size.
 fn bytes_of(sub: &Subscription, quota: BacklogQuota, cx: &Ctx) -> (u64, Option<u64>) {
     match quota.limit_size {
-        0.. => sub.backlog_bytes(&cx.log),
+        0.. => sub.cursor().backlog_bytes(sub.info().topic.slot, &cx.log),
         _ => (0, None),
     }
 }

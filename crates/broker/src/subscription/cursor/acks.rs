@@ -3,18 +3,15 @@
 use std::ops::Range;
 
 use pelton_metrics::Counter;
-use pelton_storage::{Durability, Log, Position};
+use pelton_storage::{Log, Position, TopicSlot};
 
 use super::window::State;
-use crate::api::{AckSet, Acks, Reply, RequestError, Resource, SkipTo};
+use crate::api::{AckSet, Acks, RequestError};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::observe::stats::Removal;
-
-/// The most entries that one skip request acks, to keep the turn short.
-const SKIP_ENTRIES_MAX: u64 = 10_000;
 
 impl Subscription {
     /// Applies the acks in the counter of the consumer at `port`, unless they are part of a lease.
@@ -68,8 +65,8 @@ impl Subscription {
         // Acks usually come in order, and only these parts track single entries.
         let tracks_entries = self.cursor.has_partial()
             || !self.redeliveries.is_empty()
-            || !self.dispatcher.chunks.messages.is_empty()
-            || matches!(self.dispatcher.selector, Selector::KeyShared(_));
+            || !self.chunks.is_empty()
+            || matches!(self.selector, Selector::KeyShared(_));
         if !tracks_entries
             && ordinals.start == self.floor()
             && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
@@ -99,9 +96,14 @@ impl Subscription {
                 State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
                 waiting => {
                     self.backpressure.request_pass();
-                    let Some(unacked) = self.unacked_in(&cx.log, ordinal) else {
-                        let (end, messages) =
-                            self.count_unloaded(ordinal..ordinals.end, &mut cx.log);
+                    let Some(unacked) = self.cursor.unacked_in(ordinal, self.slot(), &cx.log)
+                    else {
+                        let (end, messages) = self.estimates.count_unloaded(
+                            ordinal..ordinals.end,
+                            self.cursor.window(),
+                            self.slot(),
+                            &mut cx.log,
+                        );
                         self.cursor.ack_unread(ordinal..end);
                         self.stats.count_acked(messages);
                         ordinals.start = end;
@@ -112,7 +114,7 @@ impl Subscription {
                 }
             }
             self.redeliveries.forget(ordinal);
-            self.dispatcher.chunks.messages.forget(ordinal);
+            self.chunks.forget(ordinal);
             self.stats.count_acked(messages.into());
             self.cursor.finish_ack(ordinal);
         }
@@ -120,17 +122,8 @@ impl Subscription {
 
     #[inline(always)]
     pub(in crate::subscription) fn after_acks(&mut self, cx: &mut Ctx) {
-        cx.scheduler
-            .acked
-            .push(self.info.id, &mut self.wakeup.acks_queued);
+        self.wakeup.queue_acks(self.info.id, &mut cx.scheduler);
         self.wake_unblocked(cx);
-    }
-
-    /// Returns the number of unacked messages in an entry that is not fully acked.
-    #[inline]
-    pub(in crate::subscription) fn unacked_in(&self, log: &Log, ordinal: u64) -> Option<u32> {
-        let partial = self.cursor.partial(ordinal).map(AckSet::left);
-        partial.or_else(|| log.messages(self.slot(), ordinal))
     }
 
     /// Removes an entry from the index that belongs to its `state`.
@@ -181,7 +174,7 @@ impl Subscription {
         if self.cursor.state(ordinal) == State::Acked {
             return;
         }
-        let Some(left) = self.unacked_in(&cx.log, ordinal) else {
+        let Some(left) = self.cursor.unacked_in(ordinal, self.slot(), &cx.log) else {
             return cx.metrics.count(Counter::AcksOfNoEntry);
         };
         let partial = self.cursor.partial(ordinal);
@@ -224,12 +217,12 @@ impl Subscription {
         unacked: &[u64],
         cx: &mut Ctx,
     ) {
-        if self.dispatcher.reorders.delays || self.dispatcher.reorders.nacks {
+        if self.members.reorders().delays || self.members.reorders().nacks {
             return cx.metrics.count(Counter::AcksCumulativeOnShared);
         }
         let whole = unacked.iter().all(|&word| word == 0);
         let end = last + u64::from(whole);
-        if cx.dead_letters.is_empty() && self.dispatcher.chunks.messages.is_empty() {
+        if cx.dead_letters.is_empty() && self.chunks.is_empty() {
             self.ack(self.floor()..end, cx);
         } else {
             // A dead letter may pin the floor for a long time, so each entry is visited once.
@@ -261,69 +254,42 @@ impl Subscription {
 
     /// Applies every valid ack of a request, then fails if any position was unknown.
     pub(crate) fn apply_acks(&mut self, acks: &Acks, cx: &mut Ctx) -> Result<(), RequestError> {
+        let slot = self.slot();
         let mut any_unknown = false;
         for (position, unacked) in &acks.entries {
-            match cx.log.ordinal(self.slot(), *position) {
+            match cx.log.ordinal(slot, *position) {
                 Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
                 Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
-                None => match self.removed_before(*position, &cx.log) {
-                    Some(last) if acks.cumulative && self.adjoins(*position, last, &cx.log) => {
+                None => match removed_before(*position, slot, &cx.log) {
+                    Some(last) if acks.cumulative && adjoins(*position, last, slot, &cx.log) => {
                         self.ack_cumulative(last, &[], cx);
                     }
                     Some(_) => {}
-                    None => any_unknown |= !self.is_before_floor(*position, cx),
+                    None => any_unknown |= !self.cursor.is_before_floor(*position, slot, &cx.log),
                 },
             }
         }
         if any_unknown {
-            return Err(self.not_possible(
+            return Err(self.info.not_possible(
                 "has no such entry to ack: it is beyond the end, or in an unknown ledger",
             ));
         }
         Ok(())
     }
 
-    pub(in crate::subscription) fn not_possible(&self, why: &'static str) -> RequestError {
-        RequestError::not_possible(Resource::Subscription, &self.info.name, why)
-    }
-
-    /// Returns the ordinal before a missing entry, if that may have been removed from between packed
-    /// entries because every subscription had acked it.
-    fn removed_before(&self, position: Position, log: &Log) -> Option<u64> {
-        let (slot, next) = (self.slot(), log.ordinal_after(self.slot(), position));
-        (log.first(slot) < next && next <= log.tail_start(slot)).then(|| next - 1)
-    }
-
-    /// Returns whether a missing entry is of the ledger of the entry at `last` or of the next. Any
-    /// other ledger may have been lost in a restore, and then says nothing about earlier entries.
-    fn adjoins(&self, position: Position, last: u64, log: &Log) -> bool {
-        let neighbors = [last, last + 1].map(|ordinal| log.position(self.slot(), ordinal));
-        (neighbors.into_iter().flatten()).any(|it| it.ledger == position.ledger)
-    }
-
-    /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave
-    /// no trace.
-    fn is_before_floor(&self, position: Position, cx: &Ctx) -> bool {
-        let (slot, floor) = (self.slot(), self.floor());
-        match cx.log.position_before(slot, floor) {
-            Some(mark_delete) => position <= mark_delete,
-            None => (cx.log.position(slot, floor)).is_none_or(|first| position < first),
-        }
-    }
-
     /// Writes this turn's acks to the log.
     #[inline(always)]
     pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
-        self.wakeup.acks_queued = false;
+        self.wakeup.dequeue_acks();
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
-        if self.is_stored() && !self.is_seeking() {
+        if self.info.is_stored() && !self.is_seeking() {
             self.cursor
                 .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
         }
         self.cursor.clear_journal();
         self.update_samples(cx);
-        if self.waits_for_tokens()
+        if self.rate.waits_for_tokens()
             && !self
                 .policy
                 .dispatch_throttling_on_non_backlog_consumer_enabled
@@ -345,7 +311,7 @@ impl Subscription {
     /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
     /// counts.
     fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
-        self.stats.samples.remove(&ordinals);
+        self.samples.remove(&ordinals);
         while let Some(ordinal) = self.cursor.first_pending(ordinals.clone()) {
             if let State::Held(port) = self.cursor.state(ordinal) {
                 cx.consumers[port].count_discarded(self.cursor.window().messages(ordinal));
@@ -359,9 +325,14 @@ impl Subscription {
         self.exclude_from_stats(ordinals.clone(), cx);
         let mut rest = ordinals.clone();
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
-            let (end, messages) = match self.unacked_in(&cx.log, ordinal) {
+            let (end, messages) = match self.cursor.unacked_in(ordinal, self.slot(), &cx.log) {
                 Some(messages) => (ordinal + 1, messages.into()),
-                None => self.count_unloaded(ordinal..rest.end, &mut cx.log),
+                None => self.estimates.count_unloaded(
+                    ordinal..rest.end,
+                    self.cursor.window(),
+                    self.slot(),
+                    &mut cx.log,
+                ),
             };
             match self.cursor.state(ordinal) {
                 State::Held(port) => self.release_held(port, ordinal, messages, cx),
@@ -373,94 +344,25 @@ impl Subscription {
             }
             self.stats.count_skipped(messages);
             self.redeliveries.forget(ordinal);
-            self.dispatcher.chunks.messages.forget(ordinal);
+            self.chunks.forget(ordinal);
             rest.start = end;
         }
         self.cursor.forget(ordinals);
         self.wake_unblocked(cx);
         self.arm_timer(cx);
     }
+}
 
-    pub(in crate::subscription) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
-        if self.info.topic.durability == Durability::NonPersistent {
-            return Err(self.not_possible("is on a non-persistent topic: it has no backlog"));
-        }
-        if self.is_seeking() {
-            return Err(self.not_possible("is seeking: retry when the seek is durable"));
-        }
-        if self.info.durable {
-            cx.check_log()?;
-        }
-        Ok(())
-    }
+/// Returns the ordinal before a missing entry, if that may have been removed from between packed
+/// entries because every subscription had acked it.
+fn removed_before(position: Position, slot: TopicSlot, log: &Log) -> Option<u64> {
+    let next = log.ordinal_after(slot, position);
+    (log.first(slot) < next && next <= log.tail_start(slot)).then(|| next - 1)
+}
 
-    /// Returns the first unacked ordinal after a position.
-    pub(crate) fn skip_start(&self, after: Option<Position>, log: &Log) -> u64 {
-        let from = after.map_or(0, |after| log.ordinal_after(self.slot(), after));
-        self.cursor.window().next_unacked(from)
-    }
-
-    /// Returns the ordinal at which a skip from `from` ends, and what remains to be counted.
-    fn skip_end(&self, from: u64, to: SkipTo, cx: &Ctx) -> (u64, Option<SkipTo>) {
-        let (slot, ready_end) = (self.slot(), cx.log.ready_end(self.slot()));
-        let mut rest = None;
-        let end = match to {
-            SkipTo::End => ready_end,
-            SkipTo::Through(last) => cx.log.ordinal_after(slot, last),
-            SkipTo::PublishedAt { unix_ms } => cx.log.first_published_since(slot, unix_ms),
-            SkipTo::Messages(mut left) => {
-                let (mut at, most) = (from, (from + SKIP_ENTRIES_MAX).min(ready_end));
-                while at < most && left > 0 {
-                    if self.cursor.state(at) != State::Acked {
-                        // The next request loads the page.
-                        let Some(messages) = self.unacked_in(&cx.log, at) else {
-                            break;
-                        };
-                        left = left.saturating_sub(messages.into());
-                    }
-                    at += 1;
-                }
-                rest = (left > 0 && at < ready_end).then_some(SkipTo::Messages(left));
-                at
-            }
-        };
-        (end.min(ready_end), rest)
-    }
-
-    pub(crate) fn plan_skip(
-        &self,
-        to: SkipTo,
-        after: Option<Position>,
-        cx: &Ctx,
-    ) -> Result<Reply, RequestError> {
-        self.check_skippable(cx)?;
-        let from = self.skip_start(after, &cx.log);
-        let (end, rest) = self.skip_end(from, to, cx);
-        let last = cx
-            .log
-            .position_before(self.slot(), end)
-            .filter(|_| end > from);
-        Ok(Reply::SkipPlan { last, rest })
-    }
-
-    /// Acks the oldest entries, whether or not a consumer holds them.
-    pub(crate) fn skip(&mut self, to: SkipTo, cx: &mut Ctx) -> Result<Reply, RequestError> {
-        self.check_skippable(cx)?;
-        let (floor, before) = (self.floor(), self.stats.acked());
-        let (target, rest) = self.skip_end(floor, to, cx);
-        // Whole pages are counted exactly even if they are not loaded.
-        let most = floor + SKIP_ENTRIES_MAX;
-        let page = cx
-            .log
-            .unloaded(self.slot(), most)
-            .filter(|it| it.start > floor);
-        let end = target.min(page.map_or(most, |it| it.start));
-        if end > floor {
-            self.ack(floor..end, cx);
-            self.schedule(cx);
-        }
-        let messages = self.stats.acked() - before;
-        let more = end < target || rest.is_some();
-        Ok(Reply::Skipped { messages, more })
-    }
+/// Returns whether a missing entry is of the ledger of the entry at `last` or of the next. Any
+/// other ledger may have been lost in a restore, and then says nothing about earlier entries.
+fn adjoins(position: Position, last: u64, slot: TopicSlot, log: &Log) -> bool {
+    let neighbors = [last, last + 1].map(|ordinal| log.position(slot, ordinal));
+    (neighbors.into_iter().flatten()).any(|it| it.ledger == position.ledger)
 }

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use pelton_storage::{Log, TopicSlot};
 
+use super::Cursor;
 use super::window::{State, Window};
 use crate::subscription::Subscription;
 
@@ -48,6 +49,40 @@ impl Backlog {
             !size.acked.is_empty()
                 && (window.acked_entries() == 0 || size.subtract_acked(slot, log).is_none())
         });
+    }
+
+    fn bytes(&self, window: &Window, slot: TopicSlot, log: &Log) -> (u64, Option<u64>) {
+        if window.acked_entries() == 0 && log.unloaded(slot, window.floor()).is_none() {
+            return (log.bytes_from(slot, window.floor()), None);
+        }
+        self.settle(window, slot, log);
+        let mut size = self.size.borrow_mut();
+        let size = size.get_or_insert_with(|| Box::new(Size::count(window, slot, log)));
+        let page = size.estimates.values().next();
+        (
+            log.appended(slot).1.wrapping_sub(size.finished),
+            page.map(|&(start, _)| window.next_unacked(start)),
+        )
+    }
+
+    /// Replaces the estimates of the pages that have been loaded.
+    fn correct(&self, window: &Window, slot: TopicSlot, log: &Log) {
+        self.settle(window, slot, log);
+        if let Some(size) = &mut *self.size.borrow_mut() {
+            size.correct(window, slot, log);
+        }
+    }
+
+    fn oldest(
+        &self,
+        window: &Window,
+        is_old: impl Fn(u64) -> bool,
+        slot: TopicSlot,
+        log: &Log,
+    ) -> Result<Aging, u64> {
+        let mut ages = self.ages.borrow_mut();
+        ages.get_or_insert_default()
+            .oldest(window, is_old, slot, log)
     }
 }
 
@@ -204,37 +239,43 @@ impl Ages {
     }
 }
 
-impl Subscription {
+impl Cursor {
     /// Returns the payload bytes of the unacked entries, in which a partly acked batch counts whole.
     /// If that is an estimate, also returns an entry whose page has to be loaded.
-    pub(crate) fn backlog_bytes(&self, log: &Log) -> (u64, Option<u64>) {
-        let (slot, window, backlog) = (self.slot(), self.cursor.window(), self.cursor.backlog());
-        if window.acked_entries() == 0 && log.unloaded(slot, self.floor()).is_none() {
-            return (log.bytes_from(slot, self.floor()), None);
-        }
-        backlog.settle(window, slot, log);
-        let mut size = backlog.size.borrow_mut();
-        let size = size.get_or_insert_with(|| Box::new(Size::count(window, slot, log)));
-        let page = size.estimates.values().next();
-        (
-            log.appended(slot).1.wrapping_sub(size.finished),
-            page.map(|&(start, _)| window.next_unacked(start)),
-        )
+    pub(crate) fn backlog_bytes(&self, slot: TopicSlot, log: &Log) -> (u64, Option<u64>) {
+        self.backlog.bytes(&self.window, slot, log)
     }
 
+    pub(crate) fn forget_backlog_bytes(&mut self) {
+        self.backlog.forget_size();
+    }
+
+    pub(super) fn correct_backlog_bytes(&mut self, slot: TopicSlot, log: &Log) {
+        self.backlog.correct(&self.window, slot, log);
+    }
+
+    #[inline(always)]
+    fn settle_backlog_bytes(&mut self, slot: TopicSlot, log: &Log) {
+        if self.backlog.tracks_acks() {
+            self.backlog.settle(&self.window, slot, log);
+        }
+    }
+
+    fn oldest(
+        &self,
+        is_old: impl Fn(u64) -> bool,
+        slot: TopicSlot,
+        log: &Log,
+    ) -> Result<Aging, u64> {
+        self.backlog.oldest(&self.window, is_old, slot, log)
+    }
+}
+
+impl Subscription {
     /// Updates the size for this turn's acks, before their entries are trimmed.
     #[inline(always)]
     pub(crate) fn settle_backlog_bytes(&mut self, log: &Log) {
-        if self.cursor.backlog_mut().tracks_acks() {
-            (self.cursor.backlog()).settle(self.cursor.window(), self.slot(), log);
-        }
-    }
-
-    pub(in crate::subscription) fn correct_backlog_bytes(&mut self, log: &Log) {
-        self.settle_backlog_bytes(log);
-        if let Some(size) = &mut *self.cursor.backlog().size.borrow_mut() {
-            size.correct(self.cursor.window(), self.slot(), log);
-        }
+        self.cursor.settle_backlog_bytes(self.slot(), log);
     }
 
     /// Returns the oldest unacked entry if `is_old` accepts its time, and otherwise a time before which
@@ -244,8 +285,7 @@ impl Subscription {
         let (slot, ordinal) = (self.slot(), self.floor());
         // The kind of subscription plays no part, since it is unknown until a consumer attaches.
         if self.policy.delayed_delivery_enabled {
-            let mut ages = self.cursor.backlog().ages.borrow_mut();
-            return (ages.get_or_insert_default()).oldest(self.cursor.window(), is_old, slot, log);
+            return self.cursor.oldest(is_old, slot, log);
         }
         let since_ms = log.publish_ms(slot, ordinal).unwrap_or(u64::MAX);
         Ok(Aging { since_ms, ordinal })

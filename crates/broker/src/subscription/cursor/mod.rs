@@ -1,14 +1,16 @@
 //! The position and ack state of a subscription, and its records in the log.
 
-pub(super) mod acks;
-pub(super) mod backlog;
+mod acks;
+mod backlog;
 pub(super) mod pages;
-pub(super) mod runs;
+mod runs;
+mod skip;
 pub(super) mod window;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use pelton_flow::{Bytes, Messages};
 use pelton_storage::{AckDelta, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
 use self::backlog::Backlog;
@@ -69,15 +71,6 @@ impl Cursor {
 
     pub(crate) fn window(&self) -> &Window {
         &self.window
-    }
-
-    pub(crate) fn backlog(&self) -> &Backlog {
-        &self.backlog
-    }
-
-    #[inline(always)]
-    pub(crate) fn backlog_mut(&mut self) -> &mut Backlog {
-        &mut self.backlog
     }
 
     pub(crate) fn read(&self) -> u64 {
@@ -399,17 +392,53 @@ impl Cursor {
         self.journal.acks.clear();
         self.journal.partial.clear();
     }
+
+    /// Returns the commit that contains the latest record.
+    pub(crate) fn ticket(&self) -> Option<Ticket> {
+        self.journal.ticket
+    }
+
+    fn clear_ticket(&mut self) {
+        self.journal.ticket = None;
+    }
+
+    /// Returns the number of unacked messages in an entry that is not fully acked.
+    #[inline]
+    pub(crate) fn unacked_in(&self, ordinal: u64, slot: TopicSlot, log: &Log) -> Option<u32> {
+        let partial = self.partial(ordinal).map(AckSet::left);
+        partial.or_else(|| log.messages(slot, ordinal))
+    }
+
+    /// Returns the cost of delivering an entry, from the index.
+    pub(crate) fn cost(&self, ordinal: u64, slot: TopicSlot, log: &Log) -> (Messages, Bytes) {
+        let messages = self.unacked_in(ordinal, slot, log).unwrap_or(1);
+        let bytes = log.bytes(slot, ordinal).unwrap_or(0);
+        (Messages(messages.into()), Bytes(bytes.into()))
+    }
+
+    /// Returns the first unacked ordinal after a position.
+    pub(crate) fn unacked_after(&self, after: Option<Position>, slot: TopicSlot, log: &Log) -> u64 {
+        let from = after.map_or(0, |after| log.ordinal_after(slot, after));
+        self.window.next_unacked(from)
+    }
+
+    /// Returns whether a missing entry may have been acked. Entries trimmed before a restart leave
+    /// no trace.
+    fn is_before_floor(&self, position: Position, slot: TopicSlot, log: &Log) -> bool {
+        let floor = self.window.floor();
+        match log.position_before(slot, floor) {
+            Some(mark_delete) => position <= mark_delete,
+            None => log
+                .position(slot, floor)
+                .is_none_or(|first| position < first),
+        }
+    }
 }
 
 impl Subscription {
-    /// Returns the commit that contains the latest cursor record.
-    pub(crate) fn ack_ticket(&self) -> Option<Ticket> {
-        self.cursor.journal.ticket
-    }
-
     /// Forgets the ticket once the cursor is synced to another log.
     pub(crate) fn clear_ack_ticket(&mut self) {
-        self.cursor.journal.ticket = None;
+        self.cursor.clear_ticket();
     }
 }
 

@@ -5,16 +5,68 @@
 
 use std::ops::Range;
 
-use pelton_storage::{Fetch, Log};
+use pelton_storage::{Fetch, Log, TopicSlot};
 
-use super::window::State;
+use super::window::{State, Window};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::Candidate;
+use crate::subscription::observe::stats::Stats;
 
 /// Entries that have left the backlog without their page, and the messages they were taken for.
 #[derive(Debug, Default)]
 pub(crate) struct Estimates(Vec<(Range<u64>, u64)>);
+
+impl Estimates {
+    /// Returns the end of the unread entries from the start of `ordinals` on that share a page which
+    /// is not loaded, and their messages. The state of the first is not examined.
+    #[cold]
+    pub(crate) fn count_unloaded(
+        &mut self,
+        ordinals: Range<u64>,
+        window: &Window,
+        slot: TopicSlot,
+        log: &mut Log,
+    ) -> (u64, u64) {
+        let first = ordinals.start;
+        let most = log
+            .live_from(slot, first)
+            .end
+            .min(ordinals.end)
+            .saturating_sub(first + 1);
+        let more = match window.floor() > first + 1 {
+            true => 0,
+            false => window.run_of(first + 1, State::Unread, most as u32),
+        };
+        let end = first + 1 + u64::from(more);
+        (end, self.count(first..end, slot, log))
+    }
+
+    /// Returns the messages of entries in one page. If that is an estimate, has it corrected.
+    fn count(&mut self, ordinals: Range<u64>, slot: TopicSlot, log: &mut Log) -> u64 {
+        let Range { start, end } = ordinals;
+        let messages = log.messages_in(slot, start..end);
+        if !(log.is_exact_from(slot, start) && log.is_exact_from(slot, end)) {
+            log.load_page(slot, log.live_from(slot, start).start);
+            self.0.push((start..end, messages));
+        }
+        messages
+    }
+
+    fn correct(&mut self, stats: &mut Stats, slot: TopicSlot, log: &Log) {
+        self.0.retain(|(ordinals, estimate)| {
+            if ordinals.start < log.first(slot) {
+                return false;
+            }
+            let is_exact =
+                log.is_exact_from(slot, ordinals.start) && log.is_exact_from(slot, ordinals.end);
+            if is_exact {
+                stats.recount(*estimate, log.messages_in(slot, ordinals.clone()));
+            }
+            !is_exact
+        });
+    }
+}
 
 impl Subscription {
     /// Returns whether the page of these entries must stay in memory.
@@ -40,63 +92,18 @@ impl Subscription {
         if !self.ports().is_empty() {
             self.reads.begin_wait(cx.now.mono_ns);
             if cx.log.load_page(slot, ordinal) == Fetch::NoBuffer {
-                self.wait_for_buffer(cx);
+                self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
             }
         }
         None
-    }
-
-    /// Returns the end of the unread entries from the start of `ordinals` on that share a page which
-    /// is not loaded, and their messages. The state of the first is not examined.
-    #[cold]
-    pub(in crate::subscription) fn count_unloaded(
-        &mut self,
-        ordinals: Range<u64>,
-        log: &mut Log,
-    ) -> (u64, u64) {
-        let (slot, first) = (self.slot(), ordinals.start);
-        let most = log
-            .live_from(slot, first)
-            .end
-            .min(ordinals.end)
-            .saturating_sub(first + 1);
-        let window = self.cursor.window();
-        let more = match window.floor() > first + 1 {
-            true => 0,
-            false => window.run_of(first + 1, State::Unread, most as u32),
-        };
-        let end = first + 1 + u64::from(more);
-        (end, self.count_finished(first..end, log))
-    }
-
-    /// Returns the messages of entries in one page. If that is an estimate, has it corrected.
-    fn count_finished(&mut self, ordinals: Range<u64>, log: &mut Log) -> u64 {
-        let (slot, Range { start, end }) = (self.slot(), ordinals);
-        let messages = log.messages_in(slot, start..end);
-        if !(log.is_exact_from(slot, start) && log.is_exact_from(slot, end)) {
-            log.load_page(slot, log.live_from(slot, start).start);
-            self.estimates.0.push((start..end, messages));
-        }
-        messages
     }
 
     /// Corrects the backlog for the pages that have been loaded. The estimates of a page that is
     /// trimmed without that add up to its total.
     pub(crate) fn correct_estimates(&mut self, log: &Log) {
         let slot = self.slot();
-        self.correct_backlog_bytes(log);
-        self.estimates.0.retain(|(ordinals, estimate)| {
-            if ordinals.start < log.first(slot) {
-                return false;
-            }
-            let is_exact =
-                log.is_exact_from(slot, ordinals.start) && log.is_exact_from(slot, ordinals.end);
-            if is_exact {
-                self.stats
-                    .recount(*estimate, log.messages_in(slot, ordinals.clone()));
-            }
-            !is_exact
-        });
+        self.cursor.correct_backlog_bytes(slot, log);
+        self.estimates.correct(&mut self.stats, slot, log);
     }
 
     /// Prepares a new or moved cursor on a topic that has had `appended` messages.
@@ -107,7 +114,7 @@ impl Subscription {
             .set_backlog(appended, self.cursor.backlog_messages(slot, log));
         self.estimates = Estimates::default();
         if let Some(page) = log.unloaded(slot, self.floor()) {
-            self.count_finished(page.start..self.floor(), log);
+            self.estimates.count(page.start..self.floor(), slot, log);
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::members::Members;
 
 /// Decides whether the subscription and its consumers are blocked. `unacked` and `uncapped` are
 /// sums over all its consumers.
@@ -169,28 +170,107 @@ impl Backpressure {
         };
         Some(now.reason(self.paused_ns?, Why::Paused { by }))
     }
+
+    #[inline]
+    fn unacked(&self) -> u64 {
+        self.unacked.wrapping_add(self.uncapped)
+    }
+
+    fn capped_unacked(&self) -> u64 {
+        self.unacked
+    }
+
+    /// Sets the caps of the subscription and of its consumers.
+    pub(crate) fn apply_caps(
+        &mut self,
+        members: &Members,
+        policy: &Policy,
+        consumers: &mut Consumers,
+    ) {
+        self.set_caps(members.kind(), policy);
+        for &port in members.ports() {
+            consumers[port].apply_cap(&self.consumer_cap);
+        }
+    }
+
+    #[inline(always)]
+    fn needs_pass(&self) -> bool {
+        self.needs_pass
+    }
+
+    fn clear_needs_pass(&mut self) {
+        self.needs_pass = false;
+    }
+
+    fn pop_unblocked(&mut self) -> Option<Port> {
+        self.unblocked.pop()
+    }
+
+    /// Starts or ends the hold for too many ack ranges. Returns whether that is a change.
+    fn set_ranges_hold(&mut self, held: bool, now_ns: u64) -> bool {
+        let is_change = held != self.has_too_many_ranges();
+        if is_change {
+            self.change_holds(|holds| holds.ranges_ns = held.then_some(now_ns));
+        }
+        is_change
+    }
+
+    pub(crate) fn has_engine_hold(&self) -> bool {
+        self.holds.engine_ns.is_some()
+    }
+
+    /// Returns whether this is a change.
+    fn set_engine_hold(&mut self, held: bool, now_ns: u64) -> bool {
+        let is_change = held != self.has_engine_hold();
+        if is_change {
+            self.change_holds(|holds| holds.engine_ns = held.then_some(now_ns));
+        }
+        is_change
+    }
+
+    fn set_paused_by_operator(&mut self, paused: bool) {
+        self.paused_by_operator = paused;
+    }
+
+    fn update_pause(&mut self, policy: &Policy, now_ns: u64) {
+        let paused = self.paused_by_operator || policy.dispatch_paused;
+        self.paused_ns = paused.then(|| self.paused_ns.unwrap_or(now_ns));
+    }
+
+    /// `engine_cap` and `ranges` describe the limits behind the holds. `sent_ns` is the time of the last
+    /// delivery.
+    pub(crate) fn reasons(
+        &self,
+        engine_cap: Option<Why>,
+        ranges: Why,
+        sent_ns: u64,
+        now: Now,
+    ) -> impl Iterator<Item = Reason> {
+        let cap = self.cap.why(CapScope::Subscription, self.unacked);
+        let active = [
+            self.is_at_cap().then_some((sent_ns, cap)),
+            self.holds.engine_ns.zip(engine_cap),
+            self.holds.ranges_ns.zip(Some(ranges)),
+        ];
+        active
+            .into_iter()
+            .flatten()
+            .map(move |(since_ns, why)| now.reason(since_ns, why))
+    }
 }
 
 impl Subscription {
     #[inline]
     pub(crate) fn unacked(&self) -> u64 {
-        (self.backpressure.unacked).wrapping_add(self.backpressure.uncapped)
+        self.backpressure.unacked()
     }
 
     /// Returns the unacked messages that count towards the engine's limit.
     pub(crate) fn capped_unacked(&self) -> u64 {
-        if self.dispatcher.kind.is_single() {
+        if self.members.kind().is_single() {
             0
         } else {
-            self.backpressure.unacked
-        }
-    }
-
-    pub(in crate::subscription) fn apply_caps(&mut self, consumers: &mut Consumers) {
-        self.backpressure
-            .set_caps(self.dispatcher.kind, &self.policy);
-        for &port in &self.dispatcher.consumers {
-            consumers[port].apply_cap(&self.backpressure.consumer_cap);
+            self.backpressure.capped_unacked()
         }
     }
 
@@ -205,20 +285,22 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let holder = &mut cx.consumers[port];
-        if !self.dispatcher.chunks.messages.is_empty() {
+        if !self.chunks.is_empty() {
             self.on_chunk_released(ordinal, holder);
         }
         self.backpressure.remove(holder, messages);
-        match &mut self.dispatcher.selector {
+        match &mut self.selector {
             Selector::Failover(election) => {
                 // A new active consumer may be waiting for this one to finish.
                 election.report_unacked(port.0, holder.unacked());
-                self.backpressure.needs_pass |= holder.unacked() == 0;
+                if holder.unacked() == 0 {
+                    self.backpressure.request_pass();
+                }
             }
             Selector::KeyShared(order) => {
                 let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
                 if order.release(hash, messages).is_some() {
-                    self.stats.drains.finish(hash);
+                    self.drains.finish(hash);
                     self.backpressure.request_pass();
                 }
             }
@@ -229,19 +311,19 @@ impl Subscription {
     /// Schedules a pass if acks or returns have unblocked anything.
     #[inline(always)]
     pub(in crate::subscription) fn wake_unblocked(&mut self, cx: &mut Ctx) {
-        if self.backpressure.needs_pass {
+        if self.backpressure.needs_pass() {
             self.wake_unblocked_slow(cx);
         }
     }
 
     #[inline(never)]
     fn wake_unblocked_slow(&mut self, cx: &mut Ctx) {
-        self.backpressure.needs_pass = false;
-        self.stats.drains.count_finished(cx);
+        self.backpressure.clear_needs_pass();
+        self.drains.count_finished(cx);
         if self.backpressure.has_too_many_ranges() {
             self.check_ack_ranges(cx);
         }
-        while let Some(port) = self.backpressure.unblocked.pop() {
+        while let Some(port) = self.backpressure.pop_unblocked() {
             self.wake_consumer(port, cx);
         }
         self.schedule(cx);
@@ -251,70 +333,36 @@ impl Subscription {
     #[cold]
     pub(crate) fn check_ack_ranges(&mut self, cx: &mut Ctx) {
         let limit = self.policy.managed_ledger_max_unacked_ranges_to_persist;
-        let exempt = self.compacted_ranges() + self.dispatcher.chunks.ack_gaps();
+        let copied = self.compacted.as_ref().map_or(0, |it| it.ranges());
+        let exempt = copied + self.chunks.ack_gaps();
         // Unread holes are delivered first, since nothing else would fill them.
         let full = limit > 0
             && self.cursor.ack_ranges() >= limit.saturating_add(exempt)
             && !self.cursor.has_unread_holes();
-        if full != self.backpressure.has_too_many_ranges() {
-            let since_ns = full.then_some(cx.now.mono_ns);
-            self.backpressure
-                .change_holds(|holds| holds.ranges_ns = since_ns);
+        if self.backpressure.set_ranges_hold(full, cx.now.mono_ns) {
             self.schedule(cx);
         }
     }
 
-    pub(crate) fn has_engine_hold(&self) -> bool {
-        self.backpressure.holds.engine_ns.is_some()
-    }
-
     pub(crate) fn set_engine_hold(&mut self, held: bool, cx: &mut Ctx) {
-        if held != self.has_engine_hold() {
-            let since_ns = held.then_some(cx.now.mono_ns);
-            self.backpressure
-                .change_holds(|holds| holds.engine_ns = since_ns);
+        if self.backpressure.set_engine_hold(held, cx.now.mono_ns) {
             self.schedule(cx);
         }
     }
 
     pub(crate) fn set_paused(&mut self, paused: bool, cx: &mut Ctx) {
-        self.backpressure.paused_by_operator = paused;
+        self.backpressure.set_paused_by_operator(paused);
         self.update_pause(cx);
     }
 
     /// Applies the pause state and wakes every consumer. Acks, timers and elections continue during
     /// a pause.
     pub(crate) fn update_pause(&mut self, cx: &mut Ctx) {
-        let state = &mut self.backpressure;
-        let paused = state.paused_by_operator || self.policy.dispatch_paused;
-        state.paused_ns = paused.then(|| state.paused_ns.unwrap_or(cx.now.mono_ns));
-        for &port in &self.dispatcher.consumers {
-            cx.consumers[port].set_paused(paused);
+        self.backpressure.update_pause(&self.policy, cx.now.mono_ns);
+        for &port in self.ports() {
+            cx.consumers[port].set_paused(self.backpressure.is_paused());
         }
         self.wake_consumers(cx);
-    }
-
-    /// `engine_cap` describes the engine's unacked limit.
-    pub(in crate::subscription) fn backpressure_reasons(
-        &self,
-        engine_cap: Option<Why>,
-        now: Now,
-    ) -> impl Iterator<Item = Reason> {
-        let state = &self.backpressure;
-        let cap = state.cap.why(CapScope::Subscription, state.unacked);
-        let ranges = Why::AckRangesFull {
-            ranges: self.cursor.ack_ranges(),
-            limit: self.policy.managed_ledger_max_unacked_ranges_to_persist,
-        };
-        let active = [
-            state.is_at_cap().then_some((self.stats.sent_ns(), cap)),
-            state.holds.engine_ns.zip(engine_cap),
-            state.holds.ranges_ns.zip(Some(ranges)),
-        ];
-        active
-            .into_iter()
-            .flatten()
-            .map(move |(since_ns, why)| now.reason(since_ns, why))
     }
 }
 

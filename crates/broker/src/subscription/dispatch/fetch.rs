@@ -61,16 +61,11 @@ impl Subscription {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
                 if first == next.ordinal {
-                    self.wait_for_buffer(cx);
+                    self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
                 }
                 return;
             }
         }
-    }
-
-    pub(in crate::subscription) fn wait_for_buffer(&mut self, cx: &mut Ctx) {
-        self.reads.set_starved(true);
-        cx.scheduler.starved.push(self.info.id);
     }
 
     /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from
@@ -134,7 +129,7 @@ impl Subscription {
         let mut plan = Plan::default();
         (plan.ranges[0], plan.used) = ((next.ordinal, next.ordinal), 1);
         for ordinal in ordinals.take(examined_max).filter(is_deliverable) {
-            let (messages, bytes) = self.cost(&cx.log, ordinal);
+            let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), &cx.log);
             if let Err(stop) = budget.admit(messages, bytes) {
                 plan.is_full = matches!(stop, Stop::Entries | Stop::Bytes);
                 break;
@@ -153,7 +148,7 @@ impl Subscription {
     }
 
     fn is_key_free(&self, ordinal: u64, cx: &Ctx) -> bool {
-        let Selector::KeyShared(order) = &self.dispatcher.selector else {
+        let Selector::KeyShared(order) = &self.selector else {
             return true;
         };
         let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));

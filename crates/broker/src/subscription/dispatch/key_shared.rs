@@ -43,7 +43,7 @@ impl Subscription {
             if pass.is_exhausted() {
                 return self.schedule(cx);
             }
-            if self.dispatcher.timed {
+            if self.is_timed {
                 match self.screen(next, pass, cx) {
                     Screened::Due => {}
                     Screened::Removed => continue,
@@ -51,7 +51,7 @@ impl Subscription {
                 }
             }
             let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
-            let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
+            let Selector::KeyShared(order) = &mut self.selector else {
                 return;
             };
             let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
@@ -68,7 +68,7 @@ impl Subscription {
             match self.offer(next, port, 1, pass, cx) {
                 OfferOutcome::Delivered(_) => {
                     let messages = self.cursor.window().messages(next.ordinal);
-                    if let Selector::KeyShared(order) = &mut self.dispatcher.selector {
+                    if let Selector::KeyShared(order) = &mut self.selector {
                         order.hold(hash, port.0, messages.into());
                         order.remove(next.ordinal, hash);
                     }
@@ -94,7 +94,7 @@ impl Subscription {
         if self.backpressure.is_full() {
             return None;
         }
-        let Selector::KeyShared(order) = &self.dispatcher.selector else {
+        let Selector::KeyShared(order) = &self.selector else {
             return None;
         };
         if let Some((ordinal, ..)) = order.next_ready() {
@@ -118,7 +118,7 @@ impl Subscription {
     pub(in crate::subscription) fn look_ahead(&self) -> u64 {
         let policy = &self.policy;
         look_ahead_limit(
-            self.dispatcher.consumers.len() as u64,
+            self.ports().len() as u64,
             policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
             policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
             policy.max_unacked_messages_per_subscription,
@@ -133,14 +133,14 @@ impl Subscription {
         ordinal: u64,
         update: impl FnOnce(&mut KeyOrder, u64, u16),
     ) {
-        if let Selector::KeyShared(order) = &mut self.dispatcher.selector {
+        if let Selector::KeyShared(order) = &mut self.selector {
             update(order, ordinal, hash_of(log, self.info.topic.slot, ordinal));
         }
     }
 
     /// Registers the waiting entries with a new selector.
     pub(in crate::subscription) fn index_waiting_keys(&mut self, log: &Log) {
-        let Selector::KeyShared(order) = &mut self.dispatcher.selector else {
+        let Selector::KeyShared(order) = &mut self.selector else {
             return;
         };
         let mut next = 0;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use pelton_storage::ReadLease;
 
 use super::Taken;
+use super::backpressure::Backpressure;
 use crate::api::{Effect, Wait};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -30,6 +31,78 @@ pub(crate) struct Leased {
     waiting: Option<u64>,
 }
 
+/// The takes and acks that [`Leased::observe`] has read.
+struct Observed {
+    taken: u64,
+    acked: Range<u64>,
+    more_acked: Vec<Range<u64>>,
+}
+
+impl Leased {
+    fn new(lease: &Arc<ReadLease>, port: Port, next: u64) -> Self {
+        Self {
+            lease: Arc::clone(lease),
+            port,
+            taken: next,
+            acked: 0..0,
+            more_acked: Vec::new(),
+            is_quiet: false,
+            waiting: None,
+        }
+    }
+
+    fn port(&self) -> Port {
+        self.port
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.lease.is_revoked()
+    }
+
+    fn set_terms(&self, backpressure: &Backpressure, cx: &Ctx) {
+        let consumer = &cx.consumers[self.port];
+        let headroom = backpressure.headroom(consumer.capped_unacked());
+        let limit = (consumer.account().delivered()).saturating_add_signed(headroom);
+        let interval_ns = cx.sampler.interval_ns(cx.scheduler.tails.listed().len());
+        self.lease.set_terms(limit, interval_ns);
+    }
+
+    fn revoke(&self, cx: &mut Ctx) {
+        self.lease.revoke();
+        cx.consumers[self.port].lose_lease();
+    }
+
+    fn observe(&mut self, cx: &Ctx) -> bool {
+        let account = cx.consumers[self.port].account();
+        self.acked = account.take_acks(&mut self.more_acked);
+        let before = std::mem::replace(&mut self.taken, self.lease.taken());
+        before < self.taken || !self.acked.is_empty() || !self.more_acked.is_empty()
+    }
+
+    fn take_observed(&mut self) -> Observed {
+        Observed {
+            taken: self.taken,
+            acked: std::mem::take(&mut self.acked),
+            more_acked: std::mem::take(&mut self.more_acked),
+        }
+    }
+
+    /// Keeps the memory of an emptied [`Observed::more_acked`].
+    fn recycle(&mut self, more_acked: Vec<Range<u64>>) {
+        self.more_acked = more_acked;
+    }
+
+    fn set_quiet(&mut self, is_quiet: bool, cx: &Ctx) -> bool {
+        std::mem::replace(&mut self.is_quiet, is_quiet) != is_quiet
+            && cx.consumers[self.port].account().set_quiet_acks(is_quiet)
+            && !is_quiet
+    }
+
+    fn is_stalled(&mut self, waiting: Option<u64>) -> bool {
+        std::mem::replace(&mut self.waiting, waiting) == waiting && waiting.is_some()
+    }
+}
+
 impl Subscription {
     #[inline(always)]
     pub(crate) fn is_leased(&self) -> bool {
@@ -41,29 +114,19 @@ impl Subscription {
         self.cursor.read() >= end || self.cursor.first_unread() >= end
     }
 
-    /// Returns whether every consumer is a handle of the library, to which a pass runs no user code.
-    pub(crate) fn has_only_handles(&self, cx: &Ctx) -> bool {
-        self.attached(cx).all(|it| it.accepts_leases())
-    }
-
-    /// Like [`Self::has_only_handles`], but `false` if there are too many to check in each pass.
-    pub(crate) fn has_few_handles(&self, cx: &Ctx) -> bool {
-        self.ports().len() <= 16 && self.has_only_handles(cx)
-    }
-
     /// Returns the consumer to which a pass would give every unread entry that its permits allow.
     pub(crate) fn lessee(&self, cx: &Ctx) -> Option<Port> {
-        let &[port] = &self.dispatcher.consumers[..] else {
+        let &[port] = self.ports() else {
             return None;
         };
-        let is_selected = match &self.dispatcher.selector {
+        let is_selected = match &self.selector {
             Selector::Exclusive(_) | Selector::Shared(_) => true,
             Selector::Failover(election) => election.may_start() == Some(port.0),
             Selector::KeyShared(_) => false,
         };
         let needs_pass = !self.info.durable
-            || self.dispatcher.timed
-            || self.is_rate_limited()
+            || self.is_timed
+            || self.rate.is_limited()
             || self.is_seeking()
             || self.backpressure.blocked()
             || self.compacted.is_some()
@@ -88,48 +151,26 @@ impl Subscription {
         let consumer = consumer.id();
         self.cursor.read_to(next);
         // The consumer takes the samples of these entries.
-        self.stats.samples.remove(&(next..u64::MAX));
-        self.stats.waits.enter(Wait::CaughtUp, cx.now.mono_ns);
-        self.lease = Some(Box::new(Leased {
-            lease: Arc::clone(reader.lease()),
-            port,
-            taken: next,
-            acked: 0..0,
-            more_acked: Vec::new(),
-            is_quiet: false,
-            waiting: None,
-        }));
-        self.set_lease_terms(cx);
+        self.samples.remove(&(next..u64::MAX));
+        self.stats.enter_wait(Wait::CaughtUp, cx.now.mono_ns);
+        let leased = Box::new(Leased::new(reader.lease(), port, next));
+        leased.set_terms(&self.backpressure, cx);
+        self.lease = Some(leased);
         cx.effects.push_back(Effect::Lease { consumer, reader });
         true
-    }
-
-    fn set_lease_terms(&self, cx: &Ctx) {
-        let Some(leased) = &self.lease else { return };
-        let consumer = &cx.consumers[leased.port];
-        let headroom = self.backpressure.headroom(consumer.capped_unacked());
-        let limit = (consumer.account().delivered()).saturating_add_signed(headroom);
-        let interval_ns = cx.sampler.interval_ns(cx.scheduler.tails.listed().len());
-        leased.lease.set_terms(limit, interval_ns);
     }
 
     /// Stops further takes. The lease ends when the topic is next settled.
     pub(crate) fn revoke_lease(&mut self, cx: &mut Ctx) {
         if let Some(leased) = &self.lease {
-            leased.lease.revoke();
-            cx.consumers[leased.port].lose_lease();
+            leased.revoke(cx);
         }
     }
 
     /// Reads the acks and then the takes. The appends must be read after both, so that acked entries
     /// are known as taken, and taken ones as appended. Returns whether there are any.
     pub(crate) fn observe_lease(&mut self, cx: &Ctx) -> bool {
-        self.lease.as_mut().is_some_and(|leased| {
-            let account = cx.consumers[leased.port].account();
-            leased.acked = account.take_acks(&mut leased.more_acked);
-            let before = std::mem::replace(&mut leased.taken, leased.lease.taken());
-            before < leased.taken || !leased.acked.is_empty() || !leased.more_acked.is_empty()
-        })
+        self.lease.as_mut().is_some_and(|leased| leased.observe(cx))
     }
 
     /// Applies what [`Self::observe_lease`] has read. Returns `false` if the lease has ended.
@@ -137,16 +178,19 @@ impl Subscription {
         let Some(leased) = &mut self.lease else {
             return false;
         };
-        let (port, taken) = (leased.port, leased.taken);
-        let acked = std::mem::take(&mut leased.acked);
-        let mut more_acked = std::mem::take(&mut leased.more_acked);
-        let is_revoked = leased.lease.is_revoked();
+        let port = leased.port();
+        let Observed {
+            taken,
+            acked,
+            mut more_acked,
+        } = leased.take_observed();
+        let is_revoked = leased.is_revoked();
         let was_free = !self.backpressure.blocked() && cx.consumers[port].can_hold_lease();
         while self.cursor.read() < taken {
             self.hold_taken(taken, port, cx);
         }
         while let Some(timing) = cx.consumers[port].account().take_timing(taken) {
-            self.adopt_sample(timing, cx);
+            self.samples.adopt(timing, &self.cursor, cx);
         }
         self.apply_counted_acks(port, acked, cx);
         self.apply_ack_ranges(port, &mut more_acked, cx);
@@ -156,12 +200,13 @@ impl Subscription {
         }
         if is_revoked {
             self.lease = None;
-            self.sample_untaken(cx);
+            self.samples
+                .add_untaken(self.cursor.read(), self.slot(), cx);
             self.schedule(cx);
         } else if let Some(leased) = &mut self.lease {
-            leased.more_acked = more_acked;
+            leased.recycle(more_acked);
+            leased.set_terms(&self.backpressure, cx);
         }
-        self.set_lease_terms(cx);
         !is_revoked
     }
 
@@ -172,7 +217,7 @@ impl Subscription {
         let run = cx.log.run(self.slot(), ordinal, most);
         let (block, first_slot, count) = run.expect("taken entries are settled and not trimmed");
         let taken = Taken::whole(&block, first_slot..first_slot + count);
-        self.hold(ordinal, port, &block, first_slot, &taken);
+        taken.hold(&mut self.cursor, ordinal, port, &block, first_slot);
         self.cursor.read_to(ordinal + u64::from(count));
         let consumer = &mut cx.consumers[port];
         self.debit(&taken, taken.messages, consumer, cx.now.mono_ns);
@@ -183,19 +228,15 @@ impl Subscription {
     /// must now be collected.
     pub(crate) fn set_quiet_acks(&mut self, may_be_quiet: bool, cx: &Ctx) -> bool {
         // A sample that the shard tracks ends when the shard sees its ack.
-        let is_quiet = may_be_quiet && self.stats.samples.is_empty();
-        let Some(leased) = self.lease.as_mut().filter(|it| it.is_quiet != is_quiet) else {
-            return false;
-        };
-        leased.is_quiet = is_quiet;
-        cx.consumers[leased.port].account().set_quiet_acks(is_quiet) && !is_quiet
+        let is_quiet = may_be_quiet && self.samples.is_empty();
+        let leased = self.lease.as_mut();
+        leased.is_some_and(|it| it.set_quiet(is_quiet, cx))
     }
 
     /// Returns whether the same entry was waiting for the lessee at the previous call.
     pub(crate) fn is_lease_stalled(&mut self, end: u64) -> bool {
         let waiting = Some(self.cursor.read()).filter(|&next| next < end);
         let leased = self.lease.as_mut();
-        leased.is_some_and(|it| std::mem::replace(&mut it.waiting, waiting) == waiting)
-            && waiting.is_some()
+        leased.is_some_and(|it| it.is_stalled(waiting))
     }
 }

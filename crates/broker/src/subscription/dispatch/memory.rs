@@ -9,7 +9,7 @@ use crate::api::{MemoryPart, Reason};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::scheduler::Timer;
-use crate::subscription::Subscription;
+use crate::subscription::info::TopicInfo;
 
 /// The size of a pass, which bounds what one more stalled consumer can hold.
 const PASS_BYTES_MAX: u64 = 64 << 10;
@@ -17,32 +17,36 @@ const PASS_BYTES_MAX: u64 = 64 << 10;
 /// The interval between attempts. Nothing signals that a consumer has dropped a buffer.
 const RETRY_NS: u64 = 5_000_000;
 
-/// The entry that waits for memory.
+/// The entry that waits for memory, if any.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryWait(Option<Withheld>);
+
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Withheld {
+struct Withheld {
     ordinal: u64,
     since_ns: u64,
     retry_ns: u64,
 }
 
-impl Subscription {
+impl MemoryWait {
     /// Returns whether the consumer at `port` may have this entry. If not, a timer schedules the
     /// next pass.
     #[cold]
     #[inline(never)]
-    pub(in crate::subscription) fn admit_delivery(
+    pub(crate) fn admit(
         &mut self,
+        topic: &TopicInfo,
         ordinal: u64,
         port: Port,
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> bool {
-        if !self.info.topic.durability.is_stored() {
+        if !topic.durability.is_stored() {
             return true;
         }
-        let (slot, now_ns, consumer) = (self.slot(), cx.now.mono_ns, &cx.consumers[port]);
+        let (slot, now_ns, consumer) = (topic.slot, cx.now.mono_ns, &cx.consumers[port]);
         let is_working = consumer.capped_unacked() == 0 && consumer.last_active_ns().1 != 0;
-        let earlier = self.reads.set_withheld(None);
+        let earlier = self.0.take();
         if consumer.account().is_asking() || cx.log.admit_delivery(slot, ordinal, is_working) {
             pass.limit_bytes(PASS_BYTES_MAX);
             return true;
@@ -52,17 +56,17 @@ impl Subscription {
         let timer = Timer::ReadRetry(slot, u64::MAX);
         cx.scheduler.timers.insert(timer, retry_ns);
         let earlier = earlier.filter(|it| it.ordinal == ordinal);
-        self.reads.set_withheld(Some(Withheld {
+        self.0 = Some(Withheld {
             ordinal,
             since_ns: earlier.map_or(now_ns, |it| it.since_ns),
             retry_ns,
-        }));
+        });
         false
     }
 
     /// Describes an entry that waits for memory and has a retry pending.
-    pub(in crate::subscription) fn memory_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
-        let withheld = self.reads.withheld().filter(|it| it.ordinal == ordinal)?;
+    pub(crate) fn reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+        let withheld = self.0.filter(|it| it.ordinal == ordinal)?;
         let is_pending = cx.now.mono_ns < withheld.retry_ns || cx.log.is_short_for_deliveries();
         let why = MemoryPart::Deliveries.full(cx.log.delivery_memory(), (None, None));
         is_pending.then(|| cx.now.reason(withheld.since_ns, why))

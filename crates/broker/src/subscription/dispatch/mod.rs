@@ -19,12 +19,13 @@ use std::ops::Range;
 use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
 use pelton_storage::{Durability, EntryBuf};
 
-use crate::api::{AckSet, Effect, Policy, Run};
+use crate::api::{AckSet, Chunk, Effect, Policy, Run};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 use crate::subscription::redelivery::timing::{Timing, Undeliverable};
 
@@ -144,6 +145,26 @@ impl Taken {
         self.whole_messages = self.whole_messages.wrapping_add(messages.into());
         self.bytes = self.bytes.wrapping_add(bytes);
     }
+
+    /// Marks these entries, which start at `ordinal` and `first_slot`, as held.
+    #[inline(always)]
+    fn hold(
+        &self,
+        cursor: &mut Cursor,
+        ordinal: u64,
+        port: Port,
+        block: &EntryBuf,
+        first_slot: u32,
+    ) {
+        let slots = first_slot..first_slot + self.count;
+        if self.count == 1 || self.count == self.messages {
+            let each = std::iter::repeat_n(self.messages / self.count, slots.len());
+            cursor.hold(ordinal, port, each);
+        } else {
+            let each = slots.map(|slot| block.messages(slot));
+            cursor.hold(ordinal, port, each);
+        }
+    }
 }
 
 impl Subscription {
@@ -153,13 +174,13 @@ impl Subscription {
             return self.dispatch_non_persistent(pass, cx);
         }
         let entries_max = pass.entries_left;
-        match self.dispatcher.selector {
+        match self.selector {
             Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
             _ => self.dispatch_in_turn(pass, cx),
         }
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
-        if self.dispatcher.timed {
-            self.arm_delayed(cx);
+        if self.is_timed {
+            self.delayed.arm_timer(self.info.id, cx);
         }
     }
 
@@ -183,14 +204,9 @@ impl Subscription {
         consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
     }
 
-    #[inline]
-    pub(in crate::subscription) fn entries_per_turn(&self) -> u64 {
-        u64::from(self.policy.dispatcher_max_round_robin_batch_size).max(1)
-    }
-
     #[inline(always)]
     fn dispatch_in_turn(&mut self, pass: &mut Pass, cx: &mut Ctx) {
-        let entries_per_turn = self.entries_per_turn();
+        let entries_per_turn = entries_per_turn(&self.policy);
         let mut chunk_owner = None;
         let ready_end = cx.log.ready_end(self.slot());
         let tail_start = cx.log.tail_start(self.slot());
@@ -201,7 +217,7 @@ impl Subscription {
                 };
                 candidate = paged;
             }
-            if self.dispatcher.timed {
+            if self.is_timed {
                 match self.screen(candidate, pass, cx) {
                     Screened::Due => {}
                     Screened::Removed => continue,
@@ -210,10 +226,7 @@ impl Subscription {
             }
             let picked = match chunk_owner.take() {
                 Some(port) => Some((port, 1)),
-                None => self
-                    .dispatcher
-                    .selector
-                    .pick(&mut cx.consumers, entries_per_turn),
+                None => self.selector.pick(&mut cx.consumers, entries_per_turn),
             };
             let Some((port, turn_left)) = picked else {
                 break;
@@ -223,7 +236,7 @@ impl Subscription {
                 break;
             }
             match self.offer(candidate, port, turn_left, pass, cx) {
-                OfferOutcome::Delivered(entries) => self.dispatcher.selector.took(port, entries),
+                OfferOutcome::Delivered(entries) => self.selector.took(port, entries),
                 OfferOutcome::Damaged => {
                     self.discard_undeliverable(candidate.ordinal, Undeliverable::Damaged, cx)
                 }
@@ -243,7 +256,7 @@ impl Subscription {
                 }
             }
         }
-        self.dispatcher.selector.end_of_pass();
+        self.selector.end_of_pass();
     }
 
     #[inline(always)]
@@ -310,13 +323,15 @@ impl Subscription {
         {
             return OfferOutcome::Throttled;
         }
-        if cx.log.is_short_for_deliveries() && !self.admit_delivery(ordinal, port, pass, cx) {
+        if cx.log.is_short_for_deliveries()
+            && !self.memory.admit(&self.info.topic, ordinal, port, pass, cx)
+        {
             return OfferOutcome::Pending;
         }
         let mut wanted = (candidate.end - ordinal)
             .min(pass.entries_left)
             .min(entries_max);
-        if self.dispatcher.timed {
+        if self.is_timed {
             // Each entry costs at least one permit, which bounds the search.
             let permits = cx.consumers[port].account().available();
             wanted = self.due_run(ordinal, wanted.min(permits.max(1).cast_unsigned()), cx);
@@ -330,7 +345,7 @@ impl Subscription {
         }
         let mut chunk = None;
         if !block.properties(first_slot).is_empty() {
-            chunk = Self::chunk_at(&block, first_slot);
+            chunk = Chunk::at(&block, first_slot);
             if let Some(outcome) = chunk.and_then(|it| self.check_chunk(it, ordinal, port, cx)) {
                 return outcome;
             }
@@ -350,7 +365,8 @@ impl Subscription {
 
         let mut capped = taken.messages;
         if taken.has_properties {
-            self.count_chunked(consumer, &block, first_slot..first_slot + taken.count);
+            self.stats
+                .count_chunked(consumer, &block, first_slot..first_slot + taken.count);
             if let Some(chunk) = chunk {
                 capped -= u32::from(self.on_chunk_delivered(chunk, ordinal, consumer, &cx.log));
             }
@@ -378,8 +394,10 @@ impl Subscription {
         };
         let consumer = consumer.id();
         cx.effects.push_back(Effect::HandOver { consumer, run });
-        if self.dispatcher.timed {
-            self.check_delays(ordinal..ordinal + entries, cx);
+        if self.is_timed {
+            let delivered = ordinal..ordinal + entries;
+            self.warnings
+                .check_delays(delivered, &self.info, &self.members, &self.policy, cx);
         }
         OfferOutcome::Delivered(entries)
     }
@@ -416,7 +434,7 @@ impl Subscription {
                 if size.has_properties {
                     taken.has_properties = true;
                     // `offer` has to examine a chunk, and a batch that may have inherited acks.
-                    let is_chunk = || Self::chunk_at(block, first_slot + taken.count).is_some();
+                    let is_chunk = || Chunk::at(block, first_slot + taken.count).is_some();
                     if taken.count > 0 && (size.messages > 1 || is_chunk()) {
                         return false;
                     }
@@ -431,7 +449,7 @@ impl Subscription {
         );
         let whole = || u32::try_from(taken.whole_messages).expect("a block has few entries");
         taken.messages = part_messages.unwrap_or_else(whole);
-        self.hold(ordinal, port, block, first_slot, &taken);
+        taken.hold(&mut self.cursor, ordinal, port, block, first_slot);
         match state {
             State::Unread => self.cursor.read_to(ordinal + u64::from(taken.count)),
             _ => self.replay.remove_run(ordinal, u64::from(taken.count)),
@@ -441,26 +459,6 @@ impl Subscription {
             "a ready consumer accepts at least one entry"
         );
         taken
-    }
-
-    /// Marks the `taken` entries, which start at `ordinal` and `first_slot`, as held.
-    #[inline(always)]
-    pub(in crate::subscription) fn hold(
-        &mut self,
-        ordinal: u64,
-        port: Port,
-        block: &EntryBuf,
-        first_slot: u32,
-        taken: &Taken,
-    ) {
-        let slots = first_slot..first_slot + taken.count;
-        if taken.count == 1 || taken.count == taken.messages {
-            let each = std::iter::repeat_n(taken.messages / taken.count, slots.len());
-            self.cursor.hold(ordinal, port, each);
-        } else {
-            let each = slots.map(|slot| block.messages(slot));
-            self.cursor.hold(ordinal, port, each);
-        }
     }
 
     fn can_extend_run(&self, ordinal: u64, run: &Taken) -> bool {
@@ -484,4 +482,9 @@ impl Subscription {
             _ => self.cursor.read_to(candidate.ordinal + 1),
         }
     }
+}
+
+#[inline]
+fn entries_per_turn(policy: &Policy) -> u64 {
+    u64::from(policy.dispatcher_max_round_robin_batch_size).max(1)
 }

@@ -7,7 +7,7 @@
 use pelton_flow::{Budget, Bytes, Entries, Messages};
 
 use super::key_shared::{hash_of, ready_owner};
-use super::{Candidate, Pass};
+use super::{Candidate, Pass, entries_per_turn};
 use crate::api::{Effect, Run};
 use crate::context::Ctx;
 use crate::selector::Selector;
@@ -22,7 +22,7 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) {
-        let (entries_per_turn, end) = (self.entries_per_turn(), cx.log.end(self.slot()));
+        let (entries_per_turn, end) = (entries_per_turn(&self.policy), cx.log.end(self.slot()));
         let mut delivered = 0;
         while self.cursor.read() < end {
             let next = Candidate {
@@ -34,7 +34,7 @@ impl Subscription {
                 self.advance(1, cx.log.messages(self.slot(), next.ordinal).unwrap_or(0));
                 continue;
             }
-            let picked = match &mut self.dispatcher.selector {
+            let picked = match &mut self.selector {
                 Selector::KeyShared(order) => {
                     let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
                     ready_owner(order, next, hash, &mut cx.consumers).map(|owner| (owner, 1))
@@ -92,7 +92,7 @@ impl Subscription {
                 .count_delivered(entries, spent.0, bytes, cx.now.mono_ns);
             delivered += entries;
             self.advance(entries, messages);
-            self.dispatcher.selector.took(port, entries);
+            self.selector.took(port, entries);
             let run = Run {
                 block,
                 first_slot,
@@ -107,7 +107,7 @@ impl Subscription {
         }
         cx.metrics.plan(delivered);
         self.cursor.forget(0..end);
-        self.dispatcher.selector.end_of_pass();
+        self.selector.end_of_pass();
     }
 
     pub(crate) fn count_dropped(&mut self, messages: u32) {

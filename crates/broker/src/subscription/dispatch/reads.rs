@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 
-use pelton_storage::{Log, Place, Position};
+use pelton_storage::{Log, Place, Position, TopicSlot};
 
-use super::memory::Withheld;
 use super::{Candidate, OfferOutcome};
 use crate::api::{Reason, Why};
 use crate::context::Ctx;
+use crate::ids::SubId;
 use crate::keys::KeyOrder;
+use crate::scheduler::Scheduler;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::observe::stats::Removal;
@@ -27,7 +28,6 @@ pub(crate) struct Reads {
     waiting_ns: Option<u64>,
     /// True while waiting for a read buffer.
     starved: bool,
-    withheld: Option<Withheld>,
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
     /// Entries in [`State::Damaged`].
@@ -57,19 +57,6 @@ impl Reads {
         self.waiting_ns = None;
     }
 
-    pub(crate) fn set_starved(&mut self, starved: bool) {
-        self.starved = starved;
-    }
-
-    pub(crate) fn withheld(&self) -> Option<Withheld> {
-        self.withheld
-    }
-
-    /// Returns the previous value.
-    pub(crate) fn set_withheld(&mut self, withheld: Option<Withheld>) -> Option<Withheld> {
-        std::mem::replace(&mut self.withheld, withheld)
-    }
-
     pub(crate) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
         self.unreadable.remove(&ordinal)
     }
@@ -77,6 +64,85 @@ impl Reads {
     pub(crate) fn forget_damaged(&mut self, ordinal: u64) {
         self.damaged.remove(&ordinal);
     }
+
+    /// Has the next freed read buffer schedule a pass.
+    pub(crate) fn wait_for_buffer(&mut self, id: SubId, scheduler: &mut Scheduler) {
+        self.starved = true;
+        scheduler.starved.push(id);
+    }
+
+    pub(crate) fn end_buffer_wait(&mut self) {
+        self.starved = false;
+    }
+
+    /// Sets an entry aside until a retry. Returns `false` if there are too many.
+    fn park_unreadable(&mut self, ordinal: u64) -> bool {
+        let has_room = self.unreadable.len() < UNREADABLE_MAX;
+        if has_room {
+            self.unreadable.insert(ordinal);
+        }
+        has_room
+    }
+
+    fn pop_unreadable(&mut self) -> Option<u64> {
+        self.unreadable.pop_first()
+    }
+
+    fn add_damaged(&mut self, ordinal: u64, now_ns: u64) {
+        if self.damaged.is_empty() {
+            self.damaged_ns = now_ns;
+        }
+        self.damaged.insert(ordinal);
+    }
+
+    fn pop_damaged(&mut self) -> Option<u64> {
+        self.damaged.pop_first()
+    }
+
+    pub(crate) fn first_damaged(&self, slot: TopicSlot, cx: &Ctx) -> Option<Position> {
+        cx.log.position(slot, *self.damaged.first()?)
+    }
+
+    pub(crate) fn damage_reason(&self, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {
+        let (position, entries) = (self.first_damaged(slot, cx), self.damaged.len() as u64);
+        let why = Why::Damaged { position, entries };
+        (entries > 0).then(|| cx.now.reason(self.damaged_ns, why))
+    }
+
+    /// Describes an entry that is not in memory and has a wake-up pending.
+    pub(crate) fn reason(&self, ordinal: u64, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {
+        let since_ns = self.waiting_ns?;
+        if let Some(failed) = read_failed(ordinal, slot, cx) {
+            return Some(failed);
+        }
+        if self.starved {
+            let (in_flight_bytes, limit) = cx.log.read_memory();
+            let why = Why::ReadMemoryFull {
+                in_flight_bytes,
+                limit,
+            };
+            return Some(cx.now.reason(since_ns, why));
+        }
+        let (reads, _) = cx.log.reads(slot);
+        let why = Why::AwaitDisk {
+            position: cx.log.position(slot, ordinal),
+            age_us: cx.now.us_since(since_ns),
+            reads,
+        };
+        (reads > 0).then(|| cx.now.reason(since_ns, why))
+    }
+}
+
+/// Describes an entry whose read has failed and waits for a retry.
+pub(crate) fn read_failed(ordinal: u64, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {
+    let failure = cx.log.read_failure(slot, ordinal)?;
+    let why = Why::ReadFailed {
+        position: cx.log.position(slot, ordinal),
+        error: failure.error.clone(),
+        attempt: failure.attempt,
+        retry_in_ms: cx.now.ms_until(failure.retry_ns),
+    };
+    Some(cx.now.reason(failure.since_ns, why))
 }
 
 impl Subscription {
@@ -110,13 +176,12 @@ impl Subscription {
         ordinal: u64,
         now_ns: u64,
     ) -> OfferOutcome {
-        if self.dispatcher.kind.is_single() || self.reads.unreadable.len() >= UNREADABLE_MAX {
+        if self.members.kind().is_single() || !self.reads.park_unreadable(ordinal) {
             self.reads.begin_wait(now_ns);
             return OfferOutcome::Pending;
         }
         self.cursor.set_state(ordinal, State::Replay);
         self.replay.remove(ordinal);
-        self.reads.unreadable.insert(ordinal);
         self.update_key(log, ordinal, KeyOrder::insert_delayed);
         OfferOutcome::Parked
     }
@@ -124,17 +189,14 @@ impl Subscription {
     /// Makes all unreadable entries candidates again. The next pass parks those that still have to
     /// wait.
     pub(crate) fn retry_unreadable(&mut self, log: &Log) {
-        while let Some(ordinal) = self.reads.unreadable.pop_first() {
+        while let Some(ordinal) = self.reads.pop_unreadable() {
             self.queue_replay(log, ordinal);
         }
     }
 
     #[cold]
     pub(in crate::subscription) fn mark_damaged(&mut self, ordinal: u64, now_ns: u64) {
-        if self.reads.damaged.is_empty() {
-            self.reads.damaged_ns = now_ns;
-        }
-        self.reads.damaged.insert(ordinal);
+        self.reads.add_damaged(ordinal, now_ns);
         self.cursor.set_state(ordinal, State::Damaged);
     }
 
@@ -142,56 +204,9 @@ impl Subscription {
     #[cold]
     pub(in crate::subscription) fn skip_damaged(&mut self, cx: &mut Ctx) {
         if self.policy.auto_skip_non_recoverable_data {
-            while let Some(ordinal) = self.reads.damaged.pop_first() {
+            while let Some(ordinal) = self.reads.pop_damaged() {
                 self.discard(ordinal..ordinal + 1, Removal::Damaged, cx);
             }
         }
-    }
-
-    pub(in crate::subscription) fn first_damaged(&self, cx: &Ctx) -> Option<Position> {
-        cx.log.position(self.slot(), *self.reads.damaged.first()?)
-    }
-
-    pub(in crate::subscription) fn damage_reason(&self, cx: &Ctx) -> Option<Reason> {
-        let (position, entries) = (self.first_damaged(cx), self.reads.damaged.len() as u64);
-        let why = Why::Damaged { position, entries };
-        (entries > 0).then(|| cx.now.reason(self.reads.damaged_ns, why))
-    }
-
-    /// Describes an entry that is not in memory and has a wake-up pending.
-    pub(in crate::subscription) fn read_reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
-        if let Some(withheld) = self.memory_reason(ordinal, cx) {
-            return Some(withheld);
-        }
-        let since_ns = self.reads.waiting_ns?;
-        if let Some(failed) = self.read_failed(ordinal, cx) {
-            return Some(failed);
-        }
-        if self.reads.starved {
-            let (in_flight_bytes, limit) = cx.log.read_memory();
-            let why = Why::ReadMemoryFull {
-                in_flight_bytes,
-                limit,
-            };
-            return Some(cx.now.reason(since_ns, why));
-        }
-        let (reads, _) = cx.log.reads(self.slot());
-        let why = Why::AwaitDisk {
-            position: cx.log.position(self.slot(), ordinal),
-            age_us: cx.now.us_since(since_ns),
-            reads,
-        };
-        (reads > 0).then(|| cx.now.reason(since_ns, why))
-    }
-
-    pub(in crate::subscription) fn read_failed(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
-        let failure = cx.log.read_failure(self.slot(), ordinal)?;
-        let why = Why::ReadFailed {
-            position: cx.log.position(self.slot(), ordinal),
-            error: failure.error.clone(),
-            attempt: failure.attempt,
-            retry_in_ms: cx.now.ms_until(failure.retry_ns),
-        };
-        Some(cx.now.reason(failure.since_ns, why))
     }
 }

@@ -1,8 +1,6 @@
 //! The subscription's side of rate limiting. The token buckets are in `rate_limit`.
 
-use pelton_flow::{
-    Allowance, Budget, Bytes, DispatchRate, Entries, Messages, Terms, Withheld, is_exempt,
-};
+use pelton_flow::{Allowance, Budget, Bytes, DispatchRate, Entries, Terms, Withheld, is_exempt};
 use pelton_storage::{Durability, Log};
 
 use super::key_shared::hash_of;
@@ -34,43 +32,54 @@ impl RateState {
     pub(crate) fn expire(&mut self, now_ns: u64) {
         self.wake_ns = self.wake_ns.filter(|&at_ns| at_ns > now_ns);
     }
+
+    pub(crate) fn own(&self) -> Option<DispatchRate> {
+        self.own
+    }
+
+    pub(crate) fn set_own(&mut self, rate: Option<DispatchRate>) {
+        self.own = rate;
+        self.limited |= rate.is_some();
+    }
+
+    #[inline]
+    pub(crate) fn is_limited(&self) -> bool {
+        self.limited
+    }
+
+    pub(crate) fn enable_limits(&mut self) {
+        self.limited = true;
+    }
+
+    #[inline]
+    pub(crate) fn waits_for_tokens(&self) -> bool {
+        self.waiting
+    }
+
+    /// Returns whether it had a wake-up time.
+    #[inline]
+    fn reset(&mut self, waiting: bool) -> bool {
+        self.waiting = waiting;
+        self.wake_ns.take().is_some()
+    }
+
+    /// Returns whether the wake-up time has changed.
+    fn wake_at(&mut self, at_ns: u64) -> bool {
+        self.wake_ns.replace(at_ns) != Some(at_ns)
+    }
 }
 
 impl Subscription {
-    pub(crate) fn own_rate(&self) -> Option<DispatchRate> {
-        self.rate.own
-    }
-
-    pub(crate) fn set_own_rate(&mut self, rate: Option<DispatchRate>) {
-        self.rate.own = rate;
-        self.rate.limited |= rate.is_some();
-    }
-
-    #[inline]
-    pub(crate) fn is_rate_limited(&self) -> bool {
-        self.rate.limited
-    }
-
-    pub(crate) fn enable_rate_limits(&mut self) {
-        self.rate.limited = true;
-    }
-
-    #[inline]
-    pub(in crate::subscription) fn waits_for_tokens(&self) -> bool {
-        self.rate.waiting
-    }
-
     /// Records whether the subscription is queued for tokens, and cancels its throttle timer.
     #[inline]
     pub(crate) fn reset_throttle(&mut self, waiting: bool, cx: &mut Ctx) {
-        self.rate.waiting = waiting;
-        if self.rate.wake_ns.take().is_some() {
+        if self.rate.reset(waiting) {
             self.arm_timer(cx);
         }
     }
 
     pub(crate) fn throttle_until(&mut self, at_ns: u64, cx: &mut Ctx) {
-        if self.rate.wake_ns.replace(at_ns) != Some(at_ns) {
+        if self.rate.wake_at(at_ns) {
             let (name, wait_ns) = (&self.info.name, at_ns.saturating_sub(cx.now.mono_ns));
             probe!(throttle, name.as_ptr(), name.len(), wait_ns);
             self.arm_timer(cx);
@@ -97,16 +106,6 @@ impl Subscription {
         }
     }
 
-    /// Returns the cost of delivering an entry, from the index.
-    pub(in crate::subscription) fn cost(&self, log: &Log, ordinal: u64) -> (Messages, Bytes) {
-        let messages = self.unacked_in(log, ordinal);
-        let bytes = log.bytes(self.slot(), ordinal);
-        (
-            Messages(messages.unwrap_or(1).into()),
-            Bytes(bytes.unwrap_or(0).into()),
-        )
-    }
-
     #[cold]
     pub(in crate::subscription) fn is_allowed(
         &self,
@@ -114,7 +113,7 @@ impl Subscription {
         ordinal: u64,
         allowance: &Allowance,
     ) -> bool {
-        let (messages, bytes) = self.cost(log, ordinal);
+        let (messages, bytes) = self.cursor.cost(ordinal, self.slot(), log);
         let mut alone = Budget::new(1, Entries(1), Bytes(1)).with_tokens(allowance);
         alone.admit(messages, bytes).is_ok()
     }
@@ -137,16 +136,15 @@ impl Subscription {
                 }
             })
         };
-        let permits = match self.dispatcher.selector.active() {
+        let permits = match self.selector.active() {
             Some(active) => capacity(active),
             None => self
-                .dispatcher
-                .consumers
+                .ports()
                 .iter()
                 .fold(0, |sum: i64, &slot| sum.saturating_add(capacity(slot))),
         };
         let is_deliverable = |ordinal: &u64| {
-            let owned = match &self.dispatcher.selector {
+            let owned = match &self.selector {
                 Selector::KeyShared(order) => {
                     let owner = order.owners().owner(hash_of(log, self.slot(), *ordinal));
                     owner.is_some_and(|owner| capacity(Port(owner)) > 0)
@@ -162,7 +160,7 @@ impl Subscription {
             .with_headroom(self.backpressure.total_headroom())
             .withheld(
                 next.filter(is_deliverable)
-                    .map(|ordinal| self.cost(log, ordinal)),
+                    .map(|ordinal| self.cursor.cost(ordinal, self.slot(), log)),
             )
     }
 }

@@ -10,6 +10,7 @@ use crate::keys::KeyOrder;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::key_shared::hash_of;
+use crate::subscription::dispatch::reads::read_failed;
 use crate::subscription::redelivery::timing::Timing;
 
 /// The most keys listed for one kind of reason.
@@ -20,7 +21,7 @@ impl Subscription {
         Explanation {
             topic: self.info.topic.name.to_string(),
             subscription: self.info.name.to_string(),
-            kind: self.dispatcher.kind,
+            kind: self.members.kind(),
             reasons,
         }
     }
@@ -46,9 +47,13 @@ impl Subscription {
             }
         }
         let cap = self.backpressure.consumer_cap();
-        reasons.extend(self.attached(cx).filter_map(|it| it.explain(cap, cx.now)));
+        reasons.extend(
+            self.members
+                .attached(cx)
+                .filter_map(|it| it.explain(cap, cx.now)),
+        );
         reasons.extend(self.dead_letter_reason(cx));
-        reasons.extend(self.damage_reason(cx));
+        reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons
     }
 
@@ -59,16 +64,16 @@ impl Subscription {
         let has_entries = || {
             self.replay.entries() > 0
                 || self.cursor.first_unread() < cx.log.ready_end(self.slot())
-                || self.dispatcher.chunks.parked() > 0 && self.attached(cx).all(is_free)
+                || self.chunks.parked() > 0 && self.members.attached(cx).all(is_free)
         };
-        let has_consumer = || match self.dispatcher.selector.active() {
-            Some(slot) => self.consumer_at(slot, cx).is_some_and(is_free),
-            None => self.attached(cx).any(is_free),
+        let has_consumer = || match self.selector.active() {
+            Some(slot) => self.info.consumer_at(slot, cx).is_some_and(is_free),
+            None => self.members.attached(cx).any(is_free),
         };
         !self.is_scheduled()
             && has_entries()
             && has_consumer()
-            && !self.has_engine_hold()
+            && !self.backpressure.has_engine_hold()
             && self.common_reasons(None, Vec::new(), cx).is_empty()
     }
 
@@ -81,18 +86,26 @@ impl Subscription {
     ) -> Vec<Reason> {
         let mut reasons = Vec::new();
         reasons.extend(cx.poisoned_reason());
-        reasons.extend(self.seek_reason(cx));
+        reasons.extend(self.seeks.reason(self.slot(), cx));
         reasons.extend(self.backpressure.pause_reason(cx.now));
-        if self.dispatcher.consumers.is_empty() {
+        if self.ports().is_empty() {
             reasons.push(cx.now.reason(self.stats.no_consumer_ns(), Why::NoConsumer));
         }
-        reasons.extend(self.backpressure_reasons(engine_cap, cx.now));
+        let ranges = Why::AckRangesFull {
+            ranges: self.cursor.ack_ranges(),
+            limit: self.policy.managed_ledger_max_unacked_ranges_to_persist,
+        };
+        let sent_ns = self.stats.sent_ns();
+        reasons.extend(
+            self.backpressure
+                .reasons(engine_cap, ranges, sent_ns, cx.now),
+        );
         reasons.extend(rate_limits);
         reasons.extend(self.failover_wait(cx));
         let unreadable = self.reads.unreadable().first();
-        reasons.extend(unreadable.and_then(|&ordinal| self.read_failed(ordinal, cx)));
+        reasons.extend(unreadable.and_then(|&ordinal| read_failed(ordinal, self.slot(), cx)));
         reasons.extend(self.next_entry_reason(cx));
-        if let Selector::KeyShared(order) = &self.dispatcher.selector {
+        if let Selector::KeyShared(order) = &self.selector {
             reasons.extend(self.key_reasons(order, cx));
         }
         reasons
@@ -101,19 +114,23 @@ impl Subscription {
     /// Returns what the next entry waits for, other than a consumer.
     pub(in crate::subscription) fn next_entry_reason(&self, cx: &Ctx) -> Option<Reason> {
         let position = |ordinal| cx.log.position(self.slot(), ordinal);
-        let replay = match &self.dispatcher.selector {
+        let read_reason = |ordinal| {
+            let memory = self.memory.reason(ordinal, cx);
+            memory.or_else(|| self.reads.reason(ordinal, self.slot(), cx))
+        };
+        let replay = match &self.selector {
             Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
             _ => self.replay.first().map(|(ordinal, _)| ordinal),
         };
         if let Some(ordinal) = replay {
-            return self.read_reason(ordinal, cx);
+            return read_reason(ordinal);
         }
         let (ready_end, end) = (cx.log.ready_end(self.slot()), cx.log.end(self.slot()));
         let next = self.cursor.first_unread();
         if next < ready_end {
             return self
                 .delayed_index_full(next, cx)
-                .or_else(|| self.read_reason(next, cx));
+                .or_else(|| read_reason(next));
         }
         if next < end {
             let appended_ns = cx
@@ -162,14 +179,14 @@ impl Subscription {
     }
 
     fn failover_wait(&self, cx: &Ctx) -> Option<Reason> {
-        let Selector::Failover(election) = &self.dispatcher.selector else {
+        let Selector::Failover(election) = &self.selector else {
             return None;
         };
         let wait = election.takeover()?;
-        let old = self.consumer_at(Port(wait.old), cx);
+        let old = self.info.consumer_at(Port(wait.old), cx);
         let why = Why::FailoverWait {
             old: old.map(|consumer| consumer.name().to_owned()),
-            new: self.consumer_at(Port(wait.new), cx)?.name().to_owned(),
+            new: self.info.consumer_at(Port(wait.new), cx)?.name().to_owned(),
             until_unix_ms: cx.now.wall_ms_at(wait.until_ns),
             old_unacked: old.map_or(0, |consumer| consumer.unacked()),
         };
@@ -179,7 +196,7 @@ impl Subscription {
     fn key_reasons(&self, order: &KeyOrder, cx: &Ctx) -> Vec<Reason> {
         let mut whys = Vec::new();
         let name = |slot| {
-            let consumer = self.consumer_at(Port(slot), cx);
+            let consumer = self.info.consumer_at(Port(slot), cx);
             consumer.map_or_else(String::new, |consumer| consumer.name().to_owned())
         };
         let limit = self.look_ahead();
@@ -202,9 +219,9 @@ impl Subscription {
         }));
         let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
         whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
-        for &slot in &self.dispatcher.consumers {
+        for &slot in self.ports() {
             let ready = order.first_ready(slot.0);
-            let (Some(ordinal), Some(consumer)) = (ready, self.consumer_at(slot, cx)) else {
+            let (Some(ordinal), Some(consumer)) = (ready, self.info.consumer_at(slot, cx)) else {
                 continue;
             };
             let Some(owner_reason) = consumer.blocked_by().map(Wait::name) else {

@@ -8,10 +8,13 @@ use std::ops::Range;
 
 use pelton_flow::Timing;
 use pelton_metrics::{Stage, StageTimes};
+use pelton_storage::TopicSlot;
 
 use crate::api::Effect;
 use crate::context::Ctx;
+use crate::ids::SubId;
 use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
 
 /// The most samples that a subscription tracks at once.
@@ -52,6 +55,7 @@ impl Sample {
 pub(crate) struct Samples(Vec<Sample>);
 
 impl Samples {
+    #[inline(always)]
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -73,12 +77,16 @@ impl Samples {
         all.remove(at + usize::from(all[at].samples > all[at + 1].samples));
         all[at].samples = samples;
     }
-}
 
-impl Subscription {
+    fn push(&mut self, sample: Sample) {
+        self.reserve();
+        self.0.push(sample);
+    }
+
     /// Starts tracking an entry that was just appended, or that its producer did at `appended_ns`.
-    pub(crate) fn start_sample(
+    pub(crate) fn start(
         &mut self,
+        id: SubId,
         ordinal: u64,
         arrived_ns: u64,
         appended_ns: Option<u64>,
@@ -90,14 +98,13 @@ impl Subscription {
         } else {
             sample.untimed = Some(Stage::Appended);
             sample.enter(Stage::Durable, cx.now.mono_ns);
-            cx.sampler.request_clock(self.info.id, cx.now.mono_ns);
+            cx.sampler.request_clock(id, cx.now.mono_ns);
         }
-        self.stats.samples.reserve();
-        self.stats.samples.0.push(sample);
+        self.push(sample);
     }
 
     /// Reports a sample that a leased consumer has taken, or tracks it until its ack.
-    pub(in crate::subscription) fn adopt_sample(&mut self, timing: Timing, cx: &mut Ctx) {
+    pub(crate) fn adopt(&mut self, timing: Timing, cursor: &Cursor, cx: &mut Ctx) {
         let mut sample = Sample::new(timing.ordinal, timing.arrived_ns, timing.weight);
         sample.enter(Stage::HandedOver, timing.appended_ns);
         sample.enter(Stage::Acked, timing.taken_ns);
@@ -105,17 +112,16 @@ impl Subscription {
             sample.enter(Stage::Acked, acked_ns);
             let (spent_ns, samples) = (sample.spent_ns, sample.samples);
             cx.effects.push_back(Effect::Stages { spent_ns, samples });
-        } else if self.cursor.state(timing.ordinal) != State::Acked {
-            self.stats.samples.reserve();
-            self.stats.samples.0.push(sample);
+        } else if cursor.state(timing.ordinal) != State::Acked {
+            self.push(sample);
         }
     }
 
-    /// Samples the entries that a lease has left untaken. Their consumer would have done that, and they
-    /// are the ones that wait longest.
-    pub(in crate::subscription) fn sample_untaken(&mut self, cx: &Ctx) {
-        let (first, end) = (self.cursor.read(), cx.log.end(self.slot()));
-        let meta = |ordinal| cx.log.meta(self.info.topic.slot, ordinal);
+    /// Samples the entries from `first` on, which a read lease has left untaken. Their consumer would
+    /// have done that, and they are the ones that wait longest.
+    pub(crate) fn add_untaken(&mut self, first: u64, slot: TopicSlot, cx: &Ctx) {
+        let end = cx.log.end(slot);
+        let meta = |ordinal| cx.log.meta(slot, ordinal);
         let Some((oldest, newest)) = (first < end)
             .then(|| meta(first).zip(meta(end - 1)))
             .flatten()
@@ -135,14 +141,13 @@ impl Subscription {
             let samples = u32::try_from((weight + index) / count).unwrap_or(u32::MAX);
             let mut sample = Sample::new(ordinal, meta.arrived_ns, samples);
             sample.enter(Stage::Planned, meta.appended_ns);
-            self.stats.samples.reserve();
-            self.stats.samples.0.push(sample);
+            self.push(sample);
         }
     }
 
     /// Ends the stages that were passed within this turn at `at_ns`.
-    pub(crate) fn time_samples(&mut self, at_ns: u64) {
-        for sample in &mut self.stats.samples.0 {
+    pub(crate) fn end_untimed_stages(&mut self, at_ns: u64) {
+        for sample in &mut self.0 {
             if let Some(passed) = sample.untimed.take() {
                 let next = std::mem::replace(&mut sample.stage, passed);
                 sample.enter(next, at_ns);
@@ -150,18 +155,17 @@ impl Subscription {
         }
     }
 
-    #[inline(always)]
-    pub(crate) fn update_samples(&mut self, cx: &mut Ctx) {
-        if !self.stats.samples.0.is_empty() {
-            self.advance_samples(cx);
-        }
-    }
-
-    #[cold]
-    fn advance_samples(&mut self, cx: &mut Ctx) {
-        let (ready_end, waiting_stage) = (cx.log.ready_end(self.slot()), self.waiting_stage());
-        self.stats.samples.0.retain_mut(|entry| {
-            let state = self.cursor.state(entry.ordinal);
+    /// Moves each sample to the stage of its entry, and reports those that are acked.
+    fn advance(
+        &mut self,
+        id: SubId,
+        cursor: &Cursor,
+        ready_end: u64,
+        waiting_stage: Stage,
+        cx: &mut Ctx,
+    ) {
+        self.0.retain_mut(|entry| {
+            let state = cursor.state(entry.ordinal);
             let stage = match state {
                 // Only entries acked after a delivery are measured.
                 State::Acked if entry.stage != Stage::Acked => return false,
@@ -175,7 +179,7 @@ impl Subscription {
             entry.enter(stage, cx.now.mono_ns);
             if was_delivered {
                 entry.untimed = Some(Stage::HandedOver);
-                cx.sampler.request_clock(self.info.id, cx.now.mono_ns);
+                cx.sampler.request_clock(id, cx.now.mono_ns);
             }
             if state == State::Acked {
                 let (spent_ns, samples) = (entry.spent_ns, entry.samples);
@@ -184,10 +188,27 @@ impl Subscription {
             state != State::Acked
         });
     }
+}
+
+impl Subscription {
+    #[inline(always)]
+    pub(crate) fn update_samples(&mut self, cx: &mut Ctx) {
+        if !self.samples.is_empty() {
+            self.advance_samples(cx);
+        }
+    }
+
+    #[cold]
+    fn advance_samples(&mut self, cx: &mut Ctx) {
+        let ready_end = cx.log.ready_end(self.slot());
+        let waiting_stage = self.waiting_stage();
+        self.samples
+            .advance(self.info.id, &self.cursor, ready_end, waiting_stage, cx);
+    }
 
     /// Returns the stage of entries that are durable and due but not yet delivered.
     fn waiting_stage(&self) -> Stage {
-        if self.waits_for_tokens() {
+        if self.rate.waits_for_tokens() {
             Stage::LimiterWait
         } else if self.is_scheduled() {
             Stage::Planned

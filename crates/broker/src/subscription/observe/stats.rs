@@ -1,15 +1,19 @@
 //! The counters of a subscription.
 
+use std::ops::Range;
+
 use pelton_flow::{Bytes, Entries, Messages};
 use pelton_metrics::{Lapse, Throttled};
+use pelton_storage::EntryBuf;
 
-use super::stages::Samples;
-use crate::api::{MESSAGES_PER_ENTRY_MAX, SubscriptionStats, Timestamps, Wait, Waited, Waits};
+use crate::api::{
+    Chunk, MESSAGES_PER_ENTRY_MAX, SubscriptionStats, Timestamps, Wait, Waited, Waits,
+};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::probe;
 use crate::subscription::Subscription;
-use crate::subscription::dispatch::key_shared::Drains;
+use crate::subscription::members::Members;
 
 /// Why messages ended without an ack.
 #[derive(Clone, Copy, Debug)]
@@ -42,9 +46,7 @@ pub(crate) struct Stats {
     floor: u64,
     floor_ns: u64,
     history: History,
-    pub(crate) waits: Waits,
-    pub(crate) samples: Samples,
-    pub(crate) drains: Drains,
+    waits: Waits,
 }
 
 /// Counters that the hot path does not touch.
@@ -80,8 +82,6 @@ impl Stats {
                 ..History::default()
             },
             waits: Waits::new(now_ns),
-            samples: Samples::default(),
-            drains: Drains::default(),
         }
     }
 
@@ -129,8 +129,18 @@ impl Stats {
         self.history.returned_messages += u64::from(messages);
     }
 
-    pub(crate) fn count_chunked(&mut self, messages: u64) {
+    /// Counts the messages whose last chunk is in `slots`, here and for their consumer.
+    #[cold]
+    pub(crate) fn count_chunked(
+        &mut self,
+        consumer: &mut Consumer,
+        block: &EntryBuf,
+        slots: Range<u32>,
+    ) {
+        let chunks = slots.filter_map(|slot| Chunk::read(block.properties(slot)));
+        let messages = chunks.filter(|chunk| chunk.is_last()).count() as u64;
         self.history.chunked_messages += messages;
+        consumer.count_chunked(messages);
     }
 
     /// Recounts the acks since the total was `before` as removals.
@@ -171,7 +181,6 @@ impl Stats {
 
     pub(crate) fn on_seek(&mut self, floor: u64) {
         self.floor = floor;
-        self.samples.remove(&(0..u64::MAX));
         self.next_read_epoch();
     }
 
@@ -202,63 +211,78 @@ impl Stats {
         }
         balanced
     }
-}
 
-impl Subscription {
+    #[inline(always)]
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.waits.is_caught_up()
+    }
+
+    pub(crate) fn enter_wait(&mut self, wait: Wait, now_ns: u64) {
+        self.waits.enter(wait, now_ns);
+    }
+
+    /// Returns whether every message is either finished or among the `unacked` ones of consumers.
+    #[inline(always)]
+    pub(super) fn has_sent_all(&self, appended: u64, unacked: u64) -> bool {
+        let done = self.acked.wrapping_add(unacked);
+        done.wrapping_add_signed(self.skipped) >= appended
+    }
+
     /// Returns the unacked messages, on a topic that has had `appended` messages.
     pub(crate) fn backlog_messages(&self, appended: u64) -> u64 {
-        let done = self.stats.skipped + self.stats.acked.cast_signed();
+        let done = self.skipped + self.acked.cast_signed();
         u64::try_from(appended.cast_signed() - done).unwrap_or(0)
     }
 
-    /// Returns whether every message is either finished or held by a consumer.
-    #[inline(always)]
-    pub(in crate::subscription) fn has_sent_all(&self, appended: u64) -> bool {
-        let done = self.stats.acked.wrapping_add(self.unacked());
-        done.wrapping_add_signed(self.stats.skipped) >= appended
-    }
-
-    pub(crate) fn consumer_count(&self) -> usize {
-        self.dispatcher.consumers.len()
-    }
-
-    pub(crate) fn last_sent_ns(&self) -> u64 {
-        self.stats.sent_ns
-    }
-
     pub(crate) fn delivered(&self) -> (Entries, Messages, Bytes) {
-        let stats = &self.stats;
         (
-            Entries(stats.delivered_entries),
-            Messages(stats.delivered),
-            Bytes(stats.delivered_bytes),
+            Entries(self.delivered_entries),
+            Messages(self.delivered),
+            Bytes(self.delivered_bytes),
         )
     }
 
     pub(crate) fn waited(&self, now_ns: u64) -> Waited {
-        self.stats.waits.until(now_ns)
+        self.waits.until(now_ns)
     }
 
+    fn timestamps(&self, members: &Members, cx: &Ctx) -> Timestamps {
+        let ended = (self.history.flow_ns, self.history.acked_ns);
+        let (flow_ns, acked_ns) = members
+            .attached(cx)
+            .map(Consumer::last_active_ns)
+            .fold(ended, |a, b| (a.0.max(b.0), a.1.max(b.1)));
+        Timestamps {
+            flow_unix_ms: cx.now.unix_ms(flow_ns),
+            sent_unix_ms: match self.delivered {
+                0 => 0,
+                _ => cx.now.wall_ms_at(self.sent_ns),
+            },
+            acked_unix_ms: cx.now.unix_ms(acked_ns),
+        }
+    }
+}
+
+impl Subscription {
     pub(crate) fn stats(&self, appended: u64, throttled: Throttled, cx: &Ctx) -> SubscriptionStats {
         let floor = self.floor();
         let holes = self.cursor.window().acked_entries();
-        let keys = self.stats.drains.stats(&self.dispatcher.selector);
+        let keys = self.drains.stats(&self.selector);
         let removed = |cause: Removal| self.stats.history.removed[cause as usize];
         SubscriptionStats {
             name: self.info.name.to_string(),
-            kind: self.dispatcher.kind,
+            kind: self.members.kind(),
             active_consumer: self
-                .dispatcher
                 .selector
                 .active()
                 .map(|port| cx.consumers[port].name().to_owned()),
-            blocked: self.backpressure.is_at_cap() || self.has_engine_hold(),
+            blocked: self.backpressure.is_at_cap() || self.backpressure.has_engine_hold(),
             paused: self.backpressure.is_paused(),
             ack_ranges: self.cursor.window().acked_ranges(),
             mark_delete: cx.log.position_before(self.slot(), floor),
             backlog_entries: cx.log.end(self.slot()).max(floor) - floor - holes,
-            backlog_messages: self.backlog_messages(appended),
-            backlog_bytes: self.backlog_bytes(&cx.log).0,
+            backlog_messages: self.stats.backlog_messages(appended),
+            backlog_bytes: self.cursor.backlog_bytes(self.slot(), &cx.log).0,
             unacked_messages: self.unacked(),
             replay_entries: self.replay_entries(),
             draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),
@@ -271,7 +295,7 @@ impl Subscription {
             jumped_messages: removed(Removal::Trimmed),
             dropped_messages: removed(Removal::Dropped),
             damaged_entries: self.reads.damaged().len() as u64,
-            first_damaged: self.first_damaged(cx),
+            first_damaged: self.reads.first_damaged(self.slot(), cx),
             damaged_skipped_messages: removed(Removal::Damaged),
             expired_messages: removed(Removal::Expired),
             deadline_dropped_messages: removed(Removal::Late),
@@ -279,7 +303,7 @@ impl Subscription {
             dead_lettering_entries: cx.dead_letters.pending(self.info.id).count() as u64,
             rejected_messages: removed(Removal::Rejected),
             evicted_messages: removed(Removal::Evicted),
-            dispatch_rate: self.own_rate(),
+            dispatch_rate: self.rate.own(),
             throttled,
             delayed_messages: self.delayed.messages(),
             delayed_index_bytes: self.delayed.queue().bytes(),
@@ -291,32 +315,14 @@ impl Subscription {
             awaits_read: self.reads.is_waiting() && cx.log.is_reading(self.slot()),
             read_position: cx.log.position(self.slot(), self.cursor.first_unread()),
             mark_delete_unix_ms: cx.now.unix_ms(self.stats.floor_ns),
-            last: self.timestamps(cx),
-            waited: self.waited(cx.now.mono_ns),
+            last: self.stats.timestamps(&self.members, cx),
+            waited: self.stats.waited(cx.now.mono_ns),
             keys,
             consumers: self
-                .dispatcher
-                .consumers
+                .ports()
                 .iter()
                 .map(|&port| cx.consumers[port].stats(cx.now))
                 .collect(),
-        }
-    }
-
-    fn timestamps(&self, cx: &Ctx) -> Timestamps {
-        let stats = &self.stats;
-        let ended = (stats.history.flow_ns, stats.history.acked_ns);
-        let (flow_ns, acked_ns) = self
-            .attached(cx)
-            .map(Consumer::last_active_ns)
-            .fold(ended, |a, b| (a.0.max(b.0), a.1.max(b.1)));
-        Timestamps {
-            flow_unix_ms: cx.now.unix_ms(flow_ns),
-            sent_unix_ms: match stats.delivered {
-                0 => 0,
-                _ => cx.now.wall_ms_at(stats.sent_ns),
-            },
-            acked_unix_ms: cx.now.unix_ms(acked_ns),
         }
     }
 }

@@ -18,7 +18,7 @@ impl Subscription {
         token_wait: impl FnOnce() -> Wait,
         cx: &Ctx,
     ) {
-        if !self.stats.waits.is_caught_up() || !self.has_sent_all(appended) {
+        if !self.stats.is_caught_up() || !self.stats.has_sent_all(appended, self.unacked()) {
             self.change_wait(appended, token_wait, cx);
         }
     }
@@ -32,21 +32,21 @@ impl Subscription {
         cx: &Ctx,
     ) {
         let wait = self.current_wait(appended, token_wait, cx);
-        self.stats.waits.enter(wait, cx.now.mono_ns);
+        self.stats.enter_wait(wait, cx.now.mono_ns);
     }
 
     fn current_wait(&self, appended: u64, token_wait: impl FnOnce() -> Wait, cx: &Ctx) -> Wait {
         let takes_over =
-            matches!(&self.dispatcher.selector, Selector::Failover(it) if it.takeover().is_some());
+            matches!(&self.selector, Selector::Failover(it) if it.takeover().is_some());
         if self.is_seeking() {
             Wait::Seeking
-        } else if self.dispatcher.consumers.is_empty() {
+        } else if self.ports().is_empty() {
             Wait::NoConsumer
-        } else if self.has_sent_all(appended) {
+        } else if self.stats.has_sent_all(appended, self.unacked()) {
             Wait::CaughtUp
         } else if self.backpressure.is_paused() {
             Wait::Paused
-        } else if self.waits_for_tokens() {
+        } else if self.rate.waits_for_tokens() {
             token_wait()
         } else if self.is_scheduled() {
             Wait::ShardBehind
@@ -82,12 +82,8 @@ impl Subscription {
 
     /// The oldest consumer represents all blocked consumers, and the oldest waiting entry all keys.
     fn wait_for_consumer(&self, cx: &Ctx) -> Wait {
-        let Selector::KeyShared(order) = &self.dispatcher.selector else {
-            let slot = self
-                .dispatcher
-                .selector
-                .active()
-                .unwrap_or(self.dispatcher.consumers[0]);
+        let Selector::KeyShared(order) = &self.selector else {
+            let slot = self.selector.active().unwrap_or(self.ports()[0]);
             let consumer = cx.consumers.get(slot);
             // A grant may have arrived since the pass.
             return consumer

@@ -12,6 +12,7 @@ use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::dispatch::reads::read_failed;
 use crate::subscription::observe::stats::Removal;
 use crate::subscription::table::Subscriptions;
 
@@ -79,7 +80,7 @@ impl Subscription {
             policy: Arc::clone(&self.policy),
             chunk: None,
         };
-        match self.dispatcher.chunks.messages.key_at(ordinal) {
+        match self.chunks.message_of(ordinal) {
             Some(message) => self.dead_letter_message(message, &entry, cx),
             None => cx.dead_letters.push(entry),
         }
@@ -111,8 +112,8 @@ impl Subscription {
             return SendOutcome::Waiting;
         };
         // An entry that has missed its deadline may be read here for the first time.
-        if let (None, Some(chunk)) = (entry.chunk, Self::chunk_at(&block, at)) {
-            let message = self.dispatcher.chunks.messages.add(chunk, ordinal);
+        if let (None, Some(chunk)) = (entry.chunk, Chunk::at(&block, at)) {
+            let message = self.chunks.add(chunk, ordinal);
             self.dead_letter_message(message, entry, cx);
             return SendOutcome::Obsolete;
         }
@@ -142,7 +143,7 @@ impl Subscription {
         let (origin_topic, meta) = (&self.info.topic, block.meta(at));
         let policy = self.dead_letter_policy(&entry.policy);
         let mut properties = Vec::new();
-        if let Some((chunk, copy)) = Self::chunk_at(block, at).zip(entry.chunk) {
+        if let Some((chunk, copy)) = Chunk::at(block, at).zip(entry.chunk) {
             let message = copy.name;
             properties.extend(Chunk { message, ..chunk }.properties());
         }
@@ -220,7 +221,7 @@ impl Subscription {
     }
 
     /// The default is `<topic>-<subscription>-DLQ`, adjusted to a name that clients can use.
-    pub(in crate::subscription) fn dead_letter_topic(&self, original: &Policy) -> String {
+    fn dead_letter_topic(&self, original: &Policy) -> String {
         if let Some(name) = &self.dead_letter_policy(original).topic {
             return name.clone();
         }
@@ -240,7 +241,7 @@ impl Subscription {
             .filter(|(entry, _)| self.cursor.state(entry.ordinal) == State::DeadLettering)
             .find_map(|(entry, failure)| {
                 let Some(failure) = failure else {
-                    return self.read_failed(entry.ordinal, cx);
+                    return read_failed(entry.ordinal, self.slot(), cx);
                 };
                 let why = Why::DeadLetterBlocked {
                     topic: self.dead_letter_topic(&entry.policy),
@@ -250,6 +251,9 @@ impl Subscription {
                 };
                 Some(cx.now.reason(failure.since_ns, why))
             })
-            .or_else(|| self.dead_chunks_reason(cx))
+            .or_else(|| {
+                self.chunks
+                    .dead_letter_reason(|it| self.dead_letter_topic(it), cx)
+            })
     }
 }

@@ -56,11 +56,46 @@ impl DelayedIndex {
             .wall_timers
             .cancel(WallTimer::DelayedDelivery(id), &mut self.deadline);
     }
+
+    pub(crate) fn arm_timer(&mut self, id: SubId, cx: &mut Ctx) {
+        let mut at_ms = self.queue.next_due().unwrap_or(u64::MAX);
+        if self.overflow_ms > cx.now.wall_ms {
+            at_ms = at_ms.min(self.overflow_ms);
+        }
+        let timer = WallTimer::DelayedDelivery(id);
+        cx.scheduler
+            .wall_timers
+            .set(timer, &mut self.deadline, at_ms);
+    }
+
+    fn on_timer(&mut self) {
+        self.deadline.clear();
+    }
+
+    /// Returns whether another entry fits. If not, the timer also fires at its time, `at_ms`.
+    fn admit(&mut self, at_ms: u64, limit: u64) -> bool {
+        let has_room = self.queue.len() < limit;
+        if !has_room {
+            self.overflow_ms = at_ms;
+        }
+        has_room
+    }
+
+    /// Removes the first entry that is due at `at_ms`, and records how late it is.
+    fn pop_due(&mut self, at_ms: u64, cx: &mut Ctx) -> Option<u64> {
+        let due_ms = self.queue.next_due()?;
+        let ordinal = self.queue.pop_due(at_ms)?;
+        if let Some(late_ms) = cx.now.wall_ms.checked_sub(due_ms) {
+            cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
+        }
+        self.set_messages(ordinal, 0);
+        Some(ordinal)
+    }
 }
 
 impl Subscription {
     pub(in crate::subscription) fn honors_delays(&self) -> bool {
-        self.dispatcher.reorders.delays && self.policy.delayed_delivery_enabled
+        self.members.reorders().delays && self.policy.delayed_delivery_enabled
     }
 
     /// Parks a candidate until `at_ms`. Returns false if the index is full.
@@ -73,20 +108,22 @@ impl Subscription {
         let limit = self.policy.delayed_delivery_max_entries_per_subscription;
         if state == State::Replay {
             self.cancel_replay(log, ordinal);
-        } else if self.delayed.queue.len() >= limit {
-            self.delayed.overflow_ms = at_ms;
+        } else if !self.delayed.admit(at_ms, limit) {
             return false;
         } else {
             self.cursor.read_to(ordinal + 1);
         }
         self.cursor.set_state(ordinal, State::DeliveryDelay);
-        let messages = self.unacked_in(log, ordinal).unwrap_or(0);
+        let messages = self
+            .cursor
+            .unacked_in(ordinal, self.slot(), log)
+            .unwrap_or(0);
         self.delayed.insert(ordinal, at_ms, messages);
         true
     }
 
     pub(crate) fn on_delivery_timer(&mut self, cx: &mut Ctx) {
-        self.delayed.deadline.clear();
+        self.delayed.on_timer();
         self.release_delayed(cx.now.wall_ms, cx);
     }
 
@@ -97,29 +134,11 @@ impl Subscription {
     }
 
     fn release_delayed(&mut self, at_ms: u64, cx: &mut Ctx) {
-        while let Some(due_ms) = self.delayed.queue.next_due()
-            && let Some(ordinal) = self.delayed.queue.pop_due(at_ms)
-        {
-            if let Some(late_ms) = cx.now.wall_ms.checked_sub(due_ms) {
-                cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
-            }
-            self.delayed.set_messages(ordinal, 0);
+        while let Some(ordinal) = self.delayed.pop_due(at_ms, cx) {
             self.queue_replay(&cx.log, ordinal);
         }
-        self.arm_delayed(cx);
+        self.delayed.arm_timer(self.info.id, cx);
         self.schedule(cx);
-    }
-
-    pub(in crate::subscription) fn arm_delayed(&mut self, cx: &mut Ctx) {
-        let index = &mut self.delayed;
-        let mut at_ms = index.queue.next_due().unwrap_or(u64::MAX);
-        if index.overflow_ms > cx.now.wall_ms {
-            at_ms = at_ms.min(index.overflow_ms);
-        }
-        let timer = WallTimer::DelayedDelivery(self.info.id);
-        cx.scheduler
-            .wall_timers
-            .set(timer, &mut index.deadline, at_ms);
     }
 }
 

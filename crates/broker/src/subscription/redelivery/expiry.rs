@@ -1,10 +1,10 @@
 //! Removes entries that are past their TTL or delivery deadline.
 
 use pelton_metrics::{Counter, Lapse};
-use pelton_storage::{Hints, Log};
+use pelton_storage::{Hints, Log, TopicSlot};
 
 use super::timing::{Lifetime, Timing, Undeliverable};
-use crate::api::DeadlineAction;
+use crate::api::{DeadlineAction, Policy};
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::subscription::Subscription;
@@ -31,38 +31,10 @@ impl Subscription {
 
     /// Returns the earliest time at which the policy can make an entry undeliverable.
     pub(crate) fn next_sweep_ms(&self, log: &Log) -> u64 {
-        let life = |ordinal| self.lifetime(log.live_from(self.slot(), ordinal).start, log);
+        let slot = self.slot();
+        let life = |ordinal| lifetime(log.live_from(slot, ordinal).start, &self.policy, slot, log);
         let ttl_ms = life(self.floor()).map_or(u64::MAX, |it| it.ttl_ms);
         ttl_ms.min(life(self.cursor.swept()).map_or(u64::MAX, |it| it.lag_ms))
-    }
-
-    /// Returns what the policy allows an entry. Without its page, this is a lower bound.
-    fn lifetime(&self, ordinal: u64, log: &Log) -> Option<Lifetime> {
-        let hints = Hints {
-            publish_ms: log.publish_ms(self.slot(), ordinal)?,
-            ..Hints::default()
-        };
-        Some(Lifetime::of(&hints, &self.policy))
-    }
-
-    /// Returns the end of the entries from `from` on whose time has come, and whether there may be
-    /// more.
-    fn outlived(&self, mut from: u64, end_ms: fn(Lifetime) -> u64, cx: &mut Ctx) -> (u64, bool) {
-        let (slot, log) = (self.slot(), &mut cx.log);
-        for _ in 0..SWEEP_ENTRIES_MAX {
-            from = log.live_from(slot, from).start;
-            let life = self
-                .lifetime(from, log)
-                .filter(|_| from < log.ready_end(slot));
-            if life.is_none_or(|life| end_ms(life) > cx.now.wall_ms) {
-                return (from, false);
-            }
-            if !log.require_page(slot, from) {
-                break;
-            }
-            from += 1;
-        }
-        (from, true)
     }
 
     /// Applies the TTL, also to entries that consumers hold.
@@ -71,7 +43,7 @@ impl Subscription {
             return false;
         }
         let floor = self.floor();
-        let (end, more) = self.outlived(floor, |it| it.ttl_ms, cx);
+        let (end, more) = outlived(floor, |it| it.ttl_ms, &self.policy, self.slot(), cx);
         if end > floor {
             self.discard(floor..end, Removal::Expired, cx);
         }
@@ -84,7 +56,7 @@ impl Subscription {
             return false;
         }
         let mut next = self.cursor.swept();
-        let (end, more) = self.outlived(next, |it| it.lag_ms, cx);
+        let (end, more) = outlived(next, |it| it.lag_ms, &self.policy, self.slot(), cx);
         while let Some(ordinal) = self.cursor.window().find(next..end, |_| true) {
             self.discard_if_late(ordinal, cx);
             next = ordinal + 1;
@@ -116,11 +88,11 @@ impl Subscription {
             Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
             Undeliverable::OtherKey => self.skip_other_key(ordinal, cx),
             // No consumer has missed it, so it is no dead letter.
-            Undeliverable::Late if self.is_compaction() => {
+            Undeliverable::Late if self.info.is_compaction() => {
                 self.discard(ordinal..ordinal + 1, Removal::Late, cx)
             }
             Undeliverable::Late => {
-                self.count_late(ordinal, cx);
+                count_late(ordinal, &self.policy, self.slot(), cx);
                 match self.policy.deadline_action {
                     DeadlineAction::DeadLetter => {
                         self.dead_letter(ordinal, DeadReason::Deadline, cx)
@@ -133,25 +105,60 @@ impl Subscription {
 
     /// Moves a reader past an entry that it has not asked for, which counts as neither acked nor lost.
     fn skip_other_key(&mut self, ordinal: u64, cx: &mut Ctx) {
-        let messages = self.unacked_in(&cx.log, ordinal).unwrap_or(0);
+        let messages = self
+            .cursor
+            .unacked_in(ordinal, self.slot(), &cx.log)
+            .unwrap_or(0);
         self.stats.count_skipped(messages.into());
-        self.stats.samples.remove(&(ordinal..ordinal + 1));
+        self.samples.remove(&(ordinal..ordinal + 1));
         self.unlist(&cx.log, ordinal, self.cursor.state(ordinal));
         self.cursor.forget(ordinal..ordinal + 1);
         self.after_acks(cx);
     }
+}
 
-    fn count_late(&self, ordinal: u64, cx: &mut Ctx) {
-        let policy = &self.policy;
-        let hints = cx.log.hints(self.slot(), ordinal).unwrap_or_default();
-        let at_ms = Lifetime::of(&hints, policy).late_ms;
-        if policy.deadline_action == DeadlineAction::Drop || policy.dead_letter.is_none() {
-            cx.metrics.count(match at_ms == hints.deadline_ms {
-                true => Counter::LateByMessage,
-                false => Counter::LateByPolicy,
-            });
+/// Returns what the policy allows an entry. Without its page, this is a lower bound.
+fn lifetime(ordinal: u64, policy: &Policy, slot: TopicSlot, log: &Log) -> Option<Lifetime> {
+    let hints = Hints {
+        publish_ms: log.publish_ms(slot, ordinal)?,
+        ..Hints::default()
+    };
+    Some(Lifetime::of(&hints, policy))
+}
+
+/// Returns the end of the entries from `from` on whose time has come, and whether there may be
+/// more.
+fn outlived(
+    mut from: u64,
+    end_ms: fn(Lifetime) -> u64,
+    policy: &Policy,
+    slot: TopicSlot,
+    cx: &mut Ctx,
+) -> (u64, bool) {
+    let log = &mut cx.log;
+    for _ in 0..SWEEP_ENTRIES_MAX {
+        from = log.live_from(slot, from).start;
+        let life = lifetime(from, policy, slot, log).filter(|_| from < log.ready_end(slot));
+        if life.is_none_or(|life| end_ms(life) > cx.now.wall_ms) {
+            return (from, false);
         }
-        let late_ms = cx.now.wall_ms.saturating_sub(at_ms);
-        cx.metrics.lapse_ms(Lapse::DeadlineLate, late_ms);
+        if !log.require_page(slot, from) {
+            break;
+        }
+        from += 1;
     }
+    (from, true)
+}
+
+fn count_late(ordinal: u64, policy: &Policy, slot: TopicSlot, cx: &mut Ctx) {
+    let hints = cx.log.hints(slot, ordinal).unwrap_or_default();
+    let at_ms = Lifetime::of(&hints, policy).late_ms;
+    if policy.deadline_action == DeadlineAction::Drop || policy.dead_letter.is_none() {
+        cx.metrics.count(match at_ms == hints.deadline_ms {
+            true => Counter::LateByMessage,
+            false => Counter::LateByPolicy,
+        });
+    }
+    let late_ms = cx.now.wall_ms.saturating_sub(at_ms);
+    cx.metrics.lapse_ms(Lapse::DeadlineLate, late_ms);
 }

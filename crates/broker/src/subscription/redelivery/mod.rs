@@ -135,13 +135,28 @@ impl Redeliveries {
         };
         Some(now.reason(sent_ns.max(self.since_ns), why))
     }
+
+    /// Starts the timer of a chunk for the delay that it has inherited.
+    fn arm_inherited(&mut self, ordinal: u64) {
+        self.timers.arm(self.entries[&ordinal].due_ns, ordinal);
+    }
+
+    fn disarm(&mut self, ordinal: u64) {
+        if let Some(redelivery) = self.entries.get(&ordinal) {
+            self.timers.disarm(redelivery.due_ns, ordinal);
+        }
+    }
+
+    fn pop_due(&mut self, until_ns: u64) -> Option<u64> {
+        self.timers.pop_due(until_ns)
+    }
 }
 
 impl Subscription {
     /// A subscription that rewinds always reports 0.
     #[inline]
     pub(in crate::subscription) fn redelivery_count(&self, ordinal: u64) -> u32 {
-        if self.redeliveries.is_empty() || !self.dispatcher.reorders.nacks {
+        if self.redeliveries.is_empty() || !self.members.reorders().nacks {
             return 0;
         }
         self.redeliveries.count(ordinal)
@@ -158,10 +173,10 @@ impl Subscription {
         if self.cursor.state(ordinal) != State::Held(port) {
             return cx.metrics.count(Counter::NacksNotHeld);
         }
-        if !self.dispatcher.reorders.nacks && matches!(why, Return::Nacked { .. }) {
+        if !self.members.reorders().nacks && matches!(why, Return::Nacked { .. }) {
             return self.nack_all(port, cx);
         }
-        let chunks = self.dispatcher.chunks.entries_with(ordinal);
+        let chunks = self.chunks.entries_with(ordinal);
         for &entry in chunks.as_deref().unwrap_or(&[ordinal]) {
             if self.cursor.state(entry) == State::Held(port) {
                 self.take_back(port, entry, why, cx);
@@ -174,7 +189,7 @@ impl Subscription {
     /// Redelivers everything a consumer holds. Exclusive and Failover subscriptions without a
     /// backoff preserve order by rewinding to the first unacked entry.
     pub(in crate::subscription) fn nack_all(&mut self, port: Port, cx: &mut Ctx) {
-        if !self.dispatcher.reorders.nacks {
+        if !self.members.reorders().nacks {
             return self.rewind_from(0, cx);
         }
         self.take_back_all(Some(port), Return::Nacked { delay_ns: None }, cx);
@@ -223,8 +238,8 @@ impl Subscription {
         self.release_held(port, ordinal, messages.into(), cx);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
-        if self.dispatcher.chunks.messages.key_at(ordinal).is_some() {
-            self.release_chunks(port);
+        if self.chunks.message_of(ordinal).is_some() {
+            self.chunks.unpark_all(port, &mut self.replay);
         }
         messages
     }
@@ -233,7 +248,7 @@ impl Subscription {
         let messages = self.return_held(port, ordinal, cx);
         let dead = match &self.policy.dead_letter {
             _ if why == Return::Rejected => Some(DeadReason::Rejected),
-            Some(policy) if self.dispatcher.reorders.nacks => {
+            Some(policy) if self.members.reorders().nacks => {
                 self.redeliveries.check_limits(ordinal, why, policy)
             }
             _ => None,
@@ -258,7 +273,8 @@ impl Subscription {
             self.arm_timer(cx);
         } else {
             self.queue_replay(&cx.log, ordinal);
-            self.watch_redelivery(ordinal, messages, cx);
+            self.warnings
+                .watch_redelivery(ordinal, messages, &self.info, cx);
         }
         if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);
@@ -268,23 +284,20 @@ impl Subscription {
     /// Makes a chunk wait for the redelivery delay that it has inherited.
     pub(in crate::subscription) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
         self.unlist(log, ordinal, self.cursor.state(ordinal));
-        let due_ns = self.redeliveries.entries[&ordinal].due_ns;
-        self.redeliveries.timers.arm(due_ns, ordinal);
+        self.redeliveries.arm_inherited(ordinal);
         self.cursor.set_state(ordinal, State::RedeliveryDelay);
         self.update_key(log, ordinal, KeyOrder::insert_delayed);
     }
 
     /// Queues the entries whose redelivery delay ends by `until_ns`.
     pub(in crate::subscription) fn release_redeliveries(&mut self, until_ns: u64, log: &Log) {
-        while let Some(ordinal) = self.redeliveries.timers.pop_due(until_ns) {
+        while let Some(ordinal) = self.redeliveries.pop_due(until_ns) {
             self.queue_replay(log, ordinal);
         }
     }
 
     pub(in crate::subscription) fn cancel_redelivery(&mut self, log: &Log, ordinal: u64) {
-        if let Some(redelivery) = self.redeliveries.entries.get(&ordinal) {
-            self.redeliveries.timers.disarm(redelivery.due_ns, ordinal);
-        }
+        self.redeliveries.disarm(ordinal);
         self.update_key(log, ordinal, KeyOrder::remove);
     }
 
@@ -297,7 +310,7 @@ impl Subscription {
 
     pub(in crate::subscription) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {
         self.replay.remove(ordinal);
-        self.dispatcher.chunks.remove(ordinal);
+        self.chunks.remove(ordinal);
         if self.reads.forget_unreadable(ordinal) {
             // Later chunks may have been waiting for this entry.
             self.retry_unreadable(log);
@@ -307,9 +320,7 @@ impl Subscription {
 
     /// Counts the entries in [`State::Replay`], including parked ones.
     pub(in crate::subscription) fn replay_entries(&self) -> u64 {
-        self.replay.entries()
-            + self.dispatcher.chunks.parked()
-            + self.reads.unreadable().len() as u64
+        self.replay.entries() + self.chunks.parked() + self.reads.unreadable().len() as u64
     }
 }
 

@@ -81,11 +81,11 @@ impl Timing {
 impl Subscription {
     /// Turns on the checks for delivery times, deadlines, TTL and a reader's key ranges.
     pub(crate) fn enable_timing(&mut self) {
-        self.dispatcher.timed = true;
+        self.is_timed = true;
     }
 
     pub(in crate::subscription) fn timing(&self, ordinal: u64, cx: &Ctx) -> Timing {
-        if !self.dispatcher.timed {
+        if !self.is_timed {
             return Timing::Due;
         }
         // Dispatch loads the page of an entry before it acts on the answer.
@@ -101,7 +101,7 @@ impl Subscription {
     /// Returns whether the consumer is a reader whose key ranges exclude the entry.
     #[inline]
     pub(in crate::subscription) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {
-        let ranges = self.dispatcher.selector.reader_ranges();
+        let ranges = self.selector.reader_ranges();
         ranges.is_some_and(|ranges| {
             let hash = hash_of(log, self.slot(), ordinal);
             !ranges.iter().any(|range| range.contains(hash))

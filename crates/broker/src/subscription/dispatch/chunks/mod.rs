@@ -13,12 +13,11 @@ mod dead;
 mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 
 use pelton_metrics::Counter;
-use pelton_storage::{EntryBuf, Log};
+use pelton_storage::Log;
 
-use self::messages::{Fate, INCOMPLETE_MAX, Messages};
+use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
 use super::key_shared::hash_of;
 use super::{Candidate, OfferOutcome};
 use crate::api::{Chunk, SubscriptionKind};
@@ -29,16 +28,24 @@ use crate::scheduler::DueQueue;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::replay::Replay;
 
 /// The chunked messages of a subscription. `parked_by_owner` is the inverse of `parked`.
 #[derive(Debug, Default)]
 pub(crate) struct Chunks {
-    pub(crate) messages: Messages,
+    messages: Messages,
     /// The consumer's port, by ordinal.
     parked: BTreeMap<u64, Port>,
     parked_by_owner: BTreeSet<(Port, u64)>,
     /// Dead letters that may still wait for chunks.
     rechecks: DueQueue,
+}
+
+/// What the release of a held chunk has changed.
+struct Released {
+    was_uncapped: bool,
+    /// Whether its hash may now go to another consumer.
+    frees_key: bool,
 }
 
 impl Chunks {
@@ -81,19 +88,99 @@ impl Chunks {
             .next()
             .map(|&(_, ordinal)| ordinal)
     }
+
+    /// A grant can arrive while earlier chunks are parked. Those go first.
+    fn follows_parked(&self, ordinal: u64, owner: Port) -> bool {
+        self.first_of(owner).is_some_and(|first| first < ordinal)
+    }
+
+    /// Moves a consumer's oldest parked entry to the replay set.
+    pub(crate) fn unpark_first(&mut self, port: Port, replay: &mut Replay) {
+        if let Some(ordinal) = self.first_of(port) {
+            self.remove(ordinal);
+            replay.insert(ordinal);
+        }
+    }
+
+    /// Unparks all chunks of a consumer that has closed or returned a chunk. They follow whichever
+    /// consumer next receives the first chunk of their message.
+    pub(crate) fn unpark_all(&mut self, port: Port, replay: &mut Replay) {
+        while self.first_of(port).is_some() {
+            self.unpark_first(port, replay);
+        }
+    }
+
+    /// Returns `true` if no chunk is tracked.
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    /// Returns the message of which the entry at `ordinal` is known to be a chunk.
+    pub(crate) fn message_of(&self, ordinal: u64) -> Option<MessageKey> {
+        self.messages.key_at(ordinal)
+    }
+
+    /// Returns the message that a chunk starts or continues, if any of its chunks is tracked.
+    fn find(&self, chunk: Chunk, ordinal: u64) -> Option<(MessageKey, &Message)> {
+        let key = self.messages.find(chunk, ordinal)?;
+        Some((key, self.messages.get(key)?))
+    }
+
+    /// Tracks a chunk, and returns its message.
+    pub(crate) fn add(&mut self, chunk: Chunk, ordinal: u64) -> MessageKey {
+        self.messages.add(chunk, ordinal)
+    }
+
+    /// Removes an entry that no consumer holds, if it is a chunk.
+    #[inline(always)]
+    pub(crate) fn forget(&mut self, ordinal: u64) {
+        self.messages.forget(ordinal);
+    }
+
+    /// Records a delivery. On a Key_Shared subscription, the chunk's hash stays with the consumer
+    /// until the message is complete. Returns whether the chunk is free of the unacked limits.
+    fn hold(
+        &mut self,
+        chunk: Chunk,
+        ordinal: u64,
+        port: Port,
+        selector: &mut Selector,
+        hash: impl FnOnce() -> u16,
+    ) -> bool {
+        let (key, is_uncapped) = self.messages.hold(chunk, ordinal, port);
+        if let Selector::KeyShared(order) = selector
+            && let Some(message) = self.messages.get_mut(key)
+        {
+            let pinned = message.is_incomplete().then(hash);
+            if let Some(hash) = pinned {
+                order.pin(hash);
+            }
+            if let Some(hash) = std::mem::replace(&mut message.pinned, pinned) {
+                order.unpin(hash);
+            }
+        }
+        is_uncapped
+    }
+
+    /// Undoes [`Self::hold`], if the entry is a chunk.
+    fn release(&mut self, ordinal: u64, selector: &mut Selector) -> Option<Released> {
+        let (key, was_uncapped) = self.messages.release(ordinal)?;
+        let mut frees_key = false;
+        if let Some(hash) = self.messages.get_mut(key).and_then(|it| it.pinned.take())
+            && let Selector::KeyShared(order) = selector
+        {
+            order.unpin(hash);
+            frees_key = true;
+        }
+        Some(Released {
+            was_uncapped,
+            frees_key,
+        })
+    }
 }
 
 impl Subscription {
-    /// Returns the chunk that an entry is, if any.
-    #[inline]
-    pub(in crate::subscription) fn chunk_at(block: &EntryBuf, slot: u32) -> Option<Chunk> {
-        let meta = block.meta(slot);
-        if meta.properties_bytes == 0 || meta.messages != 1 {
-            return None;
-        }
-        Chunk::read(block.properties(slot))
-    }
-
     /// Returns why the consumer at `port` cannot have this chunk now.
     #[cold]
     #[inline(never)]
@@ -108,25 +195,24 @@ impl Subscription {
         if chunk.id > 0 && self.reads.unreadable().range(..ordinal).next().is_some() {
             return Some(self.wait_for_retry(&cx.log, ordinal, cx.now.mono_ns));
         }
-        let messages = &mut self.dispatcher.chunks.messages;
-        let key = messages.find(chunk, ordinal)?;
-        let message = messages.get(key)?;
+        let (key, message) = self.chunks.find(chunk, ordinal)?;
         let (first, holder) = (message.entries().next()?, message.holder());
         let is_live = matches!(message.fate, Fate::Live);
         self.redeliveries.inherit(ordinal, first);
         if !is_live {
-            messages.add(chunk, ordinal);
+            self.chunks.add(chunk, ordinal);
             self.withdraw(ordinal, cx);
-            self.copy_if_final(key, cx);
+            self.chunks
+                .copy_if_final(key, &self.info, self.cursor.window(), cx);
             return Some(OfferOutcome::Parked);
         }
         if self.cursor.state(first) == State::RedeliveryDelay {
-            messages.add(chunk, ordinal);
+            self.chunks.add(chunk, ordinal);
             self.join_redelivery_delay(ordinal, &cx.log);
             return Some(OfferOutcome::Parked);
         }
-        let owner = holder.filter(|_| self.dispatcher.kind == SubscriptionKind::Shared)?;
-        (owner != port || self.follows_parked_chunk(ordinal, owner))
+        let owner = holder.filter(|_| self.members.kind() == SubscriptionKind::Shared)?;
+        (owner != port || self.chunks.follows_parked(ordinal, owner))
             .then_some(OfferOutcome::ChunkOf(owner))
     }
 
@@ -138,7 +224,7 @@ impl Subscription {
         owner: Port,
         cx: &mut Ctx,
     ) -> bool {
-        if !self.follows_parked_chunk(candidate.ordinal, owner)
+        if !self.chunks.follows_parked(candidate.ordinal, owner)
             && cx
                 .consumers
                 .get_mut(owner)
@@ -148,15 +234,9 @@ impl Subscription {
         }
         self.pass_over(candidate);
         self.cursor.set_state(candidate.ordinal, State::Replay);
-        self.dispatcher.chunks.park(candidate.ordinal, owner);
+        self.chunks.park(candidate.ordinal, owner);
         cx.metrics.count(Counter::PlanReturned);
         false
-    }
-
-    /// A grant can arrive while earlier chunks are parked. Those go first.
-    fn follows_parked_chunk(&self, ordinal: u64, owner: Port) -> bool {
-        let first = self.dispatcher.chunks.first_of(owner);
-        first.is_some_and(|first| first < ordinal)
     }
 
     /// Records that `consumer` holds a chunk. Returns true if that is free of the unacked limits.
@@ -168,24 +248,15 @@ impl Subscription {
         consumer: &mut Consumer,
         log: &Log,
     ) -> bool {
-        let messages = &mut self.dispatcher.chunks.messages;
-        let (key, is_uncapped) = messages.hold(chunk, ordinal, consumer.port());
-        if let Selector::KeyShared(order) = &mut self.dispatcher.selector
-            && let Some(message) = messages.get_mut(key)
-        {
-            let hash = hash_of(log, self.info.topic.slot, ordinal);
-            if message.is_incomplete() {
-                order.pin(hash);
-            }
-            let pinned = message.is_incomplete().then_some(hash);
-            if let Some(hash) = std::mem::replace(&mut message.pinned, pinned) {
-                order.unpin(hash);
-            }
-        }
+        let port = consumer.port();
+        let hash = || hash_of(log, self.info.topic.slot, ordinal);
+        let is_uncapped = self
+            .chunks
+            .hold(chunk, ordinal, port, &mut self.selector, hash);
         if is_uncapped {
             self.backpressure.add_uncapped(consumer);
         }
-        self.unpark_chunk(consumer.port());
+        self.chunks.unpark_first(port, &mut self.replay);
         is_uncapped
     }
 
@@ -197,47 +268,14 @@ impl Subscription {
         ordinal: u64,
         holder: &mut Consumer,
     ) {
-        let messages = &mut self.dispatcher.chunks.messages;
-        let Some((key, was_uncapped)) = messages.release(ordinal) else {
+        let Some(released) = self.chunks.release(ordinal, &mut self.selector) else {
             return;
         };
-        if was_uncapped {
+        if released.was_uncapped {
             self.backpressure.recap(holder);
         }
-        if let Some(hash) = messages.get_mut(key).and_then(|it| it.pinned.take())
-            && let Selector::KeyShared(order) = &mut self.dispatcher.selector
-        {
-            order.unpin(hash);
+        if released.frees_key {
             self.backpressure.request_pass();
-        }
-    }
-
-    /// Counts the messages whose last chunk is in `slots`.
-    #[cold]
-    pub(in crate::subscription) fn count_chunked(
-        &mut self,
-        consumer: &mut Consumer,
-        block: &EntryBuf,
-        slots: Range<u32>,
-    ) {
-        let chunks = slots.filter_map(|slot| Chunk::read(block.properties(slot)));
-        let messages = chunks.filter(|chunk| chunk.is_last()).count() as u64;
-        self.stats.count_chunked(messages);
-        consumer.count_chunked(messages);
-    }
-
-    pub(in crate::subscription) fn unpark_chunk(&mut self, port: Port) {
-        if let Some(ordinal) = self.dispatcher.chunks.first_of(port) {
-            self.dispatcher.chunks.remove(ordinal);
-            self.replay.insert(ordinal);
-        }
-    }
-
-    /// Unparks all chunks of a consumer that has closed or returned a chunk. They follow whichever
-    /// consumer next receives the first chunk of their message.
-    pub(in crate::subscription) fn release_chunks(&mut self, port: Port) {
-        while self.dispatcher.chunks.first_of(port).is_some() {
-            self.unpark_chunk(port);
         }
     }
 }

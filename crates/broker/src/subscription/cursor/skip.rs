@@ -1,0 +1,97 @@
+//! Requests that ack the oldest entries of a backlog.
+
+use pelton_storage::{Durability, Log, Position, TopicSlot};
+
+use super::Cursor;
+use super::window::State;
+use crate::api::{Reply, RequestError, SkipTo};
+use crate::context::Ctx;
+use crate::subscription::Subscription;
+
+/// The most entries that one skip request acks, to keep the turn short.
+const SKIP_ENTRIES_MAX: u64 = 10_000;
+
+impl Cursor {
+    /// Returns the ordinal at which a skip from `from` ends, and what remains to be counted.
+    fn skip_end(&self, from: u64, to: SkipTo, slot: TopicSlot, log: &Log) -> (u64, Option<SkipTo>) {
+        let ready_end = log.ready_end(slot);
+        let mut rest = None;
+        let end = match to {
+            SkipTo::End => ready_end,
+            SkipTo::Through(last) => log.ordinal_after(slot, last),
+            SkipTo::PublishedAt { unix_ms } => log.first_published_since(slot, unix_ms),
+            SkipTo::Messages(mut left) => {
+                let (mut at, most) = (from, (from + SKIP_ENTRIES_MAX).min(ready_end));
+                while at < most && left > 0 {
+                    if self.state(at) != State::Acked {
+                        // The next request loads the page.
+                        let Some(messages) = self.unacked_in(at, slot, log) else {
+                            break;
+                        };
+                        left = left.saturating_sub(messages.into());
+                    }
+                    at += 1;
+                }
+                rest = (left > 0 && at < ready_end).then_some(SkipTo::Messages(left));
+                at
+            }
+        };
+        (end.min(ready_end), rest)
+    }
+}
+
+impl Subscription {
+    pub(in crate::subscription) fn check_skippable(&self, cx: &Ctx) -> Result<(), RequestError> {
+        if self.info.topic.durability == Durability::NonPersistent {
+            return Err(self
+                .info
+                .not_possible("is on a non-persistent topic: it has no backlog"));
+        }
+        if self.is_seeking() {
+            return Err(self
+                .info
+                .not_possible("is seeking: retry when the seek is durable"));
+        }
+        if self.info.durable {
+            cx.check_log()?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn plan_skip(
+        &self,
+        to: SkipTo,
+        after: Option<Position>,
+        cx: &Ctx,
+    ) -> Result<Reply, RequestError> {
+        self.check_skippable(cx)?;
+        let from = self.cursor.unacked_after(after, self.slot(), &cx.log);
+        let (end, rest) = self.cursor.skip_end(from, to, self.slot(), &cx.log);
+        let last = cx
+            .log
+            .position_before(self.slot(), end)
+            .filter(|_| end > from);
+        Ok(Reply::SkipPlan { last, rest })
+    }
+
+    /// Acks the oldest entries, whether or not a consumer holds them.
+    pub(crate) fn skip(&mut self, to: SkipTo, cx: &mut Ctx) -> Result<Reply, RequestError> {
+        self.check_skippable(cx)?;
+        let (floor, before) = (self.floor(), self.stats.acked());
+        let (target, rest) = self.cursor.skip_end(floor, to, self.slot(), &cx.log);
+        // Whole pages are counted exactly even if they are not loaded.
+        let most = floor + SKIP_ENTRIES_MAX;
+        let page = cx
+            .log
+            .unloaded(self.slot(), most)
+            .filter(|it| it.start > floor);
+        let end = target.min(page.map_or(most, |it| it.start));
+        if end > floor {
+            self.ack(floor..end, cx);
+            self.schedule(cx);
+        }
+        let messages = self.stats.acked() - before;
+        let more = end < target || rest.is_some();
+        Ok(Reply::Skipped { messages, more })
+    }
+}

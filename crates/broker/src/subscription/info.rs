@@ -1,0 +1,99 @@
+//! The identity of a subscription and of its topic, and the checks that depend on it alone.
+
+use std::sync::Arc;
+
+use pelton_storage::{Durability, SubKey, TopicSlot};
+
+use crate::api::{
+    COMPACTION_SUBSCRIPTION, Policy, RequestError, Resource, Subscribe, TopicId, TopicSummary,
+};
+use crate::consumer::Consumer;
+use crate::context::Ctx;
+use crate::ids::{Port, SubId};
+use crate::selector::Selector;
+
+/// The identity of a topic on this shard.
+#[derive(Clone, Debug)]
+pub(crate) struct TopicInfo {
+    pub(crate) id: TopicId,
+    pub(crate) name: Arc<str>,
+    pub(crate) slot: TopicSlot,
+    pub(crate) durability: Durability,
+}
+
+impl TopicInfo {
+    /// Returns the partitioned topic's name and the partition number, if this is a partition.
+    pub(crate) fn partition(&self) -> Option<(&str, u32)> {
+        let (parent, number) = self.name.rsplit_once("-partition-")?;
+        Some((parent, number.parse().ok()?))
+    }
+
+    pub(crate) fn summary(&self) -> TopicSummary {
+        TopicSummary {
+            name: self.name.to_string(),
+            durability: self.durability,
+        }
+    }
+
+    pub(crate) fn new_selector(&self, first: &Subscribe, policy: &Policy) -> Selector {
+        let partition = self.partition().map(|(_, number)| number);
+        Selector::new(first, &self.name, partition, policy)
+    }
+}
+
+/// The identity of a subscription on this shard.
+#[derive(Debug)]
+pub(crate) struct SubInfo {
+    pub(crate) id: SubId,
+    pub(crate) name: Box<str>,
+    pub(crate) key: SubKey,
+    /// Whether it outlives its consumers and keeps unacked entries from being trimmed.
+    pub(crate) durable: bool,
+    pub(crate) topic: TopicInfo,
+}
+
+impl SubInfo {
+    /// Returns whether the subscription survives a restart.
+    #[inline]
+    pub(crate) fn is_stored(&self) -> bool {
+        self.topic.durability.is_stored() && self.durable
+    }
+
+    pub(crate) fn is_compaction(&self) -> bool {
+        self.durable && &*self.name == COMPACTION_SUBSCRIPTION
+    }
+
+    /// Returns the consumer at `port`, unless the port now belongs to another subscription.
+    pub(crate) fn consumer_at<'a>(&self, port: Port, cx: &'a Ctx) -> Option<&'a Consumer> {
+        cx.consumers.get(port).filter(|it| it.sub() == self.id)
+    }
+
+    pub(crate) fn not_possible(&self, why: &'static str) -> RequestError {
+        RequestError::not_possible(Resource::Subscription, &self.name, why)
+    }
+
+    pub(crate) fn check_durable(&self, durable: bool) -> Result<(), RequestError> {
+        let why = "already exists with a different durability (durable or non-durable)";
+        match self.durable == durable {
+            true => Ok(()),
+            false => Err(self.not_possible(why)),
+        }
+    }
+
+    pub(crate) fn check_seekable(&self, cx: &Ctx) -> Result<(), RequestError> {
+        if self.topic.durability == Durability::NonPersistent {
+            return Err(
+                self.not_possible("is on a non-persistent topic: it has no position to seek")
+            );
+        }
+        if self.is_compaction() {
+            return Err(self.not_possible(
+                "holds the compacted view, and a seek could bring back deleted keys",
+            ));
+        }
+        if self.is_stored() {
+            cx.check_log()?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,94 @@
+//! The consumers of a subscription, and the type that the first of them has set.
+
+use crate::api::{Subscribe, SubscriptionKind};
+use crate::consumer::Consumer;
+use crate::context::Ctx;
+use crate::ids::Port;
+
+#[derive(Debug)]
+pub(crate) struct Members {
+    kind: SubscriptionKind,
+    reorders: Reorders,
+    /// Port slots in order of arrival.
+    ports: Vec<Port>,
+}
+
+impl Default for Members {
+    fn default() -> Self {
+        Self {
+            kind: SubscriptionKind::Shared,
+            reorders: Reorders::SHARED,
+            ports: Vec::new(),
+        }
+    }
+}
+
+impl Members {
+    #[inline]
+    pub(crate) fn kind(&self) -> SubscriptionKind {
+        self.kind
+    }
+
+    #[inline]
+    pub(crate) fn reorders(&self) -> Reorders {
+        self.reorders
+    }
+
+    #[inline]
+    pub(crate) fn ports(&self) -> &[Port] {
+        &self.ports
+    }
+
+    pub(crate) fn attached<'a>(&self, cx: &'a Ctx) -> impl Iterator<Item = &'a Consumer> {
+        self.ports.iter().map(|&port| &cx.consumers[port])
+    }
+
+    /// Returns whether every consumer is a handle of the library, to which a pass runs no user code.
+    pub(crate) fn has_only_handles(&self, cx: &Ctx) -> bool {
+        self.attached(cx).all(|it| it.accepts_leases())
+    }
+
+    /// Like [`Self::has_only_handles`], but `false` if there are too many to check in each pass.
+    pub(crate) fn has_few_handles(&self, cx: &Ctx) -> bool {
+        self.ports.len() <= 16 && self.has_only_handles(cx)
+    }
+
+    pub(super) fn set_type(&mut self, first: &Subscribe) {
+        self.kind = first.kind;
+        self.reorders = Reorders::of(first);
+    }
+
+    pub(super) fn add(&mut self, port: Port) {
+        self.ports.push(port);
+    }
+
+    pub(super) fn remove(&mut self, port: Port) {
+        self.ports.retain(|&other| other != port);
+    }
+}
+
+/// The causes for which later entries overtake an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Reorders {
+    /// Its delivery time.
+    pub(crate) delays: bool,
+    /// A nack. Otherwise that rewinds the subscription.
+    pub(crate) nacks: bool,
+}
+
+impl Reorders {
+    const SHARED: Reorders = Reorders {
+        delays: true,
+        nacks: true,
+    };
+
+    pub(crate) fn of(request: &Subscribe) -> Reorders {
+        match request.kind.is_single() {
+            true => Reorders {
+                delays: request.delays.delivery,
+                nacks: request.delays.redelivery.is_some(),
+            },
+            false => Reorders::SHARED,
+        }
+    }
+}

@@ -4,11 +4,11 @@
     reason = "tests wait for processes of their own"
 )]
 
+mod fixture;
 mod flow;
 mod repair;
 mod shrink;
 mod simulate;
-mod stocked;
 mod workloads;
 
 use std::{

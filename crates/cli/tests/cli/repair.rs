@@ -8,7 +8,7 @@ use pelton::{OnDrop, OpenError, Position, inspect};
 use pelton_shard::{Kv, KvWrite};
 use serde_json::{Value, json};
 
-use crate::stocked::{
+use crate::fixture::{
     Backlogs, assert_backlogs, backlog, builder, copy_of, payload, snapshot, stock,
 };
 use crate::{pelton, text};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pelton::{OpenError, inspect, repair};
 
-use crate::stocked::{assert_backlogs, builder, payload, snapshot, stock};
+use crate::fixture::{assert_backlogs, builder, payload, snapshot, stock};
 
 fn folders(dir: &Path) -> usize {
     let entries = fs::read_dir(dir).unwrap();

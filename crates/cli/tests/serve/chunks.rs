@@ -1,6 +1,6 @@
 //! Chunked messages.
 
-mod whole;
+mod integrity;
 
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::SubType;

@@ -1,6 +1,6 @@
 //! Messages between the library and clients. Most tests open one directory with each in turn.
 
-mod letters;
+mod dead_letters;
 
 use std::io::Write as _;
 use std::sync::mpsc;

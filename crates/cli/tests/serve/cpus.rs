@@ -5,7 +5,7 @@ use std::fs;
 use pelton_wire::commands::SubType;
 
 use crate::server::Server;
-use crate::starts::{check_refused, serve_once};
+use crate::startup::{check_refused, serve_once};
 
 /// Returns a field of the status of each of a server's shard threads.
 fn of_shards(server: &Server, field: &str) -> Vec<String> {

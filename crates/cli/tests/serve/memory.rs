@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::client::{Client, send_frame};
 use crate::server::{Server, TIMEOUT};
-use crate::starts::check_refused;
+use crate::startup::check_refused;
 
 const MIB: usize = 1 << 20;
 const LIMIT: &str = "--memory-limit=64MiB";

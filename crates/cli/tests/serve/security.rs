@@ -347,7 +347,7 @@ fn replies_overtake_messages_with_tls() {
         let session = authority.session(None);
         let mut client = Client::at(server.address_of("pulsar+ssl"), Some(session));
         client.connect();
-        crate::overtaking::check_pong_overtakes(&server, client, bytes);
+        crate::reply_priority::check_pong_overtakes(&server, client, bytes);
     }
 }
 

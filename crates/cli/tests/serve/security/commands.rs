@@ -1,9 +1,9 @@
 //! The binary as a client, with TLS, tokens and client certificates.
 
 use super::{Authority, TokenServer, text};
+use crate::bench::workloads::verified;
 use crate::commands::{error, ok};
 use crate::server::Server;
-use crate::workloads::verified;
 
 fn tls_flags(identity: &(std::path::PathBuf, std::path::PathBuf)) -> Vec<&str> {
     let files = [

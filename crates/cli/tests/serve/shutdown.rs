@@ -9,8 +9,8 @@ use pelton_wire::commands::{Ack, AckType, Command, SubType};
 use pelton_wire::{MessageId, Values};
 
 use crate::client::Client;
+use crate::driven_shard::serving;
 use crate::server::{Server, TIMEOUT};
-use crate::turns::serving;
 
 /// How long a draining server waits for acks.
 const GRACE_PERIOD: Duration = Duration::from_millis(150);

@@ -1,4 +1,4 @@
-//! `pelton bench` against a server.
+//! `pelton bench` against a server: workloads, faults, replay and the removal of its topics.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,7 @@
 //! `pelton bench` as a client of the server.
 
+pub(crate) mod workloads;
+
 use std::process::Command;
 
 use serde_json::Value;

@@ -5,8 +5,7 @@
 #![forbid(unsafe_code)]
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "the benchmark measures wall-clock time and opens sockets"
+    reason = "the benchmark measures wall-clock time"
 )]
 
 #[path = "../syscalls/calls.rs"]

@@ -8,17 +8,14 @@
 //! | `stalled` | consumers that read nothing, with two messages of 5 MiB each |
 //! | `sending` | producers that each send two messages of 5 MiB, all at once |
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-use std::process::Command as Process;
+use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use pelton::Engine;
-use pelton_wire::commands::{Command, Connect, Flow, Producer, Send, SubType, Subscribe};
-use pelton_wire::{MessageMetadata, Split, encode, encode_before, encode_entry_before, split};
-
-use crate::binary::{Server, pelton};
+use pelton_testkit::{Client, Server, status_kib};
+use pelton_wire::commands::{Send, SubType};
+use pelton_wire::{MessageMetadata, encode_before, encode_entry_before};
 
 /// Set in the child process that runs the library.
 const CHILD: &str = "PELTON_TARGETS_MEMORY_CHILD";
@@ -87,7 +84,7 @@ pub(crate) fn peak(name: &str) -> Option<f64> {
         println!("{}", library(scene));
         return None;
     }
-    let mut child = Process::new(std::env::current_exe().unwrap());
+    let mut child = Command::new(std::env::current_exe().unwrap());
     let output = child.arg(name).env(CHILD, "1").output().unwrap();
     assert!(output.status.success(), "{output:?}");
     Some(
@@ -100,17 +97,14 @@ pub(crate) fn peak(name: &str) -> Option<f64> {
 }
 
 fn peak_mib(pid: u32) -> f64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let mut words = status.split_whitespace().skip_while(|it| *it != "VmHWM:");
-    words.nth(1).unwrap().parse::<f64>().unwrap() / 1_024.0
+    status_kib(pid, "VmHWM") as f64 / 1_024.0
 }
 
 fn library(scene: Scene) -> f64 {
     let dir = crate::data_dir();
     let engine = Engine::builder(dir.path()).open().unwrap();
-    let (payload, topic) = (vec![7; scene.bytes], |name: &str| {
-        engine.topic(name).open().unwrap()
-    });
+    let payload = vec![7; scene.bytes];
+    let topic = |name: &str| engine.topic(name).open().unwrap();
     scene.run(
         |name| topic(name).subscribe("s").open().unwrap(),
         |name| topic(name).producer().open().unwrap(),
@@ -125,16 +119,9 @@ fn library(scene: Scene) -> f64 {
 }
 
 fn server(scene: Scene) -> f64 {
-    let dir = crate::data_dir();
-    let mut command = pelton("serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 --shard-port-base 0");
-    // These clients do not answer PING.
-    command.args(["--keep-alive-s", "3600", "--log-level", "error", "--data"]);
-    let mut server = Server(command.arg(dir.path()).spawn().unwrap());
-    let mut lines = BufReader::new(server.0.stdout.take().unwrap()).lines();
-    let ready = lines.next().expect("the server starts").unwrap();
-    let address = ready.split(' ').find_map(|it| it.strip_prefix("pulsar://"));
-    let connect = || Client::connect(address.expect("a service URL"));
-    let (payload, mut content) = (vec![7; scene.bytes], Vec::new());
+    let server = Server::start_in(crate::data_dir(), &["--log-level=error"]);
+    let payload = vec![7; scene.bytes];
+    let mut content = Vec::new();
     let metadata = MessageMetadata {
         producer_name: "targets",
         publish_time: 1,
@@ -143,89 +130,33 @@ fn server(scene: Scene) -> f64 {
     encode_entry_before(&metadata, &payload, &mut content);
     content.extend_from_slice(&payload);
     scene.run(
-        |topic| connect().subscribe(topic),
-        |topic| connect().produce(topic),
-        |client| client.send_all(scene.messages, &content),
-        || peak_mib(server.0.id()),
+        |topic| {
+            let mut client = Client::connected(&server);
+            client.subscribe(topic, "s", SubType::Shared, 0).unwrap();
+            client.flow(0, 1_000);
+            client
+        },
+        |topic| {
+            let mut client = Client::connected(&server);
+            client.produce(topic, 0, "targets").unwrap();
+            client
+        },
+        |client| send_all(client, scene.messages, &content),
+        || peak_mib(server.child.id()),
     )
 }
 
-/// A connection with at most one producer or consumer, whose id is 0.
-struct Client {
-    stream: TcpStream,
-    received: Vec<u8>,
-}
-
-impl Client {
-    fn connect(address: &str) -> Client {
-        let mut client = Client {
-            stream: TcpStream::connect(address).unwrap(),
-            received: Vec::new(),
+/// Sends `content` repeatedly from producer 0. It is not copied, because hundreds send at once.
+fn send_all(client: &mut Client, messages: u64, content: &[u8]) {
+    for sequence_id in 0..messages {
+        let send = Send {
+            sequence_id,
+            ..Send::default()
         };
-        client.write(Connect {
-            client_version: "targets",
-            protocol_version: Some(20),
-            ..Connect::default()
-        });
-        client.expect(|it| matches!(it, Command::Connected(_)));
-        client
+        let mut head = Vec::new();
+        encode_before(send, content.len(), &mut head);
+        client.write(&head);
+        client.write(content);
     }
-
-    fn subscribe(mut self, topic: &str) -> Client {
-        self.write(Subscribe {
-            topic,
-            subscription: "s",
-            sub_type: SubType::Shared,
-            ..Subscribe::default()
-        });
-        self.expect(|it| matches!(it, Command::Success(_)));
-        self.write(Flow {
-            consumer_id: 0,
-            message_permits: 1_000,
-        });
-        self
-    }
-
-    fn produce(mut self, topic: &str) -> Client {
-        self.write(Producer {
-            topic,
-            ..Producer::default()
-        });
-        self.expect(|it| matches!(it, Command::ProducerSuccess(_)));
-        self
-    }
-
-    fn send_all(&mut self, messages: u64, content: &[u8]) {
-        for sequence_id in 0..messages {
-            let (mut head, mut send) = (Vec::new(), Send::default());
-            send.sequence_id = sequence_id;
-            encode_before(send, content.len(), &mut head);
-            self.stream.write_all(&head).unwrap();
-            self.stream.write_all(content).unwrap();
-        }
-        for _ in 0..messages {
-            self.expect(|it| matches!(it, Command::SendReceipt(_)));
-        }
-    }
-
-    fn write<'a>(&mut self, command: impl Into<Command<'a>>) {
-        let mut frame = Vec::new();
-        encode(command, &mut frame);
-        self.stream.write_all(&frame).unwrap();
-    }
-
-    /// Reads the next command, which must satisfy `is_expected`.
-    fn expect(&mut self, is_expected: impl Fn(&Command<'_>) -> bool) {
-        loop {
-            if let Split::Complete { frame, bytes } = split(&self.received, u32::MAX).unwrap() {
-                assert!(is_expected(&frame.command), "{:?}", frame.command);
-                self.received.drain(..bytes);
-                return;
-            }
-            let mut piece = [0; 4_096];
-            let read = self.stream.read(&mut piece).unwrap();
-            assert!(read > 0, "the server closed the connection");
-            self.received.extend_from_slice(&piece[..read]);
-        }
-    }
+    (0..messages).for_each(|sequence_id| client.receipt(sequence_id));
 }

@@ -1,14 +1,11 @@
 //! The longest turn while a server with many durable topics answers requests for statistics.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use pelton::{Driver, Engine};
-
-use crate::binary::{Server, pelton};
+use pelton_testkit::{Request, Server, status_kib};
 
 const TOPICS: &str = "/admin/v2/persistent/public/default";
 const PARTITIONS: usize = 100;
@@ -38,120 +35,77 @@ pub(crate) fn ten_thousand(_: &str) -> Option<f64> {
     Some(longest_turn_ms(10_000))
 }
 
-/// Sends a request and returns its body, which HTTP/1.0 does not divide into chunks.
-fn send(address: &str, request: &str, coding: &str, body: &str) -> impl Read + use<> {
-    let mut stream = TcpStream::connect(address).unwrap();
-    let length = body.len();
-    let headers =
-        format!("host: localhost\r\naccept-encoding: {coding}\r\ncontent-length: {length}");
-    write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").unwrap();
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
-    while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).unwrap() > 0 {}
-    assert!(head.get(9..11) == Some("20"), "{request}: {head}");
-    stream
-}
-
 /// Returns the size of the response.
 fn download(address: &str, path: &str, coding: &str) -> u64 {
-    let mut body = send(address, &format!("GET {path}"), coding, "");
-    io::copy(&mut body, &mut io::sink()).unwrap()
+    Request::new("GET", path)
+        .header("accept-encoding", coding)
+        .download(address)
 }
 
 fn create_topics(address: &str, topics: usize) {
     for group in 0..topics / PARTITIONS {
         let put = |path: &str, body: &str| {
-            send(
-                address,
-                &format!("PUT {TOPICS}/t{group}/{path}"),
-                "identity",
-                body,
-            )
+            let path = format!("{TOPICS}/t{group}/{path}");
+            let response = Request::new("PUT", &path).body(body).send(address);
+            assert_eq!(response.status, 204, "{path}: {}", response.text());
         };
         put("partitions", &PARTITIONS.to_string());
         put("subscription/s", "");
     }
 }
 
-struct Admin {
-    server: Server,
-    address: String,
+/// Returns the count, the 99th percentile and the maximum of recent turns. The percentile is NaN
+/// while there are too few.
+fn turns(server: &Server) -> [f64; 3] {
+    let overview = server.get("/pelton/overview");
+    ["count", "p99Ns", "maxNs"].map(|key| {
+        overview["shards"][0]["turn"][key]
+            .as_f64()
+            .unwrap_or(f64::NAN)
+    })
 }
 
-impl Admin {
-    fn start(data: &Path) -> Admin {
-        let mut command =
-            pelton("serve --listen 127.0.0.1:0 --admin 127.0.0.1:0 --log-level warn --data");
-        let mut server = Server(command.arg(data).spawn().unwrap());
-        let mut ready = String::new();
-        BufReader::new(server.0.stdout.as_mut().unwrap())
-            .read_line(&mut ready)
-            .unwrap();
-        let address = ready
-            .trim()
-            .rsplit_once("http://")
-            .expect(&ready)
-            .1
-            .to_owned();
-        Admin { server, address }
-    }
+/// Returns the CPU time of the shard's thread. Unlike a turn, it excludes time spent preempted.
+fn shard_cpu_ms(server: &Server) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", server.child.id())).unwrap();
+    let read = |thread: &Path, name| std::fs::read_to_string(thread.join(name)).unwrap_or_default();
+    let mut threads = threads.map(|thread| thread.unwrap().path());
+    let shard = threads.find(|thread| read(thread, "comm").trim() == "pelton-shard-0");
+    let schedstat = read(&shard.expect("a shard's thread"), "schedstat");
+    let ns = schedstat.split(' ').next().and_then(|ns| ns.parse().ok());
+    ns.unwrap_or(f64::NAN) / 1e6
+}
 
-    /// Returns the count, the 99th percentile and the maximum of recent turns. The percentile is NaN
-    /// while there are too few.
-    fn turns(&self) -> [f64; 3] {
-        let overview = send(&self.address, "GET /pelton/overview", "identity", "");
-        let overview: serde_json::Value = serde_json::from_reader(overview).unwrap();
-        ["count", "p99Ns", "maxNs"].map(|key| {
-            overview["shards"][0]["turn"][key]
-                .as_f64()
-                .unwrap_or(f64::NAN)
-        })
-    }
-
-    /// Returns the CPU time of the shard's thread. Unlike a turn, it excludes time spent preempted.
-    fn shard_cpu_ms(&self) -> f64 {
-        let threads = std::fs::read_dir(format!("/proc/{}/task", self.server.0.id())).unwrap();
-        let read =
-            |thread: &Path, name| std::fs::read_to_string(thread.join(name)).unwrap_or_default();
-        let mut threads = threads.map(|thread| thread.unwrap().path());
-        let shard = threads.find(|thread| read(thread, "comm").trim() == "pelton-shard-0");
-        let schedstat = read(&shard.expect("a shard's thread"), "schedstat");
-        let ns = schedstat.split(' ').next().and_then(|ns| ns.parse().ok());
-        ns.unwrap_or(f64::NAN) / 1e6
-    }
-
-    fn memory_mib(&self, key: &str) -> f64 {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.server.0.id())).unwrap();
-        let mut words = status.split_whitespace().skip_while(|word| *word != key);
-        words.nth(1).unwrap().parse::<f64>().unwrap() / 1_024.0
-    }
+fn memory_mib(server: &Server, field: &str) -> f64 {
+    status_kib(server.child.id(), field) as f64 / 1_024.0
 }
 
 /// Prints the size of each response, and the longest turn up to its end.
 fn longest_turn_ms(topics: usize) -> f64 {
-    let dir = crate::data_dir();
-    let admin = Admin::start(dir.path());
-    create_topics(&admin.address, topics);
-    let idle_mib = admin.memory_mib("VmRSS:");
+    let server = Server::start_in(crate::data_dir(), &["--log-level=warn"]);
+    let address = server.address_of("http");
+    create_topics(address, topics);
+    let idle_mib = memory_mib(&server, "VmRSS");
     // Leaves the turns that created the topics behind.
-    admin.turns();
+    turns(&server);
     thread::sleep(PERIOD);
-    admin.turns();
+    turns(&server);
     println!("{topics} topics with a subscription each, {idle_mib:.0} MiB resident:");
     let mut longest_ms = 0.0_f64;
     for (path, coding) in REQUESTS {
-        let (start, cpu_ms) = (Instant::now(), admin.shard_cpu_ms());
-        let bytes = download(&admin.address, path, coding);
+        let start = Instant::now();
+        let cpu_ms = shard_cpu_ms(&server);
+        let bytes = download(address, path, coding);
         let took_ms = start.elapsed().as_millis();
-        let cpu_ms = admin.shard_cpu_ms() - cpu_ms;
-        let [turns, p99_ns, max_ns] = admin.turns();
+        let cpu_ms = shard_cpu_ms(&server) - cpu_ms;
+        let [turns, p99_ns, max_ns] = turns(&server);
         longest_ms = longest_ms.max(max_ns / 1e6);
         println!(
             "  {path:<60} {coding:<8} {bytes:>10} B in {took_ms:>5} ms, shard CPU {cpu_ms:>6.2} ms; \
              so far {turns} turns, p99 {:.3} ms, max {:.3} ms, peak {:.0} MiB",
             p99_ns / 1e6,
             max_ns / 1e6,
-            admin.memory_mib("VmHWM:"),
+            memory_mib(&server, "VmHWM"),
         );
     }
     longest_ms

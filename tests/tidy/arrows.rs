@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 20] = [
+const ALLOWED: [(&str, &[&str]); 21] = [
     ("pelton-cli", &["pelton-commands"]),
     (
         "pelton-commands",
@@ -78,6 +78,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
         "pelton-broker",
         &["pelton-storage", "pelton-flow", "pelton-metrics"],
     ),
+    ("pelton-testkit", &["pelton-wire"]),
     ("pelton-rings", &[]),
     ("pelton-sys", &[]),
     ("pelton-flow", &[]),
@@ -88,7 +89,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
 ];
 
 /// Additional allowed dev-dependencies.
-const ALLOWED_IN_TESTS: [(&str, &str); 7] = [
+const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
     // The counting allocator, which is unsafe code.
     ("pelton", "pelton-sys"),
     // The binary's tests speak the protocol, embed the server and read its files and reports.
@@ -97,6 +98,7 @@ const ALLOWED_IN_TESTS: [(&str, &str); 7] = [
     ("pelton-cli", "pelton-load"),
     ("pelton-cli", "pelton-server"),
     ("pelton-cli", "pelton-shard"),
+    ("pelton-cli", "pelton-testkit"),
     ("pelton-cli", "pelton-wire"),
 ];
 
@@ -247,6 +249,7 @@ fn packages_say_whether_they_are_internal() {
         let description = package.description.as_deref().unwrap_or_default();
         let is_marked = match name {
             _ if OUTSIDE.contains(&name) => package.publish == Some(Vec::new()),
+            "pelton-testkit" => package.publish == Some(Vec::new()),
             "pelton" | "pelton-cli" => !description.is_empty(),
             _ => description.starts_with("Internal to Pelton"),
         };

@@ -1,12 +1,11 @@
 //! Opening a directory with fewer shards than it has.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use pelton::{OpenError, inspect, repair};
+use pelton_testkit::{Server, serve};
 
 use crate::fixture::{assert_backlogs, builder, payload, snapshot, stock};
 
@@ -88,32 +87,16 @@ fn a_server_that_is_killed_while_shrinking_loses_nothing() {
     let (dir, mut rng) = (dir.path(), fastrand::Rng::with_seed(1));
     let (mut kills, mut delay_ms) = (0, 4);
     while folders(dir) > 1 {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_pelton"));
-        command.args([
-            "serve",
-            "--shards",
-            "1",
-            "--listen",
-            "127.0.0.1:0",
-            "--admin",
-            "127.0.0.1:0",
-        ]);
-        command
-            .args(["--segment-bytes", "8388608", "--data"])
-            .arg(dir);
-        let mut child = command
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        let is_shrinking = dir.join("shard-1").exists();
-        assert!(!is_shrinking || lines.any(|line| line.unwrap().contains("moving the topics")));
+        let mut command = serve(&[env!("CARGO_BIN_EXE_pelton")], dir);
+        let server = Server::spawn(command.args(["--shards=1", "--segment-bytes=8388608"]));
+        if dir.join("shard-1").exists() {
+            server.expect_log(&["moving the topics"]);
+        }
         // The delay grows until the server finishes, however slow the machine is.
         std::thread::sleep(Duration::from_millis(rng.u64(delay_ms / 2..delay_ms)));
-        child.kill().unwrap();
-        child.wait().unwrap();
-        (kills, delay_ms) = (kills + 1, delay_ms + delay_ms / 4);
+        drop(server);
+        kills += 1;
+        delay_ms += delay_ms / 4;
         assert!(delay_ms < 60_000);
         if kills % 3 == 0 {
             assert!(inspect::verify(dir).unwrap().is_sound());

@@ -1,12 +1,10 @@
 //! Which acks apply, and their responses.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::ServerError::{ConsumerNotFound, NotAllowed};
 use pelton_wire::commands::AckType::{Cumulative, Individual};
 use pelton_wire::commands::{Ack, SubType, Unsubscribe};
 use pelton_wire::{MessageId, Values};
-
-use crate::client::Client;
-use crate::server::Server;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 

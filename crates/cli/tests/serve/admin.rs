@@ -15,122 +15,38 @@ mod quotas;
 mod schemas;
 mod subscription_properties;
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full};
-use hyper::Request;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use pelton_testkit::{Request, Server, binary, serve};
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::runtime::Runtime;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/orders";
 
-/// `pelton serve` on free ports.
-struct Server {
-    process: Child,
-    /// The admin API's host and port.
-    admin: String,
-    runtime: Runtime,
+fn start(data: &Path) -> Server {
+    Server::run(serve(&[binary()], data).arg("--shards=2"))
 }
 
-impl Server {
-    fn start(data: &std::path::Path) -> Server {
-        let mut process = Command::new(crate::binary())
-            .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
-            .args(["--admin", "127.0.0.1:0", "--shards", "2", "--data"])
-            .arg(data)
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut line = String::new();
-        let out = process.stdout.take().unwrap();
-        BufReader::new(out).read_line(&mut line).unwrap();
-        let (_, admin) = line.trim().rsplit_once("http://").expect(&line);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        Server {
-            process,
-            admin: admin.to_owned(),
-            runtime,
-        }
-    }
-
-    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        self.ask_as(method, path, body, &[])
-    }
-
-    fn ask_as(
-        &self,
-        method: &str,
-        path: &str,
-        body: &str,
-        headers: &[(&str, &str)],
-    ) -> (u16, String) {
-        let mut request = Request::builder().method(method).uri(path);
-        request = request.header("host", &self.admin);
-        for &(name, value) in headers {
-            request = request.header(name, value);
-        }
-        let request = request.body(Full::<Bytes>::from(body.to_owned())).unwrap();
-        self.runtime.block_on(async {
-            let socket = TcpStream::connect(&self.admin).await.unwrap();
-            let (mut sender, connection) = http1::handshake(TokioIo::new(socket)).await.unwrap();
-            tokio::spawn(connection);
-            let response = sender.send_request(request).await.unwrap();
-            let status = response.status().as_u16();
-            let body = response.into_body().collect().await.unwrap().to_bytes();
-            (status, String::from_utf8(body.into()).unwrap())
-        })
-    }
-
-    #[track_caller]
-    fn expect(&self, status: u16, method: &str, path: &str, body: &str) -> Value {
-        let (got, text) = self.request(method, path, body);
-        assert_eq!(got, status, "{method} {path}: {text}");
-        match text.is_empty() {
-            true => Value::Null,
-            false => serde_json::from_str(&text).expect(&text),
-        }
-    }
-
-    fn explain(&self, args: &[&str]) -> (Option<i32>, String) {
-        let out = Command::new(crate::binary())
-            .args(["explain", "--url", &format!("http://{}", self.admin)])
-            .args(args)
-            .output()
-            .unwrap();
-        let text = [out.stdout, out.stderr].concat();
-        (out.status.code(), String::from_utf8(text).unwrap())
-    }
-
-    /// Stops the server gracefully.
-    fn stop(mut self) {
-        let pid = nix::unistd::Pid::from_raw(self.process.id().cast_signed());
-        nix::sys::signal::kill(pid, nix::sys::signal::SIGTERM).unwrap();
-        assert!(self.process.wait().unwrap().success());
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-    }
+fn explain(server: &Server, args: &[&str]) -> (Option<i32>, String) {
+    let url = format!("http://{}", server.address_of("http"));
+    let out = Command::new(binary())
+        .args(["explain", "--url", &url])
+        .args(args)
+        .output()
+        .unwrap();
+    let text = [out.stdout, out.stderr].concat();
+    (out.status.code(), String::from_utf8(text).unwrap())
 }
 
 #[test]
 fn topics_and_subscriptions_are_created_listed_and_deleted() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     assert_eq!(
-        server.request("GET", "/metrics", "").0,
+        server.http("GET", "/metrics", "").0,
         200,
         "before the first topic"
     );
@@ -153,7 +69,7 @@ fn topics_and_subscriptions_are_created_listed_and_deleted() {
         (&json!(0), &json!(true))
     );
     assert_eq!(sub["pelton"]["reasons"][0]["kind"], "no_consumer");
-    let (_, page) = server.request("GET", "/metrics", "");
+    let (_, page) = server.http("GET", "/metrics", "");
     let line = "pulsar_subscription_back_log{cluster=\"pelton\",namespace=\"public/default\",\
                 topic=\"persistent://public/default/orders\",subscription=\"a\"} 0\n";
     assert!(page.contains(line), "{page}");
@@ -214,7 +130,7 @@ fn topics_and_subscriptions_are_created_listed_and_deleted() {
 #[test]
 fn topic_policies_override_namespace_policies_across_restarts() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     let of_all = |name: &str| format!("/admin/v2/namespaces/public/default/{name}");
     let applied = |server: &Server, topic: &str, name: &str| {
         server.expect(200, "GET", &format!("{topic}/{name}?applied=true"), "")
@@ -250,7 +166,7 @@ fn topic_policies_override_namespace_policies_across_restarts() {
     server.expect(204, "POST", &own, "0");
     server.stop();
 
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     server.expect(204, "PUT", &later, "");
     for (name, value) in &set {
         assert_eq!(&server.expect(200, "GET", &of_all(name), ""), value);
@@ -277,7 +193,7 @@ fn topic_policies_override_namespace_policies_across_restarts() {
 #[test]
 fn policies_take_effect_and_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     let of = |name: &str| format!("{TOPIC}/{name}");
     server.expect(404, "GET", &of("retention"), "");
     server.expect(204, "PUT", TOPIC, "");
@@ -339,7 +255,7 @@ fn policies_take_effect_and_survive_a_restart() {
     }
     server.stop();
 
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     for (name, value) in &set {
         assert_eq!(&server.expect(200, "GET", &of(name), ""), value, "{name}");
     }
@@ -371,7 +287,7 @@ fn rate(messages: i64) -> Value {
 #[test]
 fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
     server.expect(204, "PUT", &format!("{TOPIC}-partition-0"), "");
     let (path, mut whole) = (format!("{TOPIC}/dispatchRate"), rate(100));
@@ -381,7 +297,7 @@ fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
     server.expect(412, "POST", &path, relative);
     server.stop();
 
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     server.expect(204, "PUT", &format!("{TOPIC}-partition-1"), "");
     for number in 0..2 {
         let applied = format!("{TOPIC}-partition-{number}/dispatchRate?applied=true");
@@ -393,7 +309,7 @@ fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
 #[test]
 fn a_subscription_and_the_server_have_rates_of_their_own() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     server.expect(204, "PUT", TOPIC, "");
     server.expect(204, "PUT", &format!("{TOPIC}/subscription/a"), "");
     let paths = [
@@ -415,7 +331,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     );
     server.stop();
 
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     for path in &paths {
         assert_eq!(server.expect(200, "GET", path, ""), rate(50));
         server.expect(204, "DELETE", path, "");
@@ -425,7 +341,7 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
     let sub = &stats["subscriptions"]["a"];
     assert_eq!(sub["dispatchThrottledMsgs"], 0);
     assert_eq!(sub["dispatchThrottledBytesEventsByBrokerLimit"], 0);
-    let (_, page) = server.request("GET", "/metrics", "");
+    let (_, page) = server.http("GET", "/metrics", "");
     for (name, more) in [
         ("pulsar_subscription_dispatch_throttled_msgs", ""),
         (
@@ -450,11 +366,14 @@ fn a_subscription_and_the_server_have_rates_of_their_own() {
 #[test]
 fn explain_lists_waiting_subscriptions_and_reports_errors() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
-    assert_eq!(server.explain(&[]), (Some(0), "nothing waits\n".to_owned()));
+    let server = start(dir.path());
+    assert_eq!(
+        explain(&server, &[]),
+        (Some(0), "nothing waits\n".to_owned())
+    );
     server.expect(204, "PUT", TOPIC, "");
     server.expect(204, "PUT", &format!("{TOPIC}/subscription/a"), "");
-    let (code, text) = server.explain(&["orders", "a"]);
+    let (code, text) = explain(&server, &["orders", "a"]);
     assert_eq!(code, Some(0), "{text}");
     assert!(
         text.starts_with("persistent://public/default/orders  a  "),
@@ -465,11 +384,11 @@ fn explain_lists_waiting_subscriptions_and_reports_errors() {
         "{text}"
     );
     for args in [&["orders", "nope"][..], &["orders", "nope", "--json"]] {
-        let (code, text) = server.explain(args);
+        let (code, text) = explain(&server, args);
         assert_eq!(code, Some(1), "{text}");
         assert!(text.contains("has no subscription \"nope\""), "{text}");
     }
-    let (code, text) = server.explain(&["persons"]);
+    let (code, text) = explain(&server, &["persons"]);
     assert_eq!(code, Some(1));
     assert!(
         text.contains("persistent://public/default/persons") && !text.contains("--url"),
@@ -482,21 +401,21 @@ fn explain_lists_waiting_subscriptions_and_reports_errors() {
 #[test]
 fn requests_to_a_partitioned_topic_cover_or_name_its_partitions() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
+    let server = start(dir.path());
     let ask = |status, method, row: &str, body| {
         server.expect(status, method, &format!("{TOPIC}{row}"), body)
     };
     ask(204, "PUT", "/partitions", "3");
-    assert_eq!(server.explain(&["orders"]).1, "nothing waits\n");
+    assert_eq!(explain(&server, &["orders"]).1, "nothing waits\n");
     for (topic, name) in [("-partition-0", "a"), ("-partition-1", "b"), ("2", "c")] {
         ask(204, "PUT", topic, "");
         ask(204, "PUT", &format!("{topic}/subscription/{name}"), "");
     }
     assert_eq!(ask(200, "GET", "/subscriptions", ""), json!(["a", "b"]));
-    let waiting = |args| server.explain(args).1.matches("no_consumer").count();
+    let waiting = |args| explain(&server, args).1.matches("no_consumer").count();
     assert_eq!(waiting(&["orders"]), 2);
     assert_eq!(waiting(&["orders", "b"]), 1);
-    assert_eq!(server.explain(&["orders", "c"]).0, Some(1));
+    assert_eq!(explain(&server, &["orders", "c"]).0, Some(1));
 
     ask(
         204,
@@ -530,18 +449,15 @@ fn requests_to_a_partitioned_topic_cover_or_name_its_partitions() {
 #[test]
 fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
     let dir = tempfile::tempdir().unwrap();
-    let server = Server::start(dir.path());
-    let (code, text) = server.ask_as(
-        "DELETE",
-        TOPIC,
-        "",
-        &[("origin", "http://elsewhere.example")],
-    );
-    assert_eq!(code, 403, "{text}");
-    let own = format!("http://{}", server.admin);
-    let (code, _) = server.ask_as("GET", "/pelton/overview", "", &[("origin", &own)]);
-    assert_eq!(code, 200);
-    let (code, text) = server.request("POST", &format!("{TOPIC}/retention"), &"x".repeat(70_000));
+    let server = start(dir.path());
+    let response =
+        server.send(Request::new("DELETE", TOPIC).header("origin", "http://elsewhere.example"));
+    assert_eq!(response.status, 403, "{}", response.text());
+    let address = server.address_of("http");
+    let own =
+        Request::new("GET", "/pelton/overview").header("origin", &format!("http://{address}"));
+    assert_eq!(server.send(own).status, 200);
+    let (code, text) = server.http("POST", &format!("{TOPIC}/retention"), &"x".repeat(70_000));
     assert_eq!(code, 412, "{text}");
     for path in [
         "/admin/v2/persistent/public/default/%ff",
@@ -549,35 +465,35 @@ fn malformed_stalled_and_cross_origin_requests_do_not_block_others() {
         "//",
         "/admin",
     ] {
-        let (code, _) = server.request("GET", &path.replace(' ', "%20"), "");
+        let (code, _) = server.http("GET", &path.replace(' ', "%20"), "");
         assert!([200, 404, 412].contains(&code), "{path}: {code}");
     }
-    server.runtime.block_on(async {
-        let mut sockets = Vec::new();
-        for bytes in [
-            &b"GET / HT"[..],
-            b"\0\xff\r\n\r\n",
-            b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\nx",
-        ] {
-            let mut socket = TcpStream::connect(&server.admin).await.unwrap();
-            socket.write_all(bytes).await.unwrap();
-            sockets.push(socket);
-        }
-        let mut flood = vec![b'x'; 1 << 20];
-        flood[..16].copy_from_slice(b"GET / HTTP/1.1\r\n");
-        let mut socket = TcpStream::connect(&server.admin).await.unwrap();
-        // The server may close the connection before reading all of an oversized head.
-        let _ = socket.write_all(&flood).await;
+    let mut sockets = Vec::new();
+    for bytes in [
+        &b"GET / HT"[..],
+        b"\0\xff\r\n\r\n",
+        b"POST / HTTP/1.1\r\ncontent-length: 9\r\n\r\nx",
+    ] {
+        let mut socket = TcpStream::connect(address).unwrap();
+        socket.write_all(bytes).unwrap();
         sockets.push(socket);
-        for mut socket in sockets {
-            let mut rest = Vec::new();
-            let ended = socket.read_to_end(&mut rest);
-            let ended = tokio::time::timeout(Duration::from_secs(40), ended).await;
-            ended.expect("a connection is not kept for ever").ok();
-        }
-    });
+    }
+    let mut flood = vec![b'x'; 1 << 20];
+    flood[..16].copy_from_slice(b"GET / HTTP/1.1\r\n");
+    let mut socket = TcpStream::connect(address).unwrap();
+    // The server may close the connection before reading all of an oversized head.
+    let _ = socket.write_all(&flood);
+    sockets.push(socket);
+    for mut socket in sockets {
+        socket
+            .set_read_timeout(Some(Duration::from_secs(40)))
+            .unwrap();
+        let ended = socket.read_to_end(&mut Vec::new());
+        let is_open = ended.is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        assert!(!is_open, "a connection is not kept for ever");
+    }
     assert_eq!(
-        server.request("GET", "/admin/v2/brokers/health", ""),
+        server.http("GET", "/admin/v2/brokers/health", ""),
         (200, "ok".to_owned())
     );
     server.stop();

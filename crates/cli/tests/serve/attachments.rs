@@ -1,12 +1,10 @@
 //! Commands sent during a subscribe or seek, and notifications to consumers.
 
+use pelton_testkit::{Client, Server, send_frame_with};
 use pelton_wire::commands::{
     Command, Connect, Flow, RedeliverUnacknowledgedMessages, Seek, SubType, Subscribe,
 };
 use pelton_wire::{MessageId, MessageMetadata, Values};
-
-use crate::client::{Client, send_frame_with};
-use crate::server::Server;
 
 fn subscribe(sub_type: SubType, consumer_id: u64) -> Command<'static> {
     Command::from(Subscribe {

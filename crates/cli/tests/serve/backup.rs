@@ -3,10 +3,8 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use pelton_testkit::{Client, Server, binary};
 use pelton_wire::commands::{AckType, SubType};
-
-use crate::client::Client;
-use crate::server::Server;
 
 const PARTITIONS: &str = "/admin/v2/persistent/public/default/p/partitions";
 
@@ -24,7 +22,7 @@ fn serve(data: &Path) -> Server {
 /// Runs `pelton backup copy` in `dir`.
 fn backup(server: &Server, dir: &Path) -> Output {
     let url = format!("--url=http://{}", server.address_of("http"));
-    let mut command = Command::new(crate::binary());
+    let mut command = Command::new(binary());
     command
         .args(["backup", "copy", &url])
         .current_dir(dir)

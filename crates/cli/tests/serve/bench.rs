@@ -4,15 +4,14 @@ pub(crate) mod workloads;
 
 use std::process::Command;
 
+use pelton_testkit::{Server, binary};
 use serde_json::Value;
-
-use crate::server::Server;
 
 /// Runs a benchmark against a new server, checks that nothing was lost and returns the report.
 fn bench(args: &[&str]) -> Value {
     let server = Server::start(&["--shards", "2"]);
     let url = format!("pulsar://{}", server.address);
-    let mut command = Command::new(crate::binary());
+    let mut command = Command::new(binary());
     let out = command
         .arg("bench")
         .args(args)

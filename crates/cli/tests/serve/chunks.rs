@@ -2,11 +2,9 @@
 
 mod integrity;
 
+use pelton_testkit::{Client, Server, send_frame_with};
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::SubType;
-
-use crate::client::{Client, send_frame_with};
-use crate::server::Server;
 
 const TOPIC: &str = "persistent://public/default/large";
 

@@ -1,6 +1,7 @@
 //! A field that changes the meaning of a command is honoured, or the command is refused.
 
 use pelton_shard::broker::keys::key_hash;
+use pelton_testkit::{Client, Server, send_frame_with};
 use pelton_wire::commands::{
     Ack, Command, Connect, GetLastMessageId, IntRange, KeySharedMeta, KeySharedMode, Seek, Send,
     SubType, Subscribe, ValidationError,
@@ -8,9 +9,6 @@ use pelton_wire::commands::{
 use pelton_wire::{
     MessageId, MessageMetadata, NO_ID, Secret, ServerError, Values, encode_before, encode_entry,
 };
-
-use crate::client::{Client, send_frame_with};
-use crate::server::Server;
 
 const HALVES: [[IntRange; 1]; 2] = [
     [IntRange {

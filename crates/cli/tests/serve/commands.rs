@@ -4,17 +4,16 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 
+use pelton_testkit::{Server, binary};
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
-
-use crate::server::Server;
 
 /// A name that would clear the screen and set the window title.
 const HOSTILE: &str = "a\x1b[2J\x1b]0;b\x07\u{9b}c";
 
 /// Starts the binary with the server's addresses in its environment.
 pub(crate) fn start(server: &Server, args: &[&str]) -> Child {
-    let mut command = Command::new(crate::binary());
+    let mut command = Command::new(binary());
     command.env("PELTON_URL", format!("pulsar://{}", server.address));
     command.env(
         "PELTON_ADMIN_URL",
@@ -292,7 +291,7 @@ fn control_characters_from_a_server_are_escaped_in_all_output() {
     ] {
         for format in ["", " --json"] {
             let line = format!("{line}{format} --url {url}");
-            let output = Command::new(crate::binary())
+            let output = Command::new(binary())
                 .args(line.split(' '))
                 .output()
                 .unwrap();

@@ -2,14 +2,12 @@
 
 use std::time::Instant;
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{
     AccessMode, CloseConsumer, CloseProducer, Command, Ping, Pong, Producer, ProducerSuccess,
     SubType, Subscribe,
 };
 use pelton_wire::encode;
-
-use crate::client::Client;
-use crate::server::Server;
 
 fn frames<'a>(commands: impl IntoIterator<Item = Command<'a>>) -> Vec<u8> {
     let mut frames = Vec::new();

@@ -10,15 +10,14 @@ use pelton::{
     Consumer, DeadLetter, DecodeError, Delivery, Engine, InitialPosition, Message, Policy,
     Position, RecvError, SubscribeBuilder, SubscriptionKind, Topic, Verdict,
 };
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with, wait_for};
 use pelton_wire::commands::{Ack, Command, SubType};
 use pelton_wire::{
     Batch, Compression, EncryptionKey, Entry, KeyValue, MessageId, MessageMetadata,
     SingleMessageMetadata, Values, push_single,
 };
 
-use crate::client::{Client, send_frame_with};
 use crate::embedded::{Ports, both_ports};
-use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "persistent://public/default/t";
 const CONSUMER: u64 = 2;
@@ -135,11 +134,10 @@ impl Library {
     }
 
     fn wait_for_backlog(&self, messages: u64) {
-        let started = std::time::Instant::now();
-        while self.backlog() != messages {
-            assert!(started.elapsed() < TIMEOUT, "{}", self.backlog());
-            std::thread::yield_now();
-        }
+        wait_for(|| match self.backlog() {
+            backlog if backlog == messages => Ok(()),
+            backlog => Err(backlog),
+        });
     }
 
     /// Sets a dead-letter policy, and returns a consumer of the dead letters.

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use pelton_testkit::{Server, binary};
 use pelton_wire::commands::SubType;
 
-use crate::server::Server;
 use crate::startup::{check_refused, serve_once};
 
 /// Returns a field of the status of each of a server's shard threads.
@@ -45,7 +45,7 @@ fn a_shard_runs_on_its_listed_cpu_with_every_idle_strategy() {
 #[test]
 fn auto_follows_the_affinity_mask_but_keeps_the_shards_of_a_directory() {
     let (cpu, data) = (last_cpu(), tempfile::tempdir().unwrap());
-    let on_one_cpu = ["taskset", "-c", &cpu, crate::binary()];
+    let on_one_cpu = ["taskset", "-c", &cpu, binary()];
     let flags = ["--shards", "auto", "--data", data.path().to_str().unwrap()];
     Server::start_as(&on_one_cpu, &flags).expect_log(&["(shards: 1, not pinned)"]);
     serve_once(data.path(), "3");
@@ -57,7 +57,7 @@ fn auto_follows_the_affinity_mask_but_keeps_the_shards_of_a_directory() {
 #[test]
 fn busy_shards_without_a_cpu_each_are_reported() {
     let cpu = last_cpu();
-    let on_one_cpu = ["taskset", "-c", &cpu, crate::binary()];
+    let on_one_cpu = ["taskset", "-c", &cpu, binary()];
     let server = Server::start_as(&on_one_cpu, &["--shards=2", "--idle=busy"]);
     server.expect_log(&["this process has 1 for 2"]);
 }

@@ -2,11 +2,9 @@
 
 use std::time::Instant;
 
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame, send_frame_with};
 use pelton_wire::commands::{AccessMode, Command, Producer, SubType};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
-
-use crate::client::{Client, send_frame, send_frame_with};
-use crate::server::{Server, TIMEOUT};
 
 /// Opens producer `id` with the name `p`, and returns its last stored sequence id.
 fn produce(client: &mut Client, id: u64) -> i64 {

@@ -5,10 +5,8 @@ use std::thread;
 use pelton_server::{Limits, SecurityOptions, Server, ServerOptions};
 use pelton_shard::broker::{Request, storage::Durability};
 use pelton_shard::{Clock, Driver, EngineOptions, Ports, Work, open_driven};
+use pelton_testkit::{Client, TIMEOUT};
 use pelton_wire::commands::{Command, Connect, Ping};
-
-use crate::client::Client;
-use crate::server::TIMEOUT;
 
 /// Options for an in-process server with in-memory topics.
 pub(crate) fn serving() -> ServerOptions {

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use pelton::server::{Server, ServerBuilder, ServerError};
 use pelton::{Engine, InitialPosition, ProducerAccess, SubscriptionKind};
+use pelton_testkit::{Client, Request, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, Connect, SubType};
 use serde_json::{Value, json};
-
-use crate::client::Client;
-use crate::server::{TIMEOUT, http_at};
 
 pub(crate) const TOPICS: &str = "/admin/v2/persistent/public/default";
 const ANY_PORT: &str = "127.0.0.1:0";
@@ -41,11 +39,8 @@ impl Ports {
     }
 
     pub(crate) fn http(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (head, body) = http_at(&self.admin, method, path, "", body);
-        (
-            head[9..12].parse().unwrap(),
-            String::from_utf8(body).unwrap(),
-        )
+        let response = Request::new(method, path).body(body).send(&self.admin);
+        (response.status, response.text())
     }
 
     /// Returns the JSON at `path`, or null if nothing is set there.
@@ -156,11 +151,7 @@ fn the_programs_handles_keep_their_topic_from_expiry_and_forced_deletion() {
         policy,
     );
     open("z-last");
-    let start = std::time::Instant::now();
-    while count() > 2 {
-        assert!(start.elapsed() < TIMEOUT);
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(|| count() <= 2);
     let left = ["persistent://a/b/consumer", "persistent://a/b/producer"];
     assert_eq!(ports.get("/admin/v2/persistent/a/b"), json!(left));
     producer.send("kept").unwrap().wait().unwrap();
@@ -193,11 +184,7 @@ fn expiry_gives_up_on_a_topic_that_turns_out_to_be_in_use() {
     let policy_path = "/admin/v2/namespaces/a/b/inactiveTopicPolicies";
     ports.update("POST", policy_path, policy);
     builder("z-last").open().unwrap();
-    let start = std::time::Instant::now();
-    while ports.get(path).to_string().contains("z-last") {
-        assert!(start.elapsed() < TIMEOUT);
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(|| !ports.get(path).to_string().contains("z-last"));
     ports.update("DELETE", policy_path, "");
     assert_eq!(ports.get(path), all);
     for topic in used {

@@ -4,19 +4,16 @@ use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
 
+use pelton_testkit::{Client, Server, TIMEOUT, binary, wait_for};
 use pelton_wire::commands::{Command as Frame, SubType};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use serde_json::Value;
 
-use crate::client::Client;
-use crate::server::{Server, TIMEOUT};
-
 /// Starts a server from a shell that runs `setup` first.
 fn start_after(setup: &str, flags: &[&str]) -> Server {
     let script = format!("{setup}; exec \"$0\" \"$@\"");
-    Server::start_as(&["bash", "-c", &script, crate::binary()], flags)
+    Server::start_as(&["bash", "-c", &script, binary()], flags)
 }
 
 /// Starts a server under a seccomp filter that denies io_uring, as container runtimes do.
@@ -55,15 +52,12 @@ fn reported(server: &Server, kind: &str) -> String {
 
 #[track_caller]
 fn wait_for_health(server: &Server, status: u16, reason: &str) {
-    let began = Instant::now();
-    loop {
-        let answer = server.http("GET", "/admin/v2/brokers/health", "");
-        if answer.0 == status && answer.1.contains(reason) {
-            return;
-        }
-        assert!(began.elapsed() < TIMEOUT, "{answer:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    wait_for(
+        || match server.http("GET", "/admin/v2/brokers/health", "") {
+            (actual, text) if actual == status && text.contains(reason) => Ok(()),
+            other => Err(other),
+        },
+    );
 }
 
 /// Returns whether the message was receipted.
@@ -263,7 +257,7 @@ fn data_is_accessible_to_its_owner_only() {
 fn pelton_disk_wins_and_foreign_values_of_disk_are_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let driver = |pelton_disk: &str, disk: &str| {
-        let mut check = Command::new(crate::binary());
+        let mut check = Command::new(binary());
         check.arg("check").current_dir(&dir);
         let out = check
             .env("PELTON_DISK", pelton_disk)

@@ -3,13 +3,11 @@
 use std::io::{ErrorKind, Write as _};
 use std::time::{Duration, Instant};
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{
     Ack, Command, Lookup, LookupResponse, PartitionedMetadata, Ping, Pong, SubType,
 };
 use pelton_wire::{MessageId, Values, encode};
-
-use crate::client::Client;
-use crate::server::Server;
 
 #[test]
 fn the_handshake_times_out_despite_pings() {

@@ -1,4 +1,4 @@
-//! `pelton serve` against raw sockets: hostile bytes, limits, floods, names that are in use, and its end.
+//! `pelton serve` and the embedded server over real sockets.
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -11,7 +11,6 @@ mod attachments;
 mod backup;
 mod bench;
 mod chunks;
-mod client;
 mod command_fields;
 mod commands;
 mod compaction;
@@ -41,7 +40,6 @@ mod reply_priority;
 mod scrapes;
 mod security;
 mod seeks;
-mod server;
 mod shared_catalog;
 mod shutdown;
 #[path = "../../../../tests/skip.rs"]
@@ -51,10 +49,3 @@ mod stats;
 mod termination;
 mod topics;
 mod watchers;
-
-/// The binary under test. `PELTON` selects another build, such as an earlier release.
-fn binary() -> &'static str {
-    static OTHER: std::sync::LazyLock<Option<String>> =
-        std::sync::LazyLock::new(|| std::env::var("PELTON").ok());
-    OTHER.as_deref().unwrap_or(env!("CARGO_BIN_EXE_pelton"))
-}

@@ -1,10 +1,8 @@
 //! Malformed input closes its connection with a logged reason, and affects no other client.
 
+use pelton_testkit::{Client, Server, raw_send_frame, send_frame};
 use pelton_wire::commands::{Command, Ping, Seek, SendError, SubType, Success};
 use pelton_wire::{MessageId, MessageMetadata, ServerError, encode, encode_entry_before};
-
-use crate::client::{Client, raw_send_frame, send_frame};
-use crate::server::Server;
 
 const TOPIC: &str = "hostile";
 

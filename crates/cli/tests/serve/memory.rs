@@ -1,13 +1,11 @@
 //! `--memory-limit`.
 
 use std::thread;
-use std::time::Instant;
 
+use pelton_testkit::{Client, Server, send_frame, wait_for, wait_until};
 use pelton_wire::commands::SubType;
 use serde_json::Value;
 
-use crate::client::{Client, send_frame};
-use crate::server::{Server, TIMEOUT};
 use crate::startup::check_refused;
 
 const MIB: usize = 1 << 20;
@@ -43,25 +41,14 @@ fn receive_all(client: &mut Client, count: u64) {
     }
 }
 
-fn eventually<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(found) = poll() {
-            return found;
-        }
-        assert!(start.elapsed() < TIMEOUT, "{what}");
-        thread::sleep(std::time::Duration::from_millis(10));
-    }
-}
-
 /// Waits until `explain` reports that `part` is full, and returns that reason.
 fn wait_until_full(server: &Server, part: &str) -> Value {
-    eventually(part, || {
+    wait_for(|| {
         let all = server.get("/pelton/explain");
-        let waiting = all["waiting"].as_array()?.iter();
+        let waiting = all["waiting"].as_array().into_iter().flatten();
         let mut reasons = waiting.flat_map(|it| it["reasons"].as_array()).flatten();
         let found = reasons.find(|it| it["kind"] == "memory_full" && it["part"] == part);
-        found.cloned()
+        found.cloned().ok_or(all)
     })
 }
 
@@ -152,9 +139,7 @@ fn a_frame_that_never_ends_is_closed_when_others_wait_for_its_memory() {
     let mut slow = producer(&server, "t", "slow");
     let frame = send_frame(1, 0, &vec![7; 5_000_000]);
     slow.write(&frame[..110_000]);
-    eventually("a lease", || {
-        (used(&server, "socket_input") > 0).then_some(())
-    });
+    wait_until(|| used(&server, "socket_input") > 0);
     publish_all(&mut producer(&server, "t", "p"), 1, 5_000_000);
     server.expect_log(&[&slow.peer(), "arrives too slowly"]);
 }

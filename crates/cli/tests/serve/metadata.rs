@@ -1,11 +1,10 @@
 //! Partition counts and schema versions over the Pulsar protocol.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{Command, GetOrCreateSchema, PartitionedMetadata};
 use pelton_wire::{Schema, SchemaType, ServerError};
 
-use crate::client::Client;
 use crate::embedded::TOPICS;
-use crate::server::Server;
 
 pub(crate) fn partitions(
     client: &mut Client,

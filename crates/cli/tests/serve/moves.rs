@@ -2,13 +2,11 @@
 
 use std::time::Instant;
 
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{
     Command, GetTopicsOfNamespace, Pong, Seek, SubType, Subscribe, Unsubscribe,
 };
-
-use crate::client::{Client, send_frame};
-use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 

@@ -1,10 +1,8 @@
 //! Conflicts over producer names and subscriptions, whose owner is pinged first.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Command, Pong, SubType, Subscribe, Unsubscribe};
-
-use crate::client::Client;
-use crate::server::Server;
 
 const TOPIC: &str = "named";
 

@@ -1,14 +1,12 @@
 //! `/pelton/overview`: rates, stuck subscriptions, selection and bounds.
 
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use pelton_testkit::{Client, Request, Server, binary, wait_for};
 use pelton_wire::Secret;
 use pelton_wire::commands::{Command as Reply, Connect, SubType};
 use serde_json::{Value, json};
-
-use crate::client::Client;
-use crate::server::{Server, TIMEOUT};
 
 const TOPICS: &str = "/admin/v2/persistent/public/default";
 
@@ -17,15 +15,10 @@ fn overview(server: &Server, query: &str) -> Value {
 }
 
 fn overview_when(server: &Server, holds: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let all = overview(server, "");
-        if holds(&all) {
-            return all;
-        }
-        assert!(Instant::now() < deadline, "{all}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for(|| match overview(server, "") {
+        all if holds(&all) => Ok(all),
+        all => Err(all),
+    })
 }
 
 /// Returns the names in a list, without the default namespace.
@@ -194,10 +187,7 @@ fn restrict_metrics_leaves_other_namespaces_out_of_totals_and_searches() {
     let secret = dir.path().join("secret");
     let secret = secret.to_str().unwrap();
     let token = |args: &[&str]| {
-        let output = Command::new(crate::binary())
-            .arg("token")
-            .args(args)
-            .output();
+        let output = Command::new(binary()).arg("token").args(args).output();
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
         text.trim().to_owned()
     };
@@ -229,8 +219,10 @@ fn restrict_metrics_leaves_other_namespaces_out_of_totals_and_searches() {
         publish(&mut client, topic, id, 3);
     }
     let ask = |token: &str, method, path: &str, body| {
-        let header = format!("authorization: Bearer {token}\r\n");
-        server.http_with(method, path, &header, body).1
+        let request = Request::new(method, path).body(body);
+        server
+            .send(request.header("authorization", &format!("Bearer {token}")))
+            .body
     };
     let get = |token: &str, query: &str| -> Value {
         let path = format!("/pelton/overview?{query}");

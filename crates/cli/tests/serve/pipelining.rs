@@ -2,14 +2,12 @@
 
 use std::time::Instant;
 
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame};
 use pelton_wire::commands::{
     Ack, CloseConsumer, CloseProducer, Command, ConsumerStats, Producer,
     RedeliverUnacknowledgedMessages, SubType,
 };
 use pelton_wire::{MessageId, Values, encode};
-
-use crate::client::{Client, send_frame};
-use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 

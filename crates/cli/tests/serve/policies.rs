@@ -1,13 +1,9 @@
 //! The effect of policies on clients.
 
-use std::time::{Duration, Instant};
-
+use pelton_testkit::{Client, Server, send_frame, send_frame_with, wait_until};
 use pelton_wire::commands::{Command, RedeliverUnacknowledgedMessages, SubType};
 use pelton_wire::{Entry, KeyValue, MessageId, MessageMetadata, Values};
 use serde_json::{Value, json};
-
-use crate::client::{Client, send_frame, send_frame_with};
-use crate::server::{Server, TIMEOUT};
 
 fn set(server: &Server, name: &str, value: &str) {
     server.post(
@@ -25,12 +21,9 @@ fn nack_next(client: &mut Client) {
     });
 }
 
+#[track_caller]
 fn wait_for_reason(server: &Server, kind: &str) {
-    let began = Instant::now();
-    while !server.get("/pelton/explain").to_string().contains(kind) {
-        assert!(began.elapsed() < TIMEOUT, "never {kind}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(|| server.get("/pelton/explain").to_string().contains(kind));
 }
 
 #[test]

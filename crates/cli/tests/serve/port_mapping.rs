@@ -2,12 +2,11 @@
 
 use pelton::Engine;
 use pelton::server::ServerError;
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{Command, Connect, Lookup, Ping, Producer, SubType};
 use serde_json::Value;
 
-use crate::client::Client;
 use crate::embedded::{Ports, TOPICS, both_ports};
-use crate::server::Server;
 
 /// The URL and whether to connect through the service URL, or the error.
 type Found = Result<(String, bool), String>;

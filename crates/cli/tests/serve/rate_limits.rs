@@ -1,24 +1,13 @@
 //! Rate limits and the metrics that attribute a backlog to them.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Instant;
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::SubType;
 
-use crate::client::Client;
-use crate::server::Server;
-
 fn http(server: &Server, method: &str, path: &str, body: &str) -> String {
-    let mut socket = TcpStream::connect(server.address_of("http")).unwrap();
-    let length = body.len();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
-    );
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).unwrap();
-    assert!(answer.starts_with("HTTP/1.1 20"), "{answer}");
+    let (status, answer) = server.http(method, path, body);
+    assert!(matches!(status, 200 | 204), "{status}: {answer}");
     answer
 }
 

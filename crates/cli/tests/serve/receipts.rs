@@ -2,11 +2,9 @@
 
 use std::net::Shutdown;
 
+use pelton_testkit::{Client, Server, send_frame};
 use pelton_wire::commands::{AccessMode, AuthResponse, CloseProducer, Command, Producer, SubType};
 use pelton_wire::encode;
-
-use crate::client::{Client, send_frame};
-use crate::server::Server;
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 const SENT: u64 = 600;

@@ -1,12 +1,10 @@
 //! Replies overtake the messages that wait for a slow consumer.
 
+use pelton_testkit::{Client, Server, send_frame};
 use pelton_wire::commands::{
     CloseConsumer, Command, GetLastMessageId, Ping, Seek, SubType, Unsubscribe,
 };
 use pelton_wire::{MessageId, encode};
-
-use crate::client::{Client, send_frame};
-use crate::server::Server;
 
 const BACKLOG_BYTES: usize = 8 << 20;
 

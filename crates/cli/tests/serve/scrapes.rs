@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::io::Read as _;
 
 use flate2::read::GzDecoder;
+use pelton_testkit::{Request, Response, Server};
 use pelton_wire::commands::SubType;
-
-use crate::server::Server;
 
 const TOPICS: &str = "/admin/v2/persistent/public/default";
 
@@ -34,7 +33,9 @@ fn a_large_page_is_streamed_whole_with_and_without_gzip() {
     let server = Server::start(&["--shards=2", "--balance=false"]);
     server.update("PUT", &format!("{TOPICS}/p/partitions"), "400");
     server.update("PUT", &format!("{TOPICS}/p/subscription/s"), "");
-    let (head, plain) = server.http_with("GET", "/metrics", "", "");
+    let Response {
+        head, body: plain, ..
+    } = server.send(Request::new("GET", "/metrics"));
     assert!(
         head.contains("chunked") && !head.contains("content-encoding"),
         "{head}"
@@ -46,7 +47,9 @@ fn a_large_page_is_streamed_whole_with_and_without_gzip() {
     );
     assert!(plain.contains("\npulsar_subscriptions_count{cluster=\"pelton\"} 400\n"));
 
-    let (head, packed) = server.http_with("GET", "/metrics", "accept-encoding: gzip\r\n", "");
+    let Response {
+        head, body: packed, ..
+    } = server.send(Request::new("GET", "/metrics").header("accept-encoding", "gzip"));
     assert!(head.contains("content-encoding: gzip\r\n"), "{head}");
     let mut unpacked = String::new();
     GzDecoder::new(&packed[..])

@@ -11,22 +11,20 @@ mod secrets;
 use std::io::Read as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command as Process, Stdio};
+use std::process::Command as Process;
 use std::sync::Arc;
 
+use pelton_testkit::{Client, Request, Server, TIMEOUT, binary, refused_start};
 use pelton_wire::commands::{
     AuthData, AuthResponse, Command, Connect, Lookup, LookupResponse, Producer, SubType,
 };
-use pelton_wire::{FeatureFlags, NO_ID, Secret, ServerError};
+use pelton_wire::{FeatureFlags, Secret};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, ConfigBuilder, RootCertStore};
 use tempfile::TempDir;
-
-use crate::client::Client;
-use crate::server::{Server, TIMEOUT};
 
 /// A certificate authority, with a directory for the files it issues.
 struct Authority {
@@ -103,7 +101,7 @@ fn text(path: &Path) -> &str {
 
 /// Runs `pelton token` and returns its output.
 fn token(args: &[&str]) -> String {
-    let pelton = crate::binary();
+    let pelton = binary();
     let output = Process::new(pelton)
         .arg("token")
         .args(args)
@@ -190,7 +188,8 @@ fn connect_with<'a>(method: &'a str, data: &'a [u8]) -> Connect<'a> {
     }
 }
 
-/// Sends one request and returns the status and body. Headers with an empty value are omitted.
+/// Sends a request with exactly these headers, and returns the status and body.
+/// Headers with an empty value are omitted.
 fn http(
     socket: &mut (impl std::io::Read + std::io::Write),
     method: &str,
@@ -198,20 +197,13 @@ fn http(
     headers: &[(&str, &str)],
     body: &str,
 ) -> (u16, String) {
-    let mut request = format!("{method} {path} HTTP/1.1\r\n");
-    for (name, value) in headers.iter().filter(|(_, value)| !value.is_empty()) {
-        request += &format!("{name}: {value}\r\n");
+    let mut request = Request::new(method, path).body(body);
+    for (name, value) in headers {
+        request = request.header(name, value);
     }
-    request += &format!("content-length: {}\r\n\r\n{body}", body.len());
-    socket
-        .write_all(request.as_bytes())
-        .expect("send the request");
-    let mut response = String::new();
-    socket
-        .read_to_string(&mut response)
-        .expect("read the response");
-    let (head, body) = response.split_once("\r\n\r\n").expect("an HTTP response");
-    (head[9..12].parse().expect("a status"), body.to_owned())
+    request.write(socket);
+    let response = request.response(socket);
+    (response.status, response.text())
 }
 
 fn admin_socket(server: &Server) -> TcpStream {
@@ -225,54 +217,10 @@ fn admin_socket(server: &Server) -> TcpStream {
 /// Runs a server that must refuse to start, and returns its error output.
 fn startup_error(flags: &[&str]) -> String {
     let data = tempfile::tempdir().expect("a directory");
-    let mut child = Process::new(crate::binary())
-        .args(["serve", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0"])
-        .args(["--listen-tls", "127.0.0.1:0", "--data", text(data.path())])
-        .args(flags)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("run pelton");
-    // Only a server that has started writes to stdout.
-    if child
-        .stdout
-        .take()
-        .expect("a pipe")
-        .read_exact(&mut [0])
-        .is_ok()
-    {
-        child.kill().expect("kill the server");
-    }
-    let output = child.wait_with_output().expect("wait for the server");
-    assert_eq!(output.status.code(), Some(1), "{flags:?}");
-    String::from_utf8(output.stderr).expect("text")
-}
-
-impl Client {
-    fn expect_connected(&mut self) {
-        self.expect("CONNECTED", |command| match command {
-            Command::Connected(_) => Some(()),
-            Command::Error(error) => panic!("{error:?}"),
-            _ => None,
-        });
-    }
-
-    /// Expects an authentication error followed by a disconnect. Returns the message.
-    fn expect_auth_error(&mut self) -> String {
-        let reason = self.expect("ERROR", |command| match command {
-            Command::Error(error) => {
-                assert_eq!(
-                    (error.request_id, error.error),
-                    (NO_ID, ServerError::Authentication)
-                );
-                Some(error.message.to_owned())
-            }
-            Command::Connected(_) => panic!("the client was accepted"),
-            _ => None,
-        });
-        self.wait_closed();
-        reason
-    }
+    refused_start(
+        data.path(),
+        &[&["--listen-tls", "127.0.0.1:0"], flags].concat(),
+    )
 }
 
 #[test]

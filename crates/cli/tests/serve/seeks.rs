@@ -2,11 +2,9 @@
 
 use std::path::Path;
 
+use pelton_testkit::{Client, Server, raw_send_frame, wait_until};
 use pelton_wire::commands::{Command, GetLastMessageId, Seek, SubType, Subscribe};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, encode_entry_before};
-
-use crate::client::{Client, raw_send_frame};
-use crate::server::{Server, TIMEOUT};
 
 const TOPIC: &str = "/admin/v2/persistent/public/default/t";
 const CONSUMER: u64 = 2;
@@ -209,13 +207,5 @@ fn no_message_is_available_once_all_are_expired_or_evicted() {
         }
         wait_until(|| server.stat("msgBacklog") == 0);
         assert!(!has_message_available(&mut client), "{policies:?}");
-    }
-}
-
-fn wait_until(mut holds: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !holds() {
-        assert!(started.elapsed() < TIMEOUT);
-        std::thread::sleep(std::time::Duration::from_millis(20));
     }
 }

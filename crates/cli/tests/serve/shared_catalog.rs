@@ -3,12 +3,12 @@
 use pelton::{
     BacklogQuota, DeadLetter, DispatchRate, Durability, Engine, Policy, Retention, TopicError,
 };
+use pelton_testkit::{Server, TIMEOUT, wait_until};
 use pelton_wire::commands::{Command, GetTopicsOfNamespace, PartitionedMetadata, SubType};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::embedded::{Ports, TOPICS, both_ports};
-use crate::server::{Server, TIMEOUT};
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 
@@ -433,17 +433,11 @@ fn dropping_a_pending_open_or_delete_cancels_no_step() {
     let ports = Ports::of(&server);
     ports.update("POST", &format!("{NAMESPACE}/messageTTL"), "30");
     let own = format!("{TOPICS}/t/messageTTL");
-    let wait_until = |is_done: &dyn Fn() -> bool| {
-        let started = std::time::Instant::now();
-        while !is_done() {
-            assert!(started.elapsed() < TIMEOUT);
-        }
-    };
     drop(engine.topic("t").begin());
-    wait_until(&|| names(&engine) == ["t"]);
+    wait_until(|| names(&engine) == ["t"]);
     ports.update("POST", &own, "5");
     drop(engine.begin_delete_topic("t"));
-    wait_until(&|| names(&engine).is_empty());
+    wait_until(|| names(&engine).is_empty());
     let topic = engine.topic("t").open().unwrap();
     assert_eq!(topic.policy().unwrap().message_ttl_seconds, 30);
 }

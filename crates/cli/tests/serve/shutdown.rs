@@ -1,40 +1,17 @@
-//! Descriptor exhaustion and shutdown.
+//! Draining and graceful shutdown.
 
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use pelton_shard::{Clock, EngineOptions, Idle};
+use pelton_testkit::{Client, Server, TIMEOUT};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Ack, AckType, Command, SubType};
 use pelton_wire::{MessageId, Values};
 
-use crate::client::Client;
 use crate::driven_shard::serving;
-use crate::server::{Server, TIMEOUT};
 
 /// How long a draining server waits for acks.
 const GRACE_PERIOD: Duration = Duration::from_millis(150);
-
-#[test]
-fn accepting_resumes_after_descriptors_run_out() {
-    let server = Server::start(&[]);
-    // The server budgets with the limit it started with, so a lower one makes accept fail.
-    let pid = format!("--pid={}", server.child.id());
-    let cut = std::process::Command::new("prlimit")
-        .args([&pid, "--nofile=64"])
-        .status();
-    assert!(cut.expect("util-linux is installed").success());
-    let mut witness = Client::connected(&server);
-    let crowd: Vec<TcpStream> = (0..100)
-        .map(|_| TcpStream::connect(&server.address).expect("connect"))
-        .collect();
-    server.expect_log(&["accepting a connection failed"]);
-    witness.ping();
-    drop(crowd);
-    let mut late = Client::connected(&server);
-    late.ping();
-    witness.ping();
-}
 
 #[test]
 fn a_draining_server_accepts_acks_until_its_grace_period_ends() {

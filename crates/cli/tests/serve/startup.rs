@@ -4,33 +4,16 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-use crate::server::Server;
+use pelton_testkit::{Server, binary, refused_start};
 
 pub(crate) fn serve_once(data: &Path, shards: &str) {
     let data = data.to_str().expect("UTF-8");
-    let mut server = Server::start(&["--data", data, "--shards", shards]);
-    server.terminate();
-    assert!(server.child.wait().unwrap().success());
+    Server::start(&["--data", data, "--shards", shards]).stop();
 }
 
 pub(crate) fn check_refused(data: &Path, flags: &[&str], expected: &str) {
-    let stderr = refusal(data, flags);
+    let stderr = refused_start(data, flags);
     assert!(stderr.contains(expected), "{stderr}");
-}
-
-fn refusal(data: &Path, flags: &[&str]) -> String {
-    // The timeout stops a server that starts unexpectedly.
-    let out = Command::new("timeout")
-        .args(["60", crate::binary()])
-        .args(["serve", "--listen", "127.0.0.1:0", "--shard-port-base", "0"])
-        .args(["--admin", "127.0.0.1:0", "--data"])
-        .arg(data)
-        .args(flags)
-        .output()
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&out.stderr);
-    assert!(!out.status.success(), "{stderr}");
-    stderr.into_owned()
 }
 
 #[test]
@@ -78,14 +61,14 @@ fn a_damaged_page_of_either_store_is_one_line_with_a_remedy() {
             let mut bytes = intact.clone();
             bytes[at + 2..at + 64].fill(0xee);
             std::fs::write(&path, bytes).unwrap();
-            let mut verify = Command::new(crate::binary());
+            let mut verify = Command::new(binary());
             let verified = verify.args(["log", "verify"]).arg(data.path()).output();
             let verified = verified.unwrap();
             assert!(!format!("{verified:?}").contains("panic"), "{verified:?}");
             // The page may be one that is no longer used.
             if !verified.status.success() {
                 refused += 1;
-                let stderr = refusal(data.path(), &[]);
+                let stderr = refused_start(data.path(), &[]);
                 let lines = stderr.lines().filter(|it| !it.contains(" INFO "));
                 let [line] = Vec::from_iter(lines)[..] else {
                     panic!("{stderr}");

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{SubType, Unsubscribe};
 use serde_json::{Value, json};
 
-use crate::client::Client;
 use crate::commands::ok;
-use crate::server::Server;
 
 const TOPIC: &str = "persistent://public/default/t";
 const PATH: &str = "/admin/v2/persistent/public/default/t";

@@ -1,14 +1,15 @@
 //! Terminating a topic.
 
+use pelton_testkit::{Request, Response, Server};
 use pelton_wire::commands::{Command, SubType};
 use serde_json::{Value, json};
 
 use crate::embedded::TOPICS;
-use crate::server::Server;
 
 fn terminate(server: &Server, topic: &str) -> Value {
     let path = format!("{TOPICS}/{topic}/terminate");
-    let (head, body) = server.http_with("POST", &path, "user-agent: Pulsar-Java-v4.2.4\r\n", "");
+    let request = Request::new("POST", &path).header("user-agent", "Pulsar-Java-v4.2.4");
+    let Response { head, body, .. } = server.send(request);
     serde_json::from_slice(&body).expect(&head)
 }
 
@@ -37,6 +38,6 @@ fn an_empty_partition_has_no_last_entry() {
     let none = json!({"ledgerId": -1, "entryId": -1, "partitionIndex": 1, "batchIndex": -1});
     assert_eq!(terminate(&server, "p-partition-1"), none);
     let path = format!("{TOPICS}/p-partition-0/terminate");
-    let (head, _) = server.http_with("POST", &path, "accept: application/json\r\n", "");
-    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
+    let response = server.send(Request::new("POST", &path).header("accept", "application/json"));
+    assert_eq!(response.status, 204, "{}", response.head);
 }

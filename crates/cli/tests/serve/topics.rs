@@ -1,11 +1,9 @@
 //! Automatic creation of topics and partitions.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{
     Command, GetTopicsOfNamespace, MetadataOutcome, PartitionedMetadata, SubType, Subscribe,
 };
-
-use crate::client::Client;
-use crate::server::Server;
 
 /// Requests a topic's partition count.
 fn partitions(client: &mut Client, topic: &str, may_create: bool) -> u32 {

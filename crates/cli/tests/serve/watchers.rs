@@ -1,10 +1,9 @@
 //! Topic list watchers.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{Command, WatchTopicList, WatchTopicListClose};
 
-use crate::client::Client;
 use crate::embedded::TOPICS;
-use crate::server::Server;
 
 fn watch(client: &mut Client, watcher_id: u64, namespace: &str, topics_pattern: &str) {
     client.send(WatchTopicList {

@@ -1,5 +1,6 @@
 //! `--cluster-name` and `--require-namespaces`.
 
+use pelton_testkit::binary;
 use pelton_wire::ServerError;
 use pelton_wire::commands::{Command, PartitionedMetadata, SubType};
 use serde_json::json;
@@ -44,7 +45,7 @@ fn the_cluster_has_its_name_everywhere() {
 #[test]
 fn an_unusable_cluster_name_is_a_usage_error() {
     for name in ["", "a/b", "a\"", "health", ".."] {
-        let mut command = std::process::Command::new(crate::binary());
+        let mut command = std::process::Command::new(binary());
         command.args(["serve", "--print-config", "--cluster-name", name]);
         let output = command.output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{name}");

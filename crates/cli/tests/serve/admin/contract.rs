@@ -1,13 +1,10 @@
 //! Routes honour or refuse every method, parameter and body field.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
+use pelton_testkit::{Request, Response, send_frame_with};
 use pelton_wire::MessageMetadata;
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::client::send_frame_with;
 
 #[test]
 fn a_wrong_method_gets_405_with_allow() {
@@ -61,17 +58,9 @@ fn a_wrong_method_gets_405_with_allow() {
                 .iter()
                 .filter(|&it| !allow.contains(it))
             {
-                let mut stream = TcpStream::connect(it.server.address_of("http")).unwrap();
-                write!(
-                    stream,
-                    "{method} {path} HTTP/1.1\r\nhost: localhost\r\n\r\n"
-                )
-                .unwrap();
-                let mut response = String::new();
-                stream.read_to_string(&mut response).unwrap();
-                let is_refused = response.starts_with("HTTP/1.1 405")
-                    && response.contains(&format!("allow: {allow}\r\n"));
-                assert!(is_refused, "{method} {path}: {response}");
+                let Response { status, head, .. } = it.server.send(Request::new(method, path));
+                let is_refused = status == 405 && head.contains(&format!("allow: {allow}\r\n"));
+                assert!(is_refused, "{method} {path}: {head}");
             }
         }
     }

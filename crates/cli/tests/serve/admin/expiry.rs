@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use pelton_testkit::TIMEOUT;
 use serde_json::{Value, json};
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::server::TIMEOUT;
 
 const NO_SUBSCRIPTIONS: &str = "delete_when_no_subscriptions";
 const CAUGHT_UP: &str = "delete_when_subscriptions_caught_up";

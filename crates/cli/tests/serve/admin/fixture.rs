@@ -1,17 +1,14 @@
 //! A durable server that can be killed and restarted, with shorthands for the default namespace.
 
 use pelton_shard::{Kv, KvWrite, SERVER_FILE};
+use pelton_testkit::{Client, Server, send_frame};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::client::{Client, send_frame};
-use crate::server::Server;
 
 pub(super) const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 
 pub(super) struct Fixture {
     pub(super) server: Server,
-    dir: TempDir,
 }
 
 impl Fixture {
@@ -20,29 +17,22 @@ impl Fixture {
     }
 
     fn open(dir: TempDir, flags: &[&str]) -> Fixture {
-        let data = dir.path().to_str().unwrap();
-        let own = [
-            "--shards=2",
-            "--balance=false",
-            "--durability=synced",
-            "--data",
-            data,
-        ];
-        let server = Server::start(&[&own, flags].concat());
-        Fixture { server, dir }
+        let own = ["--shards=2", "--balance=false", "--durability=synced"];
+        Fixture {
+            server: Server::start_in(dir, &[&own, flags].concat()),
+        }
     }
 
     /// Kills the server, and starts it again with more flags.
     pub(super) fn restart_with(self, flags: &[&str]) -> Fixture {
-        drop(self.server);
-        Fixture::open(self.dir, flags)
+        Fixture::open(self.server.kill(), flags)
     }
 
     /// Kills the server, adds `records` to its store, and starts it again.
     pub(super) fn restart(self, records: &[(&str, &str)]) -> Fixture {
-        drop(self.server);
+        let dir = self.server.kill();
         for &(key, value) in records {
-            let store = Kv::open(&self.dir.path().join(SERVER_FILE)).unwrap();
+            let store = Kv::open(&dir.path().join(SERVER_FILE)).unwrap();
             store
                 .apply(&[KvWrite {
                     key: key.into(),
@@ -50,7 +40,7 @@ impl Fixture {
                 }])
                 .unwrap();
         }
-        Fixture::open(self.dir, &[])
+        Fixture::open(dir, &[])
     }
 
     /// Sends `"METHOD path body"`. A relative path starts with a topic of the default namespace.
@@ -119,15 +109,5 @@ impl Fixture {
             ..Default::default()
         });
         client.response(0).unwrap();
-    }
-}
-
-/// Polls until `condition` holds.
-#[track_caller]
-pub(super) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < crate::server::TIMEOUT, "timed out");
-        std::thread::sleep(std::time::Duration::from_millis(2));
     }
 }

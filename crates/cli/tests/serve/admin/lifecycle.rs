@@ -1,27 +1,20 @@
 //! Creating, growing and deleting partitioned topics, with and without crashes.
 
-use std::io::Write as _;
 use std::net::TcpStream;
 
+use pelton_testkit::{Client, Request, Server, send_frame, wait_until};
 use serde_json::json;
 
-use super::fixture::{Fixture, wait_until};
+use super::fixture::Fixture;
 
 const INTENT: &str = "intent/persistent://public/default/t";
 
 /// Sends a request without waiting for the response.
 fn begin(it: &Fixture, method: &str, body: &str) -> TcpStream {
-    let mut stream = TcpStream::connect(it.server.address_of("http")).unwrap();
-    let (path, length) = (
-        "/admin/v2/persistent/public/default/t/partitions",
-        body.len(),
-    );
-    write!(
-        stream,
-        "{method} {path} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {length}\r\n\r\n{body}"
-    )
-    .unwrap();
-    stream
+    let path = "/admin/v2/persistent/public/default/t/partitions";
+    Request::new(method, path)
+        .body(body)
+        .begin(it.server.address_of("http"))
 }
 
 fn partitioned(count: u32) -> Fixture {
@@ -78,24 +71,19 @@ fn partitions_declared_by_an_older_version_are_created_at_start() {
 
 #[test]
 fn a_producer_and_partitioning_never_both_create_a_topic() {
-    let server = crate::server::Server::start(&["--shards=2"]);
-    let mut client = crate::client::Client::connected(&server);
+    let server = Server::start(&["--shards=2"]);
+    let mut client = Client::connected(&server);
     let address = server.address_of("http");
     for round in 0..40 {
         let topic = format!("t{round}");
-        let mut admin = TcpStream::connect(address).unwrap();
-        let request = format!(
-            "PUT /admin/v2/persistent/public/default/{topic}/partitions HTTP/1.1\r\ncontent-length: 1\r\n\r\n2"
-        );
-        admin.write_all(request.as_bytes()).unwrap();
+        let path = format!("/admin/v2/persistent/public/default/{topic}/partitions");
+        let request = Request::new("PUT", &path).body("2");
+        let admin = request.begin(address);
         // Varies which side is ahead.
         (0..round % 10).for_each(|_| client.ping());
         let attached = client.produce(&topic, round, "p").is_ok();
-        let response = std::io::read_to_string(admin).unwrap();
-        assert!(
-            !attached || response.starts_with("HTTP/1.1 409"),
-            "{response}"
-        );
+        let response = request.response(admin);
+        assert!(!attached || response.status == 409, "{}", response.head);
     }
 }
 
@@ -167,7 +155,7 @@ fn a_skip_in_several_parts_is_exact_across_kills() {
     let mut client = it.consumer("t");
     client.produce("t", 1, "p").unwrap();
     for start in (0..12_000).step_by(1_000) {
-        let frames = (start..start + 1_000).flat_map(|n| crate::client::send_frame(1, n, b"x"));
+        let frames = (start..start + 1_000).flat_map(|n| send_frame(1, n, b"x"));
         client.write(&Vec::from_iter(frames));
         client.receipt(start + 999);
     }

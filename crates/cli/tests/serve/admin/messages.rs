@@ -1,14 +1,14 @@
 //! Finding single messages.
 
+use pelton_testkit::{Request, Response, send_frame_with, wait_until};
 use pelton_wire::{Batch, KeyValue, MessageMetadata, Values};
 use serde_json::json;
 
-use super::fixture::{Fixture, wait_until};
-use crate::client::send_frame_with;
+use super::fixture::Fixture;
 
 fn payload(it: &Fixture, route: &str) -> Vec<u8> {
     let path = format!("/admin/v2/persistent/public/default/t/{route}");
-    let (head, body) = it.server.http_with("GET", &path, "", "");
+    let Response { head, body, .. } = it.server.send(Request::new("GET", &path));
     assert!(
         head.starts_with("HTTP/1.1 200"),
         "{route}: {}",
@@ -89,15 +89,14 @@ fn java_gets_properties_in_a_batch_and_others_in_a_header() {
     client.write(&send_frame_with(1, metadata, b"text"));
     client.receipt(0);
     let path = "/admin/v2/persistent/public/default/t/examinemessage";
-    let (head, body) = it.server.http_with("GET", path, "", "");
+    let Response { head, body, .. } = it.server.send(Request::new("GET", path));
     assert!(
         head.contains(r#"x-pulsar-property: {"k":"\u00fc\r\n"}"#) && !head.contains("b: c"),
         "{head}"
     );
     assert_eq!(body, b"text");
-    let (head, body) = it
-        .server
-        .http_with("GET", path, "user-agent: Pulsar-Java-v4.2.4\r\n", "");
+    let request = Request::new("GET", path).header("user-agent", "Pulsar-Java-v4.2.4");
+    let Response { head, body, .. } = it.server.send(request);
     assert!(head.contains("x-pulsar-num-batch-message: 1\r\n"), "{head}");
     let single = Batch::new(&body, 1).next().unwrap().unwrap();
     assert_eq!(single.payload, b"text");

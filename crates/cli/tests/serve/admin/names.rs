@@ -1,5 +1,6 @@
 //! A name that one interface accepts works on all of them.
 
+use pelton_testkit::{Client, Request, Server};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{
     Command, GetOrCreateSchema, GetTopicsOfNamespace, Lookup, PartitionedMetadata, Producer,
@@ -9,7 +10,6 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::server::Server;
 
 #[test]
 fn unusual_names_work_over_http_and_the_wire() {
@@ -65,9 +65,10 @@ fn names_are_decoded_as_java_and_go_encode_them() {
     ] {
         for name in subscriptions {
             let path = format!("/admin/v2/persistent/public/default/{topic}/subscription/{name}");
-            let (head, _) =
-                (it.server).http_with("PUT", &path, &format!("user-agent: {agent}\r\n"), "");
-            assert!(head.starts_with("HTTP/1.1 204"), "{path}: {head}");
+            let response = it
+                .server
+                .send(Request::new("PUT", &path).header("user-agent", agent));
+            assert_eq!(response.status, 204, "{path}: {}", response.head);
         }
     }
     for topic in ["j%20k%2B", "g%20h%2B"] {
@@ -157,7 +158,7 @@ fn a_producer_cannot_recreate_partitions_of_a_deleted_topic() {
 #[test]
 fn a_refused_name_gets_a_final_error_and_a_log_line() {
     let server = Server::start(&["--default-partitions=2"]);
-    let mut client = crate::client::Client::connected(&server);
+    let mut client = Client::connected(&server);
     let peer = client.peer();
     let mut check = |command: Command<'_>, cause: &str| {
         client.send(command);

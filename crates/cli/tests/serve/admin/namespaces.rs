@@ -5,12 +5,11 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pelton_testkit::{Client, Request, Server, binary};
 use pelton_wire::commands::{Connect, SubType};
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::client::Client;
-use crate::server::Server;
 
 const TENANT: &str = "/admin/v2/tenants/acme";
 const ACME: &str = "/admin/v2/namespaces/acme";
@@ -190,7 +189,7 @@ fn tenants_and_namespaces_survive_a_backup_and_a_repair() {
         ])
     };
     let run = |arguments: &[&str]| {
-        let mut command = Command::new(crate::binary());
+        let mut command = Command::new(binary());
         let output = command
             .args(arguments)
             .current_dir(dir.path())
@@ -232,13 +231,14 @@ impl Secured {
     fn expect(&self, role: &str, status: u16, request: &str) -> String {
         let (method, rest) = request.split_once(' ').unwrap();
         let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        let header = format!(
-            "authorization: Basic {}\r\n",
-            STANDARD.encode(format!("{role}:secret"))
+        let header = format!("Basic {}", STANDARD.encode(format!("{role}:secret")));
+        let response = self.0.send(
+            Request::new(method, path)
+                .header("authorization", &header)
+                .body(body),
         );
-        let (head, body) = self.0.http_with(method, path, &header, body);
-        assert_eq!(head[9..12], status.to_string(), "{role}: {request}");
-        String::from_utf8(body).unwrap()
+        assert_eq!(response.status, status, "{role}: {request}");
+        response.text()
     }
 
     /// Returns whether a role may produce to a topic, and whether it may consume from it.

@@ -1,10 +1,10 @@
 //! Operations on a partitioned topic reach every partition.
 
+use pelton_testkit::{Request, send_frame_with};
 use pelton_wire::MessageMetadata;
 use serde_json::{Value, json};
 
 use super::fixture::Fixture;
-use crate::client::send_frame_with;
 
 const PARTITIONS: [&str; 2] = ["t-partition-0", "t-partition-1"];
 
@@ -46,9 +46,10 @@ fn pauses_rates_and_unloads_cover_all_partitions() {
     it.expect(404, "POST t/subscription/missing/pause");
     it.expect(404, "POST t/subscription/s/skip/1");
     let skip = "/admin/v2/persistent/public/default/t/subscription/s/skip/1";
-    let java = "user-agent: Pulsar-Java-v4\r\n";
-    let (head, _) = it.server.http_with("POST", skip, java, "");
-    assert!(head.starts_with("HTTP/1.1 405"), "{head}");
+    let response = it
+        .server
+        .send(Request::new("POST", skip).header("user-agent", "Pulsar-Java-v4"));
+    assert_eq!(response.status, 405, "{}", response.head);
 
     let before = each(&it, "stats", "/pelton/shard");
     it.run("PUT t/unload");

@@ -4,12 +4,12 @@ use std::io::Write as _;
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
+use pelton_testkit::{Client, send_frame, send_frame_with, wait_until};
 use pelton_wire::MessageMetadata;
 use pelton_wire::commands::{CloseProducer, Command, SubType};
 use serde_json::json;
 
-use super::fixture::{Fixture, NAMESPACE, wait_until};
-use crate::client::{Client, send_frame, send_frame_with};
+use super::fixture::{Fixture, NAMESPACE};
 
 fn rate(messages: i64, bytes: i64) -> serde_json::Value {
     json!({ "publishThrottlingRateInMsg": messages, "publishThrottlingRateInByte": bytes })

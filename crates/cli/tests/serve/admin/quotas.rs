@@ -1,8 +1,9 @@
 //! Size and age quotas.
 
+use pelton_testkit::wait_until;
 use serde_json::{Value, json};
 
-use super::fixture::{Fixture, NAMESPACE, wait_until};
+use super::fixture::{Fixture, NAMESPACE};
 
 const SIZE: &str = "backlogQuota?backlogQuotaType=destination_storage";
 const AGE: &str = "backlogQuota?backlogQuotaType=message_age";

@@ -1,11 +1,11 @@
 //! Uploading and deleting schemas.
 
+use pelton_testkit::{Client, Server};
 use pelton_wire::commands::{Producer, SubType, Subscribe};
 use pelton_wire::{Schema, SchemaType};
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
-use crate::client::Client;
 
 const PATH: &str = "/admin/v2/schemas/public/default/t/schema";
 
@@ -114,11 +114,11 @@ fn a_consume_only_role_cannot_set_a_schema() {
         users.to_str().unwrap(),
         "--superuser-roles=produce",
     ];
-    crate::server::Server::start(&flags[..2]).post(
+    Server::start(&flags[..2]).post(
         "/admin/v2/namespaces/public/default/permissions/consume",
         r#"["consume"]"#,
     );
-    let server = crate::server::Server::start(&flags);
+    let server = Server::start(&flags);
     let [mut consumer, mut producer] = ["consume:secret", "produce:secret"].map(|credentials| {
         let mut client = Client::raw(&server);
         client.send(pelton_wire::commands::Connect {

@@ -1,11 +1,11 @@
 //! The properties of subscriptions, consumers and producers.
 
+use pelton_testkit::Client;
 use pelton_wire::commands::{Producer, SubType, Subscribe};
 use pelton_wire::{KeyValue, Values};
 use serde_json::json;
 
 use super::fixture::Fixture;
-use crate::client::Client;
 
 fn pair<'a>(key: &'a str, value: &'a str) -> [KeyValue<'a>; 1] {
     let (key, value) = (key.as_bytes(), value.as_bytes());

@@ -1,9 +1,9 @@
 //! `pelton bench` against a server: workloads, faults, replay and the removal of its topics.
 
+use pelton_testkit::Server;
 use serde_json::{Value, json};
 
 use crate::commands::{error, ok};
-use crate::server::Server;
 
 fn target(server: &Server) -> String {
     format!(

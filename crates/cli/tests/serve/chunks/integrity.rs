@@ -1,13 +1,10 @@
 //! A chunked message stays whole under nacks, dead letters and limits.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
+use pelton_testkit::{Client, Server, send_frame_with, wait_until};
 use pelton_wire::commands::{AckType, Command, RedeliverUnacknowledgedMessages, SubType};
 use pelton_wire::{Entry, MessageId, MessageMetadata, Values};
-
-use crate::client::{Client, send_frame_with};
-use crate::server::{Server, TIMEOUT};
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 const TOPICS: &str = "/admin/v2/persistent/public/default";
@@ -17,14 +14,6 @@ type Id = (u64, u64);
 
 fn set(server: &Server, policy: &str, value: &str) {
     server.post(&format!("{NAMESPACE}/{policy}"), value);
-}
-
-fn wait_until(what: &str, mut is_true: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !is_true() {
-        assert!(began.elapsed() < TIMEOUT, "never: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Publishes `text` to topic `t`, one letter in each chunk.
@@ -160,7 +149,7 @@ fn with_dead_letters(flags: &[&str]) -> Server {
 }
 
 fn wait_for_stat(server: &Server, name: &str, value: u64) {
-    wait_until(name, || server.stat(name) == value);
+    wait_until(|| server.stat(name) == value);
 }
 
 #[test]
@@ -211,7 +200,7 @@ fn chunks_that_follow_a_dead_letter_join_it_also_after_a_move() {
     drop(live);
     let owner = server.owner_of("t");
     server.update("PUT", &format!("{TOPICS}/t/unload"), "");
-    wait_until("moved", || server.owner_of("t") != owner);
+    wait_until(|| server.owner_of("t") != owner);
     let _live = Receiver::live(&server, SubType::Shared);
     let mut sender = Sender::new(&server, "abc");
     (1..3).for_each(|id| sender.chunk(id));
@@ -240,7 +229,7 @@ fn a_restart_before_the_last_chunk_leaves_the_message_whole() {
             live.nack(&message.ids);
         }
         assert_eq!(Receiver::dead(&server).message().text, "z");
-        wait_until("copied", || server.stat("msgBacklog").as_u64() < Some(2));
+        wait_until(|| server.stat("msgBacklog").as_u64() < Some(2));
         live.client.close_consumer(1);
     }
     let server = Server::start(&flags);

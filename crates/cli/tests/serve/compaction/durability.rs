@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::fixture::{Fixture, wait_until};
+use pelton_testkit::wait_until;
+
+use super::fixture::Fixture;
 
 /// Random entries of about 1 KiB, on few enough keys that most are superseded.
 fn entries(random: &mut fastrand::Rng, count: usize) -> Vec<String> {

@@ -1,12 +1,10 @@
 //! A durable server with a short log, and clients that write and read messages as `key=value`.
 
+use pelton_testkit::{Client, Server, send_frame_with, wait_until};
 use pelton_wire::commands::{Command, GetLastMessageId, InitialPosition, Subscribe};
 use pelton_wire::{Batch, Entry, MessageMetadata, NO_ID, SingleMessageMetadata, push_single};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::client::{Client, send_frame_with};
-use crate::server::{Server, TIMEOUT};
 
 const TOPICS: &str = "/admin/v2/persistent/public/default";
 
@@ -15,7 +13,6 @@ pub(super) type Id = (u64, u64, usize);
 
 pub(crate) struct Fixture {
     pub(crate) server: Server,
-    dir: TempDir,
 }
 
 impl Fixture {
@@ -24,23 +21,23 @@ impl Fixture {
     }
 
     pub(crate) fn open(dir: TempDir) -> Fixture {
-        let server = Server::start(&[
-            "--shards=2",
-            "--balance=false",
-            "--durability=synced",
-            "--max-message-bytes=100000",
-            "--segment-bytes=2MiB",
-            "--log-bytes=2MiB",
-            "--data",
-            dir.path().to_str().unwrap(),
-        ]);
-        Fixture { server, dir }
+        let server = Server::start_in(
+            dir,
+            &[
+                "--shards=2",
+                "--balance=false",
+                "--durability=synced",
+                "--max-message-bytes=100000",
+                "--segment-bytes=2MiB",
+                "--log-bytes=2MiB",
+            ],
+        );
+        Fixture { server }
     }
 
     /// Kills the server and returns its data.
     pub(crate) fn kill(self) -> TempDir {
-        drop(self.server);
-        self.dir
+        self.server.kill()
     }
 
     pub(super) fn kill_and_restart(self) -> Fixture {
@@ -253,13 +250,4 @@ impl Reader {
 fn text(key: Option<&[u8]>, value: &[u8]) -> String {
     let key = key.map_or_else(Vec::new, |key| [key, b"="].concat());
     String::from_utf8_lossy(&[&key, value].concat()).into_owned()
-}
-
-#[track_caller]
-pub(super) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let start = std::time::Instant::now();
-    while !condition() {
-        assert!(start.elapsed() < TIMEOUT, "timed out");
-        std::thread::sleep(std::time::Duration::from_millis(10));
-    }
 }

@@ -6,12 +6,12 @@ pub(crate) mod fixture;
 use std::io::Write as _;
 
 use pelton::{Engine, Message};
+use pelton_testkit::{Client, wait_until};
 use pelton_wire::commands::{Producer, Seek, SubType, Subscribe};
 use pelton_wire::{Compression, EncryptionKey, MessageId, MessageMetadata, Values};
 use serde_json::json;
 
-use crate::client::Client;
-use fixture::{Fixture, Writer, batch, compacted, wait_until};
+use fixture::{Fixture, Writer, batch, compacted};
 
 const NOTHING: [&str; 0] = [];
 

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use pelton_testkit::Client;
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
 
-use super::{serve, stop, unpack_from};
-use crate::client::Client;
+use super::{serve, unpack_from};
 
 const TENANT: &str = "/admin/v2/tenants/acme";
 const SHOP: &str = "/admin/v2/namespaces/acme/shop";
@@ -66,7 +66,7 @@ pub(super) fn write(data: &Path) {
     for (path, value) in policies() {
         server.post(&path, &value.to_string());
     }
-    stop(server);
+    server.stop();
 }
 
 #[test]

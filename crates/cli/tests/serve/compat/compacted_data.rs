@@ -2,12 +2,12 @@
 //! attributes, as 72dcd2d stored them.
 
 use pelton::{Engine, Message};
+use pelton_testkit::TIMEOUT;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{packs, unpack_from};
 use crate::compaction::fixture::Fixture;
-use crate::server::TIMEOUT;
 
 const PROPERTIES: [(&str, &str); 2] = [("language", "en"), ("é", "")];
 const EVENT_TIME_MS: u64 = 1_700_000_000_000;

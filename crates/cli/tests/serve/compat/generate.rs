@@ -9,6 +9,7 @@ use pelton::{
     DeadLetter, DispatchRate, Engine, Message, Policy, ProducerAccess, Retention, SubscriptionKind,
     Topic,
 };
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with};
 use pelton_wire::commands::{Ack, Producer, SubType};
 use pelton_wire::{
     KeyValue, MessageId, MessageMetadata, Schema, SchemaType, SingleMessageMetadata, Values,
@@ -16,9 +17,7 @@ use pelton_wire::{
 };
 
 use super::server_data::{SCHEMAS, settings};
-use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, packs, serve, stop};
-use crate::client::{Client, send_frame_with};
-use crate::server::{Server, TIMEOUT};
+use super::{NAMESPACE, TOPICS, YEAR_2200_MS, interface, large, library, open, packs, serve};
 
 #[test]
 #[ignore = "a generator, run once per release"]
@@ -86,7 +85,7 @@ fn freeze_the_shared_catalog() {
         drop(engine);
         let server = serve(data);
         server.post(&format!("{NAMESPACE}/messageTTL"), "60");
-        stop(server);
+        server.stop();
     });
 }
 
@@ -429,7 +428,7 @@ fn write_server(data: &Path) {
     ack_indexes(&mut client, 2, &[1]);
     drop(client);
     server.update("PUT", &format!("{TOPICS}/moved/unload"), "");
-    stop(server);
+    server.stop();
 
     // The second run is killed, so that its records are recovered from the log's tail.
     let server = serve(data);
@@ -448,7 +447,7 @@ fn write_mixed(data: &Path) {
     let server = serve(data);
     publish(&mut attach(&server, "by-server"), 0, &["s0", "s1"]);
     publish(&mut attach(&server, "by-both"), 0, &["server"]);
-    stop(server);
+    server.stop();
     let engine = library(data).open().unwrap();
     send(&subscribed(&engine, "by-library"), ["l0", "l1"]);
     send(

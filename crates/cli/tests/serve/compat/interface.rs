@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use pelton_testkit::{Server, binary};
 use pelton_wire::commands::SubType;
 use serde_json::Value;
 
 use super::{NAMESPACE, TOPICS, serve};
-use crate::server::Server;
 
 type Facts = BTreeSet<String>;
 
@@ -44,7 +44,7 @@ pub(super) fn observe() -> Facts {
 }
 
 fn run(arguments: &str) -> String {
-    let output = Command::new(crate::binary())
+    let output = Command::new(binary())
         .args(arguments.split_whitespace())
         .output()
         .unwrap();

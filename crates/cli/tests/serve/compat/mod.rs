@@ -13,9 +13,8 @@ use std::path::Path;
 use std::process::Command;
 
 use pelton::{Builder, Durability, Engine, Topic};
+use pelton_testkit::Server;
 use tempfile::TempDir;
-
-use crate::server::Server;
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 const TOPICS: &str = "/admin/v2/persistent/public/default";
@@ -69,11 +68,6 @@ fn serve(data: &Path) -> Server {
         "--balance=false",
         "--durability=synced",
     ])
-}
-
-fn stop(mut server: Server) {
-    server.terminate();
-    assert!(server.child.wait().unwrap().success());
 }
 
 /// A payload of 10 kB, so that a few of them fill a segment.

@@ -1,12 +1,11 @@
 //! The server reads the directories that 19aa724 wrote.
 
+use pelton_testkit::{Client, Server, TIMEOUT};
 use pelton_wire::commands::{Command, SubType};
 use pelton_wire::{Batch, Entry};
 use serde_json::{Value, json};
 
-use super::{NAMESPACE, TOPICS, library, library_data, serve, stop, unpack};
-use crate::client::Client;
-use crate::server::{Server, TIMEOUT};
+use super::{NAMESPACE, TOPICS, library, library_data, serve, unpack};
 
 /// The versions of the schema of topic `typed`.
 pub(super) const SCHEMAS: [&str; 2] = [
@@ -101,7 +100,7 @@ fn backlogs_and_metadata_are_intact() {
         let shard = u8::from(server.owner_of("moved") != server.address);
         assert_eq!(of("moved"), ["before", &format!("on shard {shard}")]);
         check_metadata(&server);
-        stop(server);
+        server.stop();
     }
 }
 
@@ -182,7 +181,7 @@ fn library_and_server_each_read_their_topics_in_a_shared_directory() {
         assert_eq!(backlog(&server, "by-server", "s"), ["s0", "s1"]);
         assert_eq!(backlog_size(&server, "by-both", "s"), 2);
         assert_eq!(backlog(&server, "by-both", "s"), ["server", "library"]);
-        stop(server);
+        server.stop();
         let engine = library(data.path()).open().unwrap();
         let of = |topic| library_data::backlog(&engine, topic, "s");
         assert_eq!(of("by-library"), ["l0", "l1"]);

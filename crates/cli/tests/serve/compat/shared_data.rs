@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::library_data::backlog;
-use super::{NAMESPACE, TOPICS, library, serve, stop, unpack, unpack_from};
+use super::{NAMESPACE, TOPICS, library, serve, unpack, unpack_from};
 
 #[test]
 fn the_server_adopts_the_partitions_and_policies_of_an_old_library() {
@@ -28,7 +28,7 @@ fn the_server_adopts_the_partitions_and_policies_of_an_old_library() {
         let applied = server.get(&format!("{TOPICS}/policies/policies?applied=true"));
         assert_eq!(applied["maxConsumersPerSubscription"], 1);
         assert_eq!(applied["maxUnackedMessagesOnSubscription"], 99);
-        stop(server);
+        server.stop();
     }
 }
 
@@ -51,13 +51,13 @@ fn no_policy_of_the_namespace_deletes_the_backlog_of_an_old_library() {
     server.post(&format!("{NAMESPACE}/backlogQuota"), quota);
     let stats = server.get(&format!("{TOPICS}/holes/stats"));
     assert_eq!(stats["subscriptions"]["s"]["msgBacklog"], 5);
-    stop(server);
+    server.stop();
     assert_eq!([ttl("holes"), ttl("new")], [0, 1]);
 
     let server = serve(data.path());
     let (status, _) = server.http("DELETE", &format!("{TOPICS}/holes/messageTTL"), "");
     assert_eq!(status, 204);
-    stop(server);
+    server.stop();
     assert_eq!(ttl("holes"), 1);
 }
 
@@ -65,7 +65,7 @@ fn no_policy_of_the_namespace_deletes_the_backlog_of_an_old_library() {
 fn the_library_finds_the_topics_of_an_old_server() {
     let data = unpack("server");
     // 19aa724 created a partition on first use, and a server of today creates the others.
-    stop(serve(data.path()));
+    serve(data.path()).stop();
     let engine = library(data.path()).open().unwrap();
     assert_eq!(engine.topic("parts").partition_count().unwrap(), 3);
     let holes = engine.topic("holes").open().unwrap();
@@ -89,7 +89,7 @@ fn two_spellings_stay_two_topics_until_one_is_deleted() {
     for name in ["by-library", full] {
         assert!(metrics.contains(&format!("topic={name:?}")), "{name}");
     }
-    stop(server);
+    server.stop();
 
     let engine = library(data.path()).open().unwrap();
     for name in ["by-library", full] {

@@ -2,6 +2,7 @@
 
 use pelton::SubscriptionKind::Shared;
 use pelton::{DeadLetter, Engine, Message, Policy};
+use pelton_testkit::{Client, Server, TIMEOUT, send_frame_with};
 use pelton_wire::commands::{Command, GetSchema, Producer, SubType};
 use pelton_wire::commands::{RedeliverUnacknowledgedMessages, Subscribe};
 use pelton_wire::{
@@ -10,9 +11,7 @@ use pelton_wire::{
 
 use super::{CONSUMER, Directory, Sent, ack_part, batch, chunk, encrypted, next_message};
 use super::{recv, recv_and_ack};
-use crate::client::{Client, send_frame_with};
 use crate::embedded::{Ports, both_ports};
-use crate::server::{Server, TIMEOUT};
 
 const NAMESPACE: &str = "/admin/v2/namespaces/public/default";
 const DLQ: &str = "t-s-DLQ";

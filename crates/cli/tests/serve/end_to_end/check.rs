@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
+use pelton_testkit::State;
 use pelton_wire::commands::SubType;
 
-use super::connection::State;
 use super::consumer::{Acks, Consumer, Options};
 use super::message::Layout;
 use super::topic::Topic;

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pelton_testkit::{PollingClient, State};
 use pelton_wire::commands::{
     Ack, AckType, Command, Flow, GetSchema, RedeliverUnacknowledgedMessages, SubType, Subscribe,
 };
 use pelton_wire::{Entry, MessageId, Values};
 
-use super::connection::{CPP, Connection, State};
+use super::CPP;
 use super::message::Schema;
 use super::oracle::{DISCARDED, NACKED, Oracle, Position, is_dead_letter_topic};
 use super::topic::Target;
@@ -56,7 +57,7 @@ struct Session {
 /// The consumer of one subscription of one partition.
 #[derive(Default)]
 pub(super) struct Consumer {
-    pub(super) connection: Connection,
+    pub(super) connection: PollingClient,
     pub(super) oracle: Oracle,
     /// `None` while it is stopped and a backlog builds up.
     options: Option<Options>,
@@ -174,7 +175,7 @@ impl Consumer {
     /// Returns a message once it is complete. A chunk that is not the next one discards its message.
     fn assemble(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut PollingClient,
         position: Position,
         entry: &Entry<'_>,
         cx: &mut Context,
@@ -212,7 +213,7 @@ impl Consumer {
 
     /// Clients ack the chunks of a message that stays incomplete for a minute. This one does not wait,
     /// but only acks those of a message that it has no right to.
-    fn expire_chunks(&mut self, connection: &mut Connection, cx: &Context) {
+    fn expire_chunks(&mut self, connection: &mut PollingClient, cx: &Context) {
         let Session {
             incomplete,
             fragments,
@@ -227,7 +228,7 @@ impl Consumer {
 
     fn look_up_schema(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut PollingClient,
         topic: &str,
         entry: &Entry<'_>,
         cx: &mut Context,
@@ -253,7 +254,7 @@ impl Consumer {
 
     fn settle(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut PollingClient,
         acks: Acks,
         whole: &Assembly,
         cx: &mut Context,
@@ -274,7 +275,12 @@ impl Consumer {
     }
 
     /// Returns whether it rejects the message. The nack names only the last chunk.
-    fn nack(&mut self, connection: &mut Connection, message: &Assembly, cx: &mut Context) -> bool {
+    fn nack(
+        &mut self,
+        connection: &mut PollingClient,
+        message: &Assembly,
+        cx: &mut Context,
+    ) -> bool {
         let rejects = self.options.is_some_and(|it| it.acks == Acks::WithNacks)
             && message.id.is_multiple_of(3)
             && self.oracle.required().contains(&message.id)
@@ -292,7 +298,7 @@ impl Consumer {
     }
 }
 
-fn ack(connection: &mut Connection, ack_type: AckType, positions: &[Position]) {
+fn ack(connection: &mut PollingClient, ack_type: AckType, positions: &[Position]) {
     let ids = Vec::from_iter(positions.iter().map(|it| MessageId::new(it.0, it.1)));
     connection.send(Ack {
         ack_type,

@@ -1,9 +1,9 @@
 //! Admin requests that an operator needs on a full disk.
 
+use pelton_testkit::{Server, binary};
 use pelton_wire::commands::SubType;
 
 use super::disk::Disk;
-use crate::server::Server;
 
 #[test]
 fn a_forced_deletion_needs_no_space_for_an_intent() {
@@ -12,7 +12,7 @@ fn a_forced_deletion_needs_no_space_for_an_intent() {
         Err(error) => return crate::skip::skip("mount", format!("no full disk: {error}")),
     };
     let launcher = disk.launcher();
-    let command = Vec::from_iter(launcher.split(' ').chain([crate::binary()]));
+    let command = Vec::from_iter(launcher.split(' ').chain([binary()]));
     // A memory topic, so that only the write to server.redb can fail.
     let server = Server::start_as(&command, &["--data", disk.path().to_str().unwrap()]);
     let _attached = server.backlog(SubType::Shared, 1);

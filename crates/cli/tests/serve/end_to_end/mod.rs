@@ -9,7 +9,6 @@
 //! `PELTON_E2E_SEEDS=N` runs N seeds. `PELTON_E2E_SEED=N` runs seed N, or starts at N if both are set.
 
 mod check;
-mod connection;
 mod consumer;
 mod disk;
 mod full_disk;
@@ -23,6 +22,10 @@ mod world;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+
+/// The version strings by which the server tells clients apart.
+const JAVA: &str = "Pulsar-Java-v4.0.0";
+const CPP: &str = "Pulsar-CPP-v3.7.0";
 
 const DEFAULT_SEEDS: u64 = 16;
 

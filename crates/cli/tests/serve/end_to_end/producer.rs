@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use pelton_testkit::{PollingClient, State};
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{self, Command};
 
-use super::connection::{Connection, JAVA, State};
+use super::JAVA;
 use super::message::{Message, Schema};
 use super::topic::Target;
 use super::world::Context;
@@ -17,7 +18,7 @@ struct Pending {
 }
 
 pub(super) struct Producer {
-    pub(super) connection: Connection,
+    pub(super) connection: PollingClient,
     name: &'static str,
     client_version: &'static str,
     next_sequence: u64,
@@ -30,7 +31,7 @@ pub(super) struct Producer {
 impl Producer {
     pub(super) fn new(name: &'static str, client_version: &'static str) -> Producer {
         Producer {
-            connection: Connection::default(),
+            connection: PollingClient::default(),
             name,
             client_version,
             next_sequence: 0,
@@ -74,7 +75,7 @@ impl Producer {
 
     fn handle(
         &mut self,
-        connection: &mut Connection,
+        connection: &mut PollingClient,
         command: Command<'_>,
         topic: Target<'_>,
         cx: &mut Context,
@@ -135,7 +136,7 @@ impl Producer {
         }
     }
 
-    fn open(&mut self, connection: &mut Connection, topic: Target<'_>, cx: &Context) {
+    fn open(&mut self, connection: &mut PollingClient, topic: Target<'_>, cx: &Context) {
         if !cx.may_open {
             return connection.close();
         }

@@ -4,11 +4,11 @@ use std::thread;
 use std::time::Duration;
 
 use fastrand::Rng;
+use pelton_testkit::{PollingClient, State};
 use pelton_wire::commands::SubType;
 use serde_json::{Value, json};
 
 use super::check::{DRAIN, QUOTA, check};
-use super::connection::{Connection, State};
 use super::consumer::{Acks, Consumer, Options};
 use super::message::{Layout, Schema};
 use super::topic::Topic;
@@ -334,7 +334,7 @@ impl Step<'_> {
         self.finish_opening();
         self.world.cx.may_open = false;
         if self.rng.bool() {
-            self.topic().connections().for_each(Connection::close);
+            self.topic().connections().for_each(PollingClient::close);
         }
         let suffix = if self.topic().is_partitioned {
             "/partitions"

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::connection::{CPP, Connection, JAVA};
+use pelton_testkit::PollingClient;
+
 use super::consumer::Consumer;
 use super::message::{Layout, Message, Schema};
 use super::producer::Producer;
 use super::world::Context;
+use super::{CPP, JAVA};
 
 /// A client's view of its partition.
 #[derive(Clone, Copy)]
@@ -72,7 +74,7 @@ impl Topic {
             .flat_map(|it| it.consumers.values_mut())
     }
 
-    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
+    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut PollingClient> {
         self.partitions.iter_mut().flat_map(|partition| {
             let producers = partition.producers.iter_mut().map(|it| &mut it.connection);
             producers.chain(

@@ -1,19 +1,18 @@
 //! The server, its disk and its clients, driven from one thread.
 
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
+use pelton_testkit::{PollingClient, Request, Server, TIMEOUT, binary};
 
-use super::connection::Connection;
 use super::consumer::Consumer;
 use super::disk::Disk;
 use super::oracle::{History, Position};
 use super::topic::Topic;
-use crate::server::{Server, TIMEOUT};
 
 const TOPICS: &str = "/admin/v2/persistent/public/default/";
 
@@ -126,7 +125,7 @@ impl World {
             .push(format!("[next id {}] {line}", self.cx.history.next_id()));
     }
 
-    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut Connection> {
+    pub(super) fn connections(&mut self) -> impl Iterator<Item = &mut PollingClient> {
         self.topics.iter_mut().flat_map(Topic::connections)
     }
 
@@ -235,7 +234,7 @@ impl World {
     fn start_again(&mut self) {
         let status = self.server.child.wait().unwrap();
         self.trace(&format!("the server ended: {status}"));
-        self.connections().for_each(Connection::close);
+        self.connections().for_each(PollingClient::close);
         self.free_disk();
         self.server = start(&self.disk, &self.flags);
         self.cx.address = self.server.address.clone();
@@ -249,28 +248,26 @@ impl World {
     /// Sends an admin request without waiting for the response. A relative path begins with a topic.
     pub(super) fn begin_request(&mut self, method: &str, path: &str, body: &str) -> TcpStream {
         self.trace(&format!("{method} {path} {body}"));
-        let (host, length) = (self.server.address_of("http"), body.len());
         let base = match path.starts_with('/') {
             true => "",
             false => TOPICS,
         };
-        let request = format!(
-            "{method} {base}{path} HTTP/1.1\r\n\
-             host: {host}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}"
-        );
-        let mut stream = TcpStream::connect(host).expect("the server listens");
-        stream.write_all(request.as_bytes()).unwrap();
+        let path = format!("{base}{path}");
+        let stream = Request::new(method, &path)
+            .body(body)
+            .begin(self.server.address_of("http"));
         stream.set_nonblocking(true).unwrap();
         stream
     }
 
     /// Returns the status and body of the response. The clients keep running meanwhile.
     pub(super) fn request(&mut self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let (mut stream, mut response) = (self.begin_request(method, path, body), Vec::new());
-        self.wait(path, |_| stream.read_to_end(&mut response).is_ok());
-        let response = String::from_utf8(response).unwrap();
-        let (head, reason) = response.split_once("\r\n\r\n").expect("an HTTP response");
-        let status = head[9..12].parse().unwrap();
+        let mut stream = self.begin_request(method, path, body);
+        let mut received = Vec::new();
+        self.wait(path, |_| stream.read_to_end(&mut received).is_ok());
+        let response = Request::new(method, path).response(&received[..]);
+        let status = response.status;
+        let reason = response.text();
         if status >= 300 {
             self.trace(&format!("  {status} {reason}"));
         }
@@ -281,7 +278,7 @@ impl World {
             assert!(status < 500, "{method} {path} did not finish: {reason}");
             return (204, String::new());
         }
-        (status, reason.to_owned())
+        (status, reason)
     }
 
     /// Requires one of the `accepted` statuses. A request that meets a full disk gets a second try.
@@ -321,10 +318,7 @@ fn start(disk: &Disk, flags: &str) -> Server {
         disk.launcher(),
         format!("--data={}/data", disk.path().display()),
     );
-    let command: Vec<_> = launcher
-        .split_whitespace()
-        .chain([crate::binary()])
-        .collect();
+    let command: Vec<_> = launcher.split_whitespace().chain([binary()]).collect();
     let flags: Vec<_> = flags.split_whitespace().chain([&*data]).collect();
     Server::start_as(&command, &flags)
 }

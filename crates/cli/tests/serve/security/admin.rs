@@ -1,7 +1,8 @@
 //! Failed logins on the admin port, and who may read a tenant.
 
-use std::io::{Read as _, Write as _};
 use std::time::Duration;
+
+use pelton_testkit::Request;
 
 use super::{TokenServer, admin_socket, http};
 
@@ -43,16 +44,11 @@ fn failed_logins_are_throttled_and_hold_up_only_tokens_and_passwords() {
         // The count starts again every second, so guesses are sent in bursts.
         let has_seen_all = (0..100).any(|_| {
             let mut burst = [(); 30].map(|()| admin_socket(&fixture.server));
-            let request = format!(
-                "GET /admin/v2/clusters HTTP/1.1\r\nhost: localhost\r\nauthorization: {guess}\r\n\r\n"
-            );
-            for socket in &mut burst {
-                socket.write_all(request.as_bytes()).unwrap();
-            }
-            let mut answers = String::new();
-            for socket in &mut burst {
-                socket.read_to_string(&mut answers).unwrap();
-            }
+            let request = Request::new("GET", "/admin/v2/clusters")
+                .header("host", "localhost")
+                .header("authorization", guess);
+            burst.iter_mut().for_each(|socket| request.write(socket));
+            let answers = burst.map(|socket| request.response(socket).text()).concat();
             if !answers.contains(THROTTLED) {
                 return false;
             }

@@ -1,5 +1,7 @@
 //! The role of clients without credentials.
 
+use pelton_testkit::{Client, Request};
+
 use super::*;
 
 const PERMISSIONS: &str = "/admin/v2/namespaces/public/default/permissions/guest";
@@ -19,11 +21,13 @@ fn a_client_without_credentials_has_only_the_granted_rights() {
         "{refusal}"
     );
     assert_eq!(it.server.http("POST", PERMISSIONS, r#"["produce"]"#).0, 401);
-    let anyone = format!("authorization: Bearer {}\r\n", it.token("anyone"));
-    let (head, _) = it
-        .server
-        .http_with("POST", PERMISSIONS, &anyone, r#"["produce"]"#);
-    assert!(head.starts_with("HTTP/1.1 204"), "{head}");
+    let anyone = format!("Bearer {}", it.token("anyone"));
+    let response = it.server.send(
+        Request::new("POST", PERMISSIONS)
+            .header("authorization", &anyone)
+            .body(r#"["produce"]"#),
+    );
+    assert_eq!(response.status, 204, "{}", response.head);
     assert_eq!(guest.produce("t", 1, "p"), Ok(()));
     assert!(guest.subscribe("t", "s", SubType::Shared, 2).is_err());
     assert_eq!(it.server.owner_of("t"), it.server.address);
@@ -47,10 +51,10 @@ fn wrong_credentials_are_not_anonymous() {
         client.expect_auth_error();
     }
     assert_eq!(it.server.http("GET", "/metrics", "").0, 200);
-    let (head, _) = it
+    let response = it
         .server
-        .http_with("GET", "/metrics", "authorization: Bearer x\r\n", "");
-    assert!(head.starts_with("HTTP/1.1 401"), "{head}");
+        .send(Request::new("GET", "/metrics").header("authorization", "Bearer x"));
+    assert_eq!(response.status, 401, "{}", response.head);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! X.509 version 1, which `openssl x509 -req` long wrote by default.
 
 use base64::Engine as _;
+use pelton_testkit::{Client, Server};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::*;

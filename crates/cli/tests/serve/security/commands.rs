@@ -1,9 +1,10 @@
 //! The binary as a client, with TLS, tokens and client certificates.
 
+use pelton_testkit::Server;
+
 use super::{Authority, TokenServer, text};
 use crate::bench::workloads::verified;
 use crate::commands::{error, ok};
-use crate::server::Server;
 
 fn tls_flags(identity: &(std::path::PathBuf, std::path::PathBuf)) -> Vec<&str> {
     let files = [

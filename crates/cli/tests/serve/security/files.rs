@@ -5,14 +5,13 @@ use std::process::{Command, Output};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use pelton_testkit::{Client, Server, binary};
 use rcgen::KeyPair;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use tempfile::{NamedTempFile, TempPath};
 
 use super::{Authority, TokenServer, connect_with, startup_error, text, token};
-use crate::client::Client;
-use crate::server::Server;
 
 /// The bcrypt hash of "secret".
 const HASH: &str = "$2y$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW";
@@ -39,7 +38,7 @@ fn variants(text: &str) -> [TempPath; 4] {
 }
 
 fn run(args: &[&str], path: &TempPath) -> Output {
-    Command::new(crate::binary())
+    Command::new(binary())
         .args(args)
         .arg(path)
         .output()

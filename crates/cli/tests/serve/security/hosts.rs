@@ -1,8 +1,8 @@
 //! The `Host` and `Origin` checks of the admin port.
 
+use pelton_testkit::{Client, Server};
+
 use super::{TokenServer, admin_socket, http};
-use crate::client::Client;
-use crate::server::Server;
 
 fn status(server: &Server, host: &str, origin: &str) -> u16 {
     let headers = [("host", host), ("origin", origin)];

@@ -4,13 +4,15 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
+use pelton_testkit::binary;
+
 use super::{Authority, startup_error, text};
 
 const PASSWORD: &str = "hunter2";
 
 /// Returns both outputs. No command of these tests gets as far as a connection.
 fn output(args: &[&str], variables: &[(&str, &str)]) -> String {
-    let mut command = Command::new(crate::binary());
+    let mut command = Command::new(binary());
     let output = command.args(args).envs(variables.iter().copied()).output();
     let output = output.expect("run pelton");
     String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
@@ -142,7 +144,7 @@ fn help_does_not_show_the_values_of_variables() {
 fn the_binary_has_no_switch_for_fencing() {
     let has = |text| {
         let mut grep = Command::new("grep");
-        let status = grep.args(["-qaF", text, crate::binary()]).status();
+        let status = grep.args(["-qaF", text, binary()]).status();
         status.expect("run grep").success()
     };
     assert!(has("PELTON_ADMIN_URL") && !has("PELTON_CLUSTER_DISABLE"));

@@ -1,29 +1,32 @@
-//! The non-blocking connection of one producer or consumer. It reconnects with a backoff.
+//! A non-blocking Pulsar client, so that one thread can drive many.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use pelton_wire::commands::{Command, Connect, Pong};
-use pelton_wire::{Split, encode, split};
+use pelton_wire::encode;
 
-pub(super) const JAVA: &str = "Pulsar-Java-v4.0.0";
-pub(super) const CPP: &str = "Pulsar-CPP-v3.7.0";
+use crate::frames::FrameReader;
 
+/// The progress of a [`PollingClient`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum State {
+pub enum State {
+    /// There is no socket.
     #[default]
     Closed,
     /// CONNECT, PRODUCER or SUBSCRIBE has no answer yet.
     Opening,
+    /// The producer or consumer is open.
     Ready,
 }
 
-#[derive(Default)]
-pub(super) struct Connection {
+/// The connection of one producer or consumer. It answers PING, and reconnects with a backoff.
+#[derive(Debug, Default)]
+pub struct PollingClient {
     stream: Option<TcpStream>,
     state: State,
-    input: Vec<u8>,
+    frames: FrameReader,
     output: Vec<u8>,
     /// The address that the server named for the next connection.
     redirect: Option<String>,
@@ -32,21 +35,24 @@ pub(super) struct Connection {
     last_error: String,
 }
 
-impl Connection {
-    pub(super) fn state(&self) -> State {
+impl PollingClient {
+    /// Returns the state.
+    pub fn state(&self) -> State {
         self.state
     }
 
-    pub(super) fn set_state(&mut self, state: State) {
+    /// Records the progress of the caller's producer or consumer.
+    pub fn set_state(&mut self, state: State) {
         self.state = state;
     }
 
-    pub(super) fn last_error(&self) -> &str {
+    /// Returns the reason for the latest backoff.
+    pub fn last_error(&self) -> &str {
         &self.last_error
     }
 
     /// Connects, unless it is connected or backing off.
-    pub(super) fn connect(&mut self, address: &str, client_version: &str) {
+    pub fn connect(&mut self, address: &str, client_version: &str) {
         if self.stream.is_some() || self.is_backing_off() {
             return;
         }
@@ -54,7 +60,8 @@ impl Connection {
         let stream = stream.expect("the server listens");
         stream.set_nonblocking(true).unwrap();
         stream.set_nodelay(true).unwrap();
-        (self.stream, self.state) = (Some(stream), State::Opening);
+        self.stream = Some(stream);
+        self.state = State::Opening;
         self.send(Connect {
             client_version,
             protocol_version: Some(20),
@@ -63,43 +70,49 @@ impl Connection {
     }
 
     /// Closes the socket. Whatever was not yet read or written is lost.
-    pub(super) fn close(&mut self) {
-        *self = Connection::default();
+    pub fn close(&mut self) {
+        *self = PollingClient::default();
     }
 
-    pub(super) fn redirect(&mut self, url: Option<&str>) {
+    /// Closes the socket. The next connection goes to `url`, if there is one.
+    pub fn redirect(&mut self, url: Option<&str>) {
         self.close();
         self.redirect = url.map(|url| url.replace("pulsar://", ""));
     }
 
     /// Closes the socket and delays the next attempt.
-    pub(super) fn fail(&mut self, error: &str) {
-        *self = Connection {
+    pub fn fail(&mut self, error: &str) {
+        *self = PollingClient {
             backoff_ms: self.backoff_ms,
-            ..Connection::default()
+            ..PollingClient::default()
         };
         self.back_off(error);
     }
 
-    pub(super) fn back_off(&mut self, error: &str) {
+    /// Delays the next attempt, twice as long as the last time.
+    pub fn back_off(&mut self, error: &str) {
         self.backoff_ms = (self.backoff_ms * 2).clamp(2, 128);
         self.retry_at = Some(Instant::now() + Duration::from_millis(self.backoff_ms));
         self.last_error = error.to_owned();
     }
 
-    pub(super) fn is_backing_off(&self) -> bool {
+    /// Returns `true` while the next attempt is delayed.
+    pub fn is_backing_off(&self) -> bool {
         self.retry_at.is_some_and(|at| Instant::now() < at)
     }
 
-    pub(super) fn send<'a>(&mut self, command: impl Into<Command<'a>>) {
+    /// Queues a command.
+    pub fn send<'a>(&mut self, command: impl Into<Command<'a>>) {
         encode(command, &mut self.output);
     }
 
-    pub(super) fn send_frame(&mut self, frame: &[u8]) {
+    /// Queues an encoded frame.
+    pub fn send_frame(&mut self, frame: &[u8]) {
         self.output.extend_from_slice(frame);
     }
 
-    pub(super) fn flush(&mut self) {
+    /// Writes as much of the queue as the socket takes.
+    pub fn flush(&mut self) {
         if let Some(stream) = self.stream.as_mut().filter(|_| !self.output.is_empty()) {
             // The next read reports a broken connection.
             let written = stream.write(&self.output).unwrap_or(0);
@@ -108,28 +121,29 @@ impl Connection {
     }
 
     /// Passes every frame that has arrived to `handle`, until that closes the connection.
-    pub(super) fn receive(&mut self, mut handle: impl FnMut(&mut Connection, Command<'_>, &[u8])) {
+    pub fn receive(&mut self, mut handle: impl FnMut(&mut PollingClient, Command<'_>, &[u8])) {
         let Some(stream) = &mut self.stream else {
             return;
         };
-        let mut input = std::mem::take(&mut self.input);
-        let is_open = stream
-            .read_to_end(&mut input)
-            .is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
-        let mut offset = 0;
-        while let Split::Complete { frame, bytes } = split(&input[offset..], u32::MAX).unwrap() {
-            offset += bytes;
-            match frame.command {
+        let mut frames = std::mem::take(&mut self.frames);
+        let is_open = loop {
+            match frames.fill(stream) {
+                Ok(true) => {}
+                Ok(false) => break false,
+                Err(error) => break error.kind() == ErrorKind::WouldBlock,
+            }
+        };
+        while let Some((command, content)) = frames.next_frame() {
+            match command {
                 Command::Ping(_) => self.send(Pong {}),
                 Command::Error(error) => self.fail(error.message),
-                command => handle(self, command, frame.content),
+                command => handle(self, command, content),
             }
             if self.stream.is_none() {
                 return;
             }
         }
-        input.drain(..offset);
-        self.input = input;
+        self.frames = frames;
         if !is_open {
             self.fail("closed by the server");
         }

@@ -1,6 +1,6 @@
-//! A blocking test client that sends arbitrary frames or bytes.
+//! A blocking Pulsar client that sends arbitrary frames or bytes.
 
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::Write as _;
 use std::net::TcpStream;
 
 use pelton_wire::commands::{
@@ -8,71 +8,104 @@ use pelton_wire::commands::{
     SubType, Subscribe,
 };
 use pelton_wire::{
-    MessageId, MessageMetadata, ServerError, Split, Values, encode, encode_before,
-    encode_entry_before, frame_bytes_max, split,
+    MessageId, MessageMetadata, NO_ID, ServerError, Values, encode, encode_before,
+    encode_entry_before,
 };
-
 use rustls::ClientConnection;
 
-use crate::server::{Server, TIMEOUT};
+use crate::frames::FrameReader;
+use crate::server::Server;
+use crate::wait::TIMEOUT;
 
-pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
+/// A connection to a Pulsar port. Reads fail after [`TIMEOUT`].
+#[derive(Debug)]
+pub struct Client {
+    /// The socket, below TLS if there is any.
+    pub stream: TcpStream,
     tls: Option<ClientConnection>,
-    received: Vec<u8>,
+    frames: FrameReader,
 }
 
 impl Client {
     /// Opens a connection without sending CONNECT.
-    pub(crate) fn raw(server: &Server) -> Client {
+    pub fn raw(server: &Server) -> Client {
         Client::at(&server.address, None)
     }
 
     /// Opens a connection to any port, with TLS if a session is given.
-    pub(crate) fn at(address: &str, tls: Option<ClientConnection>) -> Client {
+    pub fn at(address: &str, tls: Option<ClientConnection>) -> Client {
         let stream = TcpStream::connect(address).expect("connect");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         stream.set_nodelay(true).expect("a socket");
         Client {
             stream,
             tls,
-            received: Vec::new(),
+            frames: FrameReader::default(),
         }
     }
 
-    pub(crate) fn connected(server: &Server) -> Client {
+    /// Opens a connection to the first shard and completes the handshake.
+    pub fn connected(server: &Server) -> Client {
         let mut client = Client::raw(server);
         client.connect();
         client
     }
 
-    pub(crate) fn connect(&mut self) {
+    /// Sends CONNECT and waits for CONNECTED.
+    pub fn connect(&mut self) {
         self.connect_as("raw");
     }
 
-    pub(crate) fn connect_as(&mut self, client_version: &str) {
+    /// Like [`Client::connect`], with the version string of a real client.
+    pub fn connect_as(&mut self, client_version: &str) {
         self.send(Connect {
             client_version,
             protocol_version: Some(20),
             ..Connect::default()
         });
-        self.expect("CONNECTED", |command| {
-            matches!(command, Command::Connected(_)).then_some(())
+        self.expect_connected();
+    }
+
+    /// Waits for CONNECTED.
+    pub fn expect_connected(&mut self) {
+        self.expect("CONNECTED", |command| match command {
+            Command::Connected(_) => Some(()),
+            Command::Error(error) => panic!("{error:?}"),
+            _ => None,
         });
     }
 
-    pub(crate) fn peer(&self) -> String {
+    /// Expects an authentication error followed by a disconnect. Returns the message.
+    pub fn expect_auth_error(&mut self) -> String {
+        let reason = self.expect("ERROR", |command| match command {
+            Command::Error(error) => {
+                assert_eq!(
+                    (error.request_id, error.error),
+                    (NO_ID, ServerError::Authentication)
+                );
+                Some(error.message.to_owned())
+            }
+            Command::Connected(_) => panic!("the client was accepted"),
+            _ => None,
+        });
+        self.wait_closed();
+        reason
+    }
+
+    /// Returns this end's address, as the server logs it.
+    pub fn peer(&self) -> String {
         self.stream.local_addr().expect("a socket").to_string()
     }
 
-    pub(crate) fn send<'a>(&mut self, command: impl Into<Command<'a>>) {
+    /// Sends a command.
+    pub fn send<'a>(&mut self, command: impl Into<Command<'a>>) {
         let mut frame = Vec::new();
         encode(command, &mut frame);
         self.write(&frame);
     }
 
     /// Sends commands in one write, so that the server reads them in one turn.
-    pub(crate) fn send_all<const N: usize>(&mut self, commands: [Command<'_>; N]) {
+    pub fn send_all<const N: usize>(&mut self, commands: [Command<'_>; N]) {
         let mut frames = Vec::new();
         for command in commands {
             encode(command, &mut frames);
@@ -80,7 +113,8 @@ impl Client {
         self.write(&frames);
     }
 
-    pub(crate) fn close_consumer(&mut self, consumer_id: u64) {
+    /// Closes a consumer and waits for the response.
+    pub fn close_consumer(&mut self, consumer_id: u64) {
         self.send(CloseConsumer {
             consumer_id,
             ..CloseConsumer::default()
@@ -89,7 +123,7 @@ impl Client {
     }
 
     /// Writes bytes. Errors are ignored, because the server may have closed the connection.
-    pub(crate) fn write(&mut self, bytes: &[u8]) {
+    pub fn write(&mut self, bytes: &[u8]) {
         let _ = match &mut self.tls {
             Some(tls) => rustls::Stream::new(tls, &mut self.stream).write_all(bytes),
             None => self.stream.write_all(bytes),
@@ -97,15 +131,12 @@ impl Client {
     }
 
     /// Skips commands until `wanted` returns a value.
-    pub(crate) fn expect<T>(
-        &mut self,
-        what: &str,
-        mut wanted: impl FnMut(Command<'_>) -> Option<T>,
-    ) -> T {
+    pub fn expect<T>(&mut self, what: &str, mut wanted: impl FnMut(Command<'_>) -> Option<T>) -> T {
         self.expect_entry(what, |command, _| wanted(command))
     }
 
-    pub(crate) fn expect_entry<T>(
+    /// Like [`Client::expect`], and also passes the bytes that follow each command.
+    pub fn expect_entry<T>(
         &mut self,
         what: &str,
         mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>,
@@ -115,16 +146,13 @@ impl Client {
     }
 
     /// Like `expect_entry`, but returns `None` if the connection closes.
-    pub(crate) fn find<T>(
+    pub fn find<T>(
         &mut self,
         mut wanted: impl FnMut(Command<'_>, &[u8]) -> Option<T>,
     ) -> Option<T> {
         loop {
-            while let Split::Complete { frame, bytes } =
-                split(&self.received, frame_bytes_max(48 << 20)).expect("a valid frame")
-            {
-                let found = wanted(frame.command, frame.content);
-                self.received.drain(..bytes);
+            while let Some((command, content)) = self.frames.next_frame() {
+                let found = wanted(command, content);
                 if found.is_some() {
                     return found;
                 }
@@ -137,55 +165,42 @@ impl Client {
 
     /// Reads more input. Returns `false` at the end of the stream.
     fn fill(&mut self) -> bool {
-        let mut piece = [0; 64 << 10];
         let read = match &mut self.tls {
-            Some(tls) => rustls::Stream::new(tls, &mut self.stream).read(&mut piece),
-            None => self.stream.read(&mut piece),
+            Some(tls) => self
+                .frames
+                .fill(&mut rustls::Stream::new(tls, &mut self.stream)),
+            None => self.frames.fill(&mut self.stream),
         };
-        match read {
-            Ok(0) => false,
-            Ok(read) => {
-                self.received.extend_from_slice(&piece[..read]);
-                true
-            }
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => false,
-            // Closing an io_uring interrupts the thread that created it.
-            Err(error) if error.kind() == ErrorKind::Interrupted => self.fill(),
-            Err(error) => panic!("reading: {error}"),
-        }
+        read.expect("read from the server")
     }
 
     /// Returns the bytes that have arrived but are not yet parsed, including those in the kernel.
-    pub(crate) fn unread_bytes(&mut self) -> usize {
+    pub fn unread_bytes(&mut self) -> usize {
         let state = self.tls.as_mut().map(|tls| tls.process_new_packets());
         let decrypted = state.map_or(0, |it| it.expect("valid TLS").plaintext_bytes_to_read());
         let in_kernel = self.stream.peek(&mut vec![0; 32 << 20]).expect("a socket");
-        self.received.len() + decrypted + in_kernel
+        self.frames.unread_bytes() + decrypted + in_kernel
     }
 
     /// Waits until the server closes the connection.
-    pub(crate) fn wait_closed(&mut self) {
+    pub fn wait_closed(&mut self) {
         while self.fill() {}
     }
 
-    pub(crate) fn ping(&mut self) {
+    /// Sends PING and waits for the PONG.
+    pub fn ping(&mut self) {
         assert!(self.try_ping(), "closed instead of PONG");
     }
 
     /// Sends PING. Returns `false` if the connection closes before the PONG.
-    pub(crate) fn try_ping(&mut self) -> bool {
+    pub fn try_ping(&mut self) -> bool {
         self.send(pelton_wire::commands::Ping {});
         let is_pong = |command: Command<'_>| matches!(command, Command::Pong(_)).then_some(());
         self.find(|command, _| is_pong(command)).is_some()
     }
 
     /// Opens a producer, or returns the server's error.
-    pub(crate) fn produce(
-        &mut self,
-        topic: &str,
-        producer_id: u64,
-        name: &str,
-    ) -> Result<(), String> {
+    pub fn produce(&mut self, topic: &str, producer_id: u64, name: &str) -> Result<(), String> {
         self.send(Producer {
             topic,
             producer_id,
@@ -197,7 +212,7 @@ impl Client {
     }
 
     /// Waits for the response to a request.
-    pub(crate) fn response(&mut self, id: u64) -> Result<(), String> {
+    pub fn response(&mut self, id: u64) -> Result<(), String> {
         self.expect("an answer", |command| match command {
             Command::ProducerSuccess(ProducerSuccess { request_id, .. }) if request_id == id => {
                 Some(Ok(()))
@@ -210,7 +225,8 @@ impl Client {
         })
     }
 
-    pub(crate) fn subscribe(
+    /// Attaches a consumer, or returns the server's error.
+    pub fn subscribe(
         &mut self,
         topic: &str,
         subscription: &str,
@@ -228,18 +244,21 @@ impl Client {
         self.response(consumer_id)
     }
 
-    pub(crate) fn flow(&mut self, consumer_id: u64, message_permits: u32) {
+    /// Grants permits.
+    pub fn flow(&mut self, consumer_id: u64, message_permits: u32) {
         self.send(Flow {
             consumer_id,
             message_permits,
         });
     }
 
-    pub(crate) fn publish(&mut self, producer_id: u64, sequence_id: u64, payload: &[u8]) {
+    /// Sends a message without waiting for its receipt.
+    pub fn publish(&mut self, producer_id: u64, sequence_id: u64, payload: &[u8]) {
         self.write(&send_frame(producer_id, sequence_id, payload));
     }
 
-    pub(crate) fn receipt(&mut self, id: u64) {
+    /// Waits for the receipt of a sequence id.
+    pub fn receipt(&mut self, id: u64) {
         self.expect("a receipt", |command| match command {
             Command::SendReceipt(receipt) if receipt.sequence_id == id => Some(()),
             Command::SendError(error) => panic!("{error:?}"),
@@ -248,7 +267,7 @@ impl Client {
     }
 
     /// Returns the ledger and entry id of the next message.
-    pub(crate) fn receive_id(&mut self) -> (u64, u64) {
+    pub fn receive_id(&mut self) -> (u64, u64) {
         self.expect("a message", |command| match command {
             Command::Message(it) => Some((it.message_id.ledger_id, it.message_id.entry_id)),
             _ => None,
@@ -256,12 +275,12 @@ impl Client {
     }
 
     /// Acks a message and waits for the confirmation.
-    pub(crate) fn ack(&mut self, consumer_id: u64, id: (u64, u64)) {
+    pub fn ack(&mut self, consumer_id: u64, id: (u64, u64)) {
         assert_eq!(self.try_ack(consumer_id, AckType::Individual, &[id]), None);
     }
 
     /// Sends an ACK and returns its error, if any.
-    pub(crate) fn try_ack(
+    pub fn try_ack(
         &mut self,
         consumer_id: u64,
         ack_type: AckType,
@@ -282,7 +301,7 @@ impl Client {
     }
 
     /// Returns the payload of the next message.
-    pub(crate) fn receive(&mut self) -> Vec<u8> {
+    pub fn receive(&mut self) -> Vec<u8> {
         self.expect_entry("a message", |command, content| {
             let Command::Message(Message { .. }) = command else {
                 return None;
@@ -294,7 +313,7 @@ impl Client {
 }
 
 /// Encodes a SEND of one message.
-pub(crate) fn send_frame(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
+pub fn send_frame(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
     let metadata = MessageMetadata {
         sequence_id,
         ..MessageMetadata::default()
@@ -303,11 +322,7 @@ pub(crate) fn send_frame(producer_id: u64, sequence_id: u64, payload: &[u8]) -> 
 }
 
 /// Encodes a SEND with the given metadata.
-pub(crate) fn send_frame_with(
-    producer_id: u64,
-    metadata: MessageMetadata<'_>,
-    payload: &[u8],
-) -> Vec<u8> {
+pub fn send_frame_with(producer_id: u64, metadata: MessageMetadata<'_>, payload: &[u8]) -> Vec<u8> {
     let metadata = MessageMetadata {
         producer_name: "raw",
         publish_time: 1,
@@ -320,7 +335,7 @@ pub(crate) fn send_frame_with(
 }
 
 /// Encodes a SEND with raw content.
-pub(crate) fn raw_send_frame(producer_id: u64, sequence_id: u64, content: &[u8]) -> Vec<u8> {
+pub fn raw_send_frame(producer_id: u64, sequence_id: u64, content: &[u8]) -> Vec<u8> {
     let send = Send {
         producer_id,
         sequence_id,

@@ -137,7 +137,8 @@ pub(crate) fn recurring(_: &str) -> Option<f64> {
 /// Runs the shard while another thread does `work`. Returns its result and the longest turn in ms.
 fn drive<T: Send>(driver: &mut Driver, work: impl FnOnce() -> T + Send) -> (T, f64) {
     thread::scope(|scope| {
-        let (worker, mut longest) = (scope.spawn(work), Duration::ZERO);
+        let worker = scope.spawn(work);
+        let mut longest = Duration::ZERO;
         while !worker.is_finished() {
             let start = Instant::now();
             let turn = driver.run_once();

@@ -21,7 +21,8 @@ const SOAK_PERIODS: usize = 10;
 /// that a stall counts for every tick that it delays.
 fn publish(producer: &mut Producer, bytes_per_s: u64, ticks: usize) -> Vec<f64> {
     let due = |tick: usize| tick as u64 * bytes_per_s / 1_000 / LARGE.len() as u64;
-    let (start, mut latencies) = (Instant::now(), Vec::with_capacity(ticks));
+    let start = Instant::now();
+    let mut latencies = Vec::with_capacity(ticks);
     while latencies.len() < ticks {
         let first = latencies.len();
         thread::sleep((TICK * first as u32).saturating_sub(start.elapsed()));
@@ -37,7 +38,8 @@ fn publish(producer: &mut Producer, bytes_per_s: u64, ticks: usize) -> Vec<f64> 
 /// one everything is acked at once. In the other nothing is, so every byte is collected.
 pub(super) fn collection(run: &Run) {
     let baseline = run.beside("baseline");
-    let (acking, collecting) = (baseline.open(1), run.open(1));
+    let acking = baseline.open(1);
+    let collecting = run.open(1);
     let (topic, _guard) = consumed(&acking, "acked");
     let mut acked = topic.producer().open().unwrap();
     let mut unacked = backlogged(&collecting, "t");
@@ -46,7 +48,9 @@ pub(super) fn collection(run: &Run) {
     }
     let bytes_per_s = shrunk(32 * MIB);
     let ticks = (segment_bytes() * 1_000 / bytes_per_s) as usize;
-    let (mut all_without, mut all_during, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut all_without = Vec::new();
+    let mut all_during = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..run.size.div_ceil(segment_bytes()) {
         run.settle_for(300 * TICK);
         let without = publish(&mut acked, bytes_per_s, ticks);
@@ -90,7 +94,8 @@ fn while_collecting(
 /// ten periods are compared with the three after the warm-up.
 pub(super) fn soak(run: &Run) {
     let period = Duration::from_secs_f64(option("soak-seconds", 1_800.0)) / SOAK_PERIODS as u32;
-    let (engine, is_done) = (run.open(1), AtomicBool::new(false));
+    let engine = run.open(1);
+    let is_done = AtomicBool::new(false);
     let (hot, _guard) = consumed(&engine, "hot");
     let mut producer = hot.producer().open().unwrap();
     let running = || !is_done.load(Ordering::Relaxed);
@@ -102,7 +107,8 @@ pub(super) fn soak(run: &Run) {
         Vec::from_iter((0..SOAK_PERIODS).map(|index| {
             let ticks = period.as_millis() as usize;
             let publisher = || publish(&mut producer, shrunk(16 * MIB), ticks);
-            let (mut memory, mut disk) = (0.0_f64, 0);
+            let mut memory = 0.0_f64;
+            let mut disk = 0;
             let p99 = thread::scope(|scope| {
                 let publisher = scope.spawn(publisher);
                 while !publisher.is_finished() {
@@ -124,7 +130,8 @@ pub(super) fn soak(run: &Run) {
     let figures = [("memory_mib", 1.1), ("disk_mib", 1.1), ("p99_ms", 1.5)];
     for (index, (figure, growth)) in figures.into_iter().enumerate() {
         let median = |of: &[[f64; 3]]| percentile(50, of.iter().map(|it| it[index]).collect());
-        let (early, late) = (median(&periods[2..5]), median(&periods[7..]));
+        let early = median(&periods[2..5]);
+        let late = median(&periods[7..]);
         run.note(&format!("early_{figure}"), early);
         run.target(&format!("late_{figure}"), late, growth * early);
     }
@@ -143,7 +150,8 @@ impl Drop for Stop<'_> {
 fn slow(engine: &Engine, lag: Duration, running: impl Fn() -> bool) {
     let topic = engine.topic("slow").open().unwrap();
     let mut consumer = topic.subscribe(SUBSCRIPTION).open().unwrap();
-    let (mut producer, mut sent) = (topic.producer().open().unwrap(), VecDeque::new());
+    let mut producer = topic.producer().open().unwrap();
+    let mut sent = VecDeque::new();
     let burst = shrunk(20).max(1);
     while running() {
         send(&mut producer, LARGE, burst);

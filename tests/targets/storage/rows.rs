@@ -79,7 +79,8 @@ fn send_and_ack(
         .open()
         .unwrap();
     let messages = run.size / ROUNDS / LARGE.len() as u64;
-    let (mut peak, mut packs) = (0, BTreeMap::new());
+    let mut peak = 0;
+    let mut packs = BTreeMap::new();
     thread::scope(|scope| {
         let receiver = scope.spawn(|| {
             ack(&mut consumer, ROUNDS * messages);
@@ -124,7 +125,8 @@ pub(super) fn restart_acked(run: &Run) {
 }
 
 pub(super) fn write_backlog(run: &Run) {
-    let (engine, start) = (run.open(1), Instant::now());
+    let engine = run.open(1);
+    let start = Instant::now();
     send(&mut backlogged(&engine, "backlog"), SMALL, run.size);
     run.note(
         "written_per_s",
@@ -182,7 +184,8 @@ pub(super) fn cold_drain(run: &Run) {
 
 pub(super) fn move_backlog(run: &Run) {
     let engine = run.open(2);
-    let (mut producer, messages) = (backlogged(&engine, "t"), run.size / LARGE.len() as u64);
+    let mut producer = backlogged(&engine, "t");
+    let messages = run.size / LARGE.len() as u64;
     let topic = engine.topic("t").open().unwrap();
     let move_topic = || {
         engine

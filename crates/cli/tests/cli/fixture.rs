@@ -35,16 +35,18 @@ fn subscribe(topic: &Topic, name: &str) -> Consumer {
 /// Returns a closed directory in which `topic-N` is on shard `N % shards`, and subscription `s` has
 /// acked all but every third of its `messages`.
 pub(crate) fn stock(shards: usize, topics: usize, messages: usize) -> (TempDir, Backlogs) {
-    let (dir, mut backlogs) = (tempfile::tempdir().unwrap(), Backlogs::new());
+    let dir = tempfile::tempdir().unwrap();
+    let mut backlogs = Backlogs::new();
     let engine = builder(dir.path(), shards).open().unwrap();
     for index in 0..topics {
-        let (name, shard) = (format!("topic-{index}"), index % shards);
+        let name = format!("topic-{index}");
+        let shard = index % shards;
         let topic = engine.topic(&name).open().unwrap();
         if topic.shard() != shard {
             engine.move_topic(&name, shard as u32, "test").unwrap();
         }
-        let (mut consumer, mut producer) =
-            (subscribe(&topic, "s"), topic.producer().open().unwrap());
+        let mut consumer = subscribe(&topic, "s");
+        let mut producer = topic.producer().open().unwrap();
         let backlog = backlogs.entry(name.clone()).or_default();
         for first in (0..messages).step_by(50) {
             let numbers = first..messages.min(first + 50);
@@ -100,7 +102,8 @@ pub(crate) fn assert_backlogs(dir: &Path, shards: usize, expected: &Backlogs) {
 
 /// Returns every file under `dir` with its bytes, by relative path.
 pub(crate) fn snapshot(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let (mut files, mut folders) = (BTreeMap::new(), vec![dir.to_owned()]);
+    let mut files = BTreeMap::new();
+    let mut folders = vec![dir.to_owned()];
     while let Some(folder) = folders.pop() {
         for path in fs::read_dir(folder).unwrap().map(|it| it.unwrap().path()) {
             if path.is_dir() {

@@ -37,7 +37,9 @@ fn scratch(name: &str) -> PathBuf {
 fn a_bench_prints_a_table_without_colours_and_writes_its_files() {
     let dir = scratch("bench");
     let path = |name: &str| dir.join(name).display().to_string();
-    let (json, hgrm, html) = (path("a.json"), path("a.hgrm"), path("a.html"));
+    let json = path("a.json");
+    let hgrm = path("a.hgrm");
+    let html = path("a.html");
     let out = pelton(&[
         "bench",
         "throughput",

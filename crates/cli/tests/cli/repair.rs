@@ -32,10 +32,8 @@ fn repair(dir: &Path) -> Value {
     let done = report(dir, &[]);
     (planned["dry_run"], planned["set_aside"]) = (false.into(), done["set_aside"].clone());
     assert_eq!(planned, done);
-    let (after, aside) = (
-        snapshot(dir),
-        snapshot(done["set_aside"].as_str().unwrap().as_ref()),
-    );
+    let after = snapshot(dir);
+    let aside = snapshot(done["set_aside"].as_str().unwrap().as_ref());
     for (path, bytes) in before.iter().filter(|(path, _)| *path != Path::new("LOCK")) {
         assert!(
             aside.get(path).or(after.get(path)) == Some(bytes),
@@ -49,9 +47,8 @@ fn repair(dir: &Path) -> Value {
 
 /// Returns the backlogs without the entries that the report lists as lost.
 fn without_lost(backlogs: &Backlogs, report: &Value) -> Backlogs {
-    let (mut rest, list) = (backlogs.clone(), |it: &Value| {
-        it.as_array().unwrap().clone()
-    });
+    let mut rest = backlogs.clone();
+    let list = |it: &Value| it.as_array().unwrap().clone();
     for topic in list(&report["shards"])
         .iter()
         .flat_map(|shard| list(&shard["topics"]))
@@ -340,7 +337,8 @@ fn lost_corrupt_or_outdated_metadata_is_rebuilt_from_the_logs() {
 fn topics_of_an_earlier_format_get_placeholder_names_when_the_metadata_is_lost() {
     let fixture =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/serve/compat/19aa724/library.tar.gz");
-    let (dir, mut tar) = (tempfile::tempdir().unwrap(), Command::new("tar"));
+    let dir = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
     assert!(
         tar.arg("-xzf")
             .arg(fixture)
@@ -391,7 +389,8 @@ fn the_loss_of_the_servers_store_is_accepted_and_named() {
             engine.topic(name).open().unwrap();
         }
     }
-    let (key, value) = ("server-store".to_owned(), Some(Vec::new()));
+    let key = "server-store".to_owned();
+    let value = Some(Vec::new());
     let meta = |dir: &Path| Kv::open(&dir.join("meta.redb")).unwrap();
     meta(original.path())
         .apply(&[KvWrite { key, value }])
@@ -486,7 +485,8 @@ fn a_pack_without_a_log_is_damage_unless_an_interrupted_move_linked_it() {
 /// Returns a backup from a directory's first run, which has no high-water marks, with a message in
 /// `topic-N` on each shard.
 fn first_run(shards: usize) -> tempfile::TempDir {
-    let (live, backup) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let live = tempfile::tempdir().unwrap();
+    let backup = tempfile::tempdir().unwrap();
     let engine = builder(live.path(), shards).open().unwrap();
     for shard in 0..shards {
         let name = format!("topic-{shard}");

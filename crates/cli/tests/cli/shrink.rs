@@ -25,7 +25,8 @@ fn a_directory_shrinks_and_grows_with_its_packs_and_acks() {
         assert_eq!(folders(dir), shards);
         // Use the last shard, which may have been removed and added again.
         let engine = builder(dir, shards).open().unwrap();
-        let (topic, last) = (engine.topic("topic-3").open().unwrap(), shards - 1);
+        let topic = engine.topic("topic-3").open().unwrap();
+        let last = shards - 1;
         if topic.shard() != last {
             engine.move_topic("topic-3", last as u32, "test").unwrap();
         }
@@ -84,8 +85,10 @@ fn a_shard_is_not_removed_while_its_metadata_or_entries_are_damaged() {
 #[test]
 fn a_server_that_is_killed_while_shrinking_loses_nothing() {
     let (dir, backlogs) = stock(4, 12, 300);
-    let (dir, mut rng) = (dir.path(), fastrand::Rng::with_seed(1));
-    let (mut kills, mut delay_ms) = (0, 4);
+    let dir = dir.path();
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut kills = 0;
+    let mut delay_ms = 4;
     while folders(dir) > 1 {
         let mut command = serve(&[env!("CARGO_BIN_EXE_pelton")], dir);
         let server = Server::spawn(command.args(["--shards=1", "--segment-bytes=8388608"]));

@@ -10,7 +10,8 @@ use crate::{pelton, scratch, text};
 #[track_caller]
 fn printed(args: &[&str]) -> String {
     let out = pelton(&[&["simulate"], args].concat());
-    let (stdout, stderr) = (text(&out.stdout), text(&out.stderr));
+    let stdout = text(&out.stdout);
+    let stderr = text(&out.stderr);
     assert_eq!(
         (out.status.code(), stderr.as_str()),
         (Some(0), ""),
@@ -120,7 +121,9 @@ fn results_match_the_test_vectors() {
 fn custom_loads_are_simulated_and_charted() {
     let dir = scratch("own");
     let path = |name: &str| dir.join(name).display().to_string();
-    let (loads, svg, json) = (path("loads.toml"), path("a.svg"), path("a.json"));
+    let loads = path("loads.toml");
+    let svg = path("a.svg");
+    let json = path("a.json");
     let file = "title = \"a <hot> topic\"\n[[shard]]\nunits = [70, 5, 5]\n\
         [[shard]]\nunits = [5]\nforeign = 20\n[[shard]]\n";
     fs::write(&loads, file).unwrap();

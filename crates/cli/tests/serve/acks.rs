@@ -71,7 +71,8 @@ fn acks_after_a_close_apply_even_if_the_topic_has_moved() {
 fn acks_from_before_a_seek_or_unsubscribe_are_dropped() {
     let server = Server::start(&[]);
     let (mut client, ids) = with_unacked(&server, SubType::Shared);
-    let (path, earliest) = (format!("{TOPIC}/subscription/s"), r#""earliest""#);
+    let path = format!("{TOPIC}/subscription/s");
+    let earliest = r#""earliest""#;
     server.update("PUT", &format!("{TOPIC}/subscription/keeps"), earliest);
     let is_dropped = |client: &mut Client, id| {
         assert_eq!(client.try_ack(id, Individual, &ids), Some(ConsumerNotFound));

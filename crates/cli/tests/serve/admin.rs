@@ -146,7 +146,8 @@ fn topic_policies_override_namespace_policies_across_restarts() {
         ("dispatchRate", rate(100)),
         ("subscriptionDispatchRate", rate(10)),
     ];
-    let (later, stranger) = (format!("{TOPIC}2"), "/admin/v2/persistent/public/other/t");
+    let later = format!("{TOPIC}2");
+    let stranger = "/admin/v2/persistent/public/other/t";
     server.expect(204, "PUT", TOPIC, "");
     server.expect(204, "PUT", stranger, "");
     for (name, value) in &set {
@@ -290,7 +291,8 @@ fn a_topic_rate_applies_to_partitions_created_before_and_after_a_restart() {
     let server = start(dir.path());
     server.expect(204, "PUT", &format!("{TOPIC}/partitions"), "2");
     server.expect(204, "PUT", &format!("{TOPIC}-partition-0"), "");
-    let (path, mut whole) = (format!("{TOPIC}/dispatchRate"), rate(100));
+    let path = format!("{TOPIC}/dispatchRate");
+    let mut whole = rate(100);
     whole["wholeTopic"] = json!(true);
     server.expect(204, "POST", &path, &whole.to_string());
     let relative = r#"{"wholeTopic":true,"relativeToPublishRate":true}"#;

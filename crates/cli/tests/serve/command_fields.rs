@@ -93,7 +93,8 @@ fn key_ranges_apply_to_a_backlog_to_the_last_id_and_after_a_seek() {
     let mut producer = server.backlog(SubType::Shared, 0);
     publish(&mut producer, "0123456789");
     for (name, half) in [("low", HALVES[0]), ("high", HALVES[1])] {
-        let (keys, command) = (keys_of(half), reader("t", name, &half));
+        let keys = keys_of(half);
+        let command = reader("t", name, &half);
         let mut client = Client::connected(&server);
         for _before_and_after_the_seek in 0..2 {
             client.send(command);
@@ -239,7 +240,8 @@ fn sends_of_transactions_and_replicators_are_refused() {
             "geo-replication",
         ),
     ] {
-        let (mut content, mut frame) = (Vec::new(), Vec::new());
+        let mut content = Vec::new();
+        let mut frame = Vec::new();
         encode_entry(&metadata, &mut content, |payload| payload.push(0));
         encode_before(send, content.len(), &mut frame);
         client.write(&[frame, content].concat());

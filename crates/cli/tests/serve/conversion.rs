@@ -236,7 +236,8 @@ fn entries_of_both_sides_arrive_in_order_in_every_way_of_receiving() {
         let mut consumer = from_start("recv").open().unwrap();
         assert_eq!([(); 5].map(|()| recv_and_ack(&mut consumer)), expected);
 
-        let (mut consumer, mut seen) = (from_start("each").open().unwrap(), Vec::new());
+        let mut consumer = from_start("each").open().unwrap();
+        let mut seen = Vec::new();
         while seen.len() < 5 {
             let handle = |entry: pelton::Entry<'_>| (seen.push(text(entry)), Verdict::Ack).1;
             assert!(consumer.for_each(3, handle).unwrap() <= 3);
@@ -290,7 +291,8 @@ fn a_batch_from_the_library_keeps_its_fields_and_the_acks_of_both_sides() {
     let (dir, _) = Directory::with(&[]);
     let stored = {
         let library = dir.open();
-        let (mut consumer, producer) = (library.join(Shared), library.topic.producer());
+        let mut consumer = library.join(Shared);
+        let producer = library.topic.producer();
         let b = Message::from("b").key(b"k").event_time_ms(7);
         let messages = ["a".into(), b.properties(&[("p", "v")]), "c".into()];
         let receipt = producer.open().unwrap().send_batch(messages).unwrap();
@@ -307,7 +309,8 @@ fn a_batch_from_the_library_keeps_its_fields_and_the_acks_of_both_sides() {
         let entry = Entry::decode(&content).unwrap();
         let singles = Batch::new(entry.payload, entry.metadata.message_count());
         let [_, b, _] = Vec::from_iter(singles.flatten()).try_into().unwrap();
-        let (key, value) = (&b"p"[..], &b"v"[..]);
+        let key = &b"p"[..];
+        let value = &b"v"[..];
         assert_eq!((b.payload, b.metadata.event_time), (&b"b"[..], Some(7)));
         assert_eq!(b.metadata.partition_key, Some(&b"k"[..]));
         assert_eq!(
@@ -387,10 +390,8 @@ fn a_handler_settles_and_forwards_a_chunked_message_as_a_whole() {
     let (dir, positions) = Directory::with(&[chunk("xy", 0), encrypted(), chunk("xy", 1)]);
     let library = dir.open();
     let copy = library.engine.topic("copy").open().unwrap();
-    let (mut copies, mut to) = (
-        copy.subscribe("s").open().unwrap(),
-        copy.forwarder().unwrap(),
-    );
+    let mut copies = copy.subscribe("s").open().unwrap();
+    let mut to = copy.forwarder().unwrap();
     let subscribe = library.subscribe(Shared).window(1);
     let guard = subscribe.handler(move |entry| {
         entry.forward_entry(&mut to).unwrap();
@@ -433,7 +434,8 @@ fn an_undecodable_entry_is_reported_once_and_kept_until_it_is_settled() {
         assert_eq!([client.receive(), client.receive()], [b"cipher"; 2]);
     }
     let library = dir.open();
-    let (mut dead, mut consumer) = (library.dead_letters(), library.join(Shared));
+    let mut dead = library.dead_letters();
+    let mut consumer = library.join(Shared);
     let [first, second] = [(); 2].map(|()| encrypted_at(consumer.recv().unwrap_err()));
     consumer.ack_position(first);
     consumer.reject_position(second);
@@ -513,10 +515,8 @@ fn an_abandoned_chunk_is_no_message_and_is_reported_once_the_library_sends_on() 
 fn lone_messages_of_both_sides_reach_every_consumer_of_one_engine() {
     let engine = Engine::in_memory().open().unwrap();
     let server = both_ports().start(&engine).unwrap();
-    let (mut client, topic) = (
-        Ports::of(&server).client(),
-        engine.topic("t").open().unwrap(),
-    );
+    let mut client = Ports::of(&server).client();
+    let topic = engine.topic("t").open().unwrap();
     let mut consumer = topic.subscribe("consumer").open().unwrap();
     let (sender, handled) = mpsc::channel();
     let subscribe = topic.subscribe("handler");

@@ -44,7 +44,8 @@ fn a_shard_runs_on_its_listed_cpu_with_every_idle_strategy() {
 
 #[test]
 fn auto_follows_the_affinity_mask_but_keeps_the_shards_of_a_directory() {
-    let (cpu, data) = (last_cpu(), tempfile::tempdir().unwrap());
+    let cpu = last_cpu();
+    let data = tempfile::tempdir().unwrap();
     let on_one_cpu = ["taskset", "-c", &cpu, binary()];
     let flags = ["--shards", "auto", "--data", data.path().to_str().unwrap()];
     Server::start_as(&on_one_cpu, &flags).expect_log(&["(shards: 1, not pinned)"]);
@@ -64,7 +65,8 @@ fn busy_shards_without_a_cpu_each_are_reported() {
 
 #[test]
 fn a_bad_list_is_refused_and_adds_no_shards() {
-    let (cpu, data) = (last_cpu(), tempfile::tempdir().unwrap());
+    let cpu = last_cpu();
+    let data = tempfile::tempdir().unwrap();
     for (cpus, cause) in [
         ("1-0", "the range 1-0 is reversed"),
         ("-1", "\"-1\" is not a CPU number"),

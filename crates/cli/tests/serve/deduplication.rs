@@ -205,7 +205,8 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
     ]);
     let mut client = server.backlog(SubType::Exclusive, 1);
     // As on a full disk, the log can fill its segments but cannot create another.
-    let (segments, away) = (data.path().join("shard-0"), data.path().join(".away"));
+    let segments = data.path().join("shard-0");
+    let away = data.path().join(".away");
     std::fs::rename(&segments, &away).expect("a directory");
     let large = vec![0; 3 << 20];
     let mut sequence = 1;

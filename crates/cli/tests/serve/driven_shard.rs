@@ -72,14 +72,17 @@ fn a_ping_is_answered_within_two_turns_with_a_full_control_lane() {
     });
     wait_for_frame(&mut driver, &runtime.clock(), idle);
 
-    let (handle, mut topics, mut rounds) = (runtime.handle(0), 0, 0);
+    let handle = runtime.handle(0);
+    let mut topics = 0;
+    let mut rounds = 0;
     while rounds < 20 {
         let idle = run_until_idle(&mut driver);
         client.send(Ping {});
         if wait_for_frame(&mut driver, &runtime.clock(), idle) {
             let mut last = None;
             while let Ok(answer) = handle.request(new_topic(topics), Ports::None) {
-                (last, topics) = (Some(answer), topics + 1);
+                last = Some(answer);
+                topics = topics + 1;
             }
             driver.run_once();
             driver.run_once();

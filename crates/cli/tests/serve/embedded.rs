@@ -262,7 +262,8 @@ fn a_client_that_does_not_read_cannot_hold_up_a_shutdown() {
     let engine = Engine::in_memory().open().unwrap();
     let server = both_ports().start(&engine).unwrap();
     let ports = Ports::of(&server);
-    let (mut stuck, mut sender) = (ports.client(), ports.client());
+    let mut stuck = ports.client();
+    let mut sender = ports.client();
     stuck.subscribe("t", "s", SubType::Exclusive, 1).unwrap();
     stuck.flow(1, 100);
     sender.produce("t", 1, "p").unwrap();

@@ -128,7 +128,8 @@ fn health_recovers_when_segments_can_be_created_again() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&durable(dir.path()));
     let mut client = server.backlog(SubType::Shared, 1);
-    let (shard, away) = (dir.path().join("shard-0"), dir.path().join(".away"));
+    let shard = dir.path().join("shard-0");
+    let away = dir.path().join(".away");
     fs::rename(&shard, &away).unwrap();
     let payload = vec![7; 256 << 10];
     assert!((1..4_000).any(|sequence| !send(&mut client, sequence, &payload)));
@@ -150,10 +151,8 @@ fn a_cut_tail_and_a_damaged_entry_are_reported_with_file_and_offset() {
     drop(server);
     let (path, offset) = corrupt(dir.path(), b"to be torn");
     // Later blocks would prove that the torn one had been synced.
-    let (block, file) = (
-        offset / 4_096 * 4_096,
-        fs::File::options().write(true).open(&path),
-    );
+    let block = offset / 4_096 * 4_096;
+    let file = fs::File::options().write(true).open(&path);
     file.unwrap()
         .write_all_at(&[0; 16 << 10], block + 4_096)
         .unwrap();
@@ -241,7 +240,8 @@ fn data_is_accessible_to_its_owner_only() {
     let server = start_after("umask 0", &durable(&data));
     server.backlog(SubType::Shared, 1);
     drop(server);
-    let (mut paths, mut files) = (vec![data], 0);
+    let mut paths = vec![data];
+    let mut files = 0;
     while let Some(path) = paths.pop() {
         let mode = path.metadata().unwrap().permissions().mode() & 0o777;
         assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");

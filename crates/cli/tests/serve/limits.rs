@@ -147,7 +147,8 @@ fn acks_are_read_while_earlier_sends_are_blocked() {
         client.publish(1, sequence, &payload);
     }
     client.flow(1, MESSAGES as u32);
-    let (mut messages, mut receipts) = (0, 0);
+    let mut messages = 0;
+    let mut receipts = 0;
     while messages < MESSAGES || receipts < MESSAGES {
         let received = client.expect("a message or a receipt", |command| match command {
             Command::Message(it) => Some(Some((it.message_id.ledger_id, it.message_id.entry_id))),

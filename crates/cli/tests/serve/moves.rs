@@ -72,7 +72,8 @@ fn redirect_of(command: Command<'_>) -> Option<String> {
 #[test]
 fn a_producer_is_redirected_and_its_unreceipted_messages_are_not_stored() {
     let (server, owner, _) = two_shards("synced");
-    let (mut client, mut next) = (producer(&owner), 0_u64);
+    let mut client = producer(&owner);
+    let mut next = 0_u64;
     server.update("PUT", &format!("{TOPIC}/subscription/s"), "");
     for _ in 0..6 {
         let mut sent = next;
@@ -109,7 +110,8 @@ fn a_producer_is_redirected_and_its_unreceipted_messages_are_not_stored() {
 #[test]
 fn a_consumer_is_redirected_only_after_it_has_acked() {
     let (server, owner, other) = two_shards("memory");
-    let (mut client, mut sender) = (consumer(&owner), producer(&other));
+    let mut client = consumer(&owner);
+    let mut sender = producer(&other);
     sender.publish(1, 0, b"before");
     let first = client.receive_id();
     unload(&server);
@@ -190,7 +192,8 @@ fn reader(address: &str) -> Client {
 #[test]
 fn a_seek_after_a_move_keeps_the_reader_position_at_the_new_owner() {
     let (server, owner, other) = two_shards("memory");
-    let (mut client, mut sender) = (reader(&owner), producer(&other));
+    let mut client = reader(&owner);
+    let mut sender = producer(&other);
     sender.publish(1, 0, b"first");
     assert_eq!(client.receive(), b"first");
     unload(&server);
@@ -207,7 +210,8 @@ fn a_seek_after_a_move_keeps_the_reader_position_at_the_new_owner() {
 #[test]
 fn any_port_serves_a_topic_and_names_are_held_across_ports() {
     let (server, owner, other) = two_shards("synced");
-    let (mut client, mut sender) = (consumer(&other), producer(&other));
+    let mut client = consumer(&other);
+    let mut sender = producer(&other);
     sender.publish(1, 0, b"through the mesh");
     sender.receipt(0);
     let id = client.receive_id();
@@ -249,7 +253,8 @@ fn a_forced_delete_closes_clients_on_all_ports_including_blocked_producers() {
     server.update("DELETE", &format!("{TOPIC}/subscription/s?force=true"), "");
     assert_eq!(client.expect("the close", redirect_of), "");
 
-    let (mut client, mut sender) = (consumer(&owner), producer(&other));
+    let mut client = consumer(&owner);
+    let mut sender = producer(&other);
     (0..20).for_each(|number| sender.publish(1, number, &[0; 100_000]));
     sender.ping();
     assert_eq!(server.http("DELETE", TOPIC, "").0, 412);
@@ -262,7 +267,8 @@ fn a_forced_delete_closes_clients_on_all_ports_including_blocked_producers() {
 #[test]
 fn an_unload_with_one_shard_reconnects_clients_in_place() {
     let server = Server::start(&[]);
-    let (mut client, mut sender) = (consumer(&server.address), producer(&server.address));
+    let mut client = consumer(&server.address);
+    let mut sender = producer(&server.address);
     sender.publish(1, 0, b"not acked");
     client.receive();
     unload(&server);

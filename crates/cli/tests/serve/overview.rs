@@ -69,7 +69,9 @@ fn the_first_response_has_rates_and_later_ones_follow_the_load() {
     let server = Server::start(&[]);
     let mut client = server.backlog(SubType::Shared, 0);
     let first = during(|n| pass_one(&mut client, n), || overview(&server, ""));
-    let (totals, topic, shard) = (&first["totals"], &first["topics"][0], &first["shards"][0]);
+    let totals = &first["totals"];
+    let topic = &first["topics"][0];
+    let shard = &first["shards"][0];
     assert!(totals["rateIn"].as_f64() > Some(0.0), "{first}");
     assert!(totals["rateOut"].as_f64() > Some(0.0), "{first}");
     assert_eq!(topic["rateIn"], totals["rateIn"]);

@@ -166,10 +166,8 @@ fn the_backlog_quota_closes_and_refuses_producers_until_there_is_room() {
 #[test]
 fn a_dead_letter_topic_neither_feeds_itself_nor_has_partitions() {
     let server = Server::start(&[]);
-    let (namespace, topics) = (
-        "/admin/v2/namespaces/public/default",
-        "/admin/v2/persistent/public/default",
-    );
+    let namespace = "/admin/v2/namespaces/public/default";
+    let topics = "/admin/v2/persistent/public/default";
     server.update("PUT", &format!("{topics}/parts/partitions"), "2");
     let path = format!("{namespace}/deadLetter");
     assert_eq!(server.http("POST", &path, r#"{"topic":"parts"}"#).0, 412);

@@ -84,7 +84,8 @@ fn a_connection_that_cannot_be_handed_over_is_served_where_it_is() {
     let server = two_shards(&[]);
     let topic = &topic_on(&server, 1);
     let url = format!("pulsar://{}", server.owner_of(topic));
-    let (mut unknown, mut pinging) = (Client::raw(&server), Client::raw(&server));
+    let mut unknown = Client::raw(&server);
+    let mut pinging = Client::raw(&server);
     unknown.send(connect_to("pulsar://no-port", "raw"));
     assert_eq!(unknown.produce(topic, 1, "a"), Ok(()));
     assert_eq!(stats(&server, topic)["clientsThroughMesh"], 1);
@@ -115,7 +116,8 @@ fn lookups_return_the_advertised_ports_and_listeners() {
         "--advertised-listeners",
         listeners,
     ]);
-    let (topic, mut client) = (&topic_on(&server, 1), Client::connected(&server));
+    let topic = &topic_on(&server, 1);
+    let mut client = Client::connected(&server);
     let mut find = |listener| lookup(&mut client, topic, listener);
     assert_eq!(find(None), Ok(("pulsar://127.0.0.1:2".into(), false)));
     assert_eq!(find(Some("each")), Ok(("pulsar://c.test:5".into(), false)));
@@ -141,7 +143,8 @@ fn a_redirect_has_a_url_only_if_the_client_can_use_it() {
         (&named, "Pulsar-Java", true, false),
     ] {
         let server = two_shards(flags);
-        let (topic, mut client) = (&topic_on(&server, 0), Client::raw(&server));
+        let topic = &topic_on(&server, 0);
+        let mut client = Client::raw(&server);
         let url = format!("pulsar://{}", server.address);
         client.send(connect_to(if names_shard { &url } else { "" }, version));
         assert_eq!(client.produce(topic, 1, "p"), Ok(()));

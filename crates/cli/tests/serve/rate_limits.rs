@@ -31,10 +31,8 @@ fn sum(page: &str, family: &str, topic: &str) -> f64 {
 #[test]
 fn permits_are_clamped_ignored_flow_is_counted_and_pause_stops_dispatch() {
     let server = Server::start(&[]);
-    let (topic, path) = (
-        "persistent://public/default/t",
-        "/admin/v2/persistent/public/default/t",
-    );
+    let topic = "persistent://public/default/t";
+    let path = "/admin/v2/persistent/public/default/t";
     let mut client = Client::connected(&server);
     assert_eq!(client.subscribe(topic, "s", SubType::Shared, 1), Ok(()));
     assert_eq!(client.produce(topic, 2, "p"), Ok(()));

@@ -42,7 +42,8 @@ fn bytes_ahead(
     // Each round trip takes the shard a turn, and no reply needs as many.
     let mut other = Client::connected(server);
     (0..10).for_each(|_| other.ping());
-    let (arrived, mut ahead) = (client.unread_bytes(), 0);
+    let arrived = client.unread_bytes();
+    let mut ahead = 0;
     client.expect_entry("the reply", |command, content| {
         if let Command::Message(_) = command {
             ahead += content.len();
@@ -113,7 +114,8 @@ fn the_bound_holds_when_a_fast_consumer_stops_reading() {
 
 #[test]
 fn no_message_follows_a_close_an_unsubscribe_or_a_seek() {
-    let (consumer_id, request_id) = (2, 9);
+    let consumer_id = 2;
+    let request_id = 9;
     for request in [
         frame(CloseConsumer {
             consumer_id,
@@ -158,7 +160,8 @@ fn closing_a_consumer_keeps_the_waiting_messages_of_another() {
         request_id: 9,
         ..CloseConsumer::default()
     });
-    let (mut next, mut is_closed) = (0, false);
+    let mut next = 0;
+    let mut is_closed = false;
     while next < (BACKLOG_BYTES / 10_000) as u64 || !is_closed {
         client.expect_entry("a frame", |command, content| {
             is_closed |= is_success(&command);

@@ -11,7 +11,9 @@ const TOPICS: &str = "/admin/v2/persistent/public/default";
 
 /// Returns the series of a page without their values. Checks that each follows its family's header.
 fn series(page: &str) -> BTreeSet<&str> {
-    let (mut family, mut families, mut series) = ("", BTreeSet::new(), BTreeSet::new());
+    let mut family = "";
+    let mut families = BTreeSet::new();
+    let mut series = BTreeSet::new();
     for line in page.lines().filter(|line| !line.starts_with("# HELP ")) {
         if let Some(header) = line.strip_prefix("# TYPE ") {
             family = header.split(' ').next().unwrap();
@@ -75,11 +77,13 @@ fn a_request_about_one_topic_does_not_visit_the_others() {
         let value = page.lines().find_map(|line| line.strip_prefix(name));
         value.unwrap().parse::<u64>().unwrap()
     };
-    let (first, second) = (requests(), requests());
+    let first = requests();
+    let second = requests();
     for path in ["internalStats", "subscriptions", "subscription/s/explain"] {
         server.get(&format!("{TOPICS}/p-partition-7/{path}"));
     }
-    let (walk, third) = (second - first, requests());
+    let walk = second - first;
+    let third = requests();
     assert!(
         walk > 10 && third - second - walk < walk,
         "{first} {second} {third}"

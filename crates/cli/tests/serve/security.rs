@@ -225,7 +225,8 @@ fn startup_error(flags: &[&str]) -> String {
 
 #[test]
 fn tls_carries_large_messages_and_reloads_certificates() {
-    let (old, new) = (Authority::new(), Authority::new());
+    let old = Authority::new();
+    let new = Authority::new();
     let (cert, key) = old.issue("server");
     let server = Server::start(&[
         "--listen-tls",
@@ -397,7 +398,8 @@ fn repeated_authentication_failures_are_throttled() {
 #[test]
 fn roles_are_limited_to_their_granted_rights() {
     let fixture = TokenServer::start(&[]);
-    let (mut root, mut writer) = (fixture.client("root"), fixture.client("writer"));
+    let mut root = fixture.client("root");
+    let mut writer = fixture.client("writer");
     let denied = |done: Result<(), String>| {
         let reason = done.expect_err("the role lacks the right");
         assert!(reason.starts_with("Authorization"), "{reason}");
@@ -405,7 +407,8 @@ fn roles_are_limited_to_their_granted_rights() {
     denied(writer.produce("t", 1, "p"));
     assert_eq!(root.produce("t", 1, "root"), Ok(()));
     let bearer = |role| format!("Bearer {}", fixture.token(role));
-    let (root, writer_bearer) = (bearer("root"), bearer("writer"));
+    let root = bearer("root");
+    let writer_bearer = bearer("writer");
     let permissions = "/admin/v2/namespaces/public/default/permissions";
     let writer_path = format!("{permissions}/writer");
     let status = |method, path: &str, auth: &str, body| fixture.request(method, path, auth, body).0;
@@ -502,7 +505,8 @@ fn expired_credentials_are_refreshed_or_close_the_connection() {
 fn client_certificates_authenticate_on_both_ports() {
     let authority = Authority::new();
     let (cert, key) = authority.issue("server");
-    let (client, ca) = (authority.issue("operator"), authority.file());
+    let client = authority.issue("operator");
+    let ca = authority.file();
     let server = Server::start(&[
         "--listen-tls",
         "127.0.0.1:0",

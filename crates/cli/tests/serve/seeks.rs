@@ -115,10 +115,8 @@ fn seeks_use_publish_time_across_restarts_and_moves() {
             assert_eq!(server.stat("msgBacklog"), backlog);
         }
     };
-    let (dir, flags) = (
-        tempfile::tempdir().unwrap(),
-        ["--shards", "2", "--balance=false"],
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let flags = ["--shards", "2", "--balance=false"];
     let server = start(dir.path(), &flags);
     // These producer times are decades old, and must not expire anything.
     let mut client = server.backlog(SubType::Exclusive, 0);

@@ -71,7 +71,9 @@ fn ack_after_close(client: &mut Client, stop: impl FnOnce()) -> bool {
         _ => None,
     });
     stop();
-    let (mut receipts, mut closed_consumer, mut closed_producer) = (0, false, false);
+    let mut receipts = 0;
+    let mut closed_consumer = false;
+    let mut closed_producer = false;
     client.expect("both closes", |command| {
         match command {
             Command::SendReceipt(_) => receipts += 1,

@@ -55,7 +55,8 @@ fn a_damaged_page_of_either_store_is_one_line_with_a_remedy() {
     serve_once(data.path(), "1");
     for name in ["server.redb", "meta.redb"] {
         let path = data.path().join(name);
-        let (intact, mut refused) = (std::fs::read(&path).unwrap(), 0);
+        let intact = std::fs::read(&path).unwrap();
+        let mut refused = 0;
         let pages = intact.chunks(4_096).zip((0..).step_by(4_096));
         for (_, at) in pages.filter(|(page, _)| page[0] != 0) {
             let mut bytes = intact.clone();

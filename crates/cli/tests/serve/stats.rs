@@ -199,11 +199,10 @@ fn a_consumer_that_stops_reading_is_unwritable_until_it_resumes() {
 
 /// Returns every series of `/metrics` that may only grow, and the counters of topic `t`.
 fn counters(server: &Server) -> BTreeMap<String, f64> {
-    let (page, stats) = (
-        server.http("GET", "/metrics", "").1,
-        server.get(&format!("{PATH}/stats")),
-    );
-    let (mut all, mut grows) = (BTreeMap::new(), false);
+    let page = server.http("GET", "/metrics", "").1;
+    let stats = server.get(&format!("{PATH}/stats"));
+    let mut all = BTreeMap::new();
+    let mut grows = false;
     for line in page.lines().filter(|line| !line.starts_with("# HELP ")) {
         let (series, value) = line.rsplit_once(' ').unwrap();
         if series.starts_with("# TYPE ") {

@@ -20,7 +20,9 @@ fn next(client: &mut Client) -> String {
     let text = client.expect("a topic list", |command| match command {
         Command::WatchTopicListSuccess(it) => Some(format!("{} = {:?}", it.watcher_id, it.topic)),
         Command::WatchTopicUpdate(it) => {
-            let (id, new, deleted) = (it.watcher_id, it.new_topics, it.deleted_topics);
+            let id = it.watcher_id;
+            let new = it.new_topics;
+            let deleted = it.deleted_topics;
             Some(format!("{id} + {new:?} - {deleted:?}"))
         }
         Command::Error(it) => Some(format!("{} {:?}: {}", it.request_id, it.error, it.message)),

@@ -62,7 +62,8 @@ fn required_namespaces_must_be_created_unless_they_are_in_use() {
         it.publish(topic, 1);
     }
     let is_refused = || {
-        let (mut client, topic) = (it.client(), "acme/a/t");
+        let mut client = it.client();
+        let topic = "acme/a/t";
         let producer = client.produce(topic, 1, "p");
         for error in [producer, client.subscribe(topic, "s", SubType::Shared, 2)] {
             assert!(

@@ -52,7 +52,8 @@ fn each_mode_deletes_only_the_topics_that_nobody_needs() {
     it.run(r#"POST retained/retention {"retentionTimeInMinutes":60,"retentionSizeInMB":-1}"#);
     set(&it, "exempt", &policy(CAUGHT_UP, 0, false));
     it.run(r#"PUT unread/properties {"a":"b"}"#);
-    let (_consumer, mut producer) = (it.consumer("consumer"), it.client());
+    let _consumer = it.consumer("consumer");
+    let mut producer = it.client();
     producer.produce("producer", 1, "p").unwrap();
     await_sweeps(&it);
     assert_eq!(it.topic_count(), 7);

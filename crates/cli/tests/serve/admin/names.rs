@@ -13,7 +13,8 @@ use super::fixture::{Fixture, NAMESPACE};
 
 #[test]
 fn unusual_names_work_over_http_and_the_wire() {
-    let (it, long) = (Fixture::start(), "n".repeat(484));
+    let it = Fixture::start();
+    let long = "n".repeat(484);
     let mut client = it.client();
     for name in [
         "a b",
@@ -81,7 +82,8 @@ fn names_are_decoded_as_java_and_go_encode_them() {
 
 #[test]
 fn partitions_that_no_client_could_use_are_refused() {
-    let (it, name) = (Fixture::start(), "n".repeat(472));
+    let it = Fixture::start();
+    let name = "n".repeat(472);
     it.run(&format!("PUT {name}/partitions 10"));
     it.publish(&format!("{name}-partition-9"), 1);
     it.expect(412, &format!("POST {name}/partitions 11"));
@@ -172,7 +174,8 @@ fn a_refused_name_gets_a_final_error_and_a_log_line() {
         assert_eq!(code, Some(ServerError::NotAllowed), "{command:?}");
         server.expect_log(&[&peer, cause]);
     };
-    let (long, schema_type) = ("n".repeat(600), pelton_wire::SchemaType::String);
+    let long = "n".repeat(600);
+    let schema_type = pelton_wire::SchemaType::String;
     let schema = pelton_wire::Schema {
         schema_type,
         ..Default::default()

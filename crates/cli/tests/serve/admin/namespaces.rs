@@ -217,7 +217,8 @@ struct Secured(Server);
 
 impl Secured {
     fn start(dir: &Path) -> Secured {
-        let (users, hash) = (dir.join("users"), bcrypt::hash("secret", 4).unwrap());
+        let users = dir.join("users");
+        let hash = bcrypt::hash("secret", 4).unwrap();
         std::fs::write(&users, format!("root:{hash}\nboss:{hash}\nuser:{hash}\n")).unwrap();
         let users = format!("--password-file={}", users.display());
         Secured(Server::start(&[
@@ -345,10 +346,8 @@ fn a_topic_permission_covers_its_partitions_and_ends_with_it() {
 
 #[test]
 fn a_grant_that_outlives_its_topic_can_be_revoked() {
-    let (it, topic) = (
-        Fixture::start(),
-        "/admin/v2/non-persistent/public/default/t",
-    );
+    let it = Fixture::start();
+    let topic = "/admin/v2/non-persistent/public/default/t";
     it.run(&format!("PUT {topic}"));
     it.run(&format!(r#"POST {topic}/permissions/r ["produce"]"#));
     let it = it.restart(&[]);

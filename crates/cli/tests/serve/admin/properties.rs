@@ -18,7 +18,8 @@ fn properties_are_merged_stored_and_deleted_with_their_topic() {
         it.run(&format!(r#"PUT {topic}/properties {{"c":"3","<é>":""}}"#));
         it.run(&format!("DELETE {topic}/properties?key=a+b%2B"));
     }
-    let (it, expected) = (it.restart(&[]), json!({ "c": "3", "<é>": "" }));
+    let it = it.restart(&[]);
+    let expected = json!({ "c": "3", "<é>": "" });
     it.run("PUT t/unload");
     assert_eq!(it.get("t/properties"), expected);
     assert_eq!(it.get("p/partitions")["properties"], expected);
@@ -52,7 +53,8 @@ fn a_creation_that_fails_or_crashes_leaves_no_properties() {
 
 #[test]
 fn properties_are_bounded() {
-    let (it, large) = (Fixture::start(), "x".repeat(40_000));
+    let it = Fixture::start();
+    let large = "x".repeat(40_000);
     it.run(&format!("PUT t {}", json!({ "a": large })));
     let error = it.expect(412, &format!("PUT t/properties {}", json!({ "b": large })));
     assert!(error.to_string().contains("the limit is 65536"), "{error}");

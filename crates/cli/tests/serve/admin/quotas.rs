@@ -32,10 +32,8 @@ fn a_size_quota_ignores_limit_time() {
 fn types_are_set_inherited_and_removed_independently() {
     let it = Fixture::start();
     it.run("PUT t");
-    let (size, age) = (
-        quota(1024, -1, "producer_request_hold"),
-        quota(-1, 60, EVICT),
-    );
+    let size = quota(1024, -1, "producer_request_hold");
+    let age = quota(-1, 60, EVICT);
     let both = json!({ "destination_storage": size, "message_age": age });
     let mut java = size.clone();
     java["limit"] = json!(1024);
@@ -60,7 +58,8 @@ fn types_are_set_inherited_and_removed_independently() {
 #[test]
 fn each_type_keeps_its_action_after_a_restart_and_a_move() {
     let it = Fixture::start();
-    let (refuse, hold) = ("producer_exception", "producer_request_hold");
+    let refuse = "producer_exception";
+    let hold = "producer_request_hold";
     let cases = [
         ("old-evicts", (1 << 30, refuse), (0, EVICT), None),
         ("large-evicts", (0, EVICT), (3600, refuse), None),

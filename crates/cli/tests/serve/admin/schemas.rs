@@ -104,7 +104,8 @@ fn a_schema_is_deleted_with_its_topic() {
 #[test]
 fn a_consume_only_role_cannot_set_a_schema() {
     let dir = tempfile::tempdir().unwrap();
-    let (data, users) = (dir.path().join("data"), dir.path().join("users"));
+    let data = dir.path().join("data");
+    let users = dir.path().join("users");
     let hash = bcrypt::hash("secret", 4).unwrap();
     std::fs::write(&users, format!("consume:{hash}\nproduce:{hash}\n")).unwrap();
     let flags = [
@@ -196,10 +197,8 @@ fn the_schema_of_a_consumer_is_checked_but_not_registered() {
         });
         client.response(0)
     };
-    let (producer, consumer) = (
-        |fields| attach(true, fields),
-        |fields| attach(false, fields),
-    );
+    let producer = |fields| attach(true, fields);
+    let consumer = |fields| attach(false, fields);
     set("BACKWARD");
     producer("ab").unwrap();
     consumer("a").unwrap();

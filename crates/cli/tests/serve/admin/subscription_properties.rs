@@ -8,7 +8,8 @@ use serde_json::json;
 use super::fixture::Fixture;
 
 fn pair<'a>(key: &'a str, value: &'a str) -> [KeyValue<'a>; 1] {
-    let (key, value) = (key.as_bytes(), value.as_bytes());
+    let key = key.as_bytes();
+    let value = value.as_bytes();
     [KeyValue { key, value }]
 }
 
@@ -81,7 +82,8 @@ fn statistics_show_the_properties_of_clients() {
 
 #[test]
 fn a_client_with_too_many_properties_is_served_without_them() {
-    let (it, too_large) = (Fixture::start(), "x".repeat(16 << 10));
+    let it = Fixture::start();
+    let too_large = "x".repeat(16 << 10);
     let _client = subscribe(&it, &pair("k", &too_large), &pair("k", &too_large)).unwrap();
     assert_eq!(it.get("t/subscription/s/properties"), json!({}));
     let stats = it.get("t/stats");
@@ -93,7 +95,8 @@ fn a_client_with_too_many_properties_is_served_without_them() {
 
 #[test]
 fn invalid_properties_are_refused_and_change_nothing() {
-    let (it, largest) = (Fixture::start(), "x".repeat((16 << 10) - 1));
+    let it = Fixture::start();
+    let largest = "x".repeat((16 << 10) - 1);
     subscribe(&it, &[], &pair("k", &largest)).unwrap();
     let many = serde_json::Map::from_iter((0..129).map(|n| (n.to_string(), json!(""))));
     for body in [json!({ "a": 1 }), json!([]), json!(many)] {

@@ -156,7 +156,8 @@ fn wait_for_stat(server: &Server, name: &str, value: u64) {
 fn a_nack_of_any_chunk_redelivers_and_dead_letters_the_whole_message() {
     for kind in KINDS {
         let server = with_dead_letters(&["--shards", "2"]);
-        let (mut live, mut dead) = (Receiver::live(&server, kind), Receiver::dead(&server));
+        let mut live = Receiver::live(&server, kind);
+        let mut dead = Receiver::dead(&server);
         for (text, nacked) in [("abc", 2..3), ("def", 0..1), ("ghi", 1..2), ("jkl", 0..3)] {
             interleave(&server, &[text]);
             for redeliveries in 0..2 {
@@ -174,7 +175,8 @@ fn a_nack_of_any_chunk_redelivers_and_dead_letters_the_whole_message() {
 fn only_the_nacked_ones_of_interleaved_messages_become_dead_letters() {
     for kind in KINDS {
         let server = with_dead_letters(&[]);
-        let (mut live, mut dead) = (Receiver::live(&server, kind), Receiver::dead(&server));
+        let mut live = Receiver::live(&server, kind);
+        let mut dead = Receiver::dead(&server);
         interleave(&server, &["bad", "good", "worse"]);
         for _ in 0..5 {
             match live.message() {

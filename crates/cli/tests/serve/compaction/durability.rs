@@ -50,8 +50,9 @@ fn move_topic(it: &Fixture) {
 
 #[test]
 fn the_view_survives_kills_and_moves_also_during_a_compaction() {
-    let (mut it, mut random, mut history) =
-        (Fixture::start(), fastrand::Rng::with_seed(20), vec![]);
+    let mut it = Fixture::start();
+    let mut random = fastrand::Rng::with_seed(20);
+    let mut history = vec![];
     it.update("PUT", "t", "");
     it.compact("t");
     for round in 0..6 {
@@ -88,7 +89,8 @@ fn the_view_survives_kills_and_moves_also_during_a_compaction() {
 #[test]
 fn superseded_entries_leave_the_disk_although_an_older_one_stays() {
     let it = Fixture::start();
-    let (mut writer, value) = (it.writer("t"), "x".repeat(10_000));
+    let mut writer = it.writer("t");
+    let value = "x".repeat(10_000);
     writer.send("oldest=1");
     it.compact("t");
     let hundred = Vec::from_iter((0..100).map(|key| format!("{key}={value}")));

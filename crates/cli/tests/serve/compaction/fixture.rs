@@ -208,7 +208,8 @@ impl Reader {
     }
 
     pub(super) fn read_through(&mut self, last: Option<Id>) -> Vec<String> {
-        let (mut messages, mut reached) = (Vec::new(), None);
+        let mut messages = Vec::new();
+        let mut reached = None;
         self.client.flow(2, 1 << 30);
         while reached < last {
             for (id, message) in self.next_entry() {
@@ -237,7 +238,8 @@ impl Reader {
                     .map(|it| text(it.metadata.partition_key, it.payload))
                     .collect(),
             };
-            let (id, set) = (message.message_id, Vec::from_iter(message.ack_set));
+            let id = message.message_id;
+            let set = Vec::from_iter(message.ack_set);
             let all = texts.into_iter().enumerate();
             let kept = all.filter(|(at, _)| set.is_empty() || set[at / 64] >> (at % 64) & 1 == 1);
             Some(Vec::from_iter(

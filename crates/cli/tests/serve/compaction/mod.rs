@@ -229,7 +229,8 @@ fn a_chunked_message_stays_or_goes_whole_and_counts_only_when_complete() {
         };
         writer.send_entry(metadata, format!("{uuid}{id}").as_bytes());
     };
-    let (mut first, mut second) = (it.writer("t"), it.writer("t"));
+    let mut first = it.writer("t");
+    let mut second = it.writer("t");
     chunk(&mut first, "a", "x", 0);
     chunk(&mut first, "a", "x", 1);
     chunk(&mut first, "a", "y", 0);

@@ -56,11 +56,13 @@ fn run(arguments: &str) -> String {
 fn flags(command: &str, facts: &mut Facts) {
     facts.insert(format!("pelton{command}"));
     let help = run(&format!("{command} -h"));
-    let (mut section, mut flag) = ("", "");
+    let mut section = "";
+    let mut flag = "";
     for line in help.lines() {
         let mut words = line.split_whitespace();
         if !line.starts_with(' ') {
-            (section, flag) = (line, "ARGUMENT");
+            section = line;
+            flag = "ARGUMENT";
         } else if section == "Commands:" {
             if let Some(name) = words.next().filter(|name| *name != "help") {
                 flags(&format!("{command} {name}"), facts);

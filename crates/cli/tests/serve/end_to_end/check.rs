@@ -41,7 +41,8 @@ pub(super) fn check(world: &mut World, rng: &mut Rng) {
     for topic in &world.topics {
         let lost = topic.partitions[0].consumers["letters"].oracle.required();
         if let Some(&first) = lost.first() {
-            let (count, first) = (lost.len(), world.cx.history.describe(first));
+            let count = lost.len();
+            let first = world.cx.history.describe(first);
             let details = format!(
                 "{count} neither delivered nor in {}, first {first}",
                 topic.name
@@ -97,7 +98,8 @@ fn dead_letter_topics(world: &mut World) -> Vec<Topic> {
         );
     }
     let topic = |(name, ids): (String, BTreeSet<u64>)| {
-        let (mut topic, mut consumer) = (Topic::default(), Consumer::default());
+        let mut topic = Topic::default();
+        let mut consumer = Consumer::default();
         ids.into_iter().for_each(|id| consumer.oracle.require(id));
         topic.name = name;
         topic.grow(1);

@@ -69,7 +69,8 @@ pub(super) struct Consumer {
 impl Consumer {
     pub(super) fn restart(&mut self, options: Option<Options>) {
         self.connection.close();
-        (self.options, self.acked_up_to) = (options, None);
+        self.options = options;
+        self.acked_up_to = None;
     }
 
     pub(super) fn on_restore(&mut self, discarded: &BTreeSet<u64>) {

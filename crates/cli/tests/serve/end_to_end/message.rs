@@ -114,7 +114,8 @@ impl Message {
                 is_chunk: Some(metadata.uuid.is_some()),
                 ..Send::default()
             };
-            let (mut command, mut header) = (Vec::new(), Vec::new());
+            let mut command = Vec::new();
+            let mut header = Vec::new();
             encode_entry_before(&metadata, &payload, &mut header);
             encode_before(send, header.len() + payload.len(), &mut command);
             [command, header, payload].concat()

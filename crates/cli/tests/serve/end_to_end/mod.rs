@@ -54,7 +54,8 @@ fn every_receipted_message_reaches_every_subscription() {
             .map(|()| scope.spawn(work))
             .map(|worker| worker.join().unwrap())
     });
-    let (mut totals, mut failures) = (world::Counts::default(), Vec::new());
+    let mut totals = world::Counts::default();
+    let mut failures = Vec::new();
     for (seed, result) in results.into_iter().flatten() {
         match result {
             Ok(counts) => totals.merge(counts),

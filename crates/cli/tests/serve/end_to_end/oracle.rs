@@ -159,7 +159,8 @@ impl Oracle {
 
     pub(super) fn on_subscribed(&mut self, is_ordered: bool, deduplicates: bool) {
         self.delivered.clear();
-        (self.is_ordered, self.deduplicates) = (is_ordered, deduplicates);
+        self.is_ordered = is_ordered;
+        self.deduplicates = deduplicates;
     }
 
     pub(super) fn on_delivered(&mut self, producer: &str, id: u64) -> Result<(), &'static str> {

@@ -42,7 +42,8 @@ impl Producer {
     }
 
     pub(super) fn send(&mut self, message: Message) {
-        let (id, sequence) = (message.id, self.next_sequence);
+        let id = message.id;
+        let sequence = self.next_sequence;
         self.next_sequence += message.sequences();
         let frames = message.frames(self.name, sequence).into_iter();
         self.pending.extend(frames.map(|frame| Pending {

@@ -93,10 +93,8 @@ pub(super) fn run(seed: u64) -> Counts {
         Step::new(world, index, chunks, rng.fork()).create_topic();
     }
     for _ in 0..STEPS_PER_RUN {
-        let (index, kind) = (
-            rng.usize(..world.topics.len()),
-            *rng.choice(&weighted).unwrap(),
-        );
+        let index = rng.usize(..world.topics.len());
+        let kind = *rng.choice(&weighted).unwrap();
         let mut step = Step::new(world, index, chunks, rng.fork());
         step.send();
         if enabled[kind] {
@@ -236,7 +234,8 @@ impl Step<'_> {
         self.world
             .disk
             .fill(self.rng.choice([0, SEGMENT_BYTES / 2]).unwrap());
-        let (index, producer) = (self.index, self.rng.usize(..2));
+        let index = self.index;
+        let producer = self.rng.usize(..2);
         let refusals = self.world.cx.counts.get("refused");
         let is_refused = |world: &World| world.cx.counts.get("refused") > refusals;
         for _ in 0..4 * SEGMENT_BYTES / LARGE_MESSAGE {
@@ -253,7 +252,8 @@ impl Step<'_> {
     }
 
     fn create_topic(&mut self) {
-        let (name, count) = (format!("t{}", self.index), self.rng.usize(..3));
+        let name = format!("t{}", self.index);
+        let count = self.rng.usize(..3);
         match count {
             0 => self.world.require("PUT", &name, "", &[204]),
             _ => self.world.require(
@@ -314,10 +314,8 @@ impl Step<'_> {
         if !self.topic().is_partitioned || before == PARTITIONS_MAX {
             return;
         }
-        let (path, wanted) = (
-            self.path("partitions"),
-            self.rng.usize(before + 1..=PARTITIONS_MAX),
-        );
+        let path = self.path("partitions");
+        let wanted = self.rng.usize(before + 1..=PARTITIONS_MAX);
         let was_full = self.world.disk.is_full();
         let status = self.request_or_kill("POST", &path, &wanted.to_string());
         let count = self.reported_partitions().expect("the topic exists");

@@ -314,10 +314,8 @@ impl Drop for World {
 }
 
 fn start(disk: &Disk, flags: &str) -> Server {
-    let (launcher, data) = (
-        disk.launcher(),
-        format!("--data={}/data", disk.path().display()),
-    );
+    let launcher = disk.launcher();
+    let data = format!("--data={}/data", disk.path().display());
     let command: Vec<_> = launcher.split_whitespace().chain([binary()]).collect();
     let flags: Vec<_> = flags.split_whitespace().chain([&*data]).collect();
     Server::start_as(&command, &flags)

@@ -44,10 +44,8 @@ fn commands_and_workloads_use_tls_and_a_token() {
     let (server, [url, admin]) = (&fixture.server, urls(&fixture.server));
     let token = authority.dir.path().join("token");
     std::fs::write(&token, fixture.token("root")).unwrap();
-    let (trust, token) = (
-        format!("--tls-ca {}", text(&authority.file())),
-        format!("--token {}", text(&token)),
-    );
+    let trust = format!("--tls-ca {}", text(&authority.file()));
+    let token = format!("--token {}", text(&token));
     ok(
         server,
         &format!("produce t hello --url {url} {trust} {token}"),

@@ -92,10 +92,8 @@ fn tls_file_variants() {
 
 #[test]
 fn public_key_variants() {
-    let (key, random) = (
-        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
-        SystemRandom::new(),
-    );
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let random = SystemRandom::new();
     let signer = EcdsaKeyPair::from_pkcs8(
         &ECDSA_P256_SHA256_FIXED_SIGNING,
         &key.serialize_der(),

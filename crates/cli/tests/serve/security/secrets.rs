@@ -36,11 +36,14 @@ fn a_key_that_has_lost_its_line_breaks_is_not_printed() {
     let pem = fs::read_to_string(&key).unwrap();
     let secret = pem.lines().nth(2).unwrap();
     let joined = authority.dir.path().join("joined.key");
-    let (cert, key, path) = (text(&cert), text(&key), text(&joined));
+    let cert = text(&cert);
+    let key = text(&key);
+    let path = text(&joined);
     let data = authority.dir.path().join("data");
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let backend = backend.local_addr().unwrap();
-    let (nats, endpoint) = (format!("--cluster={backend}"), format!("https://{backend}"));
+    let nats = format!("--cluster={backend}");
+    let endpoint = format!("https://{backend}");
     let node = [
         "serve",
         &nats,

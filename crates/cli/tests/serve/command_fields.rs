@@ -123,7 +123,7 @@ fn key_ranges_apply_to_a_backlog_to_the_last_id_and_after_a_seek() {
 #[test]
 fn a_subscribe_that_cannot_be_honoured_is_refused() {
     let server = Server::start(&[]);
-    let refusal = |command| open(&server, command).err().expect("a refusal");
+    let refusal = |command| open(&server, command).expect_err("a refusal");
     let ranged = reader("t", "s", &HALVES[0]);
     let automatic = ranged.key_shared_meta.map(|meta| KeySharedMeta {
         key_shared_mode: KeySharedMode::AutoSplit,

@@ -82,7 +82,7 @@ fn a_ping_is_answered_within_two_turns_with_a_full_control_lane() {
             let mut last = None;
             while let Ok(answer) = handle.request(new_topic(topics), Ports::None) {
                 last = Some(answer);
-                topics = topics + 1;
+                topics += 1;
             }
             driver.run_once();
             driver.run_once();

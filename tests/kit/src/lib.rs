@@ -19,5 +19,5 @@ mod wait;
 pub use client::{Client, raw_send_frame, send_frame, send_frame_with};
 pub use http::{Request, Response};
 pub use polling::{PollingClient, State};
-pub use server::{Server, binary, refused_start, serve, status_kib};
+pub use server::{Refusal, Server, binary, refused_start, serve, status_kib};
 pub use wait::{TIMEOUT, wait_for, wait_until};

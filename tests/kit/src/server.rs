@@ -43,16 +43,27 @@ pub fn serve(program: &[&str], data: &Path) -> Command {
     command
 }
 
-/// Runs a server that must refuse to start, and returns its standard error.
+/// How a server refused to start.
+#[derive(Debug)]
+pub struct Refusal {
+    /// The exit code: 2 for a usage error, otherwise 1.
+    pub code: i32,
+    /// All of standard error.
+    pub stderr: String,
+}
+
+/// Runs a server that must refuse to start.
 #[track_caller]
-pub fn refused_start(data: &Path, flags: &[&str]) -> String {
+pub fn refused_start(data: &Path, flags: &[&str]) -> Refusal {
     // The timeout stops a server that neither starts nor exits.
     let program = ["timeout", &TIMEOUT.as_secs().to_string(), binary()];
     let output = serve(&program, data).args(flags).output();
     let output = output.expect("run the binary");
     let stderr = String::from_utf8(output.stderr).expect("text");
-    assert_eq!(output.status.code(), Some(1), "{flags:?}: {stderr}");
-    stderr
+    match output.status.code() {
+        Some(code @ (1 | 2)) => Refusal { code, stderr },
+        other => panic!("{flags:?} gave {other:?}: {stderr}"),
+    }
 }
 
 /// Returns a field of `/proc/PID/status` that is a size, such as `VmRSS`.

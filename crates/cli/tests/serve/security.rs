@@ -217,10 +217,10 @@ fn admin_socket(server: &Server) -> TcpStream {
 /// Runs a server that must refuse to start, and returns its error output.
 fn startup_error(flags: &[&str]) -> String {
     let data = tempfile::tempdir().expect("a directory");
-    refused_start(
-        data.path(),
-        &[&["--listen-tls", "127.0.0.1:0"], flags].concat(),
-    )
+    let flags = [&["--listen-tls", "127.0.0.1:0"], flags].concat();
+    let refusal = refused_start(data.path(), &flags);
+    assert_eq!(refusal.code, 1, "{flags:?}");
+    refusal.stderr
 }
 
 #[test]

@@ -12,7 +12,7 @@ pub(crate) fn serve_once(data: &Path, shards: &str) {
 }
 
 pub(crate) fn check_refused(data: &Path, flags: &[&str], expected: &str) {
-    let stderr = refused_start(data, flags);
+    let stderr = refused_start(data, flags).stderr;
     assert!(stderr.contains(expected), "{stderr}");
 }
 
@@ -69,7 +69,7 @@ fn a_damaged_page_of_either_store_is_one_line_with_a_remedy() {
             // The page may be one that is no longer used.
             if !verified.status.success() {
                 refused += 1;
-                let stderr = refused_start(data.path(), &[]);
+                let stderr = refused_start(data.path(), &[]).stderr;
                 let lines = stderr.lines().filter(|it| !it.contains(" INFO "));
                 let [line] = Vec::from_iter(lines)[..] else {
                     panic!("{stderr}");

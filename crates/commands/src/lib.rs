@@ -2,7 +2,6 @@
 #![forbid(unsafe_code)]
 
 mod args;
-mod columns;
 mod commands;
 mod config;
 mod files;

@@ -8,6 +8,7 @@ use std::{
 
 use pelton_client::ClientError;
 use pelton_load::LoadError;
+use pelton_load::render::style::{BOLD_RED, PLAIN};
 use pelton_load::text::{is_unprintable, printable, without_secrets};
 
 /// The reason for a non-zero exit code.
@@ -87,7 +88,7 @@ pub(crate) fn check_stdout(result: io::Result<()>) -> Result<(), CliError> {
 /// Prints an error to standard error and returns the exit code.
 pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
     let (mut out, line) = (anstream::stderr().lock(), without_secrets(line));
-    let _ = writeln!(out, "\x1b[1;31mpelton:\x1b[0m {}", printable(&line));
+    let _ = writeln!(out, "{BOLD_RED}pelton:{PLAIN} {}", printable(&line));
     ExitCode::from(code)
 }
 

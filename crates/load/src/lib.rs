@@ -13,6 +13,7 @@
 #![forbid(unsafe_code)]
 
 pub mod parse;
+pub mod render;
 pub mod units;
 
 mod baseline;
@@ -42,7 +43,6 @@ pub use regression::Changes;
 pub use report::compare::{Comparison, Figure, Round};
 pub use report::hgrm::hgrm;
 pub use report::hlog::IntervalLog;
-pub use report::html::escape;
 pub use report::{Cpu, Limits, Moves, Part, Report};
 pub use runs::runner::run;
 pub use scenario::{DiskDriver, Options, Scenario, Server};

@@ -8,6 +8,7 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::error::LoadError;
+use crate::render::Table;
 use crate::report::compare::{median, noise_of};
 use crate::text::{self, printable};
 use crate::units;
@@ -48,6 +49,34 @@ struct Change {
     /// The sum of both sides' relative noise.
     noise: Option<f64>,
     judgement: Judgement,
+}
+
+impl Change {
+    fn cells(&self) -> [String; 6] {
+        let show = |value: f64| match &self.figure {
+            figure if figure.starts_with("ratio") => units::ratio(value),
+            figure if figure.starts_with("latency") => units::duration(value as u64),
+            _ => units::rate(value, "msg"),
+        };
+        let noise = match self.noise {
+            Some(noise) => format!("±{:.0} %", noise * 100.0),
+            None => "unknown".to_owned(),
+        };
+        let judgement = match self.judgement {
+            Judgement::Regression => "REGRESSION",
+            Judgement::Improvement => "better",
+            Judgement::Unchanged => "",
+            Judgement::Unknown => "not judged",
+        };
+        [
+            format!("  {}", printable(&self.label)),
+            show(self.before),
+            show(self.after),
+            format!("{:+.1} %", self.change * 100.0),
+            noise,
+            judgement.to_owned(),
+        ]
+    }
 }
 
 /// The differences between two runs, or two sets of runs.
@@ -123,11 +152,9 @@ impl Changes {
             let figures = FIGURES
                 .into_iter()
                 .map(|(path, label)| (path.to_owned(), label.to_owned()));
-            changes.extend(
-                figures
-                    .chain(ratios)
-                    .filter_map(|figure| compare(name, figure, [before, after], threshold)),
-            );
+            changes.extend(figures.chain(ratios).filter_map(|(path, label)| {
+                compare(name, path, label, [before, after], threshold)
+            }));
         }
         let found_rate = |runs: &Runs| runs.0.iter().any(|run| run["highest_per_s"].is_number());
         violations.extend(
@@ -169,40 +196,13 @@ impl Changes {
     /// Renders the changes as newline-terminated text.
     #[must_use]
     pub fn table(&self) -> String {
-        let (mut out, mut part) = (String::new(), None);
-        for it in &self.changes {
-            if part.replace(&it.part) != Some(&it.part) {
-                let _ = writeln!(
-                    out,
-                    "{:34}{:>14}{:>14}{:>10}{:>9}",
-                    printable(&it.part),
-                    "before",
-                    "after",
-                    "change",
-                    "noise"
-                );
-            }
-            let show = |value: f64| match &it.figure {
-                figure if figure.starts_with("ratio") => units::ratio(value),
-                figure if figure.starts_with("latency") => units::duration(value as u64),
-                _ => units::rate(value, "msg"),
-            };
-            let noise = it.noise.map_or_else(
-                || "unknown".to_owned(),
-                |noise| format!("±{:.0} %", noise * 100.0),
-            );
-            let judgement = match it.judgement {
-                Judgement::Regression => "  REGRESSION",
-                Judgement::Improvement => "  better",
-                Judgement::Unchanged => "",
-                Judgement::Unknown => "  not judged",
-            };
-            let (label, before, after) = (printable(&it.label), show(it.before), show(it.after));
-            let _ = writeln!(
-                out,
-                "  {label:32}{before:>14}{after:>14} {:>+7.1} %{noise:>9}{judgement}",
-                it.change * 100.0
-            );
+        let mut out = String::new();
+        for changes in self.changes.chunk_by(|one, other| one.part == other.part) {
+            let part = printable(&changes[0].part);
+            let mut table = Table::new([&part, ">before", ">after", ">change", ">noise", ""])
+                .min_widths([34, 12, 12, 8, 7, 0]);
+            changes.iter().for_each(|change| table.row(change.cells()));
+            out.push_str(&table.text());
         }
         self.warnings
             .iter()
@@ -224,12 +224,14 @@ impl Changes {
 
 fn compare(
     part: &str,
-    (figure, label): (String, String),
+    figure: String,
+    label: String,
     sides: [&Runs; 2],
     threshold: f64,
 ) -> Option<Change> {
     let [before, after] = sides.map(|side| side.figure(part, &figure));
-    let ((before, noise_before), (after, noise_after)) = (before.filter(|it| it.0 > 0.0)?, after?);
+    let (before, noise_before) = before.filter(|it| it.0 > 0.0)?;
+    let (after, noise_after) = after?;
     let noise = noise_before
         .zip(noise_after)
         .map(|(one, other)| one + other);

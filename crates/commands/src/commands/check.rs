@@ -8,6 +8,8 @@ use std::{
 };
 
 use pelton::{Fact, FactVerdict, HostReport};
+use pelton_load::render::Table;
+use pelton_load::render::style::{BOLD_RED, GREEN, PLAIN, YELLOW};
 use pelton_load::units;
 use serde_json::json;
 
@@ -57,17 +59,7 @@ fn to_json(report: &HostReport) -> String {
 }
 
 fn to_text(report: &HostReport) -> String {
-    let width = report
-        .facts
-        .iter()
-        .map(|fact| fact.name.len())
-        .max()
-        .unwrap_or(0);
-    let mut out = String::new();
-    report
-        .facts
-        .iter()
-        .for_each(|fact| write_fact(&mut out, fact, width));
+    let mut out = facts_table(&report.facts);
     let count = |verdict| {
         report
             .facts
@@ -101,18 +93,18 @@ fn check_writable(dir: &Path) -> Result<(), CliError> {
     })
 }
 
-fn write_fact(out: &mut String, fact: &Fact, width: usize) {
-    let (word, colour) = match fact.verdict {
-        FactVerdict::Ok => ("ok  ", "\x1b[32m"),
-        FactVerdict::Warn => ("warn", "\x1b[33m"),
-        FactVerdict::Fail => ("FAIL", "\x1b[1;31m"),
-    };
-    let _ = writeln!(
-        out,
-        "{colour}{word}\x1b[0m  {:<width$}  {}",
-        fact.name, fact.value
-    );
-    if !fact.remedy.is_empty() {
-        let _ = writeln!(out, "      {:<width$}  -> {}", "", fact.remedy);
+fn facts_table(facts: &[Fact]) -> String {
+    let mut table = Table::new([""; 3]).min_widths([4, 0, 0]);
+    for fact in facts {
+        let verdict = match fact.verdict {
+            FactVerdict::Ok => format!("{GREEN}ok{PLAIN}"),
+            FactVerdict::Warn => format!("{YELLOW}warn{PLAIN}"),
+            FactVerdict::Fail => format!("{BOLD_RED}FAIL{PLAIN}"),
+        };
+        table.row([verdict, fact.name.to_owned(), fact.value.clone()]);
+        if !fact.remedy.is_empty() {
+            table.row([String::new(), String::new(), format!("-> {}", fact.remedy)]);
+        }
     }
+    table.text()
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use pelton_client::Method;
 use pelton_cluster::{Import, LOG_BYTES, SHARDS_DEFAULT};
+use pelton_load::render::table;
 use pelton_server::{Limits, engine_options, topic_of_record};
 use pelton_shard::broker::storage::Options as LogOptions;
 use pelton_shard::cluster::{NodeStatus, Status, logical_shard};
@@ -12,7 +13,6 @@ use pelton_shard::{EngineOptions, Idle, KvWrite, Split};
 use super::explain::shard_table;
 use crate::args::AdminArgs;
 use crate::args::cluster::{ClusterCommand, Import as ImportArgs};
-use crate::columns::table;
 use crate::outcome::{CliError, json_line, print, warn};
 
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {

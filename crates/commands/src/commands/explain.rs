@@ -1,12 +1,12 @@
 //! `pelton explain`: shows why a server's subscriptions are not receiving messages.
 
 use pelton_client::{Method, path_segment};
+use pelton_load::render::table;
 use pelton_load::text::printable;
 use pelton_shard::cluster::ShardStatus;
 use serde::Deserialize;
 
 use crate::args::Explain;
-use crate::columns::table;
 use crate::outcome::{CliError, json_line, print};
 
 #[derive(Debug, Deserialize)]

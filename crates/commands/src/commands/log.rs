@@ -12,6 +12,7 @@ use pelton::{
     inspect::{self, BadEntry, DirReport, DumpedEntry, ShardLog, TopicLog},
     repair,
 };
+use pelton_load::render::style::{BOLD, BOLD_RED, GREEN, PLAIN, YELLOW};
 use pelton_load::units;
 use pelton_shard::{SERVER_FILE, broker::storage::Repair};
 use pelton_wire::{Batch, Compression, Entry};
@@ -23,12 +24,6 @@ const RUNS_SHOWN: usize = 20;
 
 /// Bytes shown of a key or payload.
 const TEXT_SHOWN: usize = 160;
-
-const RED: &str = "\x1b[1;31m";
-const YELLOW: &str = "\x1b[33m";
-const GREEN: &str = "\x1b[32m";
-const BOLD: &str = "\x1b[1m";
-const PLAIN: &str = "\x1b[0m";
 
 pub(crate) fn verify(dir: &Path) -> Result<(), CliError> {
     let (report, damage) = inspect::locate_damage(dir).map_err(|error| unreadable(dir, error))?;
@@ -93,13 +88,13 @@ fn render(
     if report.metadata_missing {
         let _ = writeln!(
             out,
-            "{RED}MISSING{PLAIN}: meta.redb, which names the topics: the directory cannot be opened without it"
+            "{BOLD_RED}MISSING{PLAIN}: meta.redb, which names the topics: the directory cannot be opened without it"
         );
     }
     if let Some(fault) = server_fault {
         let _ = writeln!(
             out,
-            "{RED}{}{PLAIN}: {SERVER_FILE}, which holds partition counts, policies, permissions and schemas: the server does not start",
+            "{BOLD_RED}{}{PLAIN}: {SERVER_FILE}, which holds partition counts, policies, permissions and schemas: the server does not start",
             fault.to_uppercase()
         );
     }
@@ -110,7 +105,7 @@ fn render(
         ),
         false => writeln!(
             out,
-            "{RED}NOT SOUND{PLAIN}: restore a backup, or see what `pelton log repair --dry-run` would keep"
+            "{BOLD_RED}NOT SOUND{PLAIN}: restore a backup, or see what `pelton log repair --dry-run` would keep"
         ),
     };
     out
@@ -129,7 +124,7 @@ fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
         units::many(found.ledgers, "ledger")
     );
     if let Some(error) = &shard.error {
-        let _ = writeln!(out, "  {RED}DAMAGED{PLAIN}: {error}");
+        let _ = writeln!(out, "  {BOLD_RED}DAMAGED{PLAIN}: {error}");
         return;
     }
     let stop = match found.clean {
@@ -166,7 +161,7 @@ fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
     if let Some(reached) = found.reached {
         let _ = writeln!(
             out,
-            "  {RED}MISSING{PLAIN}: the log ends at block {} but had reached \
+            "  {BOLD_RED}MISSING{PLAIN}: the log ends at block {} but had reached \
              block {reached}",
             found.end
         );
@@ -174,7 +169,7 @@ fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
     for segment in &found.lost_segments {
         let _ = writeln!(
             out,
-            "  {RED}MISSING{PLAIN}: {segment} held entries that are not acked"
+            "  {BOLD_RED}MISSING{PLAIN}: {segment} held entries that are not acked"
         );
     }
     for topic in &shard.topics {
@@ -198,7 +193,7 @@ fn damage_lines(out: &mut String, damage: &[BadEntry]) {
     for bad in shown {
         let _ = writeln!(
             out,
-            "    {RED}BAD{PLAIN}: ledger {} entry {} cannot be read: {}",
+            "    {BOLD_RED}BAD{PLAIN}: ledger {} entry {} cannot be read: {}",
             bad.position.ledger,
             bad.position.entry,
             place(bad)
@@ -207,7 +202,7 @@ fn damage_lines(out: &mut String, damage: &[BadEntry]) {
     for of_file in rest.chunk_by(|a, b| a.file == b.file) {
         let _ = writeln!(
             out,
-            "    {RED}BAD{PLAIN}: and {} more entries, the first in {}",
+            "    {BOLD_RED}BAD{PLAIN}: and {} more entries, the first in {}",
             of_file.len(),
             place(&of_file[0])
         );

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use pelton_client::{Admin, Method, topic_path};
+use pelton_load::render::table;
 use pelton_load::units;
 use pelton_wire::TopicName;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use crate::columns::table;
 use crate::outcome::{CliError, json_line, print};
 
 #[derive(Debug, Default, Deserialize)]

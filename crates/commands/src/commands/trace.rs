@@ -1,11 +1,11 @@
 //! `pelton trace`: saves a server's flight recorder and lists its longest delays.
 
 use pelton_client::Method;
+use pelton_load::render::table;
 use pelton_load::units;
 use serde::Deserialize;
 
 use crate::args::manage::Trace;
-use crate::columns::table;
 use crate::files::{check_output, is_stdout, write};
 use crate::outcome::{CliError, print};
 

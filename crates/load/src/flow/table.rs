@@ -5,43 +5,28 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use super::{FlowReport, SceneClock};
+use crate::render::Table;
+use crate::render::style::{BOLD_RED, GREEN, PLAIN};
 
 const HEAD: [&str; 6] = [
     "scene", "clock", "measured", "must be", "Pelton", "old rule",
 ];
 
-const RED: &str = "\x1b[1;31m";
-const GREEN: &str = "\x1b[32m";
-const PLAIN: &str = "\x1b[0m";
-
-struct Row {
-    cells: [String; 6],
-    holds: bool,
-}
-
 impl FlowReport {
     /// Renders one row per figure and a summary line, with ANSI colours.
     #[must_use]
     pub fn table(&self) -> String {
-        let rows = self.rows();
-        let width = |column: usize| {
-            let cells = rows.iter().map(|row| row.cells[column].chars().count());
-            cells.fold(HEAD[column].len(), usize::max)
-        };
-        let widths: [usize; 6] = std::array::from_fn(width);
-        let mut out = String::new();
-        line(&mut out, &HEAD.map(str::to_owned), &widths, "");
-        let rule = widths.map(|width| "-".repeat(width));
-        line(&mut out, &rule, &widths, "");
-        for row in &rows {
-            let colour = if row.holds { "" } else { RED };
-            line(&mut out, &row.cells, &widths, colour);
-        }
-        let (hold, all) = (rows.iter().filter(|row| row.holds).count(), rows.len());
-        let colour = if hold == all { GREEN } else { RED };
+        let mut out = self.figures_table().markdown();
+        let figures = || self.scenes.iter().flat_map(|result| &result.figures);
+        let hold = figures().filter(|figure| figure.holds()).count();
+        let all = figures().count();
+        let colour = if hold == all { GREEN } else { BOLD_RED };
         let _ = writeln!(out, "\n{colour}{hold} of {all} figures hold{PLAIN}");
         if self.interrupted {
-            let _ = writeln!(out, "{RED}interrupted: some scenes were not run{PLAIN}");
+            let _ = writeln!(
+                out,
+                "{BOLD_RED}interrupted: some scenes were not run{PLAIN}"
+            );
         }
         out
     }
@@ -68,8 +53,8 @@ impl FlowReport {
         format!("{report:#}\n")
     }
 
-    fn rows(&self) -> Vec<Row> {
-        let mut rows = Vec::new();
+    fn figures_table(&self) -> Table<6> {
+        let mut table = Table::new(HEAD);
         for result in &self.scenes {
             for (index, figure) in result.figures.iter().enumerate() {
                 let clock = match result.clock {
@@ -86,8 +71,9 @@ impl FlowReport {
                     .as_ref()
                     .map_or("-".to_owned(), ToString::to_string);
                 let broken = if holds { "" } else { " BROKEN" };
-                rows.push(Row {
-                    cells: [
+                table.styled_row(
+                    if holds { "" } else { BOLD_RED },
+                    [
                         scene,
                         clock,
                         figure.what.clone(),
@@ -95,24 +81,11 @@ impl FlowReport {
                         format!("{}{broken}", figure.pelton),
                         old,
                     ],
-                    holds,
-                });
+                );
             }
         }
-        rows
+        table
     }
-}
-
-fn line(out: &mut String, cells: &[String; 6], widths: &[usize; 6], colour: &str) {
-    out.push_str(colour);
-    for (cell, width) in cells.iter().zip(widths) {
-        let _ = write!(out, "| {cell:width$} ");
-    }
-    out.push('|');
-    if !colour.is_empty() {
-        out.push_str(PLAIN);
-    }
-    out.push('\n');
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 
 use pelton_metrics::Histogram;
 
+use crate::render::{Curve, Plot, Scale, escape};
 use crate::report::hgrm;
-use crate::report::plot::{Curve, Plot, Scale};
 use crate::report::table;
 use crate::report::{Part, Report};
 use crate::timeline::Point;
@@ -97,7 +97,7 @@ pub(crate) fn findings(violations: &[String], warnings: &[String]) -> String {
 
 /// Turns an SVG document into an element, which needs no namespace.
 pub(crate) fn inline(svg: String) -> String {
-    svg.replacen("xmlns=\"http://www.w3.org/2000/svg\"", "role=img", 1)
+    svg.replacen(" xmlns=\"http://www.w3.org/2000/svg\"", "", 1)
 }
 
 fn part_html(body: &mut String, part: &Part) {
@@ -111,8 +111,8 @@ fn part_html(body: &mut String, part: &Part) {
     body.extend(time_plots(&part.timeline).map(inline));
     if part.latencies().next().is_some() {
         body.push_str("<div class=wide><table><tr><th>latency");
-        for head in ["p50", "p90", "p99", "p99.9", "p99.99", "max", "samples"] {
-            let _ = write!(body, "<th>{head}");
+        for name in &table::LATENCY_HEADER[1..] {
+            let _ = write!(body, "<th>{}", name.trim_start_matches('>'));
         }
         for (label, histogram) in part.latencies().chain(part.stages_with_time()) {
             latency_row(body, label, histogram);
@@ -138,30 +138,14 @@ fn part_html(body: &mut String, part: &Part) {
 }
 
 fn latency_row(body: &mut String, label: &str, histogram: &Histogram) {
-    let summary = histogram.summary();
-    if summary.count == 0 {
-        return;
+    if histogram.count() > 0 {
+        let cells = table::latency_row(escape(&label.replace('_', " ")), histogram);
+        let _ = write!(body, "<tr><td>{}", cells.join("<td>"));
     }
-    let _ = write!(body, "<tr><td>{}", escape(&label.replace('_', " ")));
-    let quantiles = [
-        summary.p50,
-        summary.p90,
-        summary.p99,
-        summary.p999,
-        summary.p9999,
-    ];
-    for quantile in quantiles.into_iter().chain([Some(summary.max)]) {
-        let _ = write!(
-            body,
-            "<td>{}",
-            quantile.map_or_else(|| "-".into(), units::duration)
-        );
-    }
-    let _ = write!(body, "<td>{}", units::count(summary.count));
 }
 
 /// Plots latency and rate over time.
-fn time_plots(timeline: &[Point]) -> impl Iterator<Item = String> {
+fn time_plots(timeline: &[Point]) -> [String; 2] {
     let latency = |label, figure: fn(&Point) -> Option<u64>| {
         Curve::new(
             label,
@@ -177,7 +161,7 @@ fn time_plots(timeline: &[Point]) -> impl Iterator<Item = String> {
             whole.map(|it| (it.start_s + it.loaded_s, figure(it))),
         )
     };
-    let latencies = vec![
+    let latencies = [
         latency("end to end, p50", |it| it.end_to_end.p50),
         latency("end to end, p99", |it| it.end_to_end.p99),
         latency("end to end, max", |it| {
@@ -186,24 +170,20 @@ fn time_plots(timeline: &[Point]) -> impl Iterator<Item = String> {
         latency("receipt, p50", |it| it.receipt.p50),
         latency("receipt, p99", |it| it.receipt.p99),
     ];
-    let rates = vec![
+    let rates = [
         rate("sent", Point::sent_per_s),
         rate("received", Point::received_per_s),
     ];
-    let plots = [
-        ("Latency over time", Scale::Latency, latencies),
-        ("Rate over time", Scale::Rate, rates),
-    ];
-    plots.into_iter().map(|(title, scale, curves)| {
-        let x_label = &|seconds: f64| format!("{} s", (seconds * 1e3).round() / 1e3);
-        Plot {
-            title,
-            x_label,
-            scale,
-            curves,
-        }
-        .svg()
-    })
+    let x_label = |seconds: f64| format!("{} s", (seconds * 1e3).round() / 1e3);
+    let rate_scale = Scale::Linear(|rate| units::rate(rate, "msg"));
+    [
+        Plot::new("Latency over time", x_label, Scale::Latency)
+            .curves(latencies)
+            .svg(),
+        Plot::new("Rate over time", x_label, rate_scale)
+            .curves(rates)
+            .svg(),
+    ]
 }
 
 /// Plots latency by percentile, with logarithmic axes to show the tail.
@@ -216,13 +196,9 @@ fn percentile_plot(series: &[(String, &Histogram)]) -> String {
                 .map(|it| (nines(it), it.value_ns as f64)),
         )
     };
-    let plot = Plot {
-        title: "Latency by percentile",
-        x_label: &percentile_label,
-        scale: Scale::Latency,
-        curves: series.iter().map(curve).collect(),
-    };
-    plot.svg()
+    Plot::new("Latency by percentile", percentile_label, Scale::Latency)
+        .curves(series.iter().map(curve))
+        .svg()
 }
 
 /// Maps 0% to 0, 90% to 1 and 99% to 2. The maximum is placed half a sample below 100%.
@@ -239,15 +215,6 @@ fn percentile_label(nines: f64) -> String {
         2 => "99 %".into(),
         n => format!("99.{} %", "9".repeat(n as usize - 2)),
     }
-}
-
-/// Escapes text for HTML or SVG content and double-quoted attributes.
-#[must_use]
-pub fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ pub(crate) mod hgrm;
 pub(crate) mod hlog;
 pub(crate) mod html;
 pub(crate) mod json;
-pub(crate) mod plot;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;

@@ -2,24 +2,21 @@
 
 use std::fmt::Write as _;
 
-use pelton_metrics::{Histogram, Summary};
+use pelton_metrics::Histogram;
 
+use crate::render::Table;
+use crate::render::style::{BOLD, DIM, GREEN, PLAIN, RED, YELLOW};
 use crate::report::{Part, Report};
 use crate::text::printable;
 use crate::units;
 use crate::verify::Verdict;
 
-const BOLD: &str = "\x1b[1m";
-const DIM: &str = "\x1b[2m";
-const RED: &str = "\x1b[31m";
-const GREEN: &str = "\x1b[32m";
-const YELLOW: &str = "\x1b[33m";
-const PLAIN: &str = "\x1b[0m";
-
 /// Width of the first column.
 const LABEL: usize = 20;
-/// Width of a value column.
-const CELL: usize = 10;
+
+pub(crate) const LATENCY_HEADER: [&str; 8] = [
+    "", ">p50", ">p90", ">p99", ">p99.9", ">p99.99", ">max", ">samples",
+];
 
 impl Report {
     /// Renders the report as newline-terminated text with ANSI colours.
@@ -47,11 +44,9 @@ impl Report {
 
     /// Appends a line for each part, within 80 columns.
     fn summary(&self, out: &mut String) {
-        let _ = writeln!(
-            out,
-            "\n{BOLD}{:22}{:>14}{:>9}{:>9}  against this machine{PLAIN}",
-            "summary", "rate", "p50", "p99"
-        );
+        let mut table = Table::new(["summary", ">rate", ">p50", ">p99", "against this machine"])
+            .min_widths([22, 12, 7, 7, 0])
+            .header_style(BOLD);
         for part in &self.parts {
             let latency = |per_10_000| {
                 let ns = part
@@ -70,13 +65,15 @@ impl Report {
                 let doubt = if it.noise().is_some() { "?" } else { "" };
                 format!("{}{doubt} {baseline}", units::ratio(it.ratio))
             });
-            let (rate, p50, p99) = (
+            table.row([
+                part.name.to_owned(),
                 units::rate(part.achieved_per_s, "msg"),
                 latency(5_000),
                 latency(9_900),
-            );
-            let _ = writeln!(out, "{:22}{rate:>14}{p50:>9}{p99:>9}  {ratio}", part.name);
+                ratio,
+            ]);
         }
+        let _ = write!(out, "\n{}", table.text());
         let _ = writeln!(
             out,
             "{DIM}At the maximum rate, latency is mostly queueing. A ratio with ? was noisy.{PLAIN}"
@@ -150,23 +147,7 @@ fn part_table(out: &mut String, part: &Part) {
         let _ = writeln!(out, "{DIM}{}{PLAIN}", part.description);
     }
     if part.latencies().next().is_some() {
-        let _ = write!(out, "{DIM}{:LABEL$}", "");
-        for head in ["p50", "p90", "p99", "p99.9", "p99.99", "max"] {
-            let _ = write!(out, "{head:>CELL$}");
-        }
-        let _ = writeln!(out, "{:>14}{PLAIN}", "samples");
-        for (label, histogram) in part.latencies() {
-            latency_row(out, label, histogram);
-        }
-        if part.stages_with_time().next().is_some() {
-            let _ = writeln!(
-                out,
-                "{DIM}  where sampled entries spent their time in the shard:{PLAIN}"
-            );
-        }
-        for (stage, histogram) in part.stages_with_time() {
-            latency_row(out, &format!("  stage {stage}"), histogram);
-        }
+        out.push_str(&latency_table(part));
     }
     line(out, "rate", &rate_text(part));
     for (label, value) in &part.figures {
@@ -200,23 +181,38 @@ fn line(out: &mut String, label: &str, text: &str) {
     let _ = writeln!(out, "{label:LABEL$}  {text}");
 }
 
-fn latency_row(out: &mut String, label: &str, histogram: &Histogram) {
-    let Summary {
-        count,
-        p50,
-        p90,
-        p99,
-        p999,
-        p9999,
-        max,
-        ..
-    } = histogram.summary();
-    let _ = write!(out, "{label:LABEL$}");
-    for quantile in [p50, p90, p99, p999, p9999, Some(max)] {
-        let text = quantile.map_or_else(|| "-".to_owned(), units::duration);
-        let _ = write!(out, "{text:>CELL$}");
+fn latency_table(part: &Part) -> String {
+    let mut table = Table::new(LATENCY_HEADER)
+        .min_widths([LABEL, 8, 8, 8, 8, 8, 8, 12])
+        .header_style(DIM);
+    for (label, histogram) in part.latencies() {
+        table.row(latency_row(label.to_owned(), histogram));
     }
-    let _ = writeln!(out, "{:>14}", units::count(count));
+    if part.stages_with_time().next().is_some() {
+        table.note(format!(
+            "{DIM}  where sampled entries spent their time in the shard:{PLAIN}"
+        ));
+    }
+    for (stage, histogram) in part.stages_with_time() {
+        table.row(latency_row(format!("  stage {stage}"), histogram));
+    }
+    table.text()
+}
+
+/// Returns the cells below [`LATENCY_HEADER`].
+pub(crate) fn latency_row(label: String, histogram: &Histogram) -> [String; 8] {
+    let summary = histogram.summary();
+    let cell = |ns: Option<u64>| ns.map_or_else(|| "-".to_owned(), units::duration);
+    [
+        label,
+        cell(summary.p50),
+        cell(summary.p90),
+        cell(summary.p99),
+        cell(summary.p999),
+        cell(summary.p9999),
+        units::duration(summary.max),
+        units::count(summary.count),
+    ]
 }
 
 pub(crate) fn rate_text(part: &Part) -> String {

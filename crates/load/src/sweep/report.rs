@@ -6,8 +6,8 @@ use std::fmt::Write as _;
 use serde::Serialize;
 
 use super::Objective;
+use crate::render::{Curve, Plot, Scale, escape};
 use crate::report::json::Messages;
-use crate::report::plot::{Curve, Plot, Scale};
 use crate::report::{Part, html, table};
 use crate::units;
 use crate::verify::Verdict;
@@ -202,21 +202,21 @@ impl Sweep {
             .steps
             .last()
             .map_or(0.0, |step| step.offered_per_s as f64);
-        let bound = |it: &Objective| Curve {
-            is_dashed: true,
-            ..Curve::new(
+        let bound = |it: &Objective| {
+            Curve::new(
                 it.to_string(),
                 [0.0, right].map(|x| (x, it.bound_ns as f64)),
             )
+            .dotted()
         };
         let curves = self.columns().into_iter().map(|it| curve(it.name()));
-        let plot = Plot {
-            title: &self.result(),
-            x_label: &|rate| units::rate(rate, "msg"),
-            scale: Scale::Latency,
-            curves: curves.chain(self.objectives.iter().map(bound)).collect(),
-        };
-        plot.svg()
+        Plot::new(
+            &self.result(),
+            |rate| units::rate(rate, "msg"),
+            Scale::Latency,
+        )
+        .curves(curves.chain(self.objectives.iter().map(bound)))
+        .svg()
     }
 
     /// Renders a self-contained page.
@@ -225,10 +225,10 @@ impl Sweep {
         let lines = Vec::from_iter(self.steps.iter().map(|step| self.step_line(step))).join("\n");
         let body = format!(
             "<p class=soft>{}</p>{}{}<pre>{}</pre>",
-            html::escape(&format!("{}: {}", self.target, self.workload)),
+            escape(&format!("{}: {}", self.target, self.workload)),
             html::findings(&self.violations(), &self.all_warnings()),
             html::inline(self.svg()),
-            html::escape(&lines),
+            escape(&lines),
         );
         html::page("pelton bench sweep", &body)
     }

@@ -3,10 +3,12 @@
 use std::fmt::Write as _;
 
 use pelton_balance::simulate::{Amount, FluidRound, Run, history_delay, run_fluid};
+use pelton_load::render::Table;
+use pelton_load::render::style::{BOLD, DIM, PLAIN};
 
-use super::table::{BOLD, DIM, PLAIN, format_number};
+use super::table::format_number;
 
-const START: [f64; 2] = [90.0, 10.0];
+pub(super) const START: [f64; 2] = [90.0, 10.0];
 const ROUNDS: u64 = 240;
 
 /// Two shards with freely divisible load, balanced by a smoothed score.
@@ -27,9 +29,11 @@ impl WorkedExample {
         let mut out = format!(
             "{BOLD}pulsar#18173{PLAIN}: two shards at 90 and 10, with freely divisible load\n\
              Score = 0.9 x old + 0.1 x load; a shard 10 above the mean score sheds half of the \
-             score gap.\n\n\
-             {DIM}round  scores         real load      moved            load after{PLAIN}\n"
+             score gap.\n\n"
         );
+        let mut table = Table::new([">round", "scores", "real load", "moved", "load after"])
+            .min_widths([0, 13, 13, 15, 0])
+            .header_style(DIM);
         let mut loads = START;
         for round in &self.half_gap[..last_move_round(&self.half_gap)] {
             let moved = match round.moved {
@@ -37,16 +41,16 @@ impl WorkedExample {
                 moved if moved > 0.0 => format!("{moved:>6.2}  0 to 1"),
                 moved => format!("{:>6.2}  1 to 0", -moved),
             };
-            let _ = writeln!(
-                out,
-                "{:>5}  {}  {}  {moved:<15}  {}",
-                round.round,
+            table.row([
+                round.round.to_string(),
                 pair(round.scores),
                 pair(loads),
-                pair(round.loads).trim_end()
-            );
+                moved,
+                pair(round.loads),
+            ]);
             loads = round.loads;
         }
+        out.push_str(&table.text());
         let _ = writeln!(
             out,
             "\n{}\nWith the amount that `threshold` sheds: {}",
@@ -94,8 +98,5 @@ fn outcome(rounds: &[FluidRound]) -> String {
 }
 
 fn pair([a, b]: [f64; 2]) -> String {
-    format!(
-        "{:<13}",
-        format!("{} / {}", format_number(a), format_number(b))
-    )
+    format!("{} / {}", format_number(a), format_number(b))
 }

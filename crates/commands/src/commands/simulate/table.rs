@@ -6,10 +6,8 @@ use pelton_balance::{
     Move, ShardId,
     simulate::{RoundRow, Run, Scenario},
 };
-
-pub(super) const BOLD: &str = "\x1b[1m";
-pub(super) const DIM: &str = "\x1b[2m";
-pub(super) const PLAIN: &str = "\x1b[0m";
+use pelton_load::render::Table;
+use pelton_load::render::style::{BOLD, DIM, PLAIN};
 
 /// More shards than this are shown as their highest, mean and lowest.
 const SHARDS_SHOWN: usize = 12;
@@ -19,18 +17,15 @@ pub(super) fn rounds(scenario: &Scenario, runs: &[(String, Run)]) -> String {
     let mut out = heading(scenario);
     for (strategy, run) in runs {
         let _ = writeln!(out, "\n{BOLD}{strategy}{PLAIN}");
-        let width = loads(&run.rounds[0].loads).len().max(10);
-        let _ = writeln!(
-            out,
-            "{DIM}round  {:<width$}  gap after  moves{PLAIN}",
-            "load after"
-        );
-        let before = loads(&run.rounds[0].loads);
-        let gap = run.rounds[0].gap_before();
-        let _ = writeln!(
-            out,
-            "    -  {before:<width$}  {gap:>9.1}  {DIM}the start{PLAIN}"
-        );
+        let mut table =
+            Table::new([">round", "load after", ">gap after", "moves"]).header_style(DIM);
+        let start = &run.rounds[0];
+        table.row([
+            "-".into(),
+            loads(&start.loads),
+            format!("{:.1}", start.gap_before()),
+            format!("{DIM}the start{PLAIN}"),
+        ]);
         let mut reported: Vec<String> = Vec::new();
         for row in &run.rounds {
             // Repeated reports are only counted, in the summary.
@@ -38,18 +33,17 @@ pub(super) fn rounds(scenario: &Scenario, runs: &[(String, Run)]) -> String {
             let new_events = events.iter().filter(|event| !reported.contains(event));
             let new_events: Vec<String> = new_events.cloned().collect();
             if !row.moves.is_empty() || !new_events.is_empty() {
-                round(&mut out, row, &new_events, width);
+                table.row(round(row, &new_events));
             }
             reported.extend(new_events);
         }
+        out.push_str(&table.text());
         out.push_str(&summary(scenario, run));
     }
     out
 }
 
-fn round(out: &mut String, row: &RoundRow, events: &[String], width: usize) {
-    let (after, gap) = (loads(&row.loads_after), row.gap_after());
-    let _ = write!(out, "{:>5}  {after:<width$}  {gap:>9.1}  ", row.round);
+fn round(row: &RoundRow, events: &[String]) -> [String; 4] {
     let mut parts = moves(&row.moves);
     // Show the scores where they differ from the load.
     if !row.moves.is_empty() && row.scores != row.loads {
@@ -59,7 +53,12 @@ fn round(out: &mut String, row: &RoundRow, events: &[String], width: usize) {
         ));
     }
     parts.extend(events.iter().cloned());
-    let _ = writeln!(out, "{}", parts.join("; "));
+    [
+        row.round.to_string(),
+        loads(&row.loads_after),
+        format!("{:.1}", row.gap_after()),
+        parts.join("; "),
+    ]
 }
 
 /// Describes the moves, grouped by source and destination.
@@ -147,27 +146,37 @@ fn summary(scenario: &Scenario, run: &Run) -> String {
 /// All strategies side by side.
 pub(super) fn compare(scenario: &Scenario, runs: &[(String, Run)]) -> String {
     let mut out = heading(scenario);
-    let _ = writeln!(
-        out,
-        "\n{DIM}{:<16} {:>10} {:>6} {:>6} {:>8} {:>6} {:>10} {:>9}{PLAIN}",
-        "strategy", "last round", "moves", "back", "points", "peak", "gap at end", "hot units"
-    );
+    let header = [
+        "strategy",
+        ">last round",
+        ">moves",
+        ">back",
+        ">points",
+        ">peak",
+        ">gap at end",
+        ">hot units",
+    ];
+    let mut table = Table::new(header)
+        .min_widths([16, 0, 6, 6, 8, 6, 0, 0])
+        .gap(1)
+        .header_style(DIM);
     for (strategy, run) in runs {
         let last = match run.settled() {
             true => run.last_round().to_string(),
             false => "never".into(),
         };
-        let _ = writeln!(
-            out,
-            "{strategy:<16} {last:>10} {:>6} {:>6} {:>8} {:>6} {:>10} {:>9}",
-            run.moves().count(),
-            run.moves_back,
+        table.row([
+            strategy.clone(),
+            last,
+            run.moves().count().to_string(),
+            run.moves_back.to_string(),
             format_number(run.points()),
             format_number(run.peak),
             format_number(run.final_gap()),
-            run.hot_units().count()
-        );
+            run.hot_units().count().to_string(),
+        ]);
     }
+    let _ = write!(out, "\n{}", table.text());
     let _ = writeln!(
         out,
         "\nlast round: of the last move, or never if still moving in the last 60. back: moves to a \

@@ -1,6 +1,7 @@
 //! Setup and measurements shared by all scenarios.
 
 mod baselines;
+pub(crate) mod rounds;
 
 use std::{
     collections::BTreeMap,
@@ -35,9 +36,6 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The fewest commits in a round that give a reliable median.
 pub(crate) const SYNCS_MIN: usize = 25;
-
-/// Rounds that alternate between the baseline and the engine.
-pub(crate) const ROUNDS: u64 = 5;
 
 /// The state of one benchmark run.
 pub(crate) struct Bench<'a> {
@@ -373,7 +371,8 @@ fn sum_of_shards(file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
 pub(crate) fn p50_over_limit(
     part: &Part,
     durability: Durability,
-    (baseline, others): ([f64; 2], f64),
+    baselines: [f64; 2],
+    others: f64,
 ) -> Option<Comparison> {
     let (histogram, name, what, against) = match durability {
         Durability::Synced => (
@@ -390,7 +389,7 @@ pub(crate) fn p50_over_limit(
         ),
     };
     let measured = histogram.quantile(5_000)? as f64;
-    let rounds = baseline.map(|baseline| Round {
+    let rounds = baselines.map(|baseline| Round {
         measured,
         baseline,
         others,

@@ -4,11 +4,11 @@ use std::{fs, path::Path};
 
 use pelton::Engine;
 
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, Meter, NO_SAMPLE, ROUNDS, Shape, part_of};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter, NO_SAMPLE, Shape, part_of};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
@@ -47,15 +47,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let dropped = drop_segments(bench.work()?.path());
 
     client.reset();
-    let mut rounds = Vec::new();
     let mut busy_s = 0.0;
     let meter = Meter::start(engine)?;
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("backlog: draining, round {n} of {ROUNDS}"));
-        let neighbours = Neighbours::now();
+    let [rounds] = Rounds::new("backlog: draining,").run(bench, |bench, n| {
         let baseline = bench.read_bytes_per_s(RAW_READ_BYTES)?;
         // The last round includes the remainder.
         let share = if n == ROUNDS {
@@ -68,13 +62,8 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         busy_s += round_s;
         let measured = (client.recorder.bytes - before) as f64 / round_s;
-        let others = neighbours.share();
-        rounds.extend(baseline.map(|baseline| Round {
-            measured,
-            baseline,
-            others,
-        }));
-    }
+        Ok([baseline.map(|baseline| Sample { measured, baseline })])
+    })?;
     // Drain anything left after an early stop or a failure.
     let drain_start_ns = client.now_ns();
     client.open_windows()?;

@@ -7,6 +7,7 @@ use pelton_metrics::{Histogram, Summary};
 
 use crate::DIGITS;
 use crate::baseline::commit::RawLog;
+use crate::bench::rounds::Rounds;
 use crate::bench::{Bench, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
@@ -34,31 +35,40 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
     let mut paced = Paced::new(Limit::Commit, rate, 1, seconds);
     bench.progress("synced: warming up");
     let now_ns = bench.clock.now_ns();
-    let warm_up = (
-        paced.schedule(now_ns),
-        now_ns + warm_up_ns(WARM_UP_NS, seconds),
-    );
-    time_calls(bench, warm_up, || session.driver.send_and_wait())?;
+    let end_ns = now_ns + warm_up_ns(WARM_UP_NS, seconds);
+    time_calls(bench, paced.schedule(now_ns), end_ns, || {
+        session.driver.send_and_wait()
+    })?;
     session.driver.receive_backlog()?;
     session.begin()?;
     let (mut receipts, mut measured_ns) = (Histogram::new(DIGITS), 0);
-    for n in 1..=paced.rounds() {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("synced: round {n} of {}", paced.rounds()));
-        let (others, start_ns) = (session.others(), bench.clock.now_ns());
-        let round = |now_ns| (paced.schedule(now_ns), paced.end_ns(now_ns));
-        let measured = time_calls(bench, round(start_ns), || session.driver.send_and_wait())?;
+    let plan = Rounds::new("synced:")
+        .count(paced.rounds())
+        .against(session.server_cpu());
+    let rounds = plan.run(bench, |bench, _| {
+        let start_ns = bench.clock.now_ns();
+        let measured = time_calls(
+            bench,
+            paced.schedule(start_ns),
+            paced.end_ns(start_ns),
+            || session.driver.send_and_wait(),
+        )?;
         measured_ns += paced.round_ns(bench.clock.now_ns() - start_ns, bench.stopped());
         // Receiving between rounds checks every message and keeps deliveries out of the timing.
         session.driver.receive_backlog()?;
-        if let Some(log) = &mut log {
-            let raw = time_calls(bench, round(bench.clock.now_ns()), || log.commit(bytes))?;
-            paced.record(&measured, &raw, session.others_share(&others));
-        }
         receipts.merge(&measured);
-    }
+        let Some(log) = &mut log else {
+            return Ok([None; 3]);
+        };
+        let start_ns = bench.clock.now_ns();
+        let raw = time_calls(
+            bench,
+            paced.schedule(start_ns),
+            paced.end_ns(start_ns),
+            || log.commit(bytes),
+        )?;
+        Ok(paced.compare(&measured, &raw))
+    })?;
     let mut part = session.part("synced, blocking", measured_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
     // Deliveries were held back, so their latency says nothing about the server.
@@ -74,7 +84,7 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
     );
     part.description = "time from each send to its receipt; --dir must be on the server's disk";
     if options.baselines {
-        paced.report(&mut part);
+        paced.report(&mut part, &rounds);
     }
     Ok(part)
 }
@@ -84,7 +94,8 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
 /// These are service times: a slow call is not charged for the calls that it delays.
 fn time_calls(
     bench: &Bench<'_>,
-    (mut schedule, end_ns): (Schedule, u64),
+    mut schedule: Schedule,
+    end_ns: u64,
     mut call: impl FnMut() -> Result<(), LoadError>,
 ) -> Result<Histogram, LoadError> {
     let mut durations = Histogram::new(DIGITS);

@@ -7,11 +7,11 @@ use pelton::{Clock, Consumer, Durability, Engine, Producer};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, Meter, ROUNDS};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 
 const MESSAGE_BYTES: usize = 64;
 
@@ -123,7 +123,8 @@ impl<S: Sender, R: Receiver> Link<S, R> {
             let sent = sender.send(LAST).and(sent);
             (sent, server.join().expect("the receiver does not panic"))
         });
-        let (sent, (received, out_of_order)) = (sent?, served?);
+        let sent = sent?;
+        let (received, out_of_order) = served?;
         // Replies count, and so does the last message.
         self.sent += sent + 1 + if ECHOES { received } else { 0 };
         self.received += received + 1 + if ECHOES { sent } else { 0 };
@@ -180,34 +181,26 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let mut topics = Link::new(open(engine, TOPICS[0])?, open(engine, TOPICS[1])?);
     let bounded = || crossbeam_channel::bounded::<Payload>(CAPACITY);
     let mut channels = Link::new(bounded(), bounded());
-    let (clock, slice_ns) = (&bench.clock, (seconds * 1e9) as u64 / ROUNDS / 4);
-    let (mut part, meter) = (Part::new("channel", "memory"), Meter::start(engine)?);
-    let (mut rates, mut trips, mut times) = (Vec::new(), Vec::new(), Histogram::new(DIGITS));
-    let p50 = |times: &Histogram| times.quantile(5_000).unwrap_or(0) as f64;
-    for n in (1..=ROUNDS).take_while(|_| !bench.stopped()) {
-        bench.progress(&format!("channel: round {n} of {ROUNDS}"));
-        let neighbours = Neighbours::now();
-        let (rate, trip) = (
-            topics.stream(clock, slice_ns)?,
-            topics.round_trips(clock, slice_ns)?,
-        );
-        let baselines = match bench.options.baselines {
-            true => [
-                channels.stream(clock, slice_ns)?,
-                p50(&channels.round_trips(clock, slice_ns)?),
-            ],
-            false => [0.0; 2],
+    let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 4;
+    let mut part = Part::new("channel", "memory");
+    let meter = Meter::start(engine)?;
+    let mut times = Histogram::new(DIGITS);
+    let [rates, trips] = Rounds::new("channel:").run(bench, |bench, _| {
+        let clock = &bench.clock;
+        let mut rate = Sample {
+            measured: topics.stream(clock, slice_ns)?,
+            baseline: 0.0,
         };
-        let others = neighbours.share();
-        let round = |measured, baseline| Round {
-            measured,
-            baseline,
-            others,
-        };
-        rates.push(round(rate, baselines[0]));
-        trips.push(round(p50(&trip), baselines[1]));
-        times.merge(&trip);
-    }
+        let trip_times = topics.round_trips(clock, slice_ns)?;
+        let mut channel_p50 = None;
+        if bench.options.baselines {
+            rate.baseline = channels.stream(clock, slice_ns)?;
+            channel_p50 = channels.round_trips(clock, slice_ns)?.quantile(5_000);
+        }
+        times.merge(&trip_times);
+        let trip = channel_p50.and_then(|ns| Sample::of_median(&trip_times, ns as f64));
+        Ok([Some(rate), trip])
+    })?;
     let stats = meter.read(&mut part)?;
     let subscriptions = TOPICS
         .iter()

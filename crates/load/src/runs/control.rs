@@ -11,8 +11,8 @@ use pelton::{
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, Meter, ROUNDS, Shape, topics_on_all_shards, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};
@@ -72,20 +72,17 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     };
     bench.progress("control: warming up");
     let warm_up_ns = warm_up_ns(200_000_000, seconds);
-    target.slice(bench, (DataLoad::Full, false), REQUESTS_PER_S, warm_up_ns)?;
+    target.slice(bench, DataLoad::Full, false, REQUESTS_PER_S, warm_up_ns)?;
 
     let slice_ns = (seconds * 1e9) as u64 / ROUNDS / SLICES;
     let mut results = Results::new();
     let meter = Meter::start(engine)?;
     let end_ns = bench.clock.now_ns() + (seconds * 1e9) as u64;
-    for n in 1..=ROUNDS {
-        // On a slow host, draining the queues can use up the time budget.
-        if bench.stopped() || (n > 1 && bench.clock.now_ns() > end_ns) {
-            break;
-        }
-        bench.progress(&format!("control: round {n} of {ROUNDS}"));
-        results.round(bench, &mut target, slice_ns)?;
-    }
+    // On a slow host, draining the queues can use up the time budget.
+    let plan = Rounds::new("control:").until(end_ns);
+    let rounds = plan.run(bench, |bench, _| {
+        results.round(bench, &mut target, slice_ns)
+    })?;
     bench.ring_rtt_ns(50_000_000)?;
     let mut part = Part::new("control", durability_name(shape.durability));
     let stats_read = meter.read(&mut part)?;
@@ -96,7 +93,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         durability_name(shape.durability)
     );
     part.description = "control request latency under overload; control has priority over data";
-    results.report(&mut part, shape.message_bytes);
+    results.report(&mut part, &rounds, shape.message_bytes);
     let cost = pelton::limits::lane_cost((seconds * 1e9) as u64 / 50);
     part.figures.push((
         "priority lane",
@@ -128,11 +125,12 @@ impl<'e> Target<'e> {
     fn slice(
         &mut self,
         bench: &Bench<'_>,
-        (data, fifo): (DataLoad, bool),
+        data: DataLoad,
+        fifo: bool,
         requests_per_s: u64,
         for_ns: u64,
     ) -> Result<RequestLoad<'e>, LoadError> {
-        let mut load_run = RequestLoad::new(self.engine, self.topics, (requests_per_s, fifo));
+        let mut load_run = RequestLoad::new(self.engine, self.topics, requests_per_s, fifo);
         let data_per_s = match data {
             DataLoad::Nothing => 0.0,
             DataLoad::Share(share) => share * self.full_per_s,
@@ -161,9 +159,6 @@ struct Results {
     /// Time spent with full queues.
     seconds: f64,
     arrived: u64,
-    against_idle: Vec<Round>,
-    against_fifo: Vec<Round>,
-    against_no_control: Vec<Round>,
 }
 
 impl Results {
@@ -176,27 +171,24 @@ impl Results {
             full_percent: empty(),
             seconds: 0.0,
             arrived: 0,
-            against_idle: Vec::new(),
-            against_fifo: Vec::new(),
-            against_no_control: Vec::new(),
         }
     }
 
-    /// Runs every load once.
+    /// Runs every load once. Compares the p99 under full load with that on an idle engine and that
+    /// behind a FIFO, and the data rate with that without requests.
     fn round(
         &mut self,
         bench: &Bench<'_>,
         target: &mut Target<'_>,
         slice_ns: u64,
-    ) -> Result<(), LoadError> {
-        let neighbours = Neighbours::now();
+    ) -> Result<[Option<Sample>; 3], LoadError> {
         let mut p99 = [[None; 2]; LOADS.len()];
         for (load, (data, _, fifo)) in LOADS.into_iter().enumerate() {
             for by_fifo in [false, true] {
                 if by_fifo && fifo.is_none() {
                     continue;
                 }
-                let load_run = target.slice(bench, (data, by_fifo), REQUESTS_PER_S, slice_ns)?;
+                let load_run = target.slice(bench, data, by_fifo, REQUESTS_PER_S, slice_ns)?;
                 let mode = usize::from(by_fifo);
                 self.latencies[load][mode].merge(&load_run.control);
                 p99[load][mode] = load_run.control.quantile(9_900).map(|ns| ns as f64);
@@ -210,27 +202,26 @@ impl Results {
             }
         }
         let mut data_per_s = |requests_per_s| {
-            let load_run =
-                target.slice(bench, (DataLoad::Full, false), requests_per_s, slice_ns)?;
+            let load_run = target.slice(bench, DataLoad::Full, false, requests_per_s, slice_ns)?;
             Ok::<f64, LoadError>(load_run.arrived as f64 / load_run.seconds)
         };
         let (alone_per_s, with_requests_per_s) = (data_per_s(0)?, data_per_s(FEW_REQUESTS_PER_S)?);
-        let others = neighbours.share();
-        let round = |measured, baseline| Round {
-            measured,
-            baseline,
-            others,
-        };
         let [[idle, _], .., [full, fifo]] = p99;
-        let of_full = |baseline: Option<f64>| Some(round(full?, baseline?));
-        self.against_idle.extend(of_full(idle));
-        self.against_fifo.extend(of_full(fifo));
-        self.against_no_control
-            .push(round(with_requests_per_s, alone_per_s));
-        Ok(())
+        let of_full = |baseline: Option<f64>| {
+            Some(Sample {
+                measured: full?,
+                baseline: baseline?,
+            })
+        };
+        let data_rate = Sample {
+            measured: with_requests_per_s,
+            baseline: alone_per_s,
+        };
+        Ok([of_full(idle), of_full(fifo), Some(data_rate)])
     }
 
-    fn report(self, part: &mut Part, message_bytes: usize) {
+    fn report(self, part: &mut Part, rounds: &[Vec<Round>; 3], message_bytes: usize) {
+        let [against_idle, against_fifo, against_no_control] = rounds;
         part.seconds = self.seconds;
         if self.seconds > 0.0 {
             part.achieved_per_s = self.arrived as f64 / self.seconds;
@@ -267,25 +258,25 @@ impl Results {
                 "p99",
                 "the same requests on an idle engine",
                 Figure::LatencyNs,
-                &self.against_idle,
+                against_idle,
             ),
             Comparison::from_rounds(
                 "control_p99_vs_one_fifo_p99",
                 "p99",
                 "the same requests behind the data, in one FIFO",
                 Figure::LatencyNs,
-                &self.against_fifo,
+                against_fifo,
             ),
             Comparison::from_rounds(
                 "data_rate_vs_no_control",
                 "data with 100 requests/s",
                 "the same data without requests",
                 Figure::MessagesPerSecond,
-                &self.against_no_control,
+                against_no_control,
             ),
         ];
         part.comparisons.extend(compared.into_iter().flatten());
-        if self.against_idle.is_empty() {
+        if against_idle.is_empty() {
             part.notes.push(
                 "no latency ratio: too few requests for a p99 in a round; use --duration 30 or more"
                     .into(),
@@ -334,7 +325,8 @@ impl<'e> RequestLoad<'e> {
     fn new(
         engine: &'e Engine,
         topics: &'e [Topic],
-        (requests_per_s, fifo): (u64, bool),
+        requests_per_s: u64,
+        fifo: bool,
     ) -> RequestLoad<'e> {
         RequestLoad {
             engine,

@@ -3,7 +3,7 @@
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::ROUNDS;
+use crate::bench::rounds::{ROUNDS, Sample};
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure, Round};
 use crate::workload::schedule::{Pace, Schedule};
@@ -65,8 +65,6 @@ pub(crate) struct Paced {
     /// Entries in each round.
     entries: u64,
     round_ns: u64,
-    /// The rounds so far, for each of [`PERCENTILES`].
-    results: [Vec<Round>; 3],
     raw: Histogram,
 }
 
@@ -84,7 +82,6 @@ impl Paced {
             rounds,
             entries: entries / rounds,
             round_ns: (seconds * 1e9) as u64 / rounds,
-            results: Default::default(),
             raw: Histogram::new(DIGITS),
         }
     }
@@ -114,23 +111,21 @@ impl Paced {
         now_ns + LEAD_NS + self.round_ns + self.round_ns / 4
     }
 
-    /// Adds a round. `others` is the CPU share of other processes.
-    pub(crate) fn record(&mut self, measured: &Histogram, raw: &Histogram, others: f64) {
-        for (results, percentile) in self.results.iter_mut().zip(PERCENTILES) {
-            let pair = measured.quantile(percentile).zip(raw.quantile(percentile));
-            results.extend(pair.map(|(measured, baseline)| Round {
-                measured: measured as f64,
-                baseline: baseline as f64,
-                others,
-            }));
-        }
+    /// Compares a round with the raw limit at each of [`PERCENTILES`].
+    pub(crate) fn compare(&mut self, measured: &Histogram, raw: &Histogram) -> [Option<Sample>; 3] {
         self.raw.merge(raw);
+        PERCENTILES.map(|percentile| {
+            Some(Sample {
+                measured: measured.quantile(percentile)? as f64,
+                baseline: raw.quantile(percentile)? as f64,
+            })
+        })
     }
 
     /// Adds the ratios and the raw limit's latencies to `part`.
-    pub(crate) fn report(self, part: &mut Part) {
+    pub(crate) fn report(self, part: &mut Part, rounds: &[Vec<Round>; 3]) {
         let against = self.limit.description();
-        let [p50, p90, p99] = &self.results;
+        let [p50, p90, p99] = rounds;
         let [(name, what), tails @ ..] = self.limit.names();
         let median = Comparison::from_rounds(name, what, against, Figure::LatencyNs, p50);
         part.comparisons.extend(median);

@@ -4,11 +4,12 @@ use pelton::{Durability, SubscriptionKind};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::{Bench, ROUNDS, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, warm_up_ns};
 use crate::driver::Driver;
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 use crate::runs::session::{Session, Target};
 use crate::runs::{blocking, workload};
 use crate::scenario::{Options, Scenario, Server};
@@ -93,13 +94,9 @@ fn latency(
     )?;
     session.begin()?;
     let (mut all, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
-    let (mut rounds, mut busy_ns) = (Vec::new(), 0);
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("latency: round {n} of {ROUNDS}"));
-        let others = session.others();
+    let mut busy_ns = 0;
+    let plan = Rounds::new("latency:").against(session.server_cpu());
+    let [rounds] = plan.run(bench, |bench, _| {
         let baseline = match synced {
             true => bench.fdatasync_ns(round_ns / 4)?,
             false => {
@@ -114,16 +111,10 @@ fn latency(
         let arrived = std::mem::replace(&mut measured.end_to_end, Histogram::new(DIGITS));
         let receipted = std::mem::replace(&mut measured.receipt, Histogram::new(DIGITS));
         let compared = if synced { &receipted } else { &arrived };
-        if let Some(measured) = compared.quantile(5_000) {
-            rounds.push(Round {
-                measured: measured as f64,
-                baseline,
-                others: session.others_share(&others),
-            });
-        }
         all.merge(&arrived);
         receipts.merge(&receipted);
-    }
+        Ok([Sample::of_median(compared, baseline)])
+    })?;
     let mut part = session.part("latency", busy_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
     (part.end_to_end, part.publish_receipt) = (all, receipts);

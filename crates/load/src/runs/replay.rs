@@ -86,9 +86,13 @@ pub(super) fn run(
         "recorded events: every line must arrive once, unchanged, and in order per key";
     part.notes.extend_from_slice(events.notes());
     part.warnings.extend(session.close());
-    let baselines = ([baseline_before, baseline(bench)?], neighbours.share());
-    part.comparisons
-        .extend(p50_over_limit(&part, options.durability(), baselines));
+    let baselines = [baseline_before, baseline(bench)?];
+    part.comparisons.extend(p50_over_limit(
+        &part,
+        options.durability(),
+        baselines,
+        neighbours.share(),
+    ));
     Ok(part)
 }
 

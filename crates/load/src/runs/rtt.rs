@@ -9,12 +9,12 @@ use pelton::{Clock, Engine, InitialPosition, Message, Topic, Verdict as HandlerV
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, Meter, ROUNDS, Shape, part_of, topics_on_all_shards, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter, Shape, part_of, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
 use crate::fixed::embedded::Client;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 use crate::scenario::durability_name;
 use crate::units;
 use crate::verify::Verdict;
@@ -43,17 +43,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     client.reset();
     probe.latency.clear();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let (mut rings, mut handlers) = (Vec::new(), Vec::new());
     let (mut all, mut busy_s) = (Histogram::new(DIGITS), 0.0);
     let mut receipts = Histogram::new(DIGITS);
     let (mut messages, mut bytes) = (0, 0);
     let meter = Meter::start(engine)?;
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("rtt: round {n} of {ROUNDS}"));
-        let neighbours = Neighbours::now();
+    let [rings, handlers] = Rounds::new("rtt:").run(bench, |bench, _| {
         let baseline = bench.ring_rtt_ns(round_ns / 5)?;
         let start_ns = client.now_ns();
         while client.now_ns() - start_ns < round_ns * 3 / 5 && !bench.stopped() {
@@ -68,11 +62,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         bytes += client.recorder.bytes;
         client.reset();
         let by_handler = probe.round(bench, round_ns / 5)?;
-        // One sample covers both measurements, since either alone is too short.
-        let others = neighbours.share();
-        rings.extend(round(&by_ring, baseline, others));
-        handlers.extend(round(&by_handler, baseline, others));
-    }
+        Ok([
+            Sample::of_median(&by_ring, baseline),
+            Sample::of_median(&by_handler, baseline),
+        ])
+    })?;
     (client.recorder.messages, client.recorder.bytes) = (messages, bytes);
     let mut part = part_of("rtt", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
@@ -104,15 +98,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         &handlers,
     ));
     Ok(part)
-}
-
-fn round(histogram: &Histogram, baseline: f64, others: f64) -> Option<Round> {
-    let measured = histogram.quantile(5_000)? as f64;
-    Some(Round {
-        measured,
-        baseline,
-        others,
-    })
 }
 
 /// Publishes one message and spins until it is delivered.

@@ -7,6 +7,7 @@ use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
 use crate::runs::session::Target;
+use crate::runs::synced::SizeCase;
 use crate::scenario::{Options, Scenario};
 use crate::workload::busy::BusyThreads;
 
@@ -126,14 +127,7 @@ pub(crate) fn on_target<'a, T>(
 fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Part>, LoadError> {
     let third = seconds / 3.0;
     let mut parts = vec![runs::synced::depth_1(bench, engine, third)?];
-    let sizes = match bench.options.message_bytes {
-        None => vec![
-            ("synced, 256 B", "synced_256_vs_write_bandwidth", 256),
-            ("synced, 4 KiB", "synced_4k_vs_write_bandwidth", 4_096),
-        ],
-        Some(bytes) => vec![("synced, saturated", "synced_vs_write_bandwidth", bytes)],
-    };
-    for size in sizes {
+    for size in SizeCase::all(bench.options.message_bytes) {
         if bench.stopped() {
             break;
         }
@@ -180,7 +174,7 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
     let depth_1_s = part_s(bench, 3);
     parts.push(runs::synced::depth_1(bench, &durable, depth_1_s)?);
     if !bench.stopped() {
-        let size = ("synced, 256 B", "synced_256_vs_write_bandwidth", 256);
+        let size = SizeCase::SMALL;
         let saturated_s = part_s(bench, 2);
         parts.push(runs::synced::saturated(bench, &durable, size, saturated_s)?);
     }

@@ -3,7 +3,6 @@
 use pelton::{Engine, Topic};
 use pelton_sys::nanos;
 
-use crate::baseline::neighbours::Neighbours;
 use crate::baseline::server_cpu::ServerCpu;
 use crate::bench::{Bench, Meter, topics_on_all_shards, warm_up_ns};
 use crate::driver::Driver;
@@ -29,13 +28,6 @@ const BEHIND_MAX: f64 = 0.05;
 pub(crate) enum Target<'e> {
     Engine(&'e Engine),
     Server(&'e Server),
-}
-
-/// CPU counters at the start of a round.
-pub(super) struct Others {
-    neighbours: Neighbours,
-    server_ns: Option<u64>,
-    since_ns: u64,
 }
 
 pub(crate) struct Session<'e> {
@@ -218,21 +210,9 @@ impl<'e> Session<'e> {
         Some(self.used_ns()?.saturating_sub(before_ns?))
     }
 
-    /// Starts measuring the CPU share of processes other than this one and the server.
-    pub(super) fn others(&self) -> Others {
-        Others {
-            neighbours: Neighbours::now(),
-            server_ns: self.used_ns(),
-            since_ns: self.driver.now_ns(),
-        }
-    }
-
-    /// Returns the share of all CPUs that those processes used since [`Session::others`].
-    pub(super) fn others_share(&self, others: &Others) -> f64 {
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from) as f64;
-        let used_ns = self.used_since_ns(others.server_ns).unwrap_or(0);
-        let server = used_ns as f64 / (self.driver.now_ns() - others.since_ns) as f64 / cpus;
-        (others.neighbours.share() - server).max(0.0)
+    /// Returns the CPU counter of a server on this host.
+    pub(super) fn server_cpu(&self) -> Option<ServerCpu> {
+        self.server_cpu.clone()
     }
 }
 

@@ -7,11 +7,12 @@ use crate::DIGITS;
 use crate::baseline::commit::RawLog;
 use crate::baseline::neighbours::Neighbours;
 use crate::baseline::{echo, let_shards_park};
-use crate::bench::{Bench, Meter, ROUNDS, Shape, p50_over_limit, part_of, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter, Shape, p50_over_limit, part_of, warm_up_ns};
 use crate::error::LoadError;
 use crate::fixed::embedded::Client;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 use crate::runs::paced::{Limit, Paced, move_into};
 use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
@@ -116,15 +117,9 @@ fn saturated(
     client: &mut Client,
 ) -> Result<Part, LoadError> {
     let round_ns = (stream.seconds * 1e9) as u64 / ROUNDS;
-    let mut rounds = Vec::new();
     let mut seconds = 0.0;
     let meter = Meter::start(engine)?;
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("{}: round {n} of {ROUNDS}", stream.name));
-        let neighbours = Neighbours::now();
+    let [rounds] = Rounds::new(format!("{}:", stream.name)).run(bench, |bench, _| {
         let baseline = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
         let (before, start_ns) = (client.recorder.messages, client.now_ns());
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
@@ -132,12 +127,8 @@ fn saturated(
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         seconds += round_s;
         let measured = (client.recorder.messages - before) as f64 / round_s;
-        rounds.push(Round {
-            measured,
-            baseline,
-            others: neighbours.share(),
-        });
-    }
+        Ok([Some(Sample { measured, baseline })])
+    })?;
     bench.ring_per_s(round_ns / 4)?;
     let mut part = part_of(stream.name, &stream.shape, client, seconds);
     meter.stop(client, &mut part)?;
@@ -182,53 +173,49 @@ fn at_rate(
     let meter = Meter::start(engine)?;
     let (mut deliveries, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
     let mut measured_ns = 0;
-    for n in 1..=paced.rounds() {
-        if bench.stopped() {
-            break;
-        }
-        let rate = units::rate(rate as f64, "msg");
-        bench.progress(&format!(
-            "{}: {rate}, round {n} of {}",
-            stream.name,
-            paced.rounds()
-        ));
-        let (neighbours, clock) = (Neighbours::now(), &bench.clock);
-        let start_ns = client.now_ns();
-        client.run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
-        client.drain()?;
-        measured_ns += paced.round_ns(client.now_ns() - start_ns, bench.stopped());
-        let_shards_park();
-        let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
-        let over = |now_ns| now_ns >= end_ns || bench.stopped();
-        let (measured, raw) = match &mut log {
-            _ if !bench.options.baselines => (&client.publish_receipt, Histogram::new(DIGITS)),
-            Some(log) => (
-                &client.publish_receipt,
-                log.group_commits(clock, schedule, message_bytes * batch, over)?,
-            ),
-            None => (
-                &client.recorder.end_to_end,
-                echo::round_trips(clock, idle, schedule, over),
-            ),
-        };
-        paced.record(measured, &raw, neighbours.share());
-        move_into(&mut deliveries, &mut client.recorder.end_to_end);
-        move_into(&mut receipts, &mut client.publish_receipt);
-    }
+    let label = format!("{}: {},", stream.name, units::rate(rate as f64, "msg"));
+    let rounds = Rounds::new(label)
+        .count(paced.rounds())
+        .run(bench, |bench, _| {
+            let clock = &bench.clock;
+            let start_ns = client.now_ns();
+            client.run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
+            client.drain()?;
+            measured_ns += paced.round_ns(client.now_ns() - start_ns, bench.stopped());
+            let_shards_park();
+            let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
+            let over = |now_ns| now_ns >= end_ns || bench.stopped();
+            let (measured, raw) = match &mut log {
+                _ if !bench.options.baselines => (&client.publish_receipt, Histogram::new(DIGITS)),
+                Some(log) => (
+                    &client.publish_receipt,
+                    log.group_commits(clock, schedule, message_bytes * batch, over)?,
+                ),
+                None => (
+                    &client.recorder.end_to_end,
+                    echo::round_trips(clock, idle, schedule, over),
+                ),
+            };
+            let samples = paced.compare(measured, &raw);
+            move_into(&mut deliveries, &mut client.recorder.end_to_end);
+            move_into(&mut receipts, &mut client.publish_receipt);
+            Ok(samples)
+        })?;
     let mut part = part_of(stream.name, &stream.shape, client, measured_ns as f64 / 1e9);
     meter.stop(client, &mut part)?;
     (part.end_to_end, part.publish_receipt) = (deliveries, receipts);
     part.others
         .push(("generator lag", part.lag.histogram().clone()));
     if bench.options.baselines {
-        paced.report(&mut part);
+        paced.report(&mut part, &rounds);
     }
     part.offered_per_s = Some(rate as f64);
     let baseline_after = bench.latency_limit(durability)?;
     part.comparisons.extend(p50_over_limit(
         &part,
         durability,
-        ([baseline_before, baseline_after], neighbours.share()),
+        [baseline_before, baseline_after],
+        neighbours.share(),
     ));
     Ok(part)
 }

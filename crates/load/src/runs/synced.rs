@@ -2,11 +2,11 @@
 
 use pelton::{Durability, Engine};
 
-use crate::baseline::neighbours::Neighbours;
-use crate::bench::{Bench, Meter, ROUNDS, SYNCS_MIN, Shape, part_of, warm_up_ns};
+use crate::bench::rounds::{ROUNDS, Rounds, Sample};
+use crate::bench::{Bench, Meter, SYNCS_MIN, Shape, part_of, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
-use crate::report::compare::{Comparison, Figure, Round};
+use crate::report::compare::{Comparison, Figure};
 use crate::scenario::durability_name;
 use crate::workload::schedule::{Pace, Schedule};
 
@@ -15,6 +15,42 @@ const IN_FLIGHT_BYTES: u64 = 8 << 20;
 
 /// Long enough for the log to start reusing fully written segments.
 const WARM_UP_NS: u64 = 700_000_000;
+
+/// A message size of the saturated parts, and its labels in the report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SizeCase {
+    name: &'static str,
+    /// The key of its ratio.
+    ratio: &'static str,
+    message_bytes: usize,
+}
+
+impl SizeCase {
+    pub(crate) const SMALL: SizeCase = SizeCase {
+        name: "synced, 256 B",
+        ratio: "synced_256_vs_write_bandwidth",
+        message_bytes: 256,
+    };
+
+    /// Returns the user's size, or else a small and a large one.
+    pub(crate) fn all(message_bytes: Option<usize>) -> Vec<SizeCase> {
+        match message_bytes {
+            Some(message_bytes) => vec![SizeCase {
+                name: "synced, saturated",
+                ratio: "synced_vs_write_bandwidth",
+                message_bytes,
+            }],
+            None => vec![
+                SizeCase::SMALL,
+                SizeCase {
+                    name: "synced, 4 KiB",
+                    ratio: "synced_4k_vs_write_bandwidth",
+                    message_bytes: 4_096,
+                },
+            ],
+        }
+    }
+}
 
 fn shape(bench: &Bench<'_>, message_bytes: usize) -> Shape {
     Shape {
@@ -48,16 +84,10 @@ pub(crate) fn depth_1(
     client.drain()?;
     client.reset();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut rounds = Vec::new();
     let mut all = pelton_metrics::Histogram::new(crate::DIGITS);
     let mut busy_s = 0.0;
     let meter = Meter::start(engine)?;
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("synced, one in flight: round {n} of {ROUNDS}"));
-        let neighbours = Neighbours::now();
+    let [rounds] = Rounds::new("synced, one in flight:").run(bench, |bench, _| {
         let baseline = bench.fdatasync_ns(round_ns / 4)?;
         let (start_ns, mut commits) = (client.now_ns(), 0);
         let short = |now_ns, commits| now_ns - start_ns < round_ns || commits < SYNCS_MIN;
@@ -67,16 +97,11 @@ pub(crate) fn depth_1(
         }
         busy_s += (client.now_ns() - start_ns) as f64 / 1e9;
         client.drain()?;
-        if let Some(p50) = client.publish_receipt.quantile(5_000) {
-            rounds.push(Round {
-                measured: p50 as f64,
-                baseline,
-                others: neighbours.share(),
-            });
-        }
+        let sample = Sample::of_median(&client.publish_receipt, baseline);
         all.merge(&client.publish_receipt);
         client.publish_receipt.clear();
-    }
+        Ok([sample])
+    })?;
     let mut part = part_of("synced, one in flight", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
     part.publish_receipt = all;
@@ -101,9 +126,14 @@ pub(crate) fn depth_1(
 pub(crate) fn saturated(
     bench: &mut Bench<'_>,
     engine: &Engine,
-    (name, ratio, message_bytes): (&'static str, &'static str, usize),
+    case: SizeCase,
     seconds: f64,
 ) -> Result<Part, LoadError> {
+    let SizeCase {
+        name,
+        ratio,
+        message_bytes,
+    } = case;
     let shape = shape(bench, message_bytes);
     let mut client = bench.client(engine, &format!("synced-{message_bytes}"), &shape)?;
     client.open_windows()?;
@@ -113,15 +143,9 @@ pub(crate) fn saturated(
     client.drain()?;
     client.reset();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut rounds = Vec::new();
     let mut busy_s = 0.0;
     let meter = Meter::start(engine)?;
-    for n in 1..=ROUNDS {
-        if bench.stopped() {
-            break;
-        }
-        bench.progress(&format!("{name}: round {n} of {ROUNDS}"));
-        let neighbours = Neighbours::now();
+    let [rounds] = Rounds::new(format!("{name}:")).run(bench, |bench, _| {
         let baseline = bench.write_bytes_per_s(round_ns / 4)?;
         let (before, start_ns) = (client.recorder.bytes, client.now_ns());
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
@@ -129,12 +153,8 @@ pub(crate) fn saturated(
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         busy_s += round_s;
         let measured = (client.recorder.bytes - before) as f64 / round_s;
-        rounds.push(Round {
-            measured,
-            baseline,
-            others: neighbours.share(),
-        });
-    }
+        Ok([Some(Sample { measured, baseline })])
+    })?;
     let mut part = part_of(name, &shape, &mut client, busy_s);
     part.rate_samples = rounds.iter().map(|round| round.measured).collect();
     meter.stop(&mut client, &mut part)?;

@@ -56,7 +56,8 @@ mod tests {
     fn unwritable_outputs_are_refused_and_others_are_untouched() {
         let dir = std::env::temp_dir().join(format!("pelton-output-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        let (new, old) = (dir.join("new.json"), dir.join("old.json"));
+        let new = dir.join("new.json");
+        let old = dir.join("old.json");
         fs::write(&old, "old").unwrap();
         check_output(&new, None).unwrap();
         assert!(!new.exists(), "the check leaves no file behind");

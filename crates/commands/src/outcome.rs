@@ -87,7 +87,8 @@ pub(crate) fn check_stdout(result: io::Result<()>) -> Result<(), CliError> {
 
 /// Prints an error to standard error and returns the exit code.
 pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
-    let (mut out, line) = (anstream::stderr().lock(), without_secrets(line));
+    let mut out = anstream::stderr().lock();
+    let line = without_secrets(line);
     let _ = writeln!(out, "{BOLD_RED}pelton:{PLAIN} {}", printable(&line));
     ExitCode::from(code)
 }

@@ -115,10 +115,8 @@ impl Changes {
             });
         }
         let mut changes = Vec::new();
-        let (mut warnings, mut violations) = (
-            Vec::new(),
-            Vec::from_iter(after.0.iter().flat_map(failures)),
-        );
+        let mut warnings = Vec::new();
+        let mut violations = Vec::from_iter(after.0.iter().flat_map(failures));
         warnings.extend(
             before
                 .0
@@ -210,10 +208,8 @@ impl Changes {
         self.violations
             .iter()
             .for_each(|it| _ = writeln!(out, "BROKEN: {}", printable(it)));
-        let (count, percent) = (
-            units::many(self.regressions() as u64, "regression"),
-            self.threshold * 100.0,
-        );
+        let count = units::many(self.regressions() as u64, "regression");
+        let percent = self.threshold * 100.0;
         let _ = writeln!(
             out,
             "{count} beyond the noise and a threshold of {percent:.0} %"
@@ -370,7 +366,8 @@ mod tests {
     #[test]
     fn a_regression_must_exceed_both_the_noise_and_the_threshold() {
         let against = |after, noise| judge(&[run(100.0, 100, noise)], &[after]);
-        let (quiet, noisy) = (Some(0.01), Some(0.2));
+        let quiet = Some(0.01);
+        let noisy = Some(0.2);
         assert_eq!(against(run(80.0, 120, quiet), quiet), [Regression; 3]);
         assert_eq!(against(run(120.0, 80, quiet), quiet), [Improvement; 3]);
         assert_eq!(against(run(95.0, 105, quiet), quiet), [Unchanged; 3]);
@@ -396,7 +393,8 @@ mod tests {
 
     #[test]
     fn a_failed_run_is_a_regression_and_another_scenario_is_an_error() {
-        let (before, mut after) = (Runs(vec![run(1.0, 1, None)]), run(1.0, 1, None));
+        let before = Runs(vec![run(1.0, 1, None)]);
+        let mut after = run(1.0, 1, None);
         for (key, value) in [
             ("messages", json!({ "lost": 1 })),
             ("messages", json!({ "published": 2, "acked": 1 })),

@@ -141,7 +141,8 @@ impl Timeline {
             self.published_before = totals.published;
             self.end_to_end.clear();
             self.receipt.clear();
-            (self.loaded, self.resumed) = ((0, 0), Some((self.started_ns, 0)));
+            self.loaded = (0, 0);
+            self.resumed = Some((self.started_ns, 0));
         }
         self.resume();
     }
@@ -222,7 +223,8 @@ impl Timeline {
         if self.end_to_end.count() + self.receipt.count() > 0 {
             self.cut(totals);
         }
-        (self.origin_ns, self.ends_ns) = (None, u64::MAX);
+        self.origin_ns = None;
+        self.ends_ns = u64::MAX;
         mem::take(&mut self.points)
     }
 }

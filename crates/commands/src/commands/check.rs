@@ -67,7 +67,8 @@ fn to_text(report: &HostReport) -> String {
             .filter(|fact| fact.verdict == verdict)
             .count()
     };
-    let (failed, warned) = (count(FactVerdict::Fail), count(FactVerdict::Warn));
+    let failed = count(FactVerdict::Fail);
+    let warned = count(FactVerdict::Warn);
     let _ = match (failed as u64, warned as u64) {
         (0, 0) => writeln!(out, "\nAll checks passed."),
         (0, n) => writeln!(

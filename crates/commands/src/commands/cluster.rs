@@ -94,7 +94,8 @@ fn import(args: &ImportArgs) -> Result<(), CliError> {
             value: Some(value),
         }))
     };
-    let (import, mut topics) = (Import::begin(cluster).map_err(CliError::failed)?, 0);
+    let import = Import::begin(cluster).map_err(CliError::failed)?;
+    let mut topics = 0;
     for shard in 0..shards {
         let copied = import.fill(shard, |volume| {
             split.copy_to(shard, records_of(Some(shard)), volume)

@@ -72,7 +72,8 @@ fn render(report: &Report) -> String {
         } in &sub.reasons
         {
             let seconds = report.now_unix_ms.saturating_sub(*since_unix_ms) as f64 / 1e3;
-            let (kind, why) = (printable(kind), printable(why));
+            let kind = printable(kind);
+            let why = printable(why);
             text += &format!("    {kind:<20} for {seconds:.1} s: {why}\n");
         }
     }

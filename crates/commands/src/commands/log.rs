@@ -319,7 +319,8 @@ fn body_lines(out: &mut impl Write, body: &[u8]) -> io::Result<()> {
 }
 
 fn pulsar_entry_lines(out: &mut impl Write, entry: &Entry<'_>) -> io::Result<()> {
-    let (metadata, payload) = (&entry.metadata, entry.payload);
+    let metadata = &entry.metadata;
+    let payload = entry.payload;
     if metadata.encryption_keys.into_iter().next().is_some() {
         return writeln!(out, "  encrypted: {}", preview(payload));
     }
@@ -360,7 +361,8 @@ mod tests {
     use super::*;
 
     fn check(metadata: &MessageMetadata<'_>, payload: &[u8], expected: &str) {
-        let (mut body, mut out) = (Vec::new(), Vec::new());
+        let mut body = Vec::new();
+        let mut out = Vec::new();
         encode_entry_before(metadata, payload, &mut body);
         body.extend_from_slice(payload);
         body_lines(&mut out, &body).unwrap();

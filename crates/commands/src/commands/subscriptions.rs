@@ -33,7 +33,8 @@ enum Scope {
 
 impl Change {
     fn new(verb: &'static str, method: Method, route: impl Into<String>, scope: Scope) -> Change {
-        let (route, body) = (route.into(), String::new());
+        let route = route.into();
+        let body = String::new();
         Change {
             verb,
             method,
@@ -110,7 +111,9 @@ fn message_id(start: Start) -> String {
 }
 
 fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
-    let (admin, topic, name) = (on.common.admin.client()?, on.topic.name(), &on.subscription);
+    let admin = on.common.admin.client()?;
+    let topic = on.topic.name();
+    let name = &on.subscription;
     let targets = match (change.scope, partition_count(&admin, &topic)?) {
         (Scope::Topic, _) | (_, 0) => vec![topic.to_string()],
         (Scope::EachPartition, count) => (0..count)
@@ -136,7 +139,8 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
                 _ => error.into(),
             })?;
     }
-    let (verb, mut json) = (change.verb, json!({ "topic": topic.to_string() }));
+    let verb = change.verb;
+    let mut json = json!({ "topic": topic.to_string() });
     json[verb] = json!(name);
     let mut sentence = format!("{verb} subscription {name} of {topic}");
     if change.method != Method::DELETE {

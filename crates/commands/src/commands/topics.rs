@@ -17,7 +17,8 @@ pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
         TopicsCommand::List { namespace, common } => list(namespace, common),
         TopicsCommand::Stats(on) => stats(on),
         TopicsCommand::Create { partitions, on } => {
-            let (admin, topic) = (on.common.admin.client()?, on.topic.name());
+            let admin = on.common.admin.client()?;
+            let topic = on.topic.name();
             if partition_count(&admin, &topic)? > 0 {
                 return Err(CliError::Failed(format!("topic {topic} exists")));
             }
@@ -33,7 +34,8 @@ pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
             print_done(on.common.json, &format!("created {topic}"), &json)
         }
         TopicsCommand::Delete { force, on } => {
-            let (admin, topic) = (on.common.admin.client()?, on.topic.name());
+            let admin = on.common.admin.client()?;
+            let topic = on.topic.name();
             let route = if partition_count(&admin, &topic)? > 0 {
                 "/partitions"
             } else {
@@ -76,7 +78,8 @@ fn list(namespace: &str, common: &Common) -> Result<(), CliError> {
 }
 
 fn stats(on: &OnTopic) -> Result<(), CliError> {
-    let (admin, topic) = (on.common.admin.client()?, on.topic.name());
+    let admin = on.common.admin.client()?;
+    let topic = on.topic.name();
     let (partitions, text) = topic_stats::fetch(&admin, &topic)?;
     if on.common.json {
         return print(&json_line(text));

@@ -79,7 +79,8 @@ impl RawLog {
         entry_bytes: usize,
         over: impl Fn(u64) -> bool,
     ) -> Result<Histogram, LoadError> {
-        let (mut latency, mut waiter) = (Histogram::new(DIGITS), Waiter::default());
+        let mut latency = Histogram::new(DIGITS);
+        let mut waiter = Waiter::default();
         let mut group = Vec::new();
         while let now_ns = clock.now_ns()
             && !over(now_ns)

@@ -87,7 +87,8 @@ where
     M: AsMut<[u8]> + AsRef<[u8]> + Clone,
 {
     let start_ns = clock.now_ns();
-    let (mut sent, mut received) = (0_u64, 0_u64);
+    let mut sent = 0_u64;
+    let mut received = 0_u64;
     let mut polls = 0;
     loop {
         let before = sent + received;

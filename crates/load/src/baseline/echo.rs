@@ -52,12 +52,14 @@ fn send(
     echo: &Thread,
     over: impl Fn(u64) -> bool,
 ) -> Histogram {
-    let (mut latency, mut waiter) = (Histogram::new(DIGITS), Waiter::default());
+    let mut latency = Histogram::new(DIGITS);
+    let mut waiter = Waiter::default();
     let mut in_flight = 0;
     while let now_ns = clock.now_ns()
         && !over(now_ns)
     {
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         // With this bound neither channel is ever full.
         while sent < BURST.min(CAPACITY - in_flight)
             && let Some(due_ns) = schedule.due_ns(now_ns)

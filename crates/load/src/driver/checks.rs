@@ -141,7 +141,8 @@ impl Checks {
             _ => consumer - consumer % self.workload.consumers,
         };
         let (verifier, index) = self.verifier(as_consumer);
-        let (mut new, mut repeated) = (0, 0);
+        let mut new = 0;
+        let mut repeated = 0;
         for offset in 0..u64::from(entry.messages.max(1)) {
             match verifier.delivered_allowing(index, entry.first.map(|it| it.nth(offset)), allowed)
             {
@@ -193,10 +194,8 @@ impl Checks {
 
     /// Excuses duplicates of a producer's last `messages`.
     pub(super) fn resent(&mut self, producer: usize, messages: u64) {
-        let (partition, producer) = (
-            producer / self.workload.producers,
-            producer % self.workload.producers,
-        );
+        let partition = producer / self.workload.producers;
+        let producer = producer % self.workload.producers;
         let end = self.verifiers[partition].next_sequence(producer);
         let first = partition * self.workload.subscriptions;
         for subscription in first..first + self.workload.subscriptions {

@@ -70,10 +70,8 @@ impl Consumers {
     }
 
     fn consumers_of(&self, worker: usize) -> impl Iterator<Item = usize> + use<> {
-        let (each, partitions) = (
-            self.workload.topic_consumers(),
-            self.workload.topic_partitions(),
-        );
+        let each = self.workload.topic_consumers();
+        let partitions = self.workload.topic_partitions();
         let first = worker / each * partitions;
         (first..first + partitions).map(move |partition| partition * each + worker % each)
     }

@@ -155,7 +155,8 @@ impl Source {
     }
 
     fn choose(&mut self, content: &Content) -> Destination {
-        let (topic, turn) = (self.sent % self.topics, self.sent / self.topics);
+        let topic = self.sent % self.topics;
+        let turn = self.sent / self.topics;
         let producer = turn % self.producers;
         let (key, partition) = match content {
             Content::Replayed { events, .. } => {
@@ -209,7 +210,8 @@ impl Source {
     }
 
     pub(super) fn advance(&mut self) {
-        (self.sent, self.next) = (self.sent + 1, None);
+        self.sent = self.sent + 1;
+        self.next = None;
     }
 }
 

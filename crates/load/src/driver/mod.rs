@@ -79,7 +79,8 @@ impl<'e> Driver<'e> {
     /// Attaches the workload's consumers and producers. The consumers have no permits yet.
     pub(crate) fn open(
         mut transport: Box<dyn Transport + 'e>,
-        (workload, content): (&Workload, Content),
+        workload: &Workload,
+        content: Content,
         timeline: Timeline,
         stop: Arc<AtomicBool>,
     ) -> Result<Driver<'e>, LoadError> {
@@ -194,14 +195,16 @@ impl<'e> Driver<'e> {
         self.cancel_faults()?;
         self.consumers.stop_work(self.now_ns());
         let outstanding = |it: &Driver<'_>| (it.checks.totals().backlog, it.unconfirmed);
-        let (mut last, mut progress_ns) = (outstanding(self), self.now_ns());
+        let mut last = outstanding(self);
+        let mut progress_ns = self.now_ns();
         while last != (0, 0) && self.now_ns() - progress_ns < STALL_NS {
             match self.receive()? {
                 0 => self.idle(u64::MAX)?,
                 _ => self.waiter.received(),
             }
             if outstanding(self) != last {
-                (last, progress_ns) = (outstanding(self), self.now_ns());
+                last = outstanding(self);
+                progress_ns = self.now_ns();
             }
         }
         Ok(())
@@ -257,7 +260,8 @@ impl<'e> Driver<'e> {
     }
 
     fn try_send(&mut self, intended_ns: u64) -> Result<bool, LoadError> {
-        let (to, batch) = (self.source.destination(&self.content), self.content.batch());
+        let to = self.source.destination(&self.content);
+        let batch = self.content.batch();
         let (key, payloads) = self
             .source
             .fill(&self.content, self.checks.header(to, intended_ns));
@@ -281,7 +285,8 @@ impl<'e> Driver<'e> {
     fn receive(&mut self) -> Result<usize, LoadError> {
         let mut events = std::mem::take(&mut self.events);
         self.transport.poll(&self.content, &mut events)?;
-        let (now_ns, count) = (self.now_ns(), events.len());
+        let now_ns = self.now_ns();
+        let count = events.len();
         for event in events.drain(..) {
             match event {
                 Event::Receipt { intended_ns } => {

@@ -61,7 +61,8 @@ impl Remote {
             server.security.clone(),
             workload.connections,
         )?;
-        let (bytes, max) = (content.entry_bytes(), client.message_bytes_max());
+        let bytes = content.entry_bytes();
+        let max = client.message_bytes_max();
         if bytes > max {
             return Err(LoadError::Options {
                 why: format!("an entry of {bytes} bytes exceeds the server's limit of {max}"),
@@ -189,7 +190,8 @@ impl Transport for Remote {
 
     fn settle(&mut self, consumer: usize, entry: EntryId, how: Settlement) {
         let (ledger, entry) = self.held.remove(entry.0);
-        let (slot, id) = (&mut self.consumers[consumer], MessageId::new(ledger, entry));
+        let slot = &mut self.consumers[consumer];
+        let id = MessageId::new(ledger, entry);
         match how {
             Settlement::Ack => {
                 slot.acks.push(id);
@@ -223,7 +225,8 @@ impl Transport for Remote {
                     message,
                     content: bytes,
                 } => {
-                    let (consumer, id) = (self.indexes[consumer.0], message.message_id);
+                    let consumer = self.indexes[consumer.0];
+                    let id = message.message_id;
                     Event::Entry {
                         consumer,
                         entry: EntryId(self.held.insert((id.ledger_id, id.entry_id))),

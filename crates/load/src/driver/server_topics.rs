@@ -35,7 +35,8 @@ impl ServerTopics {
             .clone()
             .or_else(|| server.url.usual_admin(client.is_pelton()));
         let admin = address.map(|address| Admin::new(address, server.security.clone()));
-        let (namespace, now_ms) = (&server.namespace, Clock::new().wall_ms());
+        let namespace = &server.namespace;
+        let now_ms = Clock::new().wall_ms();
         let mut topics = ServerTopics {
             admin: admin.ok_or_else(|| "the address of the admin API is unknown".into()),
             prefix: format!(

@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn jobs_wait_for_earlier_work_and_for_a_stall() {
-        let (mut workers, mut done) = (Workers::new(1), Vec::new());
+        let mut workers = Workers::new(1);
+        let mut done = Vec::new();
         workers.restart(10, 0);
         [100, 101, 102]
             .into_iter()

@@ -59,7 +59,8 @@ fn legacy_events(permits: u32, messages: Option<u64>) -> i64 {
     for second in 0..=SECONDS {
         let now_ns = second * SECOND;
         reader.permits = permits.into();
-        let (mut lowered, mut left) = (false, u64::MAX);
+        let mut lowered = false;
+        let mut left = u64::MAX;
         for limit in &mut limits {
             lowered |= limit.throttles(now_ns, reader.batch_max);
             left = left.min(limit.entries(now_ns));

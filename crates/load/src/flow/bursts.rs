@@ -14,7 +14,8 @@ use crate::error::LoadError;
 const SECONDS: u64 = 11;
 
 pub(super) fn bursts() -> Result<Vec<Figure>, LoadError> {
-    let (ten, one) = (1_000_000, 100_000);
+    let ten = 1_000_000;
+    let one = 100_000;
     let rate = |per_s: u64| DispatchRate::bytes_per_second(per_s.cast_signed());
     Ok(vec![
         figure(

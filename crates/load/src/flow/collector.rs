@@ -41,8 +41,9 @@ impl Collector {
 
     /// Attaches the next subscription.
     pub(super) fn subscribe(&mut self, topic: &Topic, name: &str) -> Result<(), LoadError> {
-        let (subscription, sender, clock) =
-            (self.guards.len(), self.sender.clone(), self.clock.clone());
+        let subscription = self.guards.len();
+        let sender = self.sender.clone();
+        let clock = self.clock.clone();
         let subscribe = topic.subscribe(name).initial(InitialPosition::Earliest);
         let guard = subscribe.handler(move |entry| {
             let amount = u64::from(entry.message_count());

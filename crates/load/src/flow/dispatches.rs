@@ -17,7 +17,9 @@ pub(super) fn merged(some: &[Vec<Dispatch>]) -> Vec<Dispatch> {
 /// Returns the largest excess over `per_s` in any window. For an exact limiter, this is at most its
 /// burst plus one entry.
 pub(super) fn excess(dispatched: &[Dispatch], per_s: u64) -> f64 {
-    let (mut worst, mut excess, mut before_ns) = (0.0_f64, 0.0_f64, 0);
+    let mut worst = 0.0_f64;
+    let mut excess = 0.0_f64;
+    let mut before_ns = 0;
     for Dispatch { at_ns, amount } in dispatched {
         let refilled = per_s as f64 * (at_ns - before_ns) as f64 / 1e9;
         excess = (excess - refilled).max(0.0) + *amount as f64;
@@ -29,7 +31,9 @@ pub(super) fn excess(dispatched: &[Dispatch], per_s: u64) -> f64 {
 
 /// Returns the largest total in any window of `window_ns`.
 pub(super) fn max_in_window(dispatched: &[Dispatch], window_ns: u64) -> u64 {
-    let (mut most, mut sum, mut first) = (0, 0, 0);
+    let mut most = 0;
+    let mut sum = 0;
+    let mut first = 0;
     for last in dispatched {
         sum += last.amount;
         while last.at_ns - dispatched[first].at_ns >= window_ns {

@@ -32,7 +32,8 @@ pub(super) fn topic_limit(dispatch_rate: DispatchRate) -> Policy {
 /// Dispatches 20 entries of 1,000 messages at 100 messages per second.
 pub(super) fn instants() -> Result<Vec<Figure>, LoadError> {
     const SHOWN: usize = 7;
-    let (per_s, until_ns) = (100, START_NS + 60 * SECOND);
+    let per_s = 100;
+    let until_ns = START_NS + 60 * SECOND;
     let entry = Entry {
         messages: 1_000,
         bytes: 8_000,
@@ -113,7 +114,8 @@ fn after(pauses: &[(u64, i64)]) -> Result<(Vec<f64>, Vec<f64>), LoadError> {
     let mut consumer = harness.attach(topic.subscribe("all"))?;
     let mut messages = Limit::new(Unit::Messages, PER_S);
     let mut bytes = Limit::new(Unit::Bytes, BYTES_PER_S);
-    let (mut sent, mut old) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut old = Vec::new();
     for (idle_ns, jump_hours) in pauses {
         harness.jump_wall(jump_hours * 3_600_000);
         harness.set(harness.now_ns + idle_ns);

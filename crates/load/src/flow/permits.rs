@@ -52,8 +52,10 @@ pub(super) fn debt(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let backlog = vec![entry(100); 50];
     let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 1_000)?;
     let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
-    let (mut sent, mut left) = (Vec::new(), Vec::new());
-    let (mut old_sent, mut old_left) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut left = Vec::new();
+    let mut old_sent = Vec::new();
+    let mut old_left = Vec::new();
     for permits in [20, 80, 1] {
         consumer.grant(permits).map_err(LoadError::engine)?;
         harness.settle()?;
@@ -104,8 +106,10 @@ pub(super) fn mixed(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 2 * WINDOW)?;
     let mut old = Reader::new(&backlog, legacy::BATCH_MAX);
     let mut estimating = Reader::new(&backlog, legacy::BATCH_MAX).estimating();
-    let (mut permits, mut delivered) = (0_i64, 0);
-    let (mut overrun, mut old_overrun) = (i64::MIN, i64::MIN);
+    let mut permits = 0_i64;
+    let mut delivered = 0;
+    let mut overrun = i64::MIN;
+    let mut old_overrun = i64::MIN;
     for grant in grants {
         consumer.grant(grant).map_err(LoadError::engine)?;
         harness.settle()?;

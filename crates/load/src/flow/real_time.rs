@@ -39,7 +39,8 @@ pub(super) fn bytes(watch: &Watch<'_>, what: &str) -> Result<Vec<Figure>, LoadEr
     let engines = [rate(ENGINE_LIMIT), DispatchRate::default()]
         .map(|rate| Engine::in_memory().dispatch_rate(rate).open());
     let [limited, free] = engines.map(|engine| engine.map_err(LoadError::engine));
-    let (limited, free) = (limited?, free?);
+    let limited = limited?;
+    let free = free?;
     let mut topics = Vec::new();
     for number in 0..PARTITIONS {
         let name = format!("t-partition-{number}");

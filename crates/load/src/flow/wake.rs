@@ -42,7 +42,8 @@ fn ms_until(
     consumer: &mut Consumer,
     mut is_expected: impl FnMut(&Delivery) -> bool,
 ) -> Result<f64, LoadError> {
-    let (start_ns, mut found) = (harness.now_ns, f64::NAN);
+    let start_ns = harness.now_ns;
+    let mut found = f64::NAN;
     harness.advance_to(start_ns + 2 * SECOND, |now_ns| {
         let received = take(consumer, |delivery| {
             if found.is_nan() && is_expected(delivery) {

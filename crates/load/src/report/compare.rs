@@ -99,7 +99,7 @@ impl Comparison {
         figure: Figure,
         rounds: &[Round],
     ) -> Option<Comparison> {
-        Comparison::summarize((name, what, against), figure, rounds, SPREAD_MAX)
+        Comparison::summarize(name, what, against, figure, rounds, SPREAD_MAX)
     }
 
     /// Like [`Comparison::from_rounds`], for a high percentile of latency. Its baseline varies
@@ -111,7 +111,9 @@ impl Comparison {
         rounds: &[Round],
     ) -> Option<Comparison> {
         Comparison::summarize(
-            (name, what, against),
+            name,
+            what,
+            against,
             Figure::LatencyNs,
             rounds,
             f64::INFINITY,
@@ -119,7 +121,9 @@ impl Comparison {
     }
 
     fn summarize(
-        (name, what, against): (&'static str, &'static str, &'static str),
+        name: &'static str,
+        what: &'static str,
+        against: &'static str,
         figure: Figure,
         rounds: &[Round],
         spread_max: f64,
@@ -189,7 +193,8 @@ impl Comparison {
                 }
                 _ => "so the host's speed is changing; use a longer --duration".to_owned(),
             };
-            let (noisy, rounds) = (self.noisy, self.rounds);
+            let noisy = self.noisy;
+            let rounds = self.rounds;
             return Some(format!(
                 "too noisy to judge: {noisy} of {rounds} rounds were noisy, {cause}"
             ));

@@ -33,7 +33,8 @@ impl<W: Write> IntervalLog<W> {
     pub fn write(&mut self, interval: &Interval) -> io::Result<()> {
         let length = Duration::from_secs_f64(interval.point.seconds);
         let start = Duration::from_millis(interval.ended_unix_ms).saturating_sub(length);
-        let (mut text, mut serializer) = (Vec::new(), V2DeflateSerializer::new());
+        let mut text = Vec::new();
+        let mut serializer = V2DeflateSerializer::new();
         let mut builder = IntervalLogWriterBuilder::new();
         if self.base.is_none() {
             builder.add_comment("[Histogram log format version 1.3]");

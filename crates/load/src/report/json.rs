@@ -29,7 +29,8 @@ impl Report {
         object.ratio = self.parts.iter().flat_map(ratios).collect();
         object.host = Some(&self.host);
         object.interrupted = self.interrupted;
-        (object.violations, object.warnings) = (self.violations(), self.warnings());
+        object.violations = self.violations();
+        object.warnings = self.warnings();
         let first = |pick: fn(&Part) -> &Histogram| self.parts.iter().map(pick).find_map(summary);
         object.latency_ns.end_to_end = first(|part| &part.end_to_end);
         object.latency_ns.publish_receipt = first(|part| &part.publish_receipt);

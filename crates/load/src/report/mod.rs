@@ -123,8 +123,9 @@ impl Part {
                 0.0
             }
         };
-        (self.seconds, self.achieved_per_s, self.bytes_per_s) =
-            (seconds, per_s(messages), per_s(bytes));
+        self.seconds = seconds;
+        self.achieved_per_s = per_s(messages);
+        self.bytes_per_s = per_s(bytes);
     }
 
     /// Iterates over all of the part's warnings, including those about lag and noise.

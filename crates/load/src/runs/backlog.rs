@@ -57,7 +57,8 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         } else {
             entries / ROUNDS
         };
-        let (before, start_ns) = (client.recorder.bytes, client.now_ns());
+        let before = client.recorder.bytes;
+        let start_ns = client.now_ns();
         client.receive_exactly(share)?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
         busy_s += round_s;

@@ -72,7 +72,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     part.description = "time to rebalance an overloaded shard, and the effect on moved topics";
     part.offered_per_s = Some(workload.offered_per_s as f64);
     part.lag = workload.lag;
-    report(&mut part, measured, before, (acting_ns, &moved));
+    report(&mut part, measured, before, acting_ns, &moved);
     part.bytes_per_s = part.achieved_per_s * bench.options.message_bytes() as f64;
     Ok(part)
 }
@@ -124,7 +124,8 @@ impl Workload {
         message_bytes: usize,
     ) -> Result<Workload, LoadError> {
         let (arrivals, arrived) = unbounded();
-        let (mut senders, mut guards) = (Vec::new(), Vec::new());
+        let mut senders = Vec::new();
+        let mut guards = Vec::new();
         let mut verifier = Verifier::new(topics.len(), topics.len());
         let offered_per_s = SECOND_NS / WORK_NS * LOAD_PERCENT / 100;
         let shares = (1..=topics.len() as u64).sum::<u64>();
@@ -135,7 +136,8 @@ impl Workload {
             guards.push(attach_handler(
                 topic,
                 clock.clone(),
-                (index, arrivals.clone()),
+                index,
+                arrivals.clone(),
             )?);
             let sender = Sender::open(topic, index, (message_bytes, 1), NO_SAMPLE)?;
             let pace = Pace::Rate {
@@ -215,7 +217,8 @@ impl Workload {
 fn attach_handler(
     topic: &Topic,
     clock: Clock,
-    (index, arrivals): (usize, Arrivals<Arrival>),
+    index: usize,
+    arrivals: Arrivals<Arrival>,
 ) -> Result<HandlerGuard, LoadError> {
     let subscribe = topic.subscribe(SUBSCRIPTION);
     let handler = subscribe
@@ -233,8 +236,13 @@ fn attach_handler(
 }
 
 /// Reports the phases before, during and after balancing.
-fn report(part: &mut Part, measured: Vec<Second>, before: usize, acting: (u64, &[TopicMoved])) {
-    let (acting_ns, moved) = acting;
+fn report(
+    part: &mut Part,
+    measured: Vec<Second>,
+    before: usize,
+    acting_ns: u64,
+    moved: &[TopicMoved],
+) {
     let done: Vec<_> = moved
         .iter()
         .filter_map(|one| one.ended.as_ref().ok())

@@ -26,7 +26,8 @@ const WARM_UP_NS: u64 = 50_000_000;
 /// Compares the time from send to receipt with a raw write and fdatasync on the same schedule.
 pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Result<Part, LoadError> {
     let options = bench.options;
-    let (rate, bytes) = (options.rate.unwrap_or(RATE_PER_S), options.message_bytes());
+    let rate = options.rate.unwrap_or(RATE_PER_S);
+    let bytes = options.message_bytes();
     let mut log = match options.baselines {
         true => Some(RawLog::create(bench.work()?.path())?),
         false => None,
@@ -41,7 +42,8 @@ pub(super) fn run(bench: &mut Bench<'_>, server: &Server, seconds: f64) -> Resul
     })?;
     session.driver.receive_backlog()?;
     session.begin()?;
-    let (mut receipts, mut measured_ns) = (Histogram::new(DIGITS), 0);
+    let mut receipts = Histogram::new(DIGITS);
+    let mut measured_ns = 0;
     let plan = Rounds::new("synced:")
         .count(paced.rounds())
         .against(session.server_cpu());

@@ -107,7 +107,8 @@ impl<S: Sender, R: Receiver> Link<S, R> {
         let ((sender, receiver), (replier, replies)) = (&mut self.out, &mut self.back);
         let (sent, served) = thread::scope(|scope| {
             let server = scope.spawn(move || -> Result<_, LoadError> {
-                let (mut received, mut out_of_order) = (0, 0);
+                let mut received = 0;
+                let mut out_of_order = 0;
                 while let number = receiver.receive()?
                     && number != LAST
                 {
@@ -148,16 +149,19 @@ impl<S: Sender, R: Receiver> Link<S, R> {
 
     /// Returns the times of requests with their replies.
     fn round_trips(&mut self, clock: &Clock, for_ns: u64) -> Result<Histogram, LoadError> {
-        let (mut times, mut out_of_order) = (Histogram::new(DIGITS), 0);
+        let mut times = Histogram::new(DIGITS);
+        let mut out_of_order = 0;
         self.run::<true>(|sender, replies| {
-            let (mut sent, start_ns) = (0, clock.now_ns());
+            let mut sent = 0;
+            let start_ns = clock.now_ns();
             let mut sent_ns = start_ns;
             while sent == 0 || sent_ns - start_ns < for_ns {
                 sender.send(sent)?;
                 out_of_order += u64::from(replies.receive()? != sent);
                 let now_ns = clock.now_ns();
                 times.record(now_ns - sent_ns);
-                (sent, sent_ns) = (sent + 1, now_ns);
+                sent += 1;
+                sent_ns = now_ns;
             }
             Ok(sent)
         })?;
@@ -206,8 +210,10 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         .iter()
         .filter_map(|it| stats.subscription(it, SUBSCRIPTION));
     let verdict = &mut part.verdict;
-    (verdict.published, verdict.expected) = (topics.sent, topics.sent);
-    (verdict.delivered, verdict.out_of_order) = (topics.received, topics.out_of_order);
+    verdict.published = topics.sent;
+    verdict.expected = topics.sent;
+    verdict.delivered = topics.received;
+    verdict.out_of_order = topics.out_of_order;
     verdict.lost = topics.sent.saturating_sub(topics.received);
     verdict.duplicated = topics.received.saturating_sub(topics.sent);
     verdict.acked = subscriptions.map(|it| it.acked_messages).sum();

@@ -136,7 +136,8 @@ impl<'e> Target<'e> {
             DataLoad::Share(share) => share * self.full_per_s,
             DataLoad::Full => f64::INFINITY,
         };
-        let (before, start_ns) = (self.flood.arrived(), bench.clock.now_ns());
+        let before = self.flood.arrived();
+        let start_ns = bench.clock.now_ns();
         load_run.run(bench, &mut self.flood, data_per_s, for_ns)?;
         self.flood.drain()?;
         load_run.seconds = (bench.clock.now_ns() - start_ns) as f64 / 1e9;
@@ -205,7 +206,8 @@ impl Results {
             let load_run = target.slice(bench, DataLoad::Full, false, requests_per_s, slice_ns)?;
             Ok::<f64, LoadError>(load_run.arrived as f64 / load_run.seconds)
         };
-        let (alone_per_s, with_requests_per_s) = (data_per_s(0)?, data_per_s(FEW_REQUESTS_PER_S)?);
+        let alone_per_s = data_per_s(0)?;
+        let with_requests_per_s = data_per_s(FEW_REQUESTS_PER_S)?;
         let [[idle, _], .., [full, fifo]] = p99;
         let of_full = |baseline: Option<f64>| {
             Some(Sample {
@@ -358,7 +360,8 @@ impl<'e> RequestLoad<'e> {
         };
         let clock = &bench.clock;
         // The queues fill up before the first request is due.
-        let (data_start_ns, start_ns) = (clock.now_ns(), clock.now_ns() + FILL_NS);
+        let data_start_ns = clock.now_ns();
+        let start_ns = clock.now_ns() + FILL_NS;
         let mut schedule = Schedule::new(pace, start_ns);
         let mut sent = 0;
         loop {

@@ -51,7 +51,9 @@ impl Flood {
         shape: &Shape,
     ) -> Result<Flood, LoadError> {
         let producers = topics.len() * shape.producers;
-        let (mut senders, mut arrived, mut guards) = (Vec::new(), Vec::new(), Vec::new());
+        let mut senders = Vec::new();
+        let mut arrived = Vec::new();
+        let mut guards = Vec::new();
         for topic in &topics {
             for subscription in SUBSCRIPTIONS {
                 let counts = Arc::<DeliveryCounts>::default();
@@ -130,7 +132,8 @@ impl Flood {
             let found = |name| stats.subscription(topic.name(), name);
             SUBSCRIPTIONS.into_iter().filter_map(found)
         });
-        let (expected, arrived) = (self.expected(), self.arrived());
+        let expected = self.expected();
+        let arrived = self.arrived();
         let out_of_order = self.arrived.iter();
         Verdict {
             published: self.sent(),

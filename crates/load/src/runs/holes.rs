@@ -71,7 +71,8 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
     let engine = engine.map_err(LoadError::engine)?;
     let recovery_ns = clock.now_ns() - recovery_ns;
     let (_topic, mut consumer) = open(&engine, &shape)?;
-    let (mut redelivered, mut duplicates) = (0, 0);
+    let mut redelivered = 0;
+    let mut duplicates = 0;
     receive(&mut consumer, 2 * holes - acked, |_, sequence| {
         redelivered += 1;
         duplicates += u64::from(sequence % 2 == 1 && sequence < 2 * acked);
@@ -90,7 +91,7 @@ pub(crate) fn run(bench: &mut Bench<'_>, holes: u64) -> Result<Part, LoadError> 
         ..Verdict::default()
     };
     report(&mut part, &steps_ns, acked);
-    report_memory(&mut part, (before_bytes, after_bytes), acked);
+    report_memory(&mut part, before_bytes, after_bytes, acked);
     part.figures
         .push(("recovered in", units::duration(recovery_ns)));
     part.numbers
@@ -186,7 +187,7 @@ fn report(part: &mut Part, steps_ns: &[f64], acked: u64) {
     }
 }
 
-fn report_memory(part: &mut Part, (before_bytes, after_bytes): (u64, u64), acked: u64) {
+fn report_memory(part: &mut Part, before_bytes: u64, after_bytes: u64, acked: u64) {
     let each = after_bytes.saturating_sub(before_bytes) as f64 / acked.max(1) as f64;
     let memory = format!(
         "{} resident before the acks, {} after: {each:.1} B per hole",

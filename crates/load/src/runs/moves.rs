@@ -29,7 +29,8 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let mut client = bench.client(engine, "move", &shape)?;
     client.open_windows()?;
     bench.progress("move: measuring peak throughput");
-    let (start_ns, full_ns) = (client.now_ns(), warm_up_ns(FULL_SPEED_NS, seconds));
+    let start_ns = client.now_ns();
+    let full_ns = warm_up_ns(FULL_SPEED_NS, seconds);
     client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + full_ns)?;
     client.drain()?;
     let full_s = (client.now_ns() - start_ns) as f64 / 1e9;

@@ -93,7 +93,8 @@ fn latency(
         bench,
     )?;
     session.begin()?;
-    let (mut all, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
+    let mut all = Histogram::new(DIGITS);
+    let mut receipts = Histogram::new(DIGITS);
     let mut busy_ns = 0;
     let plan = Rounds::new("latency:").against(session.server_cpu());
     let [rounds] = plan.run(bench, |bench, _| {
@@ -117,7 +118,8 @@ fn latency(
     })?;
     let mut part = session.part("latency", busy_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
-    (part.end_to_end, part.publish_receipt) = (all, receipts);
+    part.end_to_end = all;
+    part.publish_receipt = receipts;
     part.offered_per_s = (!synced).then_some(LATENCY_PER_S as f64);
     part.title = match synced {
         true => format!("one message of {} B in flight", options.message_bytes()),

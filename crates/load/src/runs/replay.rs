@@ -43,7 +43,8 @@ pub(super) fn run(
         true => bench.latency_limit(options.durability()),
         false => Ok(0.0),
     };
-    let (baseline_before, neighbours) = (baseline(bench)?, Neighbours::now());
+    let baseline_before = baseline(bench)?;
+    let neighbours = Neighbours::now();
     let lines = units::count(events.len() as u64);
     bench.progress(&format!("replay: {lines} lines, {pace_text}"));
     session.begin()?;

@@ -43,9 +43,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     client.reset();
     probe.latency.clear();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let (mut all, mut busy_s) = (Histogram::new(DIGITS), 0.0);
+    let mut all = Histogram::new(DIGITS);
+    let mut busy_s = 0.0;
     let mut receipts = Histogram::new(DIGITS);
-    let (mut messages, mut bytes) = (0, 0);
+    let mut messages = 0;
+    let mut bytes = 0;
     let meter = Meter::start(engine)?;
     let [rings, handlers] = Rounds::new("rtt:").run(bench, |bench, _| {
         let baseline = bench.ring_rtt_ns(round_ns / 5)?;
@@ -67,7 +69,8 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
             Sample::of_median(&by_handler, baseline),
         ])
     })?;
-    (client.recorder.messages, client.recorder.bytes) = (messages, bytes);
+    client.recorder.messages = messages;
+    client.recorder.bytes = bytes;
     let mut part = part_of("rtt", &shape, &mut client, busy_s);
     meter.stop(&mut client, &mut part)?;
     part.end_to_end = all;

@@ -182,10 +182,8 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
     if !bench.stopped() {
         // A trace is that of the synced parts.
         let trace = bench.trace.take();
-        let (engine, channel_s) = (
-            bench.engine(Durability::Memory, "channel")?,
-            part_s(bench, 1),
-        );
+        let engine = bench.engine(Durability::Memory, "channel")?;
+        let channel_s = part_s(bench, 1);
         parts.push(runs::channel::run(bench, &engine, channel_s)?);
         close(bench, &engine)?;
         bench.trace = trace;

@@ -48,7 +48,8 @@ impl<'e> Session<'e> {
         target: Target<'e>,
         options: &Options,
     ) -> Result<Session<'e>, LoadError> {
-        let (bytes, batch) = (options.message_bytes(), options.batch());
+        let bytes = options.message_bytes();
+        let batch = options.batch();
         Session::with_content(bench, target, options, Content::Generated { bytes, batch })
     }
 
@@ -73,7 +74,8 @@ impl<'e> Session<'e> {
         Ok(Session {
             driver: Driver::open(
                 transport,
-                (&options.workload, content),
+                &options.workload,
+                content,
                 bench.timeline(),
                 bench.stop(),
             )?,
@@ -106,7 +108,8 @@ impl<'e> Session<'e> {
         seconds: f64,
     ) -> Result<(Part, Option<String>), LoadError> {
         self.begin()?;
-        let (start_ns, published) = (self.driver.now_ns(), self.driver.totals().published);
+        let start_ns = self.driver.now_ns();
+        let published = self.driver.totals().published;
         let pace = self.options.workload.pace(rate, self.options.batch());
         let mut schedule = Schedule::new(pace, start_ns);
         self.driver.schedule_faults(start_ns);
@@ -114,9 +117,12 @@ impl<'e> Session<'e> {
             &mut schedule,
             start_ns + self.options.workload.whole_periods_ns(seconds),
         )?;
-        let (now_ns, totals) = (self.driver.now_ns(), self.driver.totals());
+        let now_ns = self.driver.now_ns();
+        let totals = self.driver.totals();
         let measured = &self.driver.measurements;
-        let (took_ns, messages, bytes) = (now_ns - start_ns, measured.messages, measured.bytes);
+        let took_ns = now_ns - start_ns;
+        let messages = measured.messages;
+        let bytes = measured.bytes;
         self.driver.drain()?;
         let mut part = self.part(self.options.scenario.name(), took_ns as f64 / 1e9)?;
         // The latencies cover the messages that came after the end too, but the rates do not.
@@ -158,10 +164,8 @@ impl<'e> Session<'e> {
     /// Ends a measurement that took `seconds`. The driver must be drained.
     pub(super) fn part(&mut self, name: &'static str, seconds: f64) -> Result<Part, LoadError> {
         let mut part = Part::new(name, durability_name(self.options.durability()));
-        let (used_ns, messages) = (
-            self.used_since_ns(self.server_ns),
-            self.driver.measurements.messages,
-        );
+        let used_ns = self.used_since_ns(self.server_ns);
+        let messages = self.driver.measurements.messages;
         self.driver.flush()?;
         if let Some(meter) = self.meter.take() {
             self.driver.compare_acks(&meter.read(&mut part)?);
@@ -175,7 +179,8 @@ impl<'e> Session<'e> {
 
     /// Describes the messages and the target.
     pub(crate) fn describe(&self) -> String {
-        let (options, bytes) = (&self.options, self.options.message_bytes());
+        let options = &self.options;
+        let bytes = self.options.message_bytes();
         let messages = match options.batch() {
             1 => format!("messages of {bytes} B"),
             batch => format!("batches of {batch} messages of {bytes} B"),

@@ -121,7 +121,8 @@ fn saturated(
     let meter = Meter::start(engine)?;
     let [rounds] = Rounds::new(format!("{}:", stream.name)).run(bench, |bench, _| {
         let baseline = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
-        let (before, start_ns) = (client.recorder.messages, client.now_ns());
+        let before = client.recorder.messages;
+        let start_ns = client.now_ns();
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
         client.drain()?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
@@ -171,7 +172,8 @@ fn at_rate(
     let baseline_before = bench.latency_limit(durability)?;
     let neighbours = Neighbours::now();
     let meter = Meter::start(engine)?;
-    let (mut deliveries, mut receipts) = (Histogram::new(DIGITS), Histogram::new(DIGITS));
+    let mut deliveries = Histogram::new(DIGITS);
+    let mut receipts = Histogram::new(DIGITS);
     let mut measured_ns = 0;
     let label = format!("{}: {},", stream.name, units::rate(rate as f64, "msg"));
     let rounds = Rounds::new(label)
@@ -183,7 +185,8 @@ fn at_rate(
             client.drain()?;
             measured_ns += paced.round_ns(client.now_ns() - start_ns, bench.stopped());
             let_shards_park();
-            let (schedule, end_ns) = (paced.schedule(clock.now_ns()), paced.end_ns(clock.now_ns()));
+            let schedule = paced.schedule(clock.now_ns());
+            let end_ns = paced.end_ns(clock.now_ns());
             let over = |now_ns| now_ns >= end_ns || bench.stopped();
             let (measured, raw) = match &mut log {
                 _ if !bench.options.baselines => (&client.publish_receipt, Histogram::new(DIGITS)),
@@ -203,7 +206,8 @@ fn at_rate(
         })?;
     let mut part = part_of(stream.name, &stream.shape, client, measured_ns as f64 / 1e9);
     meter.stop(client, &mut part)?;
-    (part.end_to_end, part.publish_receipt) = (deliveries, receipts);
+    part.end_to_end = deliveries;
+    part.publish_receipt = receipts;
     part.others
         .push(("generator lag", part.lag.histogram().clone()));
     if bench.options.baselines {

@@ -89,7 +89,8 @@ pub(crate) fn depth_1(
     let meter = Meter::start(engine)?;
     let [rounds] = Rounds::new("synced, one in flight:").run(bench, |bench, _| {
         let baseline = bench.fdatasync_ns(round_ns / 4)?;
-        let (start_ns, mut commits) = (client.now_ns(), 0);
+        let start_ns = client.now_ns();
+        let mut commits = 0;
         let short = |now_ns, commits| now_ns - start_ns < round_ns || commits < SYNCS_MIN;
         while short(client.now_ns(), commits) && !bench.stopped() {
             client.publish_and_wait(0)?;
@@ -147,7 +148,8 @@ pub(crate) fn saturated(
     let meter = Meter::start(engine)?;
     let [rounds] = Rounds::new(format!("{name}:")).run(bench, |bench, _| {
         let baseline = bench.write_bytes_per_s(round_ns / 4)?;
-        let (before, start_ns) = (client.recorder.bytes, client.now_ns());
+        let before = client.recorder.bytes;
+        let start_ns = client.now_ns();
         client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
         client.drain()?;
         let round_s = (client.now_ns() - start_ns) as f64 / 1e9;

@@ -94,7 +94,8 @@ fn measure(
     rate: u64,
     round_s: f64,
 ) -> Result<Step, LoadError> {
-    let (mut parts, mut shortfalls) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut shortfalls = Vec::new();
     while parts.len() < ROUNDS && sweep.violations().is_empty() {
         let (part, shortfall) = session.measure(Some(rate), round_s)?;
         sweep.check(&part);

@@ -56,7 +56,8 @@ impl Sweep {
 
     /// Takes over the checks of the latest round, which cover all earlier ones.
     pub(super) fn check(&mut self, part: &Part) {
-        (self.verdict, self.broken) = (part.verdict.clone(), part.broken.clone());
+        self.verdict = part.verdict.clone();
+        self.broken = part.broken.clone();
         self.warnings.clone_from(&part.warnings);
     }
 

@@ -19,7 +19,8 @@ pub(super) fn search<E>(
         LADDER.map(|percent| three_digits(highest.saturating_mul(percent) / 100).max(lowest)),
     );
     ladder.dedup();
-    let (mut held, mut missed) = (None, Vec::new());
+    let mut held = None;
+    let mut missed = Vec::new();
     let mut ladder = ladder.into_iter();
     loop {
         let above = missed

@@ -635,10 +635,8 @@ mod tests {
     fn shared_subscription_is_ordered_per_consumer() {
         let mut verifier = Verifier::new(1, 1);
         let subscription = verifier.add_subscription("s", 0..1);
-        let (a, b) = (
-            verifier.add_consumer(subscription),
-            verifier.add_consumer(subscription),
-        );
+        let a = verifier.add_consumer(subscription);
+        let b = verifier.add_consumer(subscription);
         (0..6).for_each(|_| verifier.published(0, 1));
         verifier.granted(a, 10);
         verifier.granted(b, 10);
@@ -687,7 +685,8 @@ mod tests {
                 verifier.granted(consumer, 1 << 40);
                 verifier
             };
-            let (mut by_run, mut one_by_one) = (new_verifier(), new_verifier());
+            let mut by_run = new_verifier();
+            let mut one_by_one = new_verifier();
             let mut next = 0;
             for _ in 0..random(40) {
                 // Usually continue in order; otherwise jump, possibly past the last published

@@ -80,7 +80,9 @@ impl FromStr for Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, index, at) = (self.kind.name(), self.index, units::duration(self.at_ns));
+        let name = self.kind.name();
+        let index = self.index;
+        let at = units::duration(self.at_ns);
         match self.kind {
             FaultKind::Move => write!(f, "{name} topic or partition {index} at {at}"),
             _ => write!(

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn a_low_rate_parks_until_shortly_before_the_next_send() {
-        let (mut waiter, next_ns) = (Waiter::default(), 1_000_000);
+        let mut waiter = Waiter::default();
+        let next_ns = 1_000_000;
         assert_eq!(waiter.idle(0, next_ns, false), None);
         let park_ns = waiter.idle(SPIN_NS, next_ns, false).unwrap();
         assert_eq!(SPIN_NS + park_ns, next_ns - EARLY_NS / 2);

@@ -58,8 +58,10 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
         output: Vec::new(),
         has_failures: false,
     };
-    let (stop, clock) = (stop_flag(&[SIGINT, SIGTERM, SIGHUP])?, Clock::new());
-    let (mut active_ns, mut is_idle) = (clock.now_ns(), false);
+    let stop = stop_flag(&[SIGINT, SIGTERM, SIGHUP])?;
+    let clock = Clock::new();
+    let mut active_ns = clock.now_ns();
+    let mut is_idle = false;
     while printer.left > 0 && !is_idle && !stop.load(Ordering::Relaxed) {
         let mut is_active = false;
         client.poll(POLL_TIMEOUT, |event| {
@@ -151,7 +153,8 @@ fn subscribe(client: &mut Client, args: &Consume, window: u32) -> Result<Vec<Par
 impl Printer {
     fn add(&mut self, consumer: ConsumerId, message: &Message<'_>, content: &[u8], now_ns: u64) {
         let partition = &mut self.partitions[consumer.0];
-        let (ledger, entry) = (message.message_id.ledger_id, message.message_id.entry_id);
+        let ledger = message.message_id.ledger_id;
+        let entry = message.message_id.entry_id;
         let parsed = Entry::decode(content);
         let count = parsed.as_ref().map_or(1, |it| it.metadata.message_count());
         partition.used = partition.used.saturating_add(count);
@@ -193,7 +196,8 @@ impl Printer {
                 (0..count.div_ceil(64)).map(|word| (u64::MAX >> (64 - bits(word))).cast_signed()),
             );
         }
-        let (mut rest, mut index) = (&decoded.body[..], 0);
+        let mut rest = &decoded.body[..];
+        let mut index = 0;
         while let Some((frame, after)) = Frame::split(rest).filter(|_| self.left > 0) {
             let bit = 1 << (index % 64);
             if let Some(word) = unacked.get_mut(index / 64).filter(|word| **word & bit != 0) {
@@ -221,7 +225,8 @@ impl Printer {
                     self.output.push(b'\n');
                 }
             }
-            (rest, index) = (after, index + 1);
+            rest = after;
+            index += 1;
         }
         if unacked.iter().all(|&word| word == 0) {
             unacked.clear();

@@ -44,10 +44,8 @@ pub(crate) fn run(args: &Produce) -> Result<(), CliError> {
         warn("type one message a line, and Ctrl-D to end");
     }
     // Input is read on another thread, so that this one answers the server's pings meanwhile.
-    let (records, wake) = (
-        input::records(args, client.message_bytes_max()),
-        client.waker()?,
-    );
+    let records = input::records(args, client.message_bytes_max());
+    let wake = client.waker()?;
     let (queue, queued) = bounded(16);
     let reader = Builder::new().spawn(move || {
         for record in records {
@@ -88,7 +86,8 @@ pub(crate) fn run(args: &Produce) -> Result<(), CliError> {
 impl Sender {
     /// After bad input, what came before it is still stored.
     fn send_all(&mut self, records: &Receiver<Result<Record, String>>) -> Result<(), CliError> {
-        let (clock, mut end) = (Clock::new(), None);
+        let clock = Clock::new();
+        let mut end = None;
         let mut progress_ns = clock.now_ns();
         loop {
             while end.is_none() && self.has_room() {

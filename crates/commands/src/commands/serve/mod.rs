@@ -62,7 +62,8 @@ fn serve_until_signal(serve: &Serve, signals: Signals) -> Result<(), CliError> {
         runtime.balancer().map_err(CliError::failed)?.run(rounds);
     }
     let urls = urls_of(&server);
-    let (version, data) = (env!("CARGO_PKG_VERSION"), serve.data.display());
+    let version = env!("CARGO_PKG_VERSION");
+    let data = serve.data.display();
     let cpus = match runtime.cpus() {
         [] => "not pinned".to_owned(),
         cpus => format!("on CPUs {}", format_cpu_list(cpus.iter().copied())),
@@ -281,7 +282,8 @@ mod tests {
 
     #[test]
     fn a_missing_pack_or_folder_is_not_called_a_segment() {
-        let (dir, segments) = (Path::new("d/shard-0"), vec![SegmentId::pack(1)]);
+        let dir = Path::new("d/shard-0");
+        let segments = vec![SegmentId::pack(1)];
         let source = RecoverError::Missing { segments };
         let pack = OpenError::Recover {
             dir: dir.into(),

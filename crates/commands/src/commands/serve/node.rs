@@ -35,13 +35,15 @@ pub(super) fn serve_until_signal(
         },
         ..engine.clone()
     };
-    let (checked, data) = (engine.clone(), serve.data.clone());
+    let checked = engine.clone();
+    let data = serve.data.clone();
     let check = move |shards| {
         checked(shards)
             .check_replicated()
             .map_err(|it| describe_open_error(&it, &data, "--cluster-shards"))
     };
-    let (name, authenticates) = (options.node.clone(), bound.requires_auth());
+    let name = options.node.clone();
+    let authenticates = bound.requires_auth();
     let mut node = Node::connect(
         Options {
             authenticates,
@@ -69,11 +71,9 @@ pub(super) fn serve_until_signal(
     )?;
     let endpoints = host.endpoints();
     node.join(Arc::new(host), endpoints);
-    let (version, cluster, urls) = (
-        env!("CARGO_PKG_VERSION"),
-        &serve.cluster_name,
-        urls_of(&server),
-    );
+    let version = env!("CARGO_PKG_VERSION");
+    let cluster = &serve.cluster_name;
+    let urls = urls_of(&server);
     log!(
         INFO,
         "started",

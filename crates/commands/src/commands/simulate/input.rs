@@ -190,7 +190,8 @@ fn spike(spike: &Spike, shards: usize) -> Result<LoadChanges, InputError> {
             remedy,
         })
     };
-    let (shard, factor) = (*spike.shard.get_ref(), *spike.factor.get_ref());
+    let shard = *spike.shard.get_ref();
+    let factor = *spike.factor.get_ref();
     if shard >= shards {
         let message = format!("there is no shard {shard}");
         return error(spike.shard.span(), message, "shards are numbered from 0");

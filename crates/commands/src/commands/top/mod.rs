@@ -33,10 +33,8 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 const PAUSE_FACTOR: u32 = 4;
 
 pub(crate) fn run(args: &Top) -> Result<(), CliError> {
-    let (admin, search) = (
-        args.common.admin.client()?,
-        args.search.clone().unwrap_or_default(),
-    );
+    let admin = args.common.admin.client()?;
+    let search = args.search.clone().unwrap_or_default();
     let first = admin.call(Method::GET, &path(&search), "")?;
     if args.common.json {
         return print(&json_line(first));
@@ -73,7 +71,8 @@ fn poll(
     searches: &Receiver<String>,
     updates: &Sender<Result<Overview, String>>,
 ) {
-    let (clock, mut took) = (Clock::new(), Duration::ZERO);
+    let clock = Clock::new();
+    let mut took = Duration::ZERO;
     loop {
         match searches.recv_timeout(interval.max(took * PAUSE_FACTOR)) {
             Ok(typed) => search = searches.try_iter().last().unwrap_or(typed),

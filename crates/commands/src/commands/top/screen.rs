@@ -76,10 +76,8 @@ impl Screen {
     }
 
     pub(super) fn press(&mut self, key: KeyEvent) -> Reaction {
-        let (selected, last) = (
-            self.table.selected(),
-            self.overview.rows().len().saturating_sub(1),
-        );
+        let selected = self.table.selected();
+        let last = self.overview.rows().len().saturating_sub(1);
         let mut select = |index: usize| self.table.select(Some(index.min(last)));
         match (key.code, self.is_typing) {
             (KeyCode::Char('c'), _) if key.modifiers == KeyModifiers::CONTROL => {
@@ -254,10 +252,8 @@ impl Screen {
                 units::many(topic.producers, "producer")
             );
             if let Some(it) = subscription {
-                let (consumers, unacked) = (
-                    units::many(it.consumers, "consumer"),
-                    units::count(it.unacked_messages),
-                );
+                let consumers = units::many(it.consumers, "consumer");
+                let unacked = units::count(it.unacked_messages);
                 facts += &format!(
                     "; {}: {}, {consumers}, {unacked} unacked",
                     it.name, it.r#type
@@ -285,10 +281,8 @@ impl Screen {
     }
 
     fn footer(&self, width: u16) -> Line<'static> {
-        let (shown, matched) = (
-            self.overview.topics.len(),
-            units::many(self.overview.topics_matched, "topic"),
-        );
+        let shown = self.overview.topics.len();
+        let matched = units::many(self.overview.topics_matched, "topic");
         match (self.is_typing, &*self.search) {
             (true, search) => text(&format!(
                 "search: {search}_   enter keeps it, esc clears it"
@@ -315,7 +309,8 @@ fn table<const N: usize>(
     rows: Vec<(Vec<Line<'static>>, Style)>,
     width: u16,
 ) -> Table<'static> {
-    let (mut shown, mut used) = (0, 0_u16);
+    let mut shown = 0;
+    let mut used = 0_u16;
     for (index, column) in columns.iter_mut().enumerate() {
         let needed = match column {
             Length(length) => {
@@ -328,7 +323,8 @@ fn table<const N: usize>(
         if used + needed > width {
             break;
         }
-        (shown, used) = (index + 1, used + needed + 1);
+        shown = index + 1;
+        used = used + needed + 1;
     }
     let row =
         |(cells, style): (Vec<_>, Style)| Row::new(cells.into_iter().take(shown)).style(style);
@@ -338,7 +334,8 @@ fn table<const N: usize>(
 
 /// Ends a line that is too wide after a whole word, so that no number loses digits.
 fn clipped(line: &str, width: u16) -> Line<'static> {
-    let (mut kept, mut shown) = (line, text(line));
+    let mut kept = line;
+    let mut shown = text(line);
     while shown.width() > width.into() && !kept.is_empty() {
         kept = kept
             .rsplit_once(' ')

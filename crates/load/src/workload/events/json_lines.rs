@@ -26,7 +26,9 @@ pub(super) fn read(
     notes: &mut Vec<String>,
     add: &mut dyn FnMut(Record) -> Result<(), InputError>,
 ) -> Result<Vec<String>, InputError> {
-    let (mut start, mut blank, mut fields) = (0, 0, None);
+    let mut start = 0;
+    let mut blank = 0;
+    let mut fields = None;
     for (number, line) in (1..).zip(text.split_inclusive('\n')) {
         let content = line.strip_suffix('\n').unwrap_or(line);
         let bytes = start..start + content.len();

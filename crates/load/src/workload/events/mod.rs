@@ -61,7 +61,8 @@ impl Events {
     }
 
     fn parse(text: String, format: &InputFormat) -> Result<Events, InputError> {
-        let (mut lines, mut ids) = (Vec::new(), BTreeMap::new());
+        let mut lines = Vec::new();
+        let mut ids = BTreeMap::new();
         let mut times = Times::new(format.time_field(), format.time_unit);
         let mut add = |record: Record| {
             let number = record.line;

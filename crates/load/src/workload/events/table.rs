@@ -119,7 +119,8 @@ pub(super) fn read(
         true => format!("the header is line {first_line}"),
         false => "there is no header".to_owned(),
     };
-    let (columns, delimiter) = (layout.columns, char::from(layout.delimiter));
+    let columns = layout.columns;
+    let delimiter = char::from(layout.delimiter);
     notes.push(format!(
         "read as CSV with {columns} columns, separated by {delimiter:?}; {header} (see --header)"
     ));
@@ -134,7 +135,9 @@ fn rows(text: &str, delimiter: u8) -> impl Iterator<Item = Row> {
         .has_headers(false)
         .flexible(true);
     let mut reader = builder.from_reader(text.as_bytes());
-    let (mut end, mut counted, mut line) = (0, 0, 1);
+    let mut end = 0;
+    let mut counted = 0;
+    let mut line = 1;
     let all = std::iter::from_fn(move || {
         let mut cells = StringRecord::new();
         // The text is valid UTF-8 and rows may differ in length, so nothing can fail.

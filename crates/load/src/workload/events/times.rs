@@ -104,7 +104,8 @@ impl<'a> Times<'a> {
         })?;
         let (first_form, first_line) = *self.first.get_or_insert((form, line));
         if form != first_form {
-            let (this, that) = (form.describe(), first_form.describe());
+            let this = form.describe();
+            let that = first_form.describe();
             let why = format!(
                 "{field} is ambiguous: line {first_line} has {that}, and line {line} has {this}"
             );
@@ -132,7 +133,8 @@ impl<'a> Times<'a> {
         } else {
             TimeUnit::Seconds
         };
-        let (mut latest, mut backwards) = (self.values[0], 0);
+        let mut latest = self.values[0];
+        let mut backwards = 0;
         let offsets = self.values.iter().map(|&value| {
             backwards += usize::from(value < latest);
             latest = latest.max(value);

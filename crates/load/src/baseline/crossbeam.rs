@@ -6,8 +6,8 @@ use std::{hint::spin_loop, thread};
 use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 use pelton::Clock;
 
-use crate::fixed::embedded::BURST;
-use crate::fixed::sender::CAPACITY;
+use crate::driver::tuning::BURST;
+use crate::driver::tuning::CAPACITY;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
 /// Polls between yields, matching the channel's blocking receive.

@@ -9,8 +9,8 @@ use pelton::{Clock, Idle};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::fixed::embedded::BURST;
-use crate::fixed::sender::CAPACITY;
+use crate::driver::tuning::BURST;
+use crate::driver::tuning::CAPACITY;
 use crate::workload::schedule::Schedule;
 use crate::workload::wait::Waiter;
 

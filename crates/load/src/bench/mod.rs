@@ -21,10 +21,10 @@ use pelton::{
 };
 use pelton_metrics::Counter;
 
+use crate::driver::tuning::queue;
 use crate::error::LoadError;
 use crate::fixed::embedded::Client;
 use crate::fixed::recorder::Recorder;
-use crate::fixed::sender::queue;
 use crate::report::compare::{Comparison, Figure, Round};
 use crate::report::{Cpu, Limits, Part};
 use crate::scenario::{DiskDriver, Options, durability_name};

@@ -16,9 +16,9 @@ use slab::Slab;
 
 use crate::driver::content::Content;
 use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
+use crate::driver::tuning::BURST;
+use crate::driver::tuning::queue;
 use crate::error::LoadError;
-use crate::fixed::embedded::BURST;
-use crate::fixed::sender::queue;
 
 /// Up to this many consumers are polled in turn. Beyond it, idle ones wait for their wakers.
 const POLLED_MAX: usize = 64;

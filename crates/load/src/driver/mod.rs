@@ -11,6 +11,7 @@ mod measurements;
 pub(crate) mod remote;
 mod server_topics;
 pub(crate) mod transport;
+pub(crate) mod tuning;
 mod workers;
 
 use std::cmp::Reverse;
@@ -24,14 +25,15 @@ use crate::driver::consumers::{Consumers, Context};
 use crate::driver::content::{Content, Source};
 use crate::driver::measurements::Measurements;
 use crate::driver::transport::{Event, Outgoing, Transport};
+use crate::driver::tuning::BURST;
 use crate::error::LoadError;
-use crate::fixed::embedded::{BURST, STALL_NS};
 use crate::report::Part;
 use crate::timeline::{Timeline, Totals};
 use crate::units;
 use crate::workload::faults::{Fault, FaultKind};
 use crate::workload::schedule::Schedule;
 use crate::workload::spec::Workload;
+use crate::workload::wait::STALL_NS;
 use crate::workload::wait::{STOP_POLL_NS, Waiter};
 
 /// Limits on the backlog of each subscription in a closed loop. More would only add queueing.

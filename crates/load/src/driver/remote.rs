@@ -13,9 +13,9 @@ use crate::driver::content::{Content, Received};
 use crate::driver::server_topics::ServerTopics;
 use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
 use crate::scenario::Server;
 use crate::workload::spec::Workload;
+use crate::workload::wait::STALL_NS;
 
 /// Time and size limits for ack grouping, as in the C++ client.
 const ACK_NS: u64 = 100_000_000;

@@ -13,25 +13,18 @@ use pelton::{Clock, Consumer, InitialPosition, SubscribeBuilder, Topic, Verdict}
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
+use crate::driver::tuning::{BURST, burst};
 use crate::error::LoadError;
 use crate::fixed::recorder::Recorder;
 use crate::fixed::scheduled::ScheduledBursts;
 use crate::fixed::sender::Sender;
 use crate::fixed::waker::ThreadWaker;
 use crate::workload::schedule::{Lag, Schedule};
+use crate::workload::wait::STALL_NS;
 use crate::workload::wait::Waiter;
-
-/// Maximum entries per burst before switching between sending and receiving.
-pub(crate) const BURST: usize = 64;
-
-/// Maximum bytes per burst, so that it stays in the CPU's nearest caches.
-const BURST_BYTES: usize = 16 << 10;
 
 /// Deliveries that share a clock read: 16 take well below a microsecond.
 const PER_CLOCK_READ: usize = 16;
-
-/// Outstanding messages count as lost after this long without progress.
-pub(crate) const STALL_NS: u64 = 10_000_000_000;
 
 /// A consumer and its flow control state.
 #[derive(Debug)]
@@ -104,7 +97,7 @@ impl Client {
         sample: u64,
     ) -> Result<(), LoadError> {
         let (entry_bytes, index) = (size * batch, self.senders.len());
-        self.burst = (BURST_BYTES / entry_bytes).clamp(1, BURST);
+        self.burst = burst(entry_bytes);
         self.scheduled = ScheduledBursts::new(self.burst, size);
         self.senders
             .push(Sender::open(topic, index, (size, batch), sample)?);

@@ -9,26 +9,14 @@ use std::{
 use pelton::{Clock, Message, Producer, Receipt, Topic, TrySendError};
 use pelton_metrics::Histogram;
 
+use crate::driver::tuning::queue;
 use crate::error::LoadError;
 use crate::verify::Verifier;
 use crate::workload::payload::FILL;
 use crate::workload::payload::{HEADER_BYTES, Header};
 
-/// Maximum entries in a producer's queue. The crossbeam baseline uses the same capacity.
-pub(crate) const CAPACITY: usize = 1_024;
-
-/// Target size of a producer's queue. Slots keep their buffers, so all of it passes through the
-/// cache.
-const QUEUE_BYTES: usize = 512 << 10;
-
 /// Sampling is skipped while this many receipts are pending.
 const PENDING_RECEIPTS_MAX: usize = 4_096;
-
-/// Returns the queue capacity for entries of `entry_bytes` bytes.
-pub(crate) fn queue(entry_bytes: usize) -> usize {
-    let entries = QUEUE_BYTES / entry_bytes;
-    entries.clamp(16, CAPACITY).next_power_of_two()
-}
 
 #[derive(Debug)]
 pub(crate) struct Sender {
@@ -214,7 +202,7 @@ impl Sender {
         first.is_some_and(|(_, receipt)| Pin::new(receipt).poll(context).is_ready())
     }
 
-    pub(crate) fn is_full(&mut self) -> bool {
+    fn is_full(&mut self) -> bool {
         let mut context = Context::from_waker(Waker::noop());
         matches!(self.producer.poll_ready(&mut context), Poll::Pending)
     }
@@ -246,18 +234,6 @@ impl Sender {
         if self.unsampled >= self.sample && self.receipts.len() < PENDING_RECEIPTS_MAX {
             self.unsampled = 0;
             self.receipts.push_back((intended_ns, receipt));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queue_capacity_is_a_bounded_power_of_two() {
-        for (entry_bytes, entries) in [(24, 1_024), (512, 1_024), (6_400, 128), (4 << 20, 16)] {
-            assert_eq!(queue(entry_bytes), entries, "{entry_bytes}");
         }
     }
 }

@@ -7,16 +7,16 @@ use pelton::{Clock, Durability, Engine, HandlerGuard, InitialPosition, Topic, To
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::{Bench, Meter, NO_SAMPLE};
+use crate::bench::{Bench, Meter};
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
-use crate::fixed::sender::Sender;
 use crate::report::Part;
+use crate::runs::sender::Sender;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::verify::Verifier;
 use crate::workload::payload::Header;
 use crate::workload::schedule::{Lag, Pace, Schedule};
+use crate::workload::wait::STALL_NS;
 
 /// The n-th topic gets n times the rate of the first.
 const TOPICS: usize = 20;
@@ -139,7 +139,7 @@ impl Workload {
                 index,
                 arrivals.clone(),
             )?);
-            let sender = Sender::open(topic, index, (message_bytes, 1), NO_SAMPLE)?;
+            let sender = Sender::open(topic, index, message_bytes)?;
             let pace = Pace::Rate {
                 messages_per_s: offered_per_s * (index as u64 + 1) / shares,
                 batch: 1,

@@ -13,11 +13,11 @@ use pelton::{
 use crate::bench::close;
 use crate::bench::{Bench, shard_cpu_ns};
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::units;
 use crate::verify;
 use crate::workload::payload::{HEADER_BYTES, Header};
+use crate::workload::wait::STALL_NS;
 
 pub(crate) const CONSUMER_COUNTS: [usize; 4] = [10, 100, 1_000, 10_000];
 /// Messages per round. The fastest round is reported, since noise only adds time.

@@ -10,12 +10,12 @@ use std::sync::{
 
 use pelton::{Clock, EngineStats, HandlerGuard, InitialPosition, Topic, Verdict as HandlerVerdict};
 
-use crate::bench::{NO_SAMPLE, Shape};
+use crate::bench::Shape;
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
-use crate::fixed::sender::Sender;
+use crate::runs::sender::Sender;
 use crate::verify::{Verdict, Verifier};
 use crate::workload::payload::Header;
+use crate::workload::wait::STALL_NS;
 
 /// Entries per step, a few microseconds of work.
 const STEP: usize = 16;
@@ -61,8 +61,7 @@ impl Flood {
                 guards.push(handle(topic, subscription, counts, producers)?);
             }
             for _ in 0..shape.producers {
-                let size = (shape.message_bytes, 1);
-                senders.push(Sender::open(topic, senders.len(), size, NO_SAMPLE)?);
+                senders.push(Sender::open(topic, senders.len(), shape.message_bytes)?);
             }
         }
         Ok(Flood {

@@ -7,12 +7,12 @@ use pelton::{
 use crate::bench::close;
 use crate::bench::{Bench, Shape, shard_cpu_ns};
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::verify::Verdict;
 use crate::workload::payload::{HEADER_BYTES, Header};
+use crate::workload::wait::STALL_NS;
 
 pub(crate) const HOLES: u64 = 1_000_000;
 /// Ack cost is measured separately for each step.

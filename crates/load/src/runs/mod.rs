@@ -16,6 +16,7 @@ mod remote;
 mod replay;
 mod rtt;
 pub(crate) mod runner;
+mod sender;
 pub(crate) mod session;
 mod stream;
 mod synced;

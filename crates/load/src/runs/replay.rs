@@ -6,13 +6,13 @@ use crate::baseline::neighbours::Neighbours;
 use crate::bench::{Bench, p50_over_limit};
 use crate::driver::content::Content;
 use crate::error::LoadError;
-use crate::fixed::embedded::STALL_NS;
 use crate::report::Part;
 use crate::runs::session::{Session, Target};
 use crate::scenario::Options;
 use crate::units;
 use crate::workload::events::Events;
 use crate::workload::schedule::{Pace, Schedule};
+use crate::workload::wait::STALL_NS;
 
 /// Reads the input file.
 pub(super) fn read(options: &Options) -> Result<Arc<Events>, LoadError> {

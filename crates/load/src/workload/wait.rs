@@ -11,6 +11,9 @@ const EARLY_NS: u64 = 120_000;
 /// Maximum park time, because setting the stop flag does not wake the thread.
 pub(crate) const STOP_POLL_NS: u64 = 50_000_000;
 
+/// Outstanding messages count as lost after this long without progress.
+pub(crate) const STALL_NS: u64 = 10_000_000_000;
+
 /// A reply is overdue after this long, which is more than waking its thread normally takes.
 const OVERDUE_NS: u64 = 50_000;
 

@@ -86,6 +86,8 @@ pub(crate) struct Shape {
     pub(crate) subscriptions: usize,
     /// Consumers per subscription.
     pub(crate) consumers: usize,
+    /// Distinct keys. With any, the subscriptions are KeyShared.
+    pub(crate) keys: usize,
     pub(crate) message_bytes: usize,
     pub(crate) batch: usize,
     pub(crate) durability: Durability,
@@ -106,6 +108,7 @@ impl Shape {
             producers: 1,
             subscriptions: 1,
             consumers: 1,
+            keys: 0,
             message_bytes: options.message_bytes(),
             batch: 1,
             durability: options.durability(),

@@ -23,11 +23,23 @@ struct Excused {
     repeat: Range<u64>,
 }
 
+/// Where a consumer is checked. Computed once, because divisions would slow down every delivery.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    partition: usize,
+    /// Its index in the partition's verifier.
+    index: usize,
+    /// The index under which its order is checked.
+    order_index: usize,
+}
+
 #[derive(Debug)]
 pub(super) struct Checks {
     workload: Workload,
     is_pelton: bool,
     verifiers: Vec<Verifier>,
+    /// By consumer.
+    places: Vec<Place>,
     /// By subscription, numbered over all partitions, and producer.
     excused: BTreeMap<(usize, usize), Excused>,
     /// The subscription, producer and sequence of each entry that awaits redelivery after a nack.
@@ -38,7 +50,7 @@ pub(super) struct Checks {
 }
 
 /// Returns the name of a topic's subscription.
-pub(super) fn subscription_name(index: usize) -> String {
+pub(crate) fn subscription_name(index: usize) -> String {
     format!("sub-{index}")
 }
 
@@ -60,8 +72,22 @@ impl Checks {
             }
             verifier
         };
+        let each = workload.topic_consumers();
+        let place = |consumer: usize| {
+            let index = consumer % each;
+            Place {
+                partition: consumer / each,
+                index,
+                // Unless the subscription is Shared, its consumers are checked as one.
+                order_index: match workload.kind {
+                    SubscriptionKind::Shared => index,
+                    _ => index - index % workload.consumers,
+                },
+            }
+        };
         Checks {
             workload: workload.clone(),
+            places: (0..workload.all_partitions() * each).map(place).collect(),
             is_pelton,
             verifiers: partitions.map(new_verifier).collect(),
             excused: BTreeMap::new(),
@@ -83,26 +109,41 @@ impl Checks {
     }
 
     /// Returns the header of the next message to `to`.
+    #[inline]
     pub(super) fn header(&self, to: Destination, intended_ns: u64) -> Header {
         let keys = ordered_keys(&self.workload);
+        let key = if keys > 1 { to.key } else { 0 };
         Header {
             producer: to.producer as u32,
-            key: (to.producer * keys + to.key % keys) as u32,
+            key: (to.producer * keys + key) as u32,
             sequence: self.verifiers[to.partition].next_sequence(to.producer),
             intended_ns,
         }
     }
 
-    pub(super) fn published(&mut self, to: Destination, messages: u64) {
-        self.verifiers[to.partition].published(to.producer, messages);
-        self.totals.published += messages;
-        self.totals.backlog += messages * self.workload.subscriptions as u64;
+    /// Records `entries` entries of `batch` messages.
+    #[inline]
+    pub(super) fn published(&mut self, to: Destination, entries: u64, batch: u64) {
+        let verifier = &mut self.verifiers[to.partition];
+        match batch {
+            1 => verifier.published_each(to.producer, entries),
+            _ => (0..entries).for_each(|_| verifier.published(to.producer, batch)),
+        }
+        self.totals.published += entries * batch;
+        self.totals.backlog += entries * batch * self.workload.subscriptions as u64;
     }
 
     /// Returns the verifier of a consumer, and the consumer's index in it.
     fn verifier(&mut self, consumer: usize) -> (&mut Verifier, usize) {
-        let each = self.workload.topic_consumers();
-        (&mut self.verifiers[consumer / each], consumer % each)
+        let place = self.places[consumer];
+        (&mut self.verifiers[place.partition], place.index)
+    }
+
+    /// Returns the verifier of a consumer, and the index under which its order is checked.
+    #[inline]
+    pub(super) fn order_verifier(&mut self, consumer: usize) -> (&mut Verifier, usize) {
+        let place = self.places[consumer];
+        (&mut self.verifiers[place.partition], place.order_index)
     }
 
     pub(super) fn granted(&mut self, consumer: usize, messages: u32) {
@@ -135,12 +176,7 @@ impl Checks {
         let allowed = entry
             .first
             .map_or(Allowed::default(), |it| self.allowed(consumer, &it));
-        // Unless the subscription is Shared, its consumers are checked as one.
-        let as_consumer = match self.workload.kind {
-            SubscriptionKind::Shared => consumer,
-            _ => consumer - consumer % self.workload.consumers,
-        };
-        let (verifier, index) = self.verifier(as_consumer);
+        let (verifier, index) = self.order_verifier(consumer);
         let mut new = 0;
         let mut repeated = 0;
         for offset in 0..u64::from(entry.messages.max(1)) {
@@ -158,6 +194,16 @@ impl Checks {
         self.totals.backlog -= new;
         self.repeated += repeated;
         new
+    }
+
+    /// Records a burst of `messages` that the verifier has seen, and that are acked. `new` of them
+    /// were not delivered before.
+    #[inline]
+    pub(super) fn acked_burst(&mut self, consumer: usize, messages: u64, new: u64) {
+        let (verifier, index) = self.verifier(consumer);
+        verifier.delivered_entry(index, messages);
+        verifier.acked(index, new);
+        self.totals.backlog -= new;
     }
 
     fn allowed(&mut self, consumer: usize, first: &Header) -> Allowed {
@@ -295,7 +341,7 @@ mod tests {
                     bytes: 0,
                     is_intact: true,
                 });
-                self.checks.published(to, 1);
+                self.checks.published(to, 1, 1);
             }
             self
         }

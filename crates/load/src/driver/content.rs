@@ -60,6 +60,15 @@ impl Content {
         }
     }
 
+    /// Returns the payload size of the largest message.
+    #[inline]
+    pub(super) fn message_bytes(&self) -> usize {
+        match self {
+            Content::Generated { bytes, .. } => *bytes,
+            Content::Replayed { .. } => self.entry_bytes(),
+        }
+    }
+
     pub(super) fn read<'a>(
         &self,
         partition: usize,
@@ -97,7 +106,10 @@ impl Content {
 }
 
 fn partition_of(key: &[u8], partitions: usize) -> usize {
-    pelton::key_hash(key) as usize % partitions
+    match partitions {
+        1 => 0,
+        _ => pelton::key_hash(key) as usize % partitions,
+    }
 }
 
 /// Where the next entry goes.
@@ -120,8 +132,14 @@ pub(super) struct Source {
     /// The cumulative weights of skewed keys, or none.
     weights: Vec<f64>,
     random: fastrand::Rng,
+    /// Whether keys are four bytes that recur in a fixed order, which is cheaper than drawing them.
+    has_cyclic_keys: bool,
     /// Entries sent.
     sent: usize,
+    /// The topic and the producer whose turn it is, and how often all have had theirs.
+    topic: usize,
+    producer: usize,
+    laps: usize,
     /// Chosen once, so that a full queue does not change the distribution.
     next: Option<Destination>,
     key: Vec<u8>,
@@ -142,28 +160,45 @@ impl Source {
             keys: workload.keys,
             weights: weights.collect(),
             random: fastrand::Rng::with_seed(workload.seed).fork(),
+            has_cyclic_keys: false,
             sent: 0,
+            topic: 0,
+            producer: 0,
+            laps: 0,
             next: None,
             key: Vec::new(),
             payloads: Vec::new(),
         }
     }
 
+    pub(super) fn cyclic_keys(self, has_cyclic_keys: bool) -> Source {
+        Source {
+            has_cyclic_keys,
+            ..self
+        }
+    }
+
+    #[inline]
     pub(super) fn destination(&mut self, content: &Content) -> Destination {
         let next = self.next.unwrap_or_else(|| self.choose(content));
         *self.next.insert(next)
     }
 
     fn choose(&mut self, content: &Content) -> Destination {
-        let topic = self.sent % self.topics;
-        let turn = self.sent / self.topics;
-        let producer = turn % self.producers;
         let (key, partition) = match content {
             Content::Replayed { events, .. } => {
                 let key = events.message_key(self.sent);
                 (0, key.map_or(0, |key| partition_of(key, self.partitions)))
             }
-            _ if self.keys == 0 => (0, (turn / self.producers + producer) % self.partitions),
+            _ if self.keys == 0 && self.partitions == 1 => (0, 0),
+            _ if self.keys == 0 => (0, (self.laps + self.producer) % self.partitions),
+            _ if self.has_cyclic_keys => {
+                // A prime stride visits each key once per cycle.
+                let key = self.sent.wrapping_mul(7_919) % self.keys;
+                self.key.clear();
+                self.key.extend_from_slice(&(key as u32).to_le_bytes());
+                (key, partition_of(&self.key, self.partitions))
+            }
             _ => {
                 let key = self.draw_key();
                 self.key.clear();
@@ -172,8 +207,8 @@ impl Source {
             }
         };
         Destination {
-            partition: topic * self.partitions + partition,
-            producer,
+            partition: self.topic * self.partitions + partition,
+            producer: self.producer,
             key,
         }
     }
@@ -187,6 +222,7 @@ impl Source {
     }
 
     /// Returns the key and the payloads of the next entry, whose first message has `header`.
+    #[inline]
     pub(super) fn fill<'a>(
         &'a mut self,
         content: &'a Content,
@@ -209,9 +245,41 @@ impl Source {
         }
     }
 
+    /// Returns the payloads of consecutive single-message entries, one for each of `intended_ns`.
+    #[inline]
+    pub(super) fn fill_burst(
+        &mut self,
+        message_bytes: usize,
+        mut header: Header,
+        intended_ns: &[u64],
+    ) -> &[u8] {
+        self.payloads
+            .resize(message_bytes * intended_ns.len(), FILL);
+        for (payload, &ns) in self
+            .payloads
+            .chunks_exact_mut(message_bytes)
+            .zip(intended_ns)
+        {
+            header.intended_ns = ns;
+            header.write(payload);
+            header.sequence += 1;
+        }
+        &self.payloads
+    }
+
+    #[inline]
     pub(super) fn advance(&mut self) {
-        self.sent = self.sent + 1;
+        self.sent += 1;
         self.next = None;
+        self.topic += 1;
+        if self.topic == self.topics {
+            self.topic = 0;
+            self.producer += 1;
+        }
+        if self.producer == self.producers {
+            self.producer = 0;
+            self.laps += 1;
+        }
     }
 }
 

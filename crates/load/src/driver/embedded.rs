@@ -10,14 +10,16 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use pelton::{
     Consumer, Delivery, Engine, InitialPosition, Message, MoveError, MoveRecord, OnDrop, Pending,
-    Producer, Receipt, Topic,
+    Producer, Receipt, Topic, TrySendError, Verdict,
 };
 use slab::Slab;
 
 use crate::driver::content::Content;
-use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
-use crate::driver::tuning::BURST;
-use crate::driver::tuning::queue;
+use crate::driver::inbox::Inbox;
+use crate::driver::transport::{
+    Arrivals, Attachment, EntryId, Event, Outgoing, Settlement, Transport,
+};
+use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
 
 /// Up to this many consumers are polled in turn. Beyond it, idle ones wait for their wakers.
@@ -43,11 +45,65 @@ fn waker(consumer: Option<(usize, Sender<usize>)>) -> Waker {
     Arc::new(Wakeup { consumer, thread }).into()
 }
 
+/// The timed entries of one send.
+#[derive(Debug)]
+struct Timed {
+    /// That of the last entry sent. Receipts complete in order, so it bounds the others.
+    receipt: Receipt,
+    /// The intended time of the first entry.
+    intended_ns: u64,
+    /// How many more are in [`ProducerSlot::more_ns`].
+    more: usize,
+}
+
 #[derive(Debug)]
 struct ProducerSlot {
     producer: Producer,
-    /// With their intended times, oldest first.
-    receipts: VecDeque<(u64, Receipt)>,
+    /// Oldest first.
+    timed: VecDeque<Timed>,
+    more_ns: VecDeque<u64>,
+}
+
+impl ProducerSlot {
+    /// Returns the number of entries sent, and the receipt of the last.
+    #[inline]
+    fn try_send(&mut self, entries: &Outgoing<'_>) -> Result<(usize, Option<Receipt>), LoadError> {
+        let message = |payload, intended_ns| {
+            let mut message = Message::new(payload).intended_ns(intended_ns);
+            message.key = entries.key;
+            message
+        };
+        let payloads = || entries.payloads.chunks_exact(entries.message_bytes);
+        let &[intended_ns] = entries.intended_ns else {
+            let each = payloads().zip(entries.intended_ns);
+            let mut messages = each.map(|(payload, &ns)| Message::new(payload).intended_ns(ns));
+            return self
+                .producer
+                .try_send_each(&mut messages)
+                .map_err(LoadError::engine);
+        };
+        if entries.payloads.len() == entries.message_bytes {
+            return match self
+                .producer
+                .try_send_message(message(entries.payloads, intended_ns))
+            {
+                Ok(receipt) => Ok((1, Some(receipt))),
+                Err(TrySendError::Full(_)) => Ok((0, None)),
+                Err(error) => Err(LoadError::engine(error)),
+            };
+        }
+        if self
+            .producer
+            .poll_ready(&mut Context::from_waker(Waker::noop()))
+            .is_pending()
+        {
+            return Ok((0, None));
+        }
+        let receipt = self
+            .producer
+            .send_batch(payloads().map(|payload| message(payload, intended_ns)));
+        Ok((1, Some(receipt.map_err(LoadError::engine)?)))
+    }
 }
 
 #[derive(Debug)]
@@ -72,17 +128,15 @@ pub(crate) struct Embedded<'e> {
     ready: (Sender<usize>, Receiver<usize>),
     waker: Waker,
     moves: Vec<Pending<Result<MoveRecord, MoveError>>>,
-    entry_bytes: usize,
+    /// The producer whose queue was full at the latest send.
+    full: Option<usize>,
+    tuning: Tuning,
     partitions: Vec<Topic>,
     engine: &'e Engine,
 }
 
 impl<'e> Embedded<'e> {
-    pub(crate) fn new(
-        engine: &'e Engine,
-        partitions: Vec<Topic>,
-        content: &Content,
-    ) -> Embedded<'e> {
+    pub(crate) fn new(engine: &'e Engine, partitions: Vec<Topic>, tuning: Tuning) -> Embedded<'e> {
         Embedded {
             held: Slab::new(),
             early: Vec::new(),
@@ -93,7 +147,8 @@ impl<'e> Embedded<'e> {
             ready: unbounded(),
             waker: waker(None),
             moves: Vec::new(),
-            entry_bytes: content.entry_bytes(),
+            full: None,
+            tuning,
             partitions,
             engine,
         }
@@ -122,21 +177,107 @@ impl<'e> Embedded<'e> {
         Ok(())
     }
 
-    fn poll_receipts(&mut self, events: &mut Vec<Event>) -> Result<(), LoadError> {
+    fn poll_receipts(&mut self, receipts: &mut Vec<u64>) -> Result<(), LoadError> {
         for &producer in &self.unconfirmed {
-            let receipts = &mut self.producers[producer].receipts;
-            while let Some(&(intended_ns, ref receipt)) = receipts.front()
-                && let Some(result) = receipt.try_get()
+            let slot = &mut self.producers[producer];
+            while let Some(timed) = slot.timed.front()
+                && let Some(result) = timed.receipt.try_get()
             {
                 result.map_err(LoadError::engine)?;
-                events.push(Event::Receipt { intended_ns });
-                receipts.pop_front();
+                receipts.push(timed.intended_ns);
+                if timed.more > 0 {
+                    receipts.extend(slot.more_ns.drain(..timed.more));
+                }
+                slot.timed.pop_front();
             }
         }
         self.unconfirmed
-            .retain(|&it| !self.producers[it].receipts.is_empty());
+            .retain(|&it| !self.producers[it].timed.is_empty());
         Ok(())
     }
+
+    /// Receives and acks a burst from each consumer, and tops up their permits. Returns the number
+    /// of entries.
+    fn receive_bursts(&mut self, inbox: &mut Inbox<'_>) -> Result<usize, LoadError> {
+        let mut received = 0;
+        // There is at most one.
+        if let Some((index, delivery)) = self.early.pop() {
+            received += inbox.receive_burst(index, |recorder| {
+                recorder.entry(delivery.entry());
+                delivery.ack();
+                Ok(())
+            })?;
+        }
+        for (index, consumer) in attached(&mut self.consumers) {
+            received += inbox.receive_burst(index, |recorder| {
+                let handled = consumer.try_for_each(self.tuning.burst, |entry| {
+                    recorder.entry(entry);
+                    Verdict::Ack
+                });
+                handled.map(drop).map_err(LoadError::engine)
+            })?;
+        }
+        for (index, consumer) in attached(&mut self.consumers) {
+            if let Some(more) = inbox.top_up(index, consumer.permits()) {
+                consumer.grant(more).map_err(LoadError::engine)?;
+            }
+        }
+        Ok(received)
+    }
+
+    /// Has every consumer wake the driver's thread, unless one has a delivery already.
+    fn register_all(&mut self) -> Result<(), LoadError> {
+        let context = &mut Context::from_waker(&self.waker);
+        for (index, consumer) in attached(&mut self.consumers) {
+            if let Poll::Ready(delivery) = consumer.poll_recv(context) {
+                self.early
+                    .push((index, delivery.map_err(LoadError::engine)?));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes up to a burst from each consumer that may be ready, and holds it until it is settled.
+    fn hold_deliveries(
+        &mut self,
+        content: &Content,
+        events: &mut Vec<Event>,
+    ) -> Result<(), LoadError> {
+        while let Ok(consumer) = self.ready.1.try_recv() {
+            self.start_polling(consumer);
+        }
+        for &index in &self.polled {
+            for _ in 0..self.tuning.burst {
+                let attached = self.consumers[index].consumer.as_mut();
+                match attached
+                    .map_or(Ok(None), Consumer::try_recv)
+                    .map_err(LoadError::engine)?
+                {
+                    Some(delivery) => self.early.push((index, delivery)),
+                    None => break,
+                }
+            }
+        }
+        if self.polled.len() > POLLED_MAX {
+            self.stop_polling_idle()?;
+        }
+        for (consumer, delivery) in self.early.drain(..) {
+            let payloads = delivery.messages().map(|message| message.payload);
+            events.push(Event::Entry {
+                consumer,
+                received: content.read(self.consumers[consumer].partition, payloads),
+                entry: EntryId(self.held.insert(delivery)),
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Returns the consumers that are attached, with their indexes.
+fn attached(slots: &mut [ConsumerSlot]) -> impl Iterator<Item = (usize, &mut Consumer)> {
+    let slots = slots.iter_mut().enumerate();
+    slots.filter_map(|(index, slot)| Some((index, slot.consumer.as_mut()?)))
 }
 
 impl Transport for Embedded<'_> {
@@ -149,12 +290,14 @@ impl Transport for Embedded<'_> {
     }
 
     fn open_producer(&mut self, partition: usize) -> Result<(), LoadError> {
-        // With many partitions, each gets a small share of the load.
-        let entries = queue(self.entry_bytes * self.partitions.len().div_ceil(16));
-        let producer = self.partitions[partition].producer().queue(entries).open();
+        let producer = self.partitions[partition]
+            .producer()
+            .queue(self.tuning.queue)
+            .open();
         self.producers.push(ProducerSlot {
             producer: producer.map_err(LoadError::engine)?,
-            receipts: VecDeque::new(),
+            timed: VecDeque::new(),
+            more_ns: VecDeque::new(),
         });
         Ok(())
     }
@@ -190,35 +333,26 @@ impl Transport for Embedded<'_> {
             .map_err(LoadError::engine)
     }
 
-    fn try_send(&mut self, producer: usize, entry: Outgoing<'_>) -> Result<bool, LoadError> {
+    fn try_send(&mut self, producer: usize, entries: Outgoing<'_>) -> Result<usize, LoadError> {
         let slot = &mut self.producers[producer];
-        if slot
-            .producer
-            .poll_ready(&mut Context::from_waker(&self.waker))
-            .is_pending()
+        let (sent, last) = slot.try_send(&entries)?;
+        self.full = (sent < entries.intended_ns.len()).then_some(producer);
+        if let Some(receipt) = last
+            && let [first_ns, more_ns @ ..] = &entries.intended_ns[..sent.min(entries.timed)]
         {
-            return Ok(false);
+            if slot.timed.is_empty() {
+                self.unconfirmed.push(producer);
+            }
+            if !more_ns.is_empty() {
+                slot.more_ns.extend(more_ns);
+            }
+            slot.timed.push_back(Timed {
+                receipt,
+                intended_ns: *first_ns,
+                more: more_ns.len(),
+            });
         }
-        let message = |payload| {
-            let mut message = Message::new(payload).intended_ns(entry.intended_ns);
-            message.key = entry.key;
-            message
-        };
-        let sent = match entry.payloads.len() == entry.message_bytes {
-            true => slot.producer.send_message(message(entry.payloads)),
-            false => slot.producer.send_batch(
-                entry
-                    .payloads
-                    .chunks_exact(entry.message_bytes)
-                    .map(message),
-            ),
-        };
-        if slot.receipts.is_empty() {
-            self.unconfirmed.push(producer);
-        }
-        slot.receipts
-            .push_back((entry.intended_ns, sent.map_err(LoadError::engine)?));
-        Ok(true)
+        Ok(sent)
     }
 
     fn grant(&mut self, consumer: usize, messages: u32) -> Result<(), LoadError> {
@@ -247,61 +381,63 @@ impl Transport for Embedded<'_> {
         Ok(())
     }
 
-    fn poll(&mut self, content: &Content, events: &mut Vec<Event>) -> Result<(), LoadError> {
-        self.poll_receipts(events)?;
-        while let Ok(consumer) = self.ready.1.try_recv() {
-            self.start_polling(consumer);
+    fn poll(&mut self, inbox: &mut Inbox<'_>, arrivals: &mut Arrivals) -> Result<usize, LoadError> {
+        if !self.tuning.is_bulk {
+            self.poll_receipts(&mut arrivals.receipts)?;
+            self.hold_deliveries(inbox.content, &mut arrivals.events)?;
+            return Ok(0);
         }
-        for &index in &self.polled {
-            for _ in 0..BURST {
-                let attached = self.consumers[index].consumer.as_mut();
-                match attached
-                    .map_or(Ok(None), Consumer::try_recv)
-                    .map_err(LoadError::engine)?
-                {
-                    Some(delivery) => self.early.push((index, delivery)),
-                    None => break,
-                }
-            }
-        }
-        if self.polled.len() > POLLED_MAX {
-            self.stop_polling_idle()?;
-        }
-        for (consumer, delivery) in self.early.drain(..) {
-            let payloads = delivery.messages().map(|message| message.payload);
-            events.push(Event::Entry {
-                consumer,
-                received: content.read(self.consumers[consumer].partition, payloads),
-                entry: EntryId(self.held.insert(delivery)),
-            });
-        }
-        Ok(())
+        // These entries are timed as they are taken, so the receipts must not delay them.
+        let received = self.receive_bursts(inbox)?;
+        self.poll_receipts(&mut arrivals.receipts)?;
+        Ok(received)
     }
 
     fn wait(&mut self, ns: u64) -> Result<(), LoadError> {
-        self.stop_polling_idle()?;
+        match self.tuning.is_bulk {
+            true => self.register_all()?,
+            false => self.stop_polling_idle()?,
+        }
         let context = &mut Context::from_waker(&self.waker);
+        let has_room = self
+            .full
+            .take()
+            .is_some_and(|full| self.producers[full].producer.poll_ready(context).is_ready());
         let has_receipt = self.unconfirmed.iter().any(|&producer| {
-            let first = self.producers[producer].receipts.front_mut();
-            first.is_some_and(|(_, receipt)| Pin::new(receipt).poll(context).is_ready())
+            let first = self.producers[producer].timed.front_mut();
+            first.is_some_and(|timed| Pin::new(&mut timed.receipt).poll(context).is_ready())
         });
         // A wake-up since the last poll has left the thread's token set.
-        if !has_receipt && self.early.is_empty() {
+        if !has_room && !has_receipt && self.early.is_empty() {
             thread::park_timeout(Duration::from_nanos(ns));
         }
         Ok(())
     }
 
+    fn wait_for_receipt(&mut self, arrivals: &mut Arrivals) -> Result<(), LoadError> {
+        let oldest = self
+            .unconfirmed
+            .first()
+            .and_then(|&it| self.producers[it].timed.front());
+        if let Some(timed) = oldest {
+            timed.receipt.wait().map_err(LoadError::engine)?;
+        }
+        self.poll_receipts(&mut arrivals.receipts)
+    }
+
     fn flush(&mut self) -> Result<Option<String>, LoadError> {
+        // The driver has waited only for the receipts that it times.
+        if self.tuning.is_bulk {
+            for slot in &mut self.producers {
+                slot.producer.flush().map_err(LoadError::engine)?;
+            }
+        }
         for moved in self.moves.drain(..).flat_map(Pending::wait) {
             moved.map_err(LoadError::engine)?;
         }
         // Started together, so that they share commits.
-        let attached = self
-            .consumers
-            .iter_mut()
-            .filter_map(|it| it.consumer.as_mut());
-        let flushes = Vec::from_iter(attached.map(Consumer::begin_flush_acks));
+        let flushes =
+            Vec::from_iter(attached(&mut self.consumers).map(|(_, it)| it.begin_flush_acks()));
         flushes
             .into_iter()
             .flat_map(Pending::wait)

@@ -1,7 +1,5 @@
 //! The latencies and counts of a run.
 
-use std::mem;
-
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
@@ -11,12 +9,33 @@ use crate::timeline::{Timeline, Totals};
 use crate::units;
 use crate::workload::schedule::Lag;
 
-/// The measurements since the last [`Measurements::reset`].
-#[derive(Debug)]
-pub(crate) struct Measurements {
+/// The latencies of a round, or of several.
+#[derive(Clone, Debug)]
+pub(crate) struct Latencies {
     /// From the intended send time until a consumer starts on the message that it then acks.
     pub(crate) end_to_end: Histogram,
     pub(crate) receipt: Histogram,
+}
+
+impl Latencies {
+    fn new() -> Latencies {
+        Latencies {
+            end_to_end: Histogram::new(DIGITS),
+            receipt: Histogram::new(DIGITS),
+        }
+    }
+
+    fn clear(&mut self) {
+        self.end_to_end.clear();
+        self.receipt.clear();
+    }
+}
+
+/// The measurements since the last [`Measurements::reset`].
+#[derive(Debug)]
+pub(crate) struct Measurements {
+    round: Latencies,
+    earlier_rounds: Latencies,
     pub(super) lag: Lag,
     /// Distinct messages acked, over all subscriptions.
     pub(crate) messages: u64,
@@ -28,8 +47,8 @@ pub(crate) struct Measurements {
 impl Measurements {
     pub(super) fn new(timeline: Timeline) -> Measurements {
         Measurements {
-            end_to_end: Histogram::new(DIGITS),
-            receipt: Histogram::new(DIGITS),
+            round: Latencies::new(),
+            earlier_rounds: Latencies::new(),
             lag: Lag::new(),
             messages: 0,
             bytes: 0,
@@ -39,18 +58,36 @@ impl Measurements {
     }
 
     pub(super) fn reset(&mut self, totals: Totals) {
-        let timeline = mem::replace(&mut self.timeline, Timeline::new(None));
-        *self = Measurements::new(timeline);
+        self.round.clear();
+        self.earlier_rounds.clear();
+        self.lag = Lag::new();
+        self.messages = 0;
+        self.bytes = 0;
+        self.nacked = 0;
         self.timeline.start(totals);
+    }
+
+    /// Returns the latencies since the previous call. They still count for the report.
+    pub(crate) fn end_round(&mut self) -> Latencies {
+        let round = self.round.clone();
+        self.round.clear();
+        self.earlier_rounds.end_to_end.merge(&round.end_to_end);
+        self.earlier_rounds.receipt.merge(&round.receipt);
+        round
+    }
+
+    /// Counts `messages` new messages with the same latency.
+    #[inline]
+    pub(super) fn record_latencies(&mut self, latency_ns: u64, messages: u64) {
+        self.round.end_to_end.record_n(latency_ns, messages);
+        self.timeline.record_deliveries(latency_ns, messages);
+        self.messages += messages;
     }
 
     /// Records the `new` messages of an entry that were not delivered before.
     pub(super) fn record_delivery(&mut self, entry: &Received, new: u64, now_ns: u64) {
         if let (Some(first), 1..) = (entry.first, new) {
-            let latency_ns = now_ns.saturating_sub(first.intended_ns);
-            self.end_to_end.record_n(latency_ns, new);
-            self.timeline.record_deliveries(latency_ns, new);
-            self.messages += new;
+            self.record_latencies(now_ns.saturating_sub(first.intended_ns), new);
             self.bytes += entry.bytes as u64;
         }
     }
@@ -59,12 +96,17 @@ impl Measurements {
         self.nacked += u64::from(entry.messages);
     }
 
-    pub(super) fn record_receipt(&mut self, latency_ns: u64) {
-        self.receipt.record(latency_ns);
-        self.timeline.record_receipt(latency_ns);
+    /// Records a receipt. The timeline shows it only if `is_plotted`, since that doubles the cost.
+    #[inline]
+    pub(super) fn record_receipt(&mut self, latency_ns: u64, is_plotted: bool) {
+        self.round.receipt.record(latency_ns);
+        if is_plotted {
+            self.timeline.record_receipt(latency_ns);
+        }
     }
 
     /// Ends the current interval if it is over, and returns when the next one will be.
+    #[inline]
     pub(super) fn tick(&mut self, now_ns: u64, totals: Totals) -> u64 {
         if now_ns >= self.timeline.ends_ns() {
             self.timeline.cut(totals);
@@ -75,8 +117,9 @@ impl Measurements {
     /// Fills `part` with measurements that took `seconds`.
     pub(super) fn report(&mut self, part: &mut Part, seconds: f64, totals: Totals) {
         part.set_rates(self.messages, self.bytes, seconds);
-        part.end_to_end.merge(&self.end_to_end);
-        part.publish_receipt.merge(&self.receipt);
+        self.end_round();
+        part.end_to_end.merge(&self.earlier_rounds.end_to_end);
+        part.publish_receipt.merge(&self.earlier_rounds.receipt);
         part.lag.merge(&self.lag);
         part.timeline = self.timeline.finish(totals);
         if self.nacked > 0 {

@@ -1,13 +1,14 @@
 //! Runs any [`Workload`] on one thread, against an embedded engine or a server.
 //!
-//! The fixed embedded scenarios use `fixed` instead. It has one topology and sends in bursts, so
-//! it can load a shard several times harder.
+//! Its [`Tuning`] decides whether it calls the target as an application does, or in bursts.
 
-mod checks;
+pub(crate) mod checks;
 mod consumers;
 pub(crate) mod content;
 pub(crate) mod embedded;
-mod measurements;
+mod inbox;
+pub(crate) mod measurements;
+mod producers;
 pub(crate) mod remote;
 mod server_topics;
 pub(crate) mod transport;
@@ -22,10 +23,12 @@ use pelton::{Clock, EngineStats};
 
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::consumers::{Consumers, Context};
-use crate::driver::content::{Content, Source};
+use crate::driver::content::Content;
+use crate::driver::inbox::Inbox;
 use crate::driver::measurements::Measurements;
-use crate::driver::transport::{Event, Outgoing, Transport};
-use crate::driver::tuning::BURST;
+use crate::driver::producers::{Outbox, Producers};
+use crate::driver::transport::{Arrivals, Event, Transport};
+use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::timeline::{Timeline, Totals};
@@ -33,15 +36,7 @@ use crate::units;
 use crate::workload::faults::{Fault, FaultKind};
 use crate::workload::schedule::Schedule;
 use crate::workload::spec::Workload;
-use crate::workload::wait::STALL_NS;
-use crate::workload::wait::{STOP_POLL_NS, Waiter};
-
-/// Limits on the backlog of each subscription in a closed loop. More would only add queueing.
-const BACKLOG_ENTRIES: usize = 10_000;
-const BACKLOG_BYTES: usize = 64 << 20;
-
-/// Entries of a producer without a receipt in a closed loop, the default of Pulsar clients.
-const UNCONFIRMED_MAX: usize = 1_000;
+use crate::workload::wait::{STALL_NS, Waiter};
 
 /// A step of a [`Fault`].
 #[derive(Clone, Copy, Debug)]
@@ -57,19 +52,16 @@ pub(crate) struct Driver<'e> {
     stop: Arc<AtomicBool>,
     transport: Box<dyn Transport + 'e>,
     content: Content,
-    source: Source,
+    tuning: Tuning,
+    producers: Producers,
     consumers: Consumers,
     checks: Checks,
     pub(crate) measurements: Measurements,
     /// With their times, the next one last.
     actions: Vec<(u64, Action)>,
-    events: Vec<Event>,
-    /// Entries without a receipt.
-    unconfirmed: usize,
-    /// The backlog at which a closed loop pauses, in messages.
-    backlog_max: u64,
-    /// Whether the schedule is behind because a queue was full.
-    is_backpressured: bool,
+    arrivals: Arrivals,
+    /// Whether outstanding messages have timed out, which ends the run.
+    is_stalled: bool,
     waiter: Waiter,
     /// Producers and consumers that the server closed.
     reattached: u64,
@@ -83,21 +75,17 @@ impl<'e> Driver<'e> {
         mut transport: Box<dyn Transport + 'e>,
         workload: &Workload,
         content: Content,
+        tuning: Tuning,
         timeline: Timeline,
         stop: Arc<AtomicBool>,
     ) -> Result<Driver<'e>, LoadError> {
         let consumers = Consumers::attach_all(workload, &mut *transport)?;
-        for producer in 0..workload.all_partitions() * workload.producers {
-            transport.open_producer(producer / workload.producers)?;
-        }
+        let producers = Producers::open_all(workload, &content, tuning, &mut *transport)?;
         let names = (0..workload.all_partitions()).map(|it| transport.partition_name(it));
-        let entries = (BACKLOG_BYTES / content.entry_bytes()).clamp(16, BACKLOG_ENTRIES);
-        // Every consumer must be able to have work.
-        let entries = entries.max(2 * workload.topics * workload.consumers);
         Ok(Driver {
             checks: Checks::new(workload, names, transport.is_pelton()),
-            backlog_max: (entries * content.batch() * workload.subscriptions) as u64,
-            source: Source::new(workload),
+            tuning,
+            producers,
             workload: workload.clone(),
             clock: Clock::new(),
             stop,
@@ -106,9 +94,8 @@ impl<'e> Driver<'e> {
             consumers,
             measurements: Measurements::new(timeline),
             actions: Vec::new(),
-            events: Vec::new(),
-            unconfirmed: 0,
-            is_backpressured: false,
+            arrivals: Arrivals::default(),
+            is_stalled: false,
             waiter: Waiter::default(),
             reattached: 0,
             unacked_partition: None,
@@ -130,6 +117,37 @@ impl<'e> Driver<'e> {
             Context { transport, checks },
             &mut self.measurements,
         )
+    }
+
+    /// Returns whether a wait for deliveries or receipts has timed out.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
+    #[inline]
+    fn outbox(&mut self) -> (&mut Producers, Outbox<'_>) {
+        let outbox = Outbox {
+            cx: Context {
+                transport: &mut *self.transport,
+                checks: &mut self.checks,
+            },
+            content: &self.content,
+            clock: &self.clock,
+            lag: &mut self.measurements.lag,
+        };
+        (&mut self.producers, outbox)
+    }
+
+    /// Closes the consumers of a worker. What they have not acked is delivered to others.
+    pub(crate) fn drop_worker(&mut self, worker: usize) -> Result<(), LoadError> {
+        let (consumers, mut cx, _) = self.split();
+        consumers.drop_worker(&mut cx, worker)
+    }
+
+    /// Attaches the consumers of a dropped worker again.
+    pub(crate) fn restore_worker(&mut self, worker: usize) -> Result<(), LoadError> {
+        let (consumers, mut cx, _) = self.split();
+        consumers.restore_worker(&mut cx, worker)
     }
 
     /// Starts the deliveries.
@@ -163,7 +181,7 @@ impl<'e> Driver<'e> {
         self.measurements.timeline.resume();
         loop {
             let now_ns = self.now_ns();
-            let is_over = now_ns >= end_ns || self.stop.load(Ordering::Relaxed);
+            let is_over = now_ns >= end_ns || self.is_stalled || self.stop.load(Ordering::Relaxed);
             if is_over {
                 self.measurements.timeline.pause();
             }
@@ -172,7 +190,8 @@ impl<'e> Driver<'e> {
             }
             let action_ns = self.act(now_ns)?;
             let tick_ns = self.measurements.tick(now_ns, self.checks.totals());
-            let sent = self.send_due(schedule, now_ns)?;
+            let (producers, mut outbox) = self.outbox();
+            let sent = producers.send_due(&mut outbox, schedule, now_ns)?;
             if self.receive()? > 0 {
                 self.waiter.received();
             } else if sent > 0 {
@@ -196,31 +215,76 @@ impl<'e> Driver<'e> {
     pub(crate) fn drain(&mut self) -> Result<(), LoadError> {
         self.cancel_faults()?;
         self.consumers.stop_work(self.now_ns());
-        let outstanding = |it: &Driver<'_>| (it.checks.totals().backlog, it.unconfirmed);
+        self.receive_while(|it| it.checks.totals().backlog + it.producers.unconfirmed() as u64)
+    }
+
+    /// Receives exactly `messages` messages by granting only that many permits. It needs bulk
+    /// tuning and closed windows.
+    pub(crate) fn receive_exactly(&mut self, messages: u64) -> Result<(), LoadError> {
+        self.consumers.allow(messages);
+        let until = self.measurements.messages + messages;
+        self.receive_while(|it| until.saturating_sub(it.measurements.messages))
+    }
+
+    /// Receives until `outstanding` is 0, or has not changed for [`STALL_NS`].
+    fn receive_while(&mut self, outstanding: impl Fn(&Self) -> u64) -> Result<(), LoadError> {
         let mut last = outstanding(self);
         let mut progress_ns = self.now_ns();
-        while last != (0, 0) && self.now_ns() - progress_ns < STALL_NS {
+        while last > 0 && !self.is_stalled {
             match self.receive()? {
                 0 => self.idle(u64::MAX)?,
                 _ => self.waiter.received(),
             }
+            let now_ns = self.now_ns();
             if outstanding(self) != last {
                 last = outstanding(self);
-                progress_ns = self.now_ns();
+                progress_ns = now_ns;
             }
+            self.is_stalled = now_ns - progress_ns > STALL_NS;
         }
         Ok(())
     }
 
-    /// Sends one entry and sleeps until its receipt.
+    /// Sends one entry into an empty queue, and returns when that was.
+    #[inline]
+    fn send_one(&mut self) -> Result<u64, LoadError> {
+        let (producers, mut outbox) = self.outbox();
+        let start_ns = outbox.clock.now_ns();
+        match producers.try_send(&mut outbox, start_ns)? {
+            true => Ok(start_ns),
+            false => Err(LoadError::engine(
+                "an empty queue rejected a send; please report this bug",
+            )),
+        }
+    }
+
+    /// Sends one entry and spins until it is delivered.
+    pub(crate) fn round_trip(&mut self) -> Result<(), LoadError> {
+        let start_ns = self.send_one()?;
+        let mut polls = 0_u64;
+        self.receive()?;
+        while self.checks.totals().backlog > 0 {
+            std::hint::spin_loop();
+            polls += 1;
+            if polls.is_multiple_of(1 << 20) && self.now_ns() - start_ns > STALL_NS {
+                return Err(LoadError::engine(
+                    "a message was not delivered within 10 s; please report this bug",
+                ));
+            }
+            self.receive()?;
+        }
+        Ok(())
+    }
+
+    /// Sends one entry and sleeps until its receipt, which must be timed.
     pub(crate) fn send_and_wait(&mut self) -> Result<(), LoadError> {
-        let start_ns = self.now_ns();
-        self.try_send(start_ns)?;
-        while self.unconfirmed > 0 {
+        let start_ns = self.send_one()?;
+        while self.producers.unconfirmed() > 0 {
             if self.now_ns() - start_ns > STALL_NS {
                 return Err(LoadError::engine("a send got no receipt within 10 s"));
             }
-            self.transport.wait(STOP_POLL_NS)?;
+            self.transport.wait_for_receipt(&mut self.arrivals)?;
+            self.handle_arrivals()?;
             self.receive()?;
         }
         Ok(())
@@ -236,66 +300,43 @@ impl<'e> Driver<'e> {
         self.flush()
     }
 
-    fn send_due(&mut self, schedule: &mut Schedule, now_ns: u64) -> Result<usize, LoadError> {
-        let is_open_loop = schedule.is_open_loop();
-        let unconfirmed_max = UNCONFIRMED_MAX * self.workload.topics * self.workload.producers;
-        for sent in 0..BURST {
-            let Some(due_ns) = schedule.due_ns(now_ns) else {
-                self.is_backpressured = false;
-                return Ok(sent);
-            };
-            let has_room = is_open_loop
-                || (self.checks.totals().backlog < self.backlog_max
-                    && self.unconfirmed < unconfirmed_max);
-            if !has_room || !self.try_send(due_ns)? {
-                self.is_backpressured = true;
-                return Ok(sent);
-            }
-            schedule.advance();
-            if is_open_loop {
-                self.measurements
-                    .lag
-                    .sent(due_ns, now_ns, self.is_backpressured);
-            }
-        }
-        Ok(BURST)
-    }
-
-    fn try_send(&mut self, intended_ns: u64) -> Result<bool, LoadError> {
-        let to = self.source.destination(&self.content);
-        let batch = self.content.batch();
-        let (key, payloads) = self
-            .source
-            .fill(&self.content, self.checks.header(to, intended_ns));
-        let entry = Outgoing {
-            key,
-            payloads,
-            message_bytes: payloads.len() / batch,
-            intended_ns,
-        };
-        let producer = to.partition * self.workload.producers + to.producer;
-        let is_sent = self.transport.try_send(producer, entry)?;
-        if is_sent {
-            self.source.advance();
-            self.checks.published(to, batch as u64);
-            self.unconfirmed += 1;
-        }
-        Ok(is_sent)
-    }
-
-    /// Handles events and finished work, and returns how many there were.
+    /// Handles receipts, deliveries and finished work, and returns how many there were.
+    #[inline]
     fn receive(&mut self) -> Result<usize, LoadError> {
-        let mut events = std::mem::take(&mut self.events);
-        self.transport.poll(&self.content, &mut events)?;
+        let mut inbox = Inbox {
+            content: &self.content,
+            clock: &self.clock,
+            checks: &mut self.checks,
+            consumers: &mut self.consumers,
+            measurements: &mut self.measurements,
+        };
+        let acked = self.transport.poll(&mut inbox, &mut self.arrivals)?;
+        Ok(acked + self.handle_arrivals()?)
+    }
+
+    fn handle_arrivals(&mut self) -> Result<usize, LoadError> {
+        let receipts = self.arrivals.receipts.len();
+        let has_work = !self.arrivals.events.is_empty() || self.consumers.next_ns() < u64::MAX;
+        if receipts == 0 && !has_work {
+            return Ok(0);
+        }
         let now_ns = self.now_ns();
+        self.producers.confirm(receipts);
+        for intended_ns in self.arrivals.receipts.drain(..) {
+            self.measurements
+                .record_receipt(now_ns.saturating_sub(intended_ns), !self.tuning.is_bulk);
+        }
+        match has_work {
+            true => Ok(receipts + self.handle_events(now_ns)?),
+            false => Ok(receipts),
+        }
+    }
+
+    fn handle_events(&mut self, now_ns: u64) -> Result<usize, LoadError> {
+        let mut events = std::mem::take(&mut self.arrivals.events);
         let count = events.len();
         for event in events.drain(..) {
             match event {
-                Event::Receipt { intended_ns } => {
-                    self.unconfirmed -= 1;
-                    self.measurements
-                        .record_receipt(now_ns.saturating_sub(intended_ns));
-                }
                 Event::Entry {
                     consumer,
                     entry,
@@ -316,14 +357,14 @@ impl<'e> Driver<'e> {
                 }
             }
         }
-        self.events = events;
+        self.arrivals.events = events;
         let (consumers, mut cx, measurements) = self.split();
         Ok(count + consumers.settle(&mut cx, measurements, now_ns)?)
     }
 
     fn idle(&mut self, until_ns: u64) -> Result<(), LoadError> {
         let until_ns = until_ns.min(self.consumers.next_ns());
-        let is_awaiting = self.unconfirmed > 0 || self.checks.totals().backlog > 0;
+        let is_awaiting = self.producers.unconfirmed() > 0 || self.checks.totals().backlog > 0;
         match self.waiter.idle(self.now_ns(), until_ns, is_awaiting) {
             Some(ns) => self.transport.wait(ns),
             None => Ok(()),
@@ -333,13 +374,12 @@ impl<'e> Driver<'e> {
     /// Carries out the actions that are due, and returns when the next one is.
     fn act(&mut self, now_ns: u64) -> Result<u64, LoadError> {
         while let Some((_, action)) = self.actions.pop_if(|(at_ns, _)| *at_ns <= now_ns) {
-            let (consumers, mut cx, _) = self.split();
             match action {
-                Action::Restore { worker } => consumers.restore_worker(&mut cx, worker)?,
+                Action::Restore { worker } => self.restore_worker(worker)?,
                 Action::Begin(fault) => match fault.kind {
-                    FaultKind::Stall => consumers.stall(fault.index, now_ns + fault.for_ns),
-                    FaultKind::Drop => consumers.drop_worker(&mut cx, fault.index)?,
-                    FaultKind::Move => cx.transport.start_move(fault.index)?,
+                    FaultKind::Stall => self.consumers.stall(fault.index, now_ns + fault.for_ns),
+                    FaultKind::Drop => self.drop_worker(fault.index)?,
+                    FaultKind::Move => self.transport.start_move(fault.index)?,
                 },
             }
         }
@@ -353,8 +393,7 @@ impl<'e> Driver<'e> {
             match action {
                 Action::Begin(fault) if fault.kind == FaultKind::Drop => seen.push(fault.index),
                 Action::Restore { worker } if !seen.contains(&worker) => {
-                    let (consumers, mut cx, _) = self.split();
-                    consumers.restore_worker(&mut cx, worker)?;
+                    self.restore_worker(worker)?;
                 }
                 _ => {}
             }
@@ -406,10 +445,10 @@ impl<'e> Driver<'e> {
                 "a producer or consumer had to reconnect {times}, as after a restart or a move"
             ));
         }
-        if self.unconfirmed > 0 {
+        if self.producers.unconfirmed() > 0 {
             part.broken.push(format!(
                 "{} got no receipt",
-                units::entries(self.unconfirmed as u64)
+                units::entries(self.producers.unconfirmed() as u64)
             ));
         }
         if let repeated @ 1.. = self.checks.repeated() {

@@ -10,8 +10,11 @@ use pelton_wire::{Batch, Entry, MessageId, MessageMetadata, SingleMessageMetadat
 use slab::Slab;
 
 use crate::driver::content::{Content, Received};
+use crate::driver::inbox::Inbox;
 use crate::driver::server_topics::ServerTopics;
-use crate::driver::transport::{Attachment, EntryId, Event, Outgoing, Settlement, Transport};
+use crate::driver::transport::{
+    Arrivals, Attachment, EntryId, Event, Outgoing, Settlement, Transport,
+};
 use crate::error::LoadError;
 use crate::scenario::Server;
 use crate::workload::spec::Workload;
@@ -157,10 +160,14 @@ impl Transport for Remote {
         Ok(self.client.close(self.consumers[consumer].id)?)
     }
 
-    fn try_send(&mut self, producer: usize, entry: Outgoing<'_>) -> Result<bool, LoadError> {
+    fn try_send(&mut self, producer: usize, entry: Outgoing<'_>) -> Result<usize, LoadError> {
+        debug_assert!(
+            entry.intended_ns.len() == 1 && entry.timed == 1,
+            "bulk tuning needs an engine"
+        );
         let producer = ProducerId(producer);
         if self.client.unconfirmed(producer).1 >= UNCONFIRMED_BYTES_MAX {
-            return Ok(false);
+            return Ok(0);
         }
         let messages = entry.payloads.chunks_exact(entry.message_bytes);
         let metadata = MessageMetadata {
@@ -179,8 +186,8 @@ impl Transport for Remote {
             payload = &self.batch;
         }
         self.client
-            .send(producer, metadata, payload, entry.intended_ns)?;
-        Ok(true)
+            .send(producer, metadata, payload, entry.intended_ns[0])?;
+        Ok(1)
     }
 
     fn grant(&mut self, consumer: usize, messages: u32) -> Result<(), LoadError> {
@@ -210,7 +217,8 @@ impl Transport for Remote {
         self.topics.start_move(partition)
     }
 
-    fn poll(&mut self, content: &Content, events: &mut Vec<Event>) -> Result<(), LoadError> {
+    fn poll(&mut self, inbox: &mut Inbox<'_>, arrivals: &mut Arrivals) -> Result<usize, LoadError> {
+        let Arrivals { receipts, events } = arrivals;
         if self
             .acks_due_ns
             .is_some_and(|due_ns| due_ns <= self.clock.now_ns())
@@ -219,7 +227,7 @@ impl Transport for Remote {
         }
         let polled = self.client.poll(Duration::ZERO, |event| {
             events.push(match event {
-                pelton_client::Event::Receipt { tag, .. } => Event::Receipt { intended_ns: tag },
+                pelton_client::Event::Receipt { tag, .. } => return receipts.push(tag),
                 pelton_client::Event::Entry {
                     consumer,
                     message,
@@ -230,7 +238,7 @@ impl Transport for Remote {
                     Event::Entry {
                         consumer,
                         entry: EntryId(self.held.insert((id.ledger_id, id.entry_id))),
-                        received: read(content, self.consumers[consumer].partition, bytes),
+                        received: read(inbox.content, self.consumers[consumer].partition, bytes),
                     }
                 }
                 pelton_client::Event::ProducerReattached(id) => Event::Resent {
@@ -247,7 +255,8 @@ impl Transport for Remote {
                 *entries = self.client.unconfirmed(ProducerId(*producer)).0;
             }
         }
-        Ok(polled?)
+        polled?;
+        Ok(0)
     }
 
     fn wait(&mut self, ns: u64) -> Result<(), LoadError> {

@@ -7,21 +7,35 @@ use std::fmt;
 
 use pelton::SubscriptionKind;
 
-use crate::driver::content::{Content, Received};
+use crate::driver::content::Received;
+use crate::driver::inbox::Inbox;
 use crate::error::LoadError;
+use crate::workload::wait::STOP_POLL_NS;
 
 /// A transport's handle for an entry that is not yet settled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct EntryId(pub(super) usize);
 
-/// An entry to send.
+/// Entries to send. There are several only with bulk tuning, and then they have one message each.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Outgoing<'a> {
     pub(super) key: Option<&'a [u8]>,
-    /// The payloads of its messages, of `message_bytes` each.
+    /// The payloads of all messages, of `message_bytes` each.
     pub(super) payloads: &'a [u8],
     pub(super) message_bytes: usize,
-    pub(super) intended_ns: u64,
+    /// The intended time of each entry.
+    pub(super) intended_ns: &'a [u64],
+    /// The number of entries, from the first, whose receipts are reported. It is below the number
+    /// of entries only with bulk tuning.
+    pub(super) timed: usize,
+}
+
+/// What a transport has found, for the driver to handle after the poll.
+#[derive(Debug, Default)]
+pub(crate) struct Arrivals {
+    /// The intended times of the timed entries that have their receipts.
+    pub(super) receipts: Vec<u64>,
+    pub(super) events: Vec<Event>,
 }
 
 /// Where and how a consumer attaches.
@@ -36,23 +50,15 @@ pub(crate) struct Attachment {
 
 #[derive(Debug)]
 pub(crate) enum Event {
-    Receipt {
-        intended_ns: u64,
-    },
     Entry {
         consumer: usize,
         entry: EntryId,
         received: Received,
     },
     /// The producer has sent again the entries that had no receipt.
-    Resent {
-        producer: usize,
-        entries: usize,
-    },
+    Resent { producer: usize, entries: usize },
     /// The server closed the consumer, which is now attached again without permits.
-    Reattached {
-        consumer: usize,
-    },
+    Reattached { consumer: usize },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,8 +86,8 @@ pub(crate) trait Transport: fmt::Debug {
     /// Closes a consumer after its acks.
     fn detach(&mut self, consumer: usize) -> Result<(), LoadError>;
 
-    /// Returns false if the producer's queue is full.
-    fn try_send(&mut self, producer: usize, entry: Outgoing<'_>) -> Result<bool, LoadError>;
+    /// Returns the number of entries for which the producer's queue had room.
+    fn try_send(&mut self, producer: usize, entries: Outgoing<'_>) -> Result<usize, LoadError>;
 
     fn grant(&mut self, consumer: usize, messages: u32) -> Result<(), LoadError>;
 
@@ -90,11 +96,18 @@ pub(crate) trait Transport: fmt::Debug {
     /// Starts to move a partition, without waiting for the result.
     fn start_move(&mut self, partition: usize) -> Result<(), LoadError>;
 
-    /// Appends what has happened to `events`, without blocking.
-    fn poll(&mut self, content: &Content, events: &mut Vec<Event>) -> Result<(), LoadError>;
+    /// Appends what has happened to `arrivals`, without blocking. With bulk tuning, it passes
+    /// entries to `inbox` instead, acks them and returns their number.
+    fn poll(&mut self, inbox: &mut Inbox<'_>, arrivals: &mut Arrivals) -> Result<usize, LoadError>;
 
     /// Sleeps until there may be an event, and for at most `ns`.
     fn wait(&mut self, ns: u64) -> Result<(), LoadError>;
+
+    /// Sleeps until the oldest timed entry may have its receipt, as a blocking application does.
+    /// A receipt that it does not append to `arrivals` is left for the next poll.
+    fn wait_for_receipt(&mut self, _arrivals: &mut Arrivals) -> Result<(), LoadError> {
+        self.wait(STOP_POLL_NS)
+    }
 
     /// Waits until the moves have ended and the acks so far have taken effect. Returns a
     /// partition on which they have not, if the transport can tell.

@@ -1,9 +1,7 @@
 //! Latency and throughput scenarios against a server.
 
 use pelton::{Durability, SubscriptionKind};
-use pelton_metrics::Histogram;
 
-use crate::DIGITS;
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
 use crate::bench::{Bench, warm_up_ns};
 use crate::driver::Driver;
@@ -93,8 +91,6 @@ fn latency(
         bench,
     )?;
     session.begin()?;
-    let mut all = Histogram::new(DIGITS);
-    let mut receipts = Histogram::new(DIGITS);
     let mut busy_ns = 0;
     let plan = Rounds::new("latency:").against(session.server_cpu());
     let [rounds] = plan.run(bench, |bench, _| {
@@ -108,18 +104,16 @@ fn latency(
         let start_ns = bench.clock.now_ns();
         run_for(&mut session.driver, synced, round_ns * 3 / 4, bench)?;
         busy_ns += bench.clock.now_ns() - start_ns;
-        let measured = &mut session.driver.measurements;
-        let arrived = std::mem::replace(&mut measured.end_to_end, Histogram::new(DIGITS));
-        let receipted = std::mem::replace(&mut measured.receipt, Histogram::new(DIGITS));
-        let compared = if synced { &receipted } else { &arrived };
-        all.merge(&arrived);
-        receipts.merge(&receipted);
-        Ok([Sample::of_median(compared, baseline)])
+        let round = session.driver.measurements.end_round();
+        let compared = if synced {
+            round.receipt
+        } else {
+            round.end_to_end
+        };
+        Ok([Sample::of_median(&compared, baseline)])
     })?;
     let mut part = session.part("latency", busy_ns as f64 / 1e9)?;
     part.warnings.extend(session.close());
-    part.end_to_end = all;
-    part.publish_receipt = receipts;
     part.offered_per_s = (!synced).then_some(LATENCY_PER_S as f64);
     part.title = match synced {
         true => format!("one message of {} B in flight", options.message_bytes()),

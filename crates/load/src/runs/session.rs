@@ -1,20 +1,21 @@
 //! A [`Driver`] that is attached to its target, and the measurement of what that costs.
 
-use pelton::{Engine, Topic};
+use pelton::{Engine, SubscriptionKind, Topic};
 use pelton_sys::nanos;
 
 use crate::baseline::server_cpu::ServerCpu;
-use crate::bench::{Bench, Meter, topics_on_all_shards, warm_up_ns};
+use crate::bench::{Bench, Meter, Shape, topics_on_all_shards, warm_up_ns};
 use crate::driver::Driver;
 use crate::driver::content::Content;
 use crate::driver::embedded::Embedded;
 use crate::driver::remote::Remote;
 use crate::driver::transport::Transport;
+use crate::driver::tuning::Tuning;
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::scenario::{Options, Server, durability_name};
 use crate::units;
-use crate::workload::schedule::Schedule;
+use crate::workload::schedule::{Pace, Schedule};
 use crate::workload::spec::Workload;
 
 const WARM_UP_NS: u64 = 1_000_000_000;
@@ -28,6 +29,14 @@ const BEHIND_MAX: f64 = 0.05;
 pub(crate) enum Target<'e> {
     Engine(&'e Engine),
     Server(&'e Server),
+}
+
+/// The duration of a step, and the rate of its deliveries.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivered {
+    pub(super) seconds: f64,
+    pub(super) messages_per_s: f64,
+    pub(super) bytes_per_s: f64,
 }
 
 pub(crate) struct Session<'e> {
@@ -60,10 +69,11 @@ impl<'e> Session<'e> {
         content: Content,
     ) -> Result<Session<'e>, LoadError> {
         bench.progress("attaching producers and consumers");
+        let tuning = Tuning::application(&options.workload, &content);
         let (transport, server_cpu): (Box<dyn Transport>, _) = match target {
             Target::Engine(engine) => {
                 let partitions = open_topics(engine, options, &content)?;
-                (Box::new(Embedded::new(engine, partitions, &content)), None)
+                (Box::new(Embedded::new(engine, partitions, tuning)), None)
             }
             Target::Server(server) => {
                 let remote = Remote::open(server, &options.workload, &content)?;
@@ -71,19 +81,111 @@ impl<'e> Session<'e> {
                 (Box::new(remote), cpu)
             }
         };
+        let driver = Driver::open(
+            transport,
+            &options.workload,
+            content,
+            tuning,
+            bench.timeline(),
+            bench.stop(),
+        )?;
         Ok(Session {
-            driver: Driver::open(
-                transport,
-                &options.workload,
-                content,
-                bench.timeline(),
-                bench.stop(),
-            )?,
-            options: options.clone(),
+            server_cpu,
+            ..Session::new(driver, options.clone(), target)
+        })
+    }
+
+    /// Attaches to one new topic on each shard as [`Session::bulk`] does.
+    pub(super) fn on_all_shards(
+        bench: &Bench<'_>,
+        engine: &'e Engine,
+        name: &str,
+        shape: &Shape,
+    ) -> Result<Session<'e>, LoadError> {
+        let topics = topics_on_all_shards(engine, name, shape.durability)?;
+        Session::bulk(bench, engine, topics, shape)
+    }
+
+    /// Attaches to `topics` with bulk tuning. The consumers have no permits yet.
+    pub(super) fn bulk(
+        bench: &Bench<'_>,
+        engine: &'e Engine,
+        topics: Vec<Topic>,
+        shape: &Shape,
+    ) -> Result<Session<'e>, LoadError> {
+        let workload = Workload {
+            topics: topics.len(),
+            producers: shape.producers,
+            subscriptions: shape.subscriptions,
+            consumers: shape.consumers,
+            kind: match shape.consumers {
+                _ if shape.keys > 0 => SubscriptionKind::KeyShared,
+                1 => SubscriptionKind::Exclusive,
+                _ => SubscriptionKind::Shared,
+            },
+            keys: shape.keys,
+            window: shape.window,
+            ..Workload::default()
+        };
+        let content = Content::Generated {
+            bytes: shape.message_bytes,
+            batch: shape.batch,
+        };
+        let tuning = Tuning::bulk(&workload, &content, shape.sample, shape.in_flight);
+        let transport = Box::new(Embedded::new(engine, topics, tuning));
+        let driver = Driver::open(
+            transport,
+            &workload,
+            content,
+            tuning,
+            bench.timeline(),
+            bench.stop(),
+        )?;
+        let options = Options {
+            workload,
+            durability: Some(shape.durability),
+            message_bytes: Some(shape.message_bytes),
+            batch: Some(shape.batch),
+            ..bench.options.clone()
+        };
+        Ok(Session::new(driver, options, Target::Engine(engine)))
+    }
+
+    fn new(driver: Driver<'e>, options: Options, target: Target<'e>) -> Session<'e> {
+        Session {
+            driver,
+            options,
             target,
             meter: None,
-            server_cpu,
+            server_cpu: None,
             server_ns: None,
+        }
+    }
+
+    /// Sends as fast as possible for `for_ns`, and receives all of it.
+    pub(super) fn saturate(&mut self, for_ns: u64) -> Result<Delivered, LoadError> {
+        self.delivered(|driver| {
+            let end_ns = driver.now_ns() + for_ns;
+            driver.run(&mut Schedule::new(Pace::Saturated, 0), end_ns)?;
+            driver.drain()
+        })
+    }
+
+    /// Returns what is delivered during `step`.
+    pub(super) fn delivered(
+        &mut self,
+        step: impl FnOnce(&mut Driver<'e>) -> Result<(), LoadError>,
+    ) -> Result<Delivered, LoadError> {
+        let messages_before = self.driver.measurements.messages;
+        let bytes_before = self.driver.measurements.bytes;
+        let start_ns = self.driver.now_ns();
+        step(&mut self.driver)?;
+        let seconds = (self.driver.now_ns() - start_ns) as f64 / 1e9;
+        let after = &self.driver.measurements;
+        Ok(Delivered {
+            seconds,
+            messages_per_s: (after.messages - messages_before) as f64 / seconds,
+            bytes_per_s: (after.bytes - bytes_before) as f64 / seconds,
         })
     }
 

@@ -155,15 +155,16 @@ impl Verifier {
     }
 
     /// Records `count` consecutive messages with the producer and key of `first`. Takes constant
-    /// time if they are in order.
+    /// time if they are in order. Returns how many were not delivered before.
     #[inline]
-    pub(crate) fn delivered_run(&mut self, consumer: usize, first: Header, count: u64) {
-        if !self.take_run(consumer, &first, count) {
-            for offset in 0..count {
-                let sequence = first.sequence.wrapping_add(offset);
-                self.delivered(consumer, Some(Header { sequence, ..first }));
-            }
+    pub(crate) fn delivered_run(&mut self, consumer: usize, first: Header, count: u64) -> u64 {
+        if self.take_run(consumer, &first, count) {
+            return count;
         }
+        let outcomes = (0..count).map(|offset| self.delivered(consumer, Some(first.nth(offset))));
+        outcomes
+            .filter(|it| matches!(it, Outcome::InOrder | Outcome::OutOfOrder))
+            .count() as u64
     }
 
     /// Records the run if it is exactly the next one expected. Returns whether it was.

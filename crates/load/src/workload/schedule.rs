@@ -144,6 +144,33 @@ impl Schedule {
         };
     }
 
+    /// Replaces `times` with those of up to `max` entries that are due, and marks these as sent.
+    #[inline]
+    pub(crate) fn take_due(&mut self, now_ns: u64, max: usize, times: &mut Vec<u64>) {
+        times.clear();
+        if !self.is_open_loop() {
+            let count = self.left().min(max as u64);
+            times.resize(count as usize, now_ns);
+            self.sent += count;
+        }
+        while times.len() < max
+            && let Some(due_ns) = self.due_ns(now_ns)
+        {
+            times.push(due_ns);
+            self.advance();
+        }
+    }
+
+    /// Undoes [`Schedule::take_due`] for the last of its `times`, which could not be sent. Random
+    /// gaps after the first of them are drawn again.
+    #[inline]
+    pub(crate) fn put_back(&mut self, times: &[u64]) {
+        if let Some(first_ns) = times.first() {
+            self.sent -= times.len() as u64;
+            self.offset_ns = first_ns.saturating_sub(self.start_ns);
+        }
+    }
+
     /// Returns the number of entries until the limit.
     #[must_use]
     pub(crate) fn left(&self) -> u64 {
@@ -385,5 +412,26 @@ mod tests {
                 .unwrap()
                 .contains("the engine applied backpressure")
         );
+    }
+
+    #[test]
+    fn entries_that_are_put_back_keep_their_times() {
+        let pace = Pace::Rate {
+            messages_per_s: 100_000_000,
+            batch: 1,
+        };
+        let mut schedule = Schedule::new(pace, 100).at_most(5);
+        let mut times = Vec::new();
+        schedule.take_due(125, 64, &mut times);
+        assert_eq!(times, [100, 110, 120]);
+        schedule.put_back(&times[1..]);
+        schedule.take_due(1_000, 64, &mut times);
+        assert_eq!(times, [110, 120, 130, 140]);
+
+        let mut schedule = Schedule::new(Pace::Saturated, 0).at_most(5);
+        schedule.take_due(7, 4, &mut times);
+        schedule.put_back(&times[3..]);
+        schedule.take_due(8, 4, &mut times);
+        assert_eq!(times, [8, 8]);
     }
 }

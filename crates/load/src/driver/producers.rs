@@ -1,0 +1,205 @@
+//! The sending side of a run: what is due, where it goes and which receipts are timed.
+
+use pelton::Clock;
+
+use crate::driver::consumers::Context;
+use crate::driver::content::{Content, Destination, Source};
+use crate::driver::transport::{Outgoing, Transport};
+use crate::driver::tuning::Tuning;
+use crate::error::LoadError;
+use crate::workload::schedule::{Lag, Schedule};
+use crate::workload::spec::Workload;
+
+/// What a send uses of the driver.
+pub(super) struct Outbox<'a> {
+    pub(super) cx: Context<'a>,
+    pub(super) content: &'a Content,
+    pub(super) clock: &'a Clock,
+    pub(super) lag: &'a mut Lag,
+}
+
+#[derive(Debug)]
+pub(super) struct Producers {
+    tuning: Tuning,
+    source: Source,
+    /// The producers of each partition.
+    each: usize,
+    /// Whether all that is due goes out in one call, which needs one producer of plain messages.
+    sends_bursts: bool,
+    /// The intended times of the burst being sent.
+    due_ns: Vec<u64>,
+    /// The entries that each producer has sent since its last timed one.
+    untimed: Vec<u64>,
+    /// Timed entries without a receipt.
+    unconfirmed: usize,
+    /// Whether the schedule is behind because a queue was full.
+    is_backpressured: bool,
+}
+
+impl Producers {
+    pub(super) fn open_all(
+        workload: &Workload,
+        content: &Content,
+        tuning: Tuning,
+        transport: &mut dyn Transport,
+    ) -> Result<Producers, LoadError> {
+        let count = workload.all_partitions() * workload.producers;
+        for producer in 0..count {
+            transport.open_producer(producer / workload.producers)?;
+        }
+        Ok(Producers {
+            tuning,
+            source: Source::new(workload).cyclic_keys(tuning.is_bulk),
+            each: workload.producers,
+            sends_bursts: tuning.is_bulk
+                && count == 1
+                && content.batch() == 1
+                && workload.keys == 0,
+            due_ns: Vec::new(),
+            untimed: vec![0; count],
+            unconfirmed: 0,
+            is_backpressured: false,
+        })
+    }
+
+    /// Returns the number of timed entries without a receipt.
+    pub(super) fn unconfirmed(&self) -> usize {
+        self.unconfirmed
+    }
+
+    pub(super) fn confirm(&mut self, entries: usize) {
+        self.unconfirmed -= entries;
+    }
+
+    /// Sends up to a burst of the entries that are due, and returns their number.
+    #[inline]
+    pub(super) fn send_due(
+        &mut self,
+        out: &mut Outbox<'_>,
+        schedule: &mut Schedule,
+        now_ns: u64,
+    ) -> Result<usize, LoadError> {
+        let is_open_loop = schedule.is_open_loop();
+        for sent in 0..self.tuning.burst {
+            let Some(due_ns) = schedule.due_ns(now_ns) else {
+                self.is_backpressured = false;
+                return Ok(sent);
+            };
+            let has_room = is_open_loop
+                || (out.cx.checks.totals().backlog < self.tuning.backlog_max
+                    && self.unconfirmed < self.tuning.unconfirmed_max);
+            if has_room && self.sends_bursts {
+                return self.send_burst(out, schedule, now_ns);
+            }
+            if !has_room || !self.try_send(out, due_ns)? {
+                self.is_backpressured = true;
+                return Ok(sent);
+            }
+            schedule.advance();
+            if is_open_loop {
+                let sent_ns = if self.tuning.is_bulk {
+                    out.clock.now_ns()
+                } else {
+                    now_ns
+                };
+                out.lag.sent(due_ns, sent_ns, self.is_backpressured);
+            }
+        }
+        Ok(self.tuning.burst)
+    }
+
+    /// Sends one entry. Returns false if its producer's queue is full.
+    #[inline]
+    pub(super) fn try_send(
+        &mut self,
+        out: &mut Outbox<'_>,
+        intended_ns: u64,
+    ) -> Result<bool, LoadError> {
+        let to = self.source.destination(out.content);
+        let timed = usize::from(self.is_timed(to));
+        let producer = self.index(to);
+        let header = out.cx.checks.header(to, intended_ns);
+        let (key, payloads) = self.source.fill(out.content, header);
+        let batch = out.content.batch();
+        let entry = Outgoing {
+            key,
+            payloads,
+            message_bytes: if batch == 1 {
+                payloads.len()
+            } else {
+                out.content.message_bytes()
+            },
+            intended_ns: &[intended_ns],
+            timed,
+        };
+        if out.cx.transport.try_send(producer, entry)? == 0 {
+            return Ok(false);
+        }
+        self.source.advance();
+        out.cx.checks.published(to, 1, batch as u64);
+        self.count(to, 1, timed);
+        Ok(true)
+    }
+
+    /// Sends what is due in one call. With a call for each message, an open loop would fall behind
+    /// at half of the rate that a closed loop reaches.
+    fn send_burst(
+        &mut self,
+        out: &mut Outbox<'_>,
+        schedule: &mut Schedule,
+        now_ns: u64,
+    ) -> Result<usize, LoadError> {
+        let is_open_loop = schedule.is_open_loop();
+        schedule.take_due(now_ns, self.tuning.burst, &mut self.due_ns);
+        let to = self.source.destination(out.content);
+        let timed = match self.is_timed(to) {
+            true if is_open_loop => self.due_ns.len(),
+            // In a closed loop, they share one intended time.
+            is_timed => usize::from(is_timed),
+        };
+        let producer = self.index(to);
+        let message_bytes = out.content.message_bytes();
+        let header = out.cx.checks.header(to, now_ns);
+        let entries = Outgoing {
+            key: None,
+            payloads: self.source.fill_burst(message_bytes, header, &self.due_ns),
+            message_bytes,
+            intended_ns: &self.due_ns,
+            timed,
+        };
+        let sent = out.cx.transport.try_send(producer, entries)?;
+        let (taken, refused) = self.due_ns.split_at(sent);
+        schedule.put_back(refused);
+        if is_open_loop {
+            let sent_ns = out.clock.now_ns();
+            for &due_ns in taken {
+                out.lag.sent(due_ns, sent_ns, self.is_backpressured);
+            }
+        }
+        let is_behind = schedule.due_ns(now_ns).is_some();
+        self.is_backpressured = is_behind && (self.is_backpressured || !refused.is_empty());
+        if sent > 0 {
+            out.cx.checks.published(to, sent as u64, 1);
+            self.count(to, sent, timed.min(sent));
+        }
+        Ok(sent)
+    }
+
+    fn index(&self, to: Destination) -> usize {
+        to.partition * self.each + to.producer
+    }
+
+    /// Returns whether a sample of the receipt latency is due.
+    #[inline]
+    fn is_timed(&self, to: Destination) -> bool {
+        self.untimed[self.index(to)] + 1 >= self.tuning.sample
+    }
+
+    #[inline]
+    fn count(&mut self, to: Destination, sent: usize, timed: usize) {
+        let producer = self.index(to);
+        let before = if timed > 0 { 0 } else { self.untimed[producer] };
+        self.untimed[producer] = before + (sent - timed) as u64;
+        self.unconfirmed += timed;
+    }
+}

@@ -141,9 +141,3 @@ impl Paced {
         part.others.push(("paced raw limit", self.raw));
     }
 }
-
-/// Moves the samples of `round` into `all`.
-pub(crate) fn move_into(all: &mut Histogram, round: &mut Histogram) {
-    all.merge(round);
-    round.clear();
-}

@@ -1,22 +1,19 @@
 //! The `throughput`, `batch`, `shared` and `fanout` scenarios.
 
 use pelton::{Durability, Engine};
-use pelton_metrics::Histogram;
 
-use crate::DIGITS;
 use crate::baseline::commit::RawLog;
 use crate::baseline::neighbours::Neighbours;
 use crate::baseline::{echo, let_shards_park};
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Meter, Shape, p50_over_limit, part_of, warm_up_ns};
+use crate::bench::{Bench, Shape, p50_over_limit, warm_up_ns};
 use crate::error::LoadError;
-use crate::fixed::embedded::Client;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
-use crate::runs::paced::{Limit, Paced, move_into};
+use crate::runs::paced::{Limit, Paced};
+use crate::runs::session::Session;
 use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
-use crate::workload::schedule::{Pace, Schedule};
 
 /// Time to fault in memory, grow buffers and let moving averages settle.
 const WARM_UP_NS: u64 = 200_000_000;
@@ -92,47 +89,37 @@ pub(crate) fn run(
     engine: &Engine,
     stream: &Stream,
 ) -> Result<Part, LoadError> {
-    let mut client = bench.client(engine, stream.name, &stream.shape)?;
-    client.open_windows()?;
+    let mut session = Session::on_all_shards(bench, engine, stream.name, &stream.shape)?;
+    session.driver.open_windows()?;
     bench.progress(&format!("{}: warming up", stream.name));
-    let warm = client.now_ns() + warm_up_ns(WARM_UP_NS, stream.seconds);
-    client.run(&mut Schedule::new(Pace::Saturated, 0), warm)?;
-    client.drain()?;
-    client.reset();
+    session.saturate(warm_up_ns(WARM_UP_NS, stream.seconds))?;
     let mut part = match stream.rate {
-        None => saturated(bench, engine, stream, &mut client)?,
-        Some(rate) => at_rate(bench, engine, stream, &mut client, rate)?,
+        None => saturated(bench, stream, &mut session)?,
+        Some(rate) => at_rate(bench, stream, &mut session, rate)?,
     };
     part.description = stream.description;
     part.title = title(stream, bench.options.shards);
-    part.verdict = client.recorder.verifier.verdict();
     Ok(part)
 }
 
 /// Runs closed-loop rounds, alternating with the baseline.
 fn saturated(
     bench: &mut Bench<'_>,
-    engine: &Engine,
     stream: &Stream,
-    client: &mut Client,
+    session: &mut Session<'_>,
 ) -> Result<Part, LoadError> {
     let round_ns = (stream.seconds * 1e9) as u64 / ROUNDS;
     let mut seconds = 0.0;
-    let meter = Meter::start(engine)?;
+    session.begin()?;
     let [rounds] = Rounds::new(format!("{}:", stream.name)).run(bench, |bench, _| {
         let baseline = bench.crossbeam(stream.shape.message_bytes, round_ns / 4);
-        let before = client.recorder.messages;
-        let start_ns = client.now_ns();
-        client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
-        client.drain()?;
-        let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
-        seconds += round_s;
-        let measured = (client.recorder.messages - before) as f64 / round_s;
+        let delivered = session.saturate(round_ns)?;
+        seconds += delivered.seconds;
+        let measured = delivered.messages_per_s;
         Ok([Some(Sample { measured, baseline })])
     })?;
     bench.ring_per_s(round_ns / 4)?;
-    let mut part = part_of(stream.name, &stream.shape, client, seconds);
-    meter.stop(client, &mut part)?;
+    let mut part = session.part(stream.name, seconds)?;
     part.rate_samples = rounds.iter().map(|round| round.measured).collect();
     part.comparisons.extend(Comparison::from_rounds(
         stream.ratio,
@@ -149,9 +136,8 @@ fn saturated(
 /// is measured from the intended send times.
 fn at_rate(
     bench: &mut Bench<'_>,
-    engine: &Engine,
     stream: &Stream,
-    client: &mut Client,
+    session: &mut Session<'_>,
     rate: u64,
 ) -> Result<Part, LoadError> {
     let Shape {
@@ -171,43 +157,37 @@ fn at_rate(
     let mut paced = Paced::new(limit, rate, batch as u64, stream.seconds);
     let baseline_before = bench.latency_limit(durability)?;
     let neighbours = Neighbours::now();
-    let meter = Meter::start(engine)?;
-    let mut deliveries = Histogram::new(DIGITS);
-    let mut receipts = Histogram::new(DIGITS);
+    session.begin()?;
     let mut measured_ns = 0;
     let label = format!("{}: {},", stream.name, units::rate(rate as f64, "msg"));
     let rounds = Rounds::new(label)
         .count(paced.rounds())
         .run(bench, |bench, _| {
             let clock = &bench.clock;
-            let start_ns = client.now_ns();
-            client.run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
-            client.drain()?;
-            measured_ns += paced.round_ns(client.now_ns() - start_ns, bench.stopped());
+            let start_ns = session.driver.now_ns();
+            session
+                .driver
+                .run(&mut paced.schedule(start_ns), paced.end_ns(start_ns))?;
+            session.driver.drain()?;
+            measured_ns += paced.round_ns(session.driver.now_ns() - start_ns, bench.stopped());
             let_shards_park();
             let schedule = paced.schedule(clock.now_ns());
             let end_ns = paced.end_ns(clock.now_ns());
             let over = |now_ns| now_ns >= end_ns || bench.stopped();
-            let (measured, raw) = match &mut log {
-                _ if !bench.options.baselines => (&client.publish_receipt, Histogram::new(DIGITS)),
-                Some(log) => (
-                    &client.publish_receipt,
-                    log.group_commits(clock, schedule, message_bytes * batch, over)?,
+            let round = session.driver.measurements.end_round();
+            Ok(match &mut log {
+                _ if !bench.options.baselines => [None; 3],
+                Some(log) => {
+                    let raw = log.group_commits(clock, schedule, message_bytes * batch, over)?;
+                    paced.compare(&round.receipt, &raw)
+                }
+                None => paced.compare(
+                    &round.end_to_end,
+                    &echo::round_trips(clock, idle, schedule, over),
                 ),
-                None => (
-                    &client.recorder.end_to_end,
-                    echo::round_trips(clock, idle, schedule, over),
-                ),
-            };
-            let samples = paced.compare(measured, &raw);
-            move_into(&mut deliveries, &mut client.recorder.end_to_end);
-            move_into(&mut receipts, &mut client.publish_receipt);
-            Ok(samples)
+            })
         })?;
-    let mut part = part_of(stream.name, &stream.shape, client, measured_ns as f64 / 1e9);
-    meter.stop(client, &mut part)?;
-    part.end_to_end = deliveries;
-    part.publish_receipt = receipts;
+    let mut part = session.part(stream.name, measured_ns as f64 / 1e9)?;
     part.others
         .push(("generator lag", part.lag.histogram().clone()));
     if bench.options.baselines {

@@ -10,11 +10,11 @@ use pelton_metrics::Histogram;
 
 use crate::DIGITS;
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Meter, Shape, part_of, topics_on_all_shards, warm_up_ns};
+use crate::bench::{Bench, Shape, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
-use crate::fixed::embedded::Client;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
+use crate::runs::session::Session;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::verify::Verdict;
@@ -27,55 +27,40 @@ const WARM_UP_NS: u64 = 500_000_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
-    let mut client = bench.client(engine, "rtt", &shape)?;
-    client.open_windows()?;
+    let mut session = Session::on_all_shards(bench, engine, "rtt", &shape)?;
+    session.driver.open_windows()?;
     let topics = topics_on_all_shards(engine, "rtt-handler", shape.durability)?;
     let mut probe = HandlerProbe::attach(&topics[0], shape.message_bytes)?;
     bench.progress("rtt: warming up");
-    let warm_ns = client.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
+    let warm_ns = session.driver.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
     for n in 0..WARM_UP {
-        if bench.stopped() || (n > 0 && client.now_ns() >= warm_ns) {
+        if bench.stopped() || (n > 0 && session.driver.now_ns() >= warm_ns) {
             break;
         }
-        round_trip(&mut client)?;
+        session.driver.round_trip()?;
         probe.once(&bench.clock)?;
     }
-    client.reset();
+    session.driver.drain()?;
     probe.latency.clear();
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut all = Histogram::new(DIGITS);
     let mut busy_s = 0.0;
-    let mut receipts = Histogram::new(DIGITS);
-    let mut messages = 0;
-    let mut bytes = 0;
-    let meter = Meter::start(engine)?;
+    session.begin()?;
     let [rings, handlers] = Rounds::new("rtt:").run(bench, |bench, _| {
         let baseline = bench.ring_rtt_ns(round_ns / 5)?;
-        let start_ns = client.now_ns();
-        while client.now_ns() - start_ns < round_ns * 3 / 5 && !bench.stopped() {
-            round_trip(&mut client)?;
+        let start_ns = session.driver.now_ns();
+        while session.driver.now_ns() - start_ns < round_ns * 3 / 5 && !bench.stopped() {
+            session.driver.round_trip()?;
         }
-        busy_s += (client.now_ns() - start_ns) as f64 / 1e9;
-        client.recorder.flush();
-        let by_ring = std::mem::replace(&mut client.recorder.end_to_end, Histogram::new(DIGITS));
-        all.merge(&by_ring);
-        receipts.merge(&client.publish_receipt);
-        messages += client.recorder.messages;
-        bytes += client.recorder.bytes;
-        client.reset();
+        busy_s += (session.driver.now_ns() - start_ns) as f64 / 1e9;
+        let by_ring = session.driver.measurements.end_round().end_to_end;
         let by_handler = probe.round(bench, round_ns / 5)?;
         Ok([
             Sample::of_median(&by_ring, baseline),
             Sample::of_median(&by_handler, baseline),
         ])
     })?;
-    client.recorder.messages = messages;
-    client.recorder.bytes = bytes;
-    let mut part = part_of("rtt", &shape, &mut client, busy_s);
-    meter.stop(&mut client, &mut part)?;
-    part.end_to_end = all;
-    part.publish_receipt = receipts;
-    part.verdict = client.recorder.verifier.verdict();
+    session.driver.drain()?;
+    let mut part = session.part("rtt", busy_s)?;
     part.verdict.merge(&probe.verdict());
     part.others.push(("handler", probe.latency.clone()));
     part.title = format!(
@@ -101,28 +86,6 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         &handlers,
     ));
     Ok(part)
-}
-
-/// Publishes one message and spins until it is delivered.
-fn round_trip(client: &mut Client) -> Result<(), LoadError> {
-    let intended_ns = client.now_ns();
-    if !client.try_send_entry(0, intended_ns)? {
-        return Err(LoadError::engine(
-            "an empty queue rejected a send; please report this bug",
-        ));
-    }
-    let mut polls = 0_u64;
-    while client.receive_burst()? == 0 {
-        std::hint::spin_loop();
-        polls += 1;
-        if polls.is_multiple_of(1 << 20) && client.now_ns() - intended_ns > 10_000_000_000 {
-            return Err(LoadError::engine(
-                "a message was not delivered within 10 s; please report this bug",
-            ));
-        }
-    }
-    client.poll_receipts()?;
-    Ok(())
 }
 
 /// Measures delivery to a handler on the shard thread.

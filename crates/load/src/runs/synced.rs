@@ -3,12 +3,12 @@
 use pelton::{Durability, Engine};
 
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Meter, SYNCS_MIN, Shape, part_of, warm_up_ns};
+use crate::bench::{Bench, SYNCS_MIN, Shape, warm_up_ns};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
+use crate::runs::session::Session;
 use crate::scenario::durability_name;
-use crate::workload::schedule::{Pace, Schedule};
 
 /// Payload in flight, matching the log's two commit buffers.
 const IN_FLIGHT_BYTES: u64 = 8 << 20;
@@ -73,40 +73,36 @@ pub(crate) fn depth_1(
     engine: &Engine,
     seconds: f64,
 ) -> Result<Part, LoadError> {
-    let shape = shape(bench, bench.options.message_bytes.unwrap_or(256));
-    let mut client = bench.client(engine, "synced-1", &shape)?;
-    client.open_windows()?;
+    let shape = Shape {
+        sample: 1,
+        ..shape(bench, bench.options.message_bytes.unwrap_or(256))
+    };
+    let mut session = Session::on_all_shards(bench, engine, "synced-1", &shape)?;
+    session.driver.open_windows()?;
     bench.progress("synced, one in flight: warming up");
-    let warm = client.now_ns() + warm_up_ns(WARM_UP_NS / 4, seconds);
-    while client.now_ns() < warm && !bench.stopped() {
-        client.publish_and_wait(0)?;
+    let warm = session.driver.now_ns() + warm_up_ns(WARM_UP_NS / 4, seconds);
+    while session.driver.now_ns() < warm && !bench.stopped() {
+        session.driver.send_and_wait()?;
     }
-    client.drain()?;
-    client.reset();
+    session.driver.drain()?;
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
-    let mut all = pelton_metrics::Histogram::new(crate::DIGITS);
     let mut busy_s = 0.0;
-    let meter = Meter::start(engine)?;
+    session.begin()?;
     let [rounds] = Rounds::new("synced, one in flight:").run(bench, |bench, _| {
         let baseline = bench.fdatasync_ns(round_ns / 4)?;
-        let start_ns = client.now_ns();
+        let start_ns = session.driver.now_ns();
         let mut commits = 0;
         let short = |now_ns, commits| now_ns - start_ns < round_ns || commits < SYNCS_MIN;
-        while short(client.now_ns(), commits) && !bench.stopped() {
-            client.publish_and_wait(0)?;
+        while short(session.driver.now_ns(), commits) && !bench.stopped() {
+            session.driver.send_and_wait()?;
             commits += 1;
         }
-        busy_s += (client.now_ns() - start_ns) as f64 / 1e9;
-        client.drain()?;
-        let sample = Sample::of_median(&client.publish_receipt, baseline);
-        all.merge(&client.publish_receipt);
-        client.publish_receipt.clear();
-        Ok([sample])
+        busy_s += (session.driver.now_ns() - start_ns) as f64 / 1e9;
+        session.driver.drain()?;
+        let round = session.driver.measurements.end_round();
+        Ok([Sample::of_median(&round.receipt, baseline)])
     })?;
-    let mut part = part_of("synced, one in flight", &shape, &mut client, busy_s);
-    meter.stop(&mut client, &mut part)?;
-    part.publish_receipt = all;
-    part.verdict = client.recorder.verifier.verdict();
+    let mut part = session.part("synced, one in flight", busy_s)?;
     part.title = format!(
         "one {} message of {} B at a time, waiting for each receipt",
         durability_name(shape.durability),
@@ -136,31 +132,23 @@ pub(crate) fn saturated(
         message_bytes,
     } = case;
     let shape = shape(bench, message_bytes);
-    let mut client = bench.client(engine, &format!("synced-{message_bytes}"), &shape)?;
-    client.open_windows()?;
+    let mut session =
+        Session::on_all_shards(bench, engine, &format!("synced-{message_bytes}"), &shape)?;
+    session.driver.open_windows()?;
     bench.progress(&format!("{name}: warming up"));
-    let warm = client.now_ns() + warm_up_ns(WARM_UP_NS, seconds);
-    client.run(&mut Schedule::new(Pace::Saturated, 0), warm)?;
-    client.drain()?;
-    client.reset();
+    session.saturate(warm_up_ns(WARM_UP_NS, seconds))?;
     let round_ns = (seconds * 1e9) as u64 / ROUNDS;
     let mut busy_s = 0.0;
-    let meter = Meter::start(engine)?;
+    session.begin()?;
     let [rounds] = Rounds::new(format!("{name}:")).run(bench, |bench, _| {
         let baseline = bench.write_bytes_per_s(round_ns / 4)?;
-        let before = client.recorder.bytes;
-        let start_ns = client.now_ns();
-        client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + round_ns)?;
-        client.drain()?;
-        let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
-        busy_s += round_s;
-        let measured = (client.recorder.bytes - before) as f64 / round_s;
+        let delivered = session.saturate(round_ns)?;
+        busy_s += delivered.seconds;
+        let measured = delivered.bytes_per_s;
         Ok([Some(Sample { measured, baseline })])
     })?;
-    let mut part = part_of(name, &shape, &mut client, busy_s);
+    let mut part = session.part(name, busy_s)?;
     part.rate_samples = rounds.iter().map(|round| round.measured).collect();
-    meter.stop(&mut client, &mut part)?;
-    part.verdict = client.recorder.verifier.verdict();
     part.title = format!(
         "{} single-message entries of {message_bytes} B, at maximum rate; 1 client thread",
         durability_name(shape.durability)

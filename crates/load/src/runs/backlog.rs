@@ -5,10 +5,11 @@ use std::{fs, path::Path};
 use pelton::Engine;
 
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
-use crate::bench::{Bench, Meter, NO_SAMPLE, Shape, part_of};
+use crate::bench::{Bench, NO_SAMPLE, Shape};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
+use crate::runs::session::Session;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
@@ -33,22 +34,21 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         ..Shape::one_to_one(bench.options)
     };
     let wanted = BYTES_MIN.max((seconds * BYTES_PER_SECOND) as u64);
-    let mut client = bench.client(engine, "backlog", &shape)?;
+    let mut session = Session::on_all_shards(bench, engine, "backlog", &shape)?;
     bench.progress(&format!("backlog: writing {}", units::bytes(wanted as f64)));
-    let write_start_ns = client.now_ns();
+    let write_start_ns = session.driver.now_ns();
     let wanted_entries = wanted / shape.message_bytes as u64;
     let mut schedule = Schedule::new(Pace::Saturated, 0).at_most(wanted_entries);
-    client.run(&mut schedule, u64::MAX)?;
+    session.driver.run(&mut schedule, u64::MAX)?;
     // Fewer than requested if the run was stopped.
     let entries = schedule.sent();
     let written = entries * shape.message_bytes as u64;
-    client.flush()?;
-    let write_s = (client.now_ns() - write_start_ns) as f64 / 1e9;
+    session.driver.flush()?;
+    let write_s = (session.driver.now_ns() - write_start_ns) as f64 / 1e9;
     let dropped = drop_segments(bench.work()?.path());
 
-    client.reset();
     let mut busy_s = 0.0;
-    let meter = Meter::start(engine)?;
+    session.begin()?;
     let [rounds] = Rounds::new("backlog: draining,").run(bench, |bench, n| {
         let baseline = bench.read_bytes_per_s(RAW_READ_BYTES)?;
         // The last round includes the remainder.
@@ -57,24 +57,19 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
         } else {
             entries / ROUNDS
         };
-        let before = client.recorder.bytes;
-        let start_ns = client.now_ns();
-        client.receive_exactly(share)?;
-        let round_s = (client.now_ns() - start_ns) as f64 / 1e9;
-        busy_s += round_s;
-        let measured = (client.recorder.bytes - before) as f64 / round_s;
+        let delivered = session.delivered(|driver| driver.receive_exactly(share))?;
+        busy_s += delivered.seconds;
+        let measured = delivered.bytes_per_s;
         Ok([baseline.map(|baseline| Sample { measured, baseline })])
     })?;
     // Drain anything left after an early stop or a failure.
-    let drain_start_ns = client.now_ns();
-    client.open_windows()?;
-    client.drain()?;
-    busy_s += (client.now_ns() - drain_start_ns) as f64 / 1e9;
-    let mut part = part_of("backlog", &shape, &mut client, busy_s);
-    meter.stop(&mut client, &mut part)?;
+    let drain_start_ns = session.driver.now_ns();
+    session.driver.open_windows()?;
+    session.driver.drain()?;
+    busy_s += (session.driver.now_ns() - drain_start_ns) as f64 / 1e9;
+    let mut part = session.part("backlog", busy_s)?;
     // The messages were held back deliberately, so their latency is meaningless.
     part.end_to_end.clear();
-    part.verdict = client.recorder.verifier.verdict();
     part.title = format!(
         "{} of {} messages of {} B written, then dropped from the page cache ({dropped} segments) and drained",
         units::bytes(written as f64),

@@ -4,10 +4,10 @@ use pelton::{Engine, MoveError, MoveRecord, Pending};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
-use crate::bench::{Bench, Meter, Shape, part_of, warm_up_ns};
+use crate::bench::{Bench, Shape, topics_on_all_shards, warm_up_ns};
 use crate::error::LoadError;
-use crate::fixed::embedded::Client;
 use crate::report::{Moves, Part};
+use crate::runs::session::Session;
 use crate::scenario::durability_name;
 use crate::units;
 use crate::workload::schedule::{Pace, Schedule};
@@ -26,38 +26,37 @@ const POLL_NS: u64 = 20_000;
 
 pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
     let shape = Shape::one_to_one(bench.options);
-    let mut client = bench.client(engine, "move", &shape)?;
-    client.open_windows()?;
+    let topics = topics_on_all_shards(engine, "move", shape.durability)?;
+    // The first topic is on shard 0.
+    let mut mover = Mover::new(engine, topics[0].name().to_owned());
+    let mut session = Session::bulk(bench, engine, topics, &shape)?;
+    session.driver.open_windows()?;
     bench.progress("move: measuring peak throughput");
-    let start_ns = client.now_ns();
-    let full_ns = warm_up_ns(FULL_SPEED_NS, seconds);
-    client.run(&mut Schedule::new(Pace::Saturated, 0), start_ns + full_ns)?;
-    client.drain()?;
-    let full_s = (client.now_ns() - start_ns) as f64 / 1e9;
-    let messages_per_s = (client.recorder.messages as f64 / full_s) as u64 * LOAD_PERCENT / 100;
-    client.reset();
+    let full_speed = session.saturate(warm_up_ns(FULL_SPEED_NS, seconds))?;
+    let messages_per_s = full_speed.messages_per_s as u64 * LOAD_PERCENT / 100;
 
     bench.progress(&format!("move: {MOVES} times at {LOAD_PERCENT} % load"));
-    let meter = Meter::start(engine)?;
-    let start_ns = client.now_ns();
+    session.begin()?;
+    let start_ns = session.driver.now_ns();
     let pace = Pace::Rate {
         messages_per_s: messages_per_s.max(1),
         batch: 1,
     };
     let mut schedule = Schedule::new(pace, start_ns);
-    let mut mover = Mover::new(engine, &client);
     let end_ns = start_ns + (seconds * 1e9) as u64;
-    while client.now_ns() < end_ns && !mover.is_done() && !bench.stopped() && !client.stalled {
+    while session.driver.now_ns() < end_ns
+        && !mover.is_done()
+        && !bench.stopped()
+        && !session.driver.is_stalled()
+    {
         mover.step()?;
-        let poll_ns = client.now_ns() + POLL_NS;
-        client.run(&mut schedule, poll_ns)?;
+        let poll_ns = session.driver.now_ns() + POLL_NS;
+        session.driver.run(&mut schedule, poll_ns)?;
     }
     mover.finish()?;
-    client.drain()?;
-    let busy_s = (client.now_ns() - start_ns) as f64 / 1e9;
-    let mut part = part_of("move", &shape, &mut client, busy_s);
-    meter.stop(&mut client, &mut part)?;
-    part.verdict = client.recorder.verifier.verdict();
+    session.driver.drain()?;
+    let busy_s = (session.driver.now_ns() - start_ns) as f64 / 1e9;
+    let mut part = session.part("move", busy_s)?;
     part.offered_per_s = Some(messages_per_s as f64);
     part.title = format!(
         "a topic of single messages of {} B, {}, moved between {} shards at {LOAD_PERCENT} % load; 1 client thread",
@@ -84,9 +83,7 @@ struct Mover<'e> {
 }
 
 impl<'e> Mover<'e> {
-    fn new(engine: &'e Engine, client: &Client) -> Mover<'e> {
-        // The first topic is on shard 0.
-        let (topic, ..) = client.subscriptions().swap_remove(0);
+    fn new(engine: &'e Engine, topic: String) -> Mover<'e> {
         Mover {
             engine,
             topic,

@@ -20,7 +20,6 @@ mod baseline;
 mod bench;
 mod driver;
 mod error;
-mod fixed;
 mod flow;
 mod regression;
 mod report;

@@ -15,21 +15,14 @@ use std::{
 };
 
 use crossbeam_channel::Sender;
-use pelton::{
-    Builder, Clock, Disk, Durability, Engine, EngineStats, ShardMetrics, SubscriptionKind, Topic,
-    Trace,
-};
+use pelton::{Builder, Clock, Disk, Durability, Engine, EngineStats, ShardMetrics, Topic, Trace};
 use pelton_metrics::Counter;
 
-use crate::driver::tuning::queue;
 use crate::error::LoadError;
-use crate::fixed::embedded::Client;
-use crate::fixed::recorder::Recorder;
 use crate::report::compare::{Comparison, Figure, Round};
 use crate::report::{Cpu, Limits, Part};
-use crate::scenario::{DiskDriver, Options, durability_name};
+use crate::scenario::{DiskDriver, Options};
 use crate::timeline::{Interval, Timeline};
-use crate::verify::Verifier;
 use crate::workdir::WorkDir;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,8 +88,7 @@ pub(crate) struct Shape {
     pub(crate) sample: u64,
     /// Each consumer's prefetch window, in messages.
     pub(crate) window: u32,
-    /// Maximum entries in flight per subscription in a closed loop. Defaults to two producer
-    /// queues, like the two channels of the baseline.
+    /// Maximum entries in flight per subscription in a closed loop, if not the default.
     pub(crate) in_flight: Option<u64>,
 }
 
@@ -199,60 +191,6 @@ impl<'a> Bench<'a> {
         })
     }
 
-    /// Creates a client for messages of `bytes` bytes, without producers or consumers.
-    pub(crate) fn bare_client(&self, engine: &Engine, verifier: Verifier, bytes: usize) -> Client {
-        Client::new(
-            engine.clock(),
-            self.stop(),
-            Recorder::new(verifier, bytes, self.timeline()),
-        )
-    }
-
-    /// Creates one topic per shard and a client attached to them according to `shape`.
-    pub(crate) fn client(
-        &self,
-        engine: &Engine,
-        name: &str,
-        shape: &Shape,
-    ) -> Result<Client, LoadError> {
-        let topics = topics_on_all_shards(engine, name, shape.durability)?;
-        let producers = topics.len() * shape.producers;
-        let mut verifier = Verifier::new(producers, producers);
-        let mut attachments = Vec::new();
-        for (t, topic) in topics.iter().enumerate() {
-            for s in 0..shape.subscriptions {
-                let subscription = format!("sub-{s}");
-                let label = format!("{}/{subscription}", topic.name());
-                let from = t * shape.producers..(t + 1) * shape.producers;
-                let index = verifier.add_subscription(label, from);
-                for _ in 0..shape.consumers {
-                    verifier.add_consumer(index);
-                    attachments.push((t, subscription.clone()));
-                }
-            }
-        }
-        let mut client = self.bare_client(engine, verifier, shape.message_bytes);
-        let kind = match shape.consumers {
-            1 => SubscriptionKind::Exclusive,
-            _ => SubscriptionKind::Shared,
-        };
-        for (t, subscription) in attachments {
-            let builder = topics[t].subscribe(subscription).kind(kind);
-            client.add_consumer(builder, shape.window)?;
-        }
-        for topic in &topics {
-            for _ in 0..shape.producers {
-                client.add_sender(topic, (shape.message_bytes, shape.batch), shape.sample)?;
-            }
-        }
-        let subscriptions = (topics.len() * shape.subscriptions) as u64;
-        let entries = shape
-            .in_flight
-            .unwrap_or_else(|| 2 * queue(shape.message_bytes * shape.batch) as u64);
-        client.limit_in_flight(entries.saturating_mul(shape.batch as u64 * subscriptions));
-        Ok(client)
-    }
-
     /// Returns the host report's values by name.
     pub(crate) fn host(&self) -> BTreeMap<String, String> {
         let dir = self.work.as_ref().map(WorkDir::path);
@@ -301,21 +239,6 @@ impl<'e> Meter<'e> {
             engine,
             switches: shard_switches(),
         })
-    }
-
-    /// Like [`Meter::read`], and passes the engine's ack counts to the verifier.
-    pub(crate) fn stop(self, client: &mut Client, part: &mut Part) -> Result<(), LoadError> {
-        client.flush_acks()?;
-        let stats = self.read(part)?;
-        for (topic, subscription, label) in client.subscriptions() {
-            if let Some(found) = stats.subscription(&topic, &subscription) {
-                client
-                    .recorder
-                    .verifier
-                    .engine_acked(&label, found.acked_messages);
-            }
-        }
-        Ok(())
     }
 
     /// Adds stage latencies and CPU usage to `part` and returns the engine's statistics.
@@ -398,23 +321,6 @@ pub(crate) fn p50_over_limit(
         others,
     });
     Comparison::from_rounds(name, what, against, Figure::LatencyNs, &rounds)
-}
-
-/// Builds a part from the client's measurements since its last reset.
-pub(crate) fn part_of(
-    name: &'static str,
-    shape: &Shape,
-    client: &mut Client,
-    seconds: f64,
-) -> Part {
-    let mut part = Part::new(name, durability_name(shape.durability));
-    let recorder = &mut client.recorder;
-    part.timeline = recorder.finish_timeline();
-    part.set_rates(recorder.messages, recorder.bytes, seconds);
-    part.end_to_end.merge(&recorder.end_to_end);
-    part.publish_receipt.merge(&client.publish_receipt);
-    part.lag.merge(&client.lag);
-    part
 }
 
 /// Shuts an engine down gracefully.

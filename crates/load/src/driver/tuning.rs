@@ -80,7 +80,7 @@ impl Tuning {
 }
 
 /// Returns the entries per burst for entries of `entry_bytes` bytes.
-pub(crate) fn burst(entry_bytes: usize) -> usize {
+fn burst(entry_bytes: usize) -> usize {
     (BURST_BYTES / entry_bytes).clamp(1, BURST)
 }
 

@@ -3,9 +3,8 @@
 use std::collections::VecDeque;
 
 use pelton_broker::{
-    Broker, ConsumerId, Effect, Event, Handled, InitialPosition, KeyShared, Now, OpenProducer,
-    Options, Policy, ProducerId, Publish, Reply, Request, RequestId, Subscribe, SubscriptionKind,
-    TopicId,
+    Broker, ConsumerId, Effect, Event, Handled, Now, OpenProducer, Options, Policy, ProducerId,
+    Publish, Reply, Request, RequestId, ShardOp, Subscribe, TopicId, TopicOp,
     flow::{DispatchRate, Granter},
     storage::{Durability, Log, Options as LogOptions, Position},
 };
@@ -42,7 +41,7 @@ impl World {
             held: VecDeque::with_capacity(1_024),
         };
         let (name, durability) = ("topic".to_owned(), Durability::Memory);
-        let Reply::Topic(topic) = world.ask(Request::OpenTopic { name, durability }) else {
+        let Reply::Topic(topic) = world.ask(Request::open_topic(name, durability)) else {
             panic!("expected a topic")
         };
         world.topic = topic;
@@ -55,21 +54,11 @@ impl World {
             let (mut granter, account) = Granter::pair();
             let _ = granter.grant(u32::MAX);
             world.granters.push(granter);
-            let reply = world.ask(Request::Subscribe(Box::new(Subscribe {
-                topic,
-                subscription: "subscription".to_owned(),
-                kind: SubscriptionKind::Shared,
-                initial: InitialPosition::Earliest,
+            let reply = world.ask(Request::from(Subscribe {
                 consumer: format!("consumer {slot}"),
-                account,
                 slot,
-                priority_level: 0,
-                durable: true,
-                key_shared: KeyShared::default(),
-                delays: Default::default(),
-                read_compacted: false,
-                properties: Default::default(),
-            })));
+                ..Subscribe::shared(topic, "subscription", account)
+            }));
             assert!(matches!(reply, Reply::Consumer(_)), "{reply:?}");
         }
         world
@@ -83,14 +72,14 @@ impl World {
     /// Like `warm`, with engine, topic and subscription rate limits.
     pub(crate) fn limited(consumers: u32, [engine, of_topic, of_each]: [DispatchRate; 3]) -> World {
         let mut world = World::new(consumers);
-        world.ask(Request::SetDispatchRate { rate: engine });
+        world.ask(Request::Shard(ShardOp::SetDispatchRate(engine)));
         let policy = Box::new(Policy {
             dispatch_rate: of_topic,
             subscription_dispatch_rate: of_each,
             ..Policy::default()
         });
         let topic = world.topic;
-        world.ask(Request::SetPolicy { topic, policy });
+        world.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
         for _ in 0..50 {
             world.publish(100);
             assert_eq!(world.tick(), 100);

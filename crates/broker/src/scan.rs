@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Fetch, Log, Place, Position};
+use pelton_storage::{Fetch, Log, Place};
 
 use crate::api::{
-    EntryFormat, InitialPosition, Request, RequestError, RequestId, Resource, SeekTo, SkipTo,
-    TopicId,
+    Address, EntryFormat, InitialPosition, Lookup, Request, RequestError, RequestId, Resource,
+    SeekTo, SkipTo, SubscriptionOp, TopicId,
 };
 use crate::context::Ctx;
 use crate::subscription::{Start, Subscriptions};
@@ -102,10 +102,11 @@ impl Scans {
             scan.followers.push((id, request));
             return None;
         }
-        let Some((topic, (goal, next))) =
-            request
-                .topic()
-                .zip(self.goal_of(&mut request, topics, subs, log))
+        let Address::Topic(topic) = request.address() else {
+            return Some(request);
+        };
+        let found = topics.find(topic).ok();
+        let Some((goal, next)) = found.and_then(|it| self.goal_of(&mut request, it, subs, log))
         else {
             return Some(request);
         };
@@ -124,21 +125,18 @@ impl Scans {
     fn goal_of(
         &self,
         request: &mut Request,
-        topics: &Topics,
+        topic: &Topic,
         subs: &Subscriptions,
         log: &Log,
     ) -> Option<(Goal, u64)> {
-        let topic = topics.find(request.topic()?).ok()?;
         if let Some(&mut InitialPosition::Since(ms)) = start_mut(request)
             && self.format.publish_time.is_some()
         {
             return Some((Goal::PublishedSince(ms), 0));
         }
-        if let Request::ReadCompacted { from, .. } = *request {
-            return Some((
-                Goal::LoadEntry,
-                topic.view(subs)?.as_view().next_kept(from, log),
-            ));
+        if let Some(Lookup::Compacted(from)) = request.handling().lookup {
+            let next = topic.view(subs)?.as_view().next_kept(from, log);
+            return Some((Goal::LoadEntry, next));
         }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
     }
@@ -319,78 +317,69 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
         let ordinal = log.live_from(slot, ordinal).start;
         log.unloaded(slot, ordinal).map(|_| ordinal)
     };
-    let skip = |name, to, after| {
-        let end = || match to {
-            SkipTo::Through(last) => missing(log.ordinal_after(slot, last)),
-            SkipTo::PublishedAt { unix_ms } => missing(log.first_published_since(slot, unix_ms)),
-            SkipTo::End | SkipTo::Messages(_) => None,
-        };
-        missing(
-            subs[topic.find_sub(name, subs)?]
-                .cursor()
-                .unacked_after(after, slot, log),
-        )
-        .or_else(end)
-    };
-    // A whole entry can be acked without its page.
-    let ack = |entries: &[(Position, Box<[u64]>)]| {
-        let mut parts = (entries.iter()).filter(|(_, unacked)| unacked.iter().any(|&it| it != 0));
-        parts.find_map(|(position, _)| missing(log.ordinal(slot, *position)?))
-    };
-    match request {
-        Request::Subscribe(it) if it.initial == InitialPosition::Earliest => None,
-        Request::Subscribe(it) if topic.find_sub(&it.subscription, subs).is_none() => {
-            missing(topic.initial_ordinal(it.initial, log))
+    match request.handling().lookup? {
+        Lookup::Start {
+            initial,
+            unless_exists,
+        } => {
+            let exists = unless_exists.is_some_and(|name| topic.find_sub(name, subs).is_some());
+            if exists || initial == InitialPosition::Earliest {
+                return None;
+            }
+            missing(topic.initial_ordinal(initial, log))
         }
-        Request::CreateSubscription { initial, .. } if *initial != InitialPosition::Earliest => {
-            missing(topic.initial_ordinal(*initial, log))
-        }
-        Request::Seek { to, .. } => missing(match *to {
+        Lookup::Seek(to) => missing(match *to {
             SeekTo::Start(_) => Start::resolve(log, slot, to).ordinal(),
             SeekTo::Message { position, .. } | SeekTo::Part { position, .. } => {
                 log.ordinal_at_or_after(slot, position)
             }
         }),
-        Request::Skip {
-            subscription, to, ..
-        } => skip(subscription, *to, None),
-        Request::PlanSkip {
+        Lookup::Skip {
             subscription,
             to,
             after,
-            ..
-        } => skip(subscription, *to, *after),
-        Request::LastPosition { subscription, .. } => missing(
+        } => {
+            let cursor = subs[topic.find_sub(subscription, subs)?].cursor();
+            let start = cursor.unacked_after(after, slot, log);
+            missing(start).or_else(|| match to {
+                SkipTo::Through(last) => missing(log.ordinal_after(slot, last)),
+                SkipTo::PublishedAt { unix_ms } => {
+                    missing(log.first_published_since(slot, unix_ms))
+                }
+                SkipTo::End | SkipTo::Messages(_) => None,
+            })
+        }
+        Lookup::Last(subscription) => missing(
             match topic.view_of(topic.find_sub(subscription, subs)?, subs) {
                 Some(view) => view.as_view().last_kept(log.ready_end(slot))?,
                 None => log.live_before(slot, log.ready_end(slot))?,
             },
         ),
-        Request::Ack(acks) => ack(&acks.entries),
-        Request::Compact { entries, .. } => ack(entries),
-        _ => None,
+        // A whole entry can be acked without its page.
+        Lookup::Acks(entries) => entries
+            .iter()
+            .filter(|(_, unacked)| unacked.iter().any(|&it| it != 0))
+            .find_map(|(position, _)| missing(log.ordinal(slot, *position)?)),
+        Lookup::Compacted(_) => None,
     }
 }
 
+/// Returns the position that a scan by time replaces with its result.
 fn start_mut(request: &mut Request) -> Option<&mut InitialPosition> {
     match request {
         Request::Subscribe(request) => Some(&mut request.initial),
-        Request::CreateSubscription { initial, .. } => Some(initial),
-        Request::Seek {
-            to: SeekTo::Start(start),
-            ..
-        } => Some(start),
+        Request::Subscription(
+            _,
+            _,
+            SubscriptionOp::Create(start) | SubscriptionOp::Seek(SeekTo::Start(start)),
+        ) => Some(start),
         _ => None,
     }
 }
 
 fn sought_subscription(request: &Request) -> Option<(TopicId, &str)> {
     match request {
-        Request::Seek {
-            topic,
-            subscription,
-            ..
-        } => Some((*topic, subscription)),
+        Request::Subscription(topic, name, SubscriptionOp::Seek(_)) => Some((*topic, name)),
         _ => None,
     }
 }

@@ -6,8 +6,9 @@ pub(crate) use pelton_shard::broker::storage::{
     Encoding, EntryBuf, EntryMeta, Options as LogOptions, SHARED_BODY_BYTES_MAX, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, Numbered, OpenProducer,
-    OpenedProducer, Overlap, Refusal, Reply, Request, RequestError, Run, Subscribe, TopicId,
+    AckSet, ConsumerId, ConsumerOp, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered,
+    OpenProducer, OpenedProducer, Overlap, Refusal, Reply, Request, RequestError, Run, ShardOp,
+    Subscribe, SubscriptionOp, TopicId, TopicOp,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CloseReason, ConsumerHandle, ConsumerSignal,

@@ -6,7 +6,9 @@ use std::time::Duration;
 use crate::error::Failure;
 use crate::ownership::{Loss, Ownership};
 use crate::pending::{Call, Pending};
-use crate::port::{Control, Data, Owners, Ports, PushError, Reply, Request, Route, ShardHandle};
+use crate::port::{
+    Control, Data, NamedOp, Owners, Ports, PushError, Reply, Request, Route, ShardHandle,
+};
 use crate::wait::WaitPolicy;
 
 /// The shards of one engine, as its handles see them. Cheap to clone.
@@ -67,7 +69,9 @@ impl Shards {
         // A standby opens handles, so that a program gets `NotOwner` where it sends or subscribes.
         let opens = matches!(
             request,
-            Request::FindTopic { .. } | Request::CreateTopic { .. } | Request::OpenProducer { .. }
+            Request::Named(_, NamedOp::Find)
+                | Request::Named(_, NamedOp::Create { .. })
+                | Request::OpenProducer { .. }
         );
         let is_refused = self.ownership.is_standby() && !opens;
         let (attaches, ownership) = (!matches!(ports, Ports::None), Arc::clone(&self.ownership));

@@ -2,10 +2,8 @@
 
 use std::ops::Range;
 
-use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, InitialPosition, KeyShared, Request, Resource, Subscribe,
-    SubscriptionKind, TopicId, check_name,
+    COMPACTION_SUBSCRIPTION, InitialPosition, Request, Resource, Subscribe, TopicId, check_name,
 };
 use pelton_shard::{Ports, UnattachedConsumer, partition};
 use pelton_wire::{Domain, TopicName};
@@ -86,8 +84,11 @@ pub(crate) fn create_subscription(
     initial: InitialPosition,
 ) -> (Request, Ports) {
     let (_unused, account, ports) = UnattachedConsumer::new(2, 0);
-    let request = subscribe(topic, subscription, initial, account);
-    (Request::Subscribe(Box::new(request)), ports)
+    let request = Subscribe {
+        initial,
+        ..Subscribe::shared(topic, subscription, account)
+    };
+    (Request::from(request), ports)
 }
 
 /// Checks the name of a subscription that a client would create or consume from.
@@ -103,30 +104,6 @@ pub(crate) fn refuse_compaction(subscription: &str) -> Result<(), Refusal> {
             "the subscription {subscription} belongs to compaction: use another name, with read_compacted to read the view"
         ))),
         _ => Ok(()),
-    }
-}
-
-/// Describes a consumer of the server's own, on a durable Shared subscription.
-pub(crate) fn subscribe(
-    topic: TopicId,
-    subscription: String,
-    initial: InitialPosition,
-    account: Account,
-) -> Subscribe {
-    Subscribe {
-        topic,
-        subscription,
-        kind: SubscriptionKind::Shared,
-        initial,
-        durable: true,
-        consumer: String::new(),
-        priority_level: 0,
-        delays: Default::default(),
-        read_compacted: false,
-        properties: Default::default(),
-        key_shared: KeyShared::default(),
-        account,
-        slot: 0,
     }
 }
 

@@ -8,10 +8,11 @@ use pelton_broker::storage::{
     Recovered, SubKey, TopicKey,
 };
 use pelton_broker::{
-    Broker, BrokerStats, ConsumerId, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
-    InitialPosition, Letter, LogState, MetaDone, Now, OpenProducer, Options, Policy, ProducerId,
-    Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, SkipTo, Subscribe,
-    TOPIC_PREFIX, TopicId, TopicRecord, Why, producer_number,
+    Broker, BrokerStats, ConsumerId, ConsumerOp, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
+    InitialPosition, Letter, LogState, MetaDone, NamedOp, Now, OpenProducer, Options, Policy,
+    ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, ShardOp,
+    SkipTo, Subscribe, SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord, Why,
+    producer_number,
 };
 use pelton_fakes::{Disk, Meta};
 
@@ -192,8 +193,8 @@ impl Driver {
 
     pub(crate) fn ask(&mut self, id: u64, ask: ClientRequest, now: Now) {
         let request = match ask {
-            ClientRequest::OpenTopic(name, durability) => Request::OpenTopic { name, durability },
-            ClientRequest::DeleteTopic(name) => Request::DeleteTopic { name },
+            ClientRequest::OpenTopic(name, durability) => Request::open_topic(name, durability),
+            ClientRequest::DeleteTopic(name) => Request::Named(name, NamedOp::Delete),
             ClientRequest::OpenProducer(topic, slot) => {
                 let shared = OpenProducer::shared(topic, producer_name(slot));
                 Request::from(OpenProducer { slot, ..shared })
@@ -206,47 +207,42 @@ impl Driver {
                 initial,
                 account,
                 slot,
-            } => Request::Subscribe(Box::new(Subscribe {
-                topic,
-                subscription,
+            } => Request::from(Subscribe {
                 kind: subscribe_options.kind,
                 initial,
                 durable: subscribe_options.durable,
                 consumer: subscribe_options.name,
                 priority_level: subscribe_options.priority,
-                delays: Default::default(),
-                read_compacted: false,
-                properties: Default::default(),
                 key_shared: subscribe_options.keys,
-                account,
                 slot,
-            })),
-            ClientRequest::CloseConsumer(consumer) => Request::CloseConsumer { consumer },
-            ClientRequest::FlushAcks(consumer) => Request::FlushAcks { consumer },
-            ClientRequest::Unsubscribe(topic, subscription) => Request::Unsubscribe {
-                topic,
-                subscription,
-            },
-            ClientRequest::SetPolicy(topic, policy) => Request::SetPolicy { topic, policy },
-            ClientRequest::Seek(topic, subscription, to) => Request::Seek {
-                topic,
-                subscription,
-                to,
-            },
-            ClientRequest::Skip(topic, subscription, to) => Request::Skip {
-                topic,
-                subscription,
-                to,
-            },
-            ClientRequest::Terminate(topic) => Request::Terminate { topic },
-            ClientRequest::BeginCopy(head) => Request::BeginCopy(head),
-            ClientRequest::EndCopy(copy, end) => Request::EndCopy(copy, end),
+                ..Subscribe::shared(topic, subscription, account)
+            }),
+            ClientRequest::CloseConsumer(consumer) => {
+                Request::Consumer(consumer, ConsumerOp::Close)
+            }
+            ClientRequest::FlushAcks(consumer) => {
+                Request::Consumer(consumer, ConsumerOp::FlushAcks)
+            }
+            ClientRequest::Unsubscribe(topic, subscription) => {
+                Request::Subscription(topic, subscription, SubscriptionOp::Delete)
+            }
+            ClientRequest::SetPolicy(topic, policy) => {
+                Request::Topic(topic, TopicOp::SetPolicy(policy))
+            }
+            ClientRequest::Seek(topic, subscription, to) => {
+                Request::Subscription(topic, subscription, SubscriptionOp::Seek(to))
+            }
+            ClientRequest::Skip(topic, subscription, to) => {
+                Request::Subscription(topic, subscription, SubscriptionOp::Skip(to))
+            }
+            ClientRequest::Terminate(topic) => Request::Topic(topic, TopicOp::Terminate),
+            ClientRequest::BeginCopy(head) => Request::Shard(ShardOp::BeginCopy(head)),
+            ClientRequest::EndCopy(copy, end) => Request::Shard(ShardOp::EndCopy(copy, end)),
             ClientRequest::Other(request) => request,
-            ClientRequest::Letter(letter) => Request::DeadLetter(letter),
-            ClientRequest::LastPosition(topic, subscription) => Request::LastPosition {
-                topic,
-                subscription,
-            },
+            ClientRequest::Letter(letter) => Request::Shard(ShardOp::DeadLetter(letter)),
+            ClientRequest::LastPosition(topic, subscription) => {
+                Request::Subscription(topic, subscription, SubscriptionOp::LastPosition)
+            }
         };
         let id = RequestId(id);
         self.event(Event::Request { id, request }, now);
@@ -381,7 +377,7 @@ impl Driver {
 
     /// Returns the statistics of all topics. Fails if reading them causes another effect.
     pub(crate) fn stats(&mut self, now: Now) -> Result<BrokerStats, String> {
-        let (id, request) = (RequestId(u64::MAX), Request::Stats);
+        let (id, request) = (RequestId(u64::MAX), Request::Shard(ShardOp::Stats));
         self.event(Event::Request { id, request }, now);
         match (self.broker.poll_effect(), self.broker.poll_effect()) {
             (

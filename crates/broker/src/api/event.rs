@@ -217,7 +217,7 @@ pub enum Event<'a> {
     Disk(DiskDone),
     /// A [`MetaOp`] completed.
     Meta(MetaDone),
-    /// The shard that owns a dead-letter topic replied to [`Request::DeadLetter`].
+    /// The shard that owns a dead-letter topic replied to [`crate::ShardOp::DeadLetter`].
     DeadLettered {
         /// The token from [`Effect::DeadLetter`].
         token: u64,
@@ -393,7 +393,7 @@ pub enum Effect {
     Disk(DiskOp),
     /// Execute this after all earlier ones, and report with [`Event::Meta`].
     Meta(MetaOp),
-    /// Send [`Request::DeadLetter`] to the shard that owns the letter's topic, and report with
+    /// Send [`crate::ShardOp::DeadLetter`] to the shard that owns the letter's topic, and report with
     /// [`Event::DeadLettered`]. The entry stays unacked until then.
     DeadLetter {
         /// Returned with the result.

@@ -1,6 +1,7 @@
 //! Routes events to the parts of the core, and sequences the operations that involve several.
 
 mod commits;
+mod execute;
 mod memory;
 mod migration;
 mod observe;
@@ -15,8 +16,9 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
-use self::shared_tails::Needs;
-use crate::api::{Effect, Event, Handled, LimitMessage, Now, Options, RestoreError, earlier};
+use crate::api::{
+    Effect, Event, Handled, LimitMessage, Needs, Now, Options, RestoreError, earlier,
+};
 use crate::context::{Ctx, Serials};
 use crate::ids::Port;
 use crate::metadata::{Metadata, Restored};

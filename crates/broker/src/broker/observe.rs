@@ -4,9 +4,8 @@ use pelton_metrics::ShardMetrics;
 use pelton_storage::SegmentId;
 
 use super::Broker;
-use super::shared_tails::Needs;
 use crate::api::{
-    BrokerStats, ConsumerId, Delivered, Explanation, Now, Paged, Reason, Reply, RequestId,
+    BrokerStats, ConsumerId, Delivered, Explanation, Needs, Now, Paged, Reason, Reply, RequestId,
     Response, TopicId, TopicStats, TopicSummary,
 };
 use crate::ids::Port;

@@ -5,10 +5,9 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    COMPACTION_SUBSCRIPTION, CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError,
-    RequestId, Resource, Response, StorageStats, TopicId, TopicRecord,
+    Address, CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId,
+    Response, TopicId, TopicRecord,
 };
-use crate::ids::Port;
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
 use crate::scan::STEPS_PER_TURN;
 use crate::topic::{NewSub, Topics};
@@ -16,7 +15,7 @@ use crate::topic::{NewSub, Topics};
 impl Broker {
     pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
         // A scan reads the topic before the request is executed.
-        if let Some(topic) = request.topic() {
+        if let Address::Topic(topic) = request.address() {
             self.settle_topic(topic);
         }
         let (topics, subs, log) = (&self.topics, &self.subs, &self.cx.log);
@@ -52,208 +51,6 @@ impl Broker {
         }
         let response = self.execute(id, request);
         self.cx.respond(id, response);
-    }
-
-    fn execute(&mut self, id: RequestId, request: Request) -> Response {
-        self.before_request(&request);
-        let (subs, cx) = (&mut self.subs, &mut self.cx);
-        if let Request::CloseConsumer { consumer } | Request::ConsumerStats { consumer } = request {
-            subs.collect_earlier_acks(Port(consumer.slot), cx);
-        }
-        match request {
-            Request::OpenTopic { name, durability } => {
-                self.open_topic(id, name, durability, [], false)
-            }
-            Request::CreateTopic {
-                name,
-                durability,
-                subscriptions,
-                is_partition,
-            } => self.open_topic(id, name, durability, subscriptions, is_partition),
-            Request::ApplyPolicy {
-                topic,
-                policy,
-                unpin,
-            } => self.apply_policy(id, topic, *policy, &unpin),
-            Request::FindTopic { name } => match self.topics.named(&name) {
-                Some(topic) => Ok(Some(Reply::Found(Box::new(topic.describe(subs, &self.cx))))),
-                None => Err(RequestError::not_found(Resource::Topic, name)),
-            },
-            Request::DeleteTopic { name } => self.delete_topic(id, name),
-            Request::Terminate { topic } => self.terminate(id, topic),
-            Request::SetPolicy { topic, policy } => self.set_policy(id, topic, *policy),
-            Request::Policy { topic } => self.policy(topic),
-            Request::ReplacePolicy {
-                topic,
-                expected,
-                policy,
-            } => match *self.topics.find(topic)?.policy() == *expected {
-                true => self.set_policy(id, topic, *policy),
-                false => self.policy(topic),
-            },
-            Request::SetAgeQuota { topic, quota } => {
-                self.topics.find_mut(topic)?.set_age_quota(quota, cx);
-                Ok(Some(Reply::Done))
-            }
-            Request::DeadLetter(letter) => self.receive_letter(id, letter),
-
-            Request::OpenProducer(request) => self.open_producer(id, *request),
-            Request::CloseProducer { producer } => {
-                self.close_producer(producer);
-                Ok(Some(Reply::Done))
-            }
-            Request::CancelProducer { topic, name } => {
-                self.topics.find_mut(topic)?.cancel_producer(&name, cx);
-                Ok(Some(Reply::Done))
-            }
-
-            Request::Subscribe(request) => self.subscribe(id, request),
-            Request::CloseConsumer { consumer } => {
-                self.close_consumer(consumer);
-                Ok(Some(Reply::Done))
-            }
-            Request::ConsumerStats { consumer } => self.consumer_stats(consumer),
-            Request::NackAll { consumer } => {
-                subs.nack_all(consumer, cx);
-                self.consumer_stats(consumer)
-            }
-            Request::FlushAcks { consumer } => {
-                let sub = self.sub_of(consumer)?;
-                self.flush_acks(id, sub)
-            }
-            Request::Ack(acks) => self.apply_acks(id, &acks),
-
-            Request::CreateSubscription {
-                topic,
-                subscription,
-                initial,
-            } => self.ensure_subscription(id, topic, subscription, initial),
-            Request::Unsubscribe {
-                topic,
-                subscription,
-            } => self.unsubscribe(id, self.find_sub(topic, &subscription)?),
-            Request::Seek {
-                topic,
-                subscription,
-                to,
-            } => self.seek(id, self.find_sub(topic, &subscription)?, &to),
-            Request::Skip {
-                topic,
-                subscription,
-                to,
-            } => {
-                let sub = self.find_sub(topic, &subscription)?;
-                self.subs[sub].skip(to, &mut self.cx).map(Some)
-            }
-            Request::PlanSkip {
-                topic,
-                subscription,
-                to,
-                after,
-            } => {
-                let sub = self.find_sub(topic, &subscription)?;
-                self.subs[sub].plan_skip(to, after, &self.cx).map(Some)
-            }
-            Request::FlushSubscription {
-                topic,
-                subscription,
-            } => self.flush_acks(id, self.find_sub(topic, &subscription)?),
-            Request::LastPosition {
-                topic,
-                subscription,
-            } => {
-                let sub = self.find_sub(topic, &subscription)?;
-                self.subs.collect_all_acks(sub, &mut self.cx);
-                let view = self.topics[topic].view_of(sub, &self.subs);
-                Ok(Some(self.subs[sub].last_position(view, &self.cx)))
-            }
-            Request::ReadCompacted { topic, from } => {
-                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
-                Ok(Some(
-                    self.subs[view].as_view().read_kept(from, &mut self.cx.log),
-                ))
-            }
-            Request::Compact {
-                topic,
-                entries,
-                are_tombstones,
-            } => {
-                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
-                let end = match are_tombstones {
-                    true => self.topics[topic].consumed_end(&self.subs),
-                    false => u64::MAX,
-                };
-                self.subs[view].compact(&entries, end, &mut self.cx)?;
-                self.flush_acks(id, view)
-            }
-            Request::BytesAfter { topic, after } => {
-                let slot = self.topics.find(topic)?.info().slot;
-                let from = after.map_or(0, |after| cx.log.ordinal_after(slot, after));
-                Ok(Some(Reply::Bytes(cx.log.bytes_from(slot, from))))
-            }
-            Request::SetProperties {
-                topic,
-                subscription,
-                properties,
-            } => {
-                let sub = self.find_sub(topic, &subscription)?;
-                let change = Change::Properties(sub, properties.clone());
-                self.change_sub(id, sub, change, |it| it.properties = properties)
-            }
-            Request::SetSubscriptionRate {
-                topic,
-                subscription,
-                rate,
-            } => self.set_subscription_rate(id, self.find_sub(topic, &subscription)?, rate),
-            Request::SetPaused {
-                topic,
-                subscription,
-                paused,
-            } => {
-                let sub = self.find_sub(topic, &subscription)?;
-                self.change_sub(id, sub, Change::Paused(sub, paused), |it| {
-                    it.paused = paused
-                })
-            }
-
-            Request::SetDispatchRate { rate } if self.options.durable => {
-                cx.effects
-                    .push_back(self.metadata.put_engine_rate(id, rate));
-                Ok(None)
-            }
-            Request::SetDispatchRate { rate } => self.apply(id, Change::DispatchRate(rate)),
-            Request::SetUnackedLimit { messages } => {
-                self.unacked_limit.set_limit(messages, subs, cx);
-                Ok(Some(Reply::Done))
-            }
-            Request::BeginCopy(head) => self.begin_import(id, head),
-            Request::EndCopy(copy, end) => self.end_import(id, copy, *end),
-            Request::Stats => Ok(Some(Reply::Stats(Box::new(self.stats())))),
-            Request::StatsPage { after } => {
-                Ok(Some(Reply::StatsPage(Box::new(self.stats_page(&after)))))
-            }
-            Request::TopicStats { topic } => Ok(Some(Reply::TopicStats {
-                shard: self.options.shard,
-                stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
-                delivered: self.topics[topic].delivered(&self.subs),
-            })),
-            Request::StorageStats => {
-                let stats = StorageStats::of(&cx.log.stats());
-                Ok(Some(Reply::StorageStats(Box::new(stats))))
-            }
-            Request::NamesPage { after } => Ok(Some(Reply::NamesPage(self.names_page(&after)))),
-            Request::SummariesPage { after } => {
-                Ok(Some(Reply::SummariesPage(self.summaries_page(&after))))
-            }
-            Request::ExplainPage { after } => {
-                let page = self.explain_page(&after, self.cx.now, |_| Vec::new());
-                Ok(Some(Reply::ExplainPage(page)))
-            }
-            Request::Explain { topic } => {
-                let explanations = self.explain(topic, self.cx.now, |_| Vec::new());
-                Ok(Some(Reply::Explain(explanations)))
-            }
-        }
     }
 
     /// Changes an existing topic. If `is_stored`, first writes its record as modified by `edit`.
@@ -435,19 +232,15 @@ impl Broker {
     }
 }
 
-/// Returns the name of the topic whose metadata a request depends on. Closes, acks and flushes
-/// depend on none, so what a consumer held is redelivered without delay.
+/// Returns the name of the record whose write a request waits for.
 fn depends_on<'a>(request: &'a Request, topics: &'a Topics) -> Option<&'a str> {
-    match request {
-        Request::OpenTopic { name, .. }
-        | Request::CreateTopic { name, .. }
-        | Request::FindTopic { name }
-        | Request::DeleteTopic { name } => Some(name),
-        Request::Explain { .. } | Request::TopicStats { .. } | Request::Ack(_) => None,
-        // What their scans have loaded could be evicted during a wait.
-        Request::ReadCompacted { .. } | Request::Compact { .. } => None,
-        Request::DeadLetter(letter) => Some(&letter.topic),
-        Request::SetDispatchRate { .. } => Some(ENGINE_NAME),
-        _ => Some(&topics.find(request.topic()?).ok()?.info().name),
+    if !request.handling().awaits_metadata {
+        return None;
+    }
+    match request.address() {
+        Address::Named(name) => Some(name),
+        Address::Topic(topic) => Some(&topics.find(topic).ok()?.info().name),
+        Address::Producer(_) | Address::Consumer(_) => None,
+        Address::Shard => Some(request.topic_name().unwrap_or(ENGINE_NAME)),
     }
 }

@@ -5,19 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{Position, SharedTail};
 
 use super::Broker;
-use crate::api::{ConsumerId, Event, Now, Request, TopicId};
+use crate::api::{Address, Event, Needs, Now, Request, TopicId};
 use crate::ids::Port;
-
-/// The preconditions of a request on a topic with an open tail. Each implies the earlier ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Needs {
-    /// Every entry is counted, and delivered as far as permits allow.
-    Deliveries,
-    /// No lease is left, so that cursors and consumers can change.
-    NoLeases,
-    /// The tail is closed, so that the conditions of a publish can change.
-    Closed,
-}
 
 impl Broker {
     /// Returns the tail to which the library's producers may append, if the topic is in memory.
@@ -160,45 +149,17 @@ impl Broker {
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
-        let of_consumer = |id: &ConsumerId| {
-            let consumer = self.cx.consumers.get(Port(id.slot))?;
-            Some(self.subs[consumer.sub()].info().topic.id)
-        };
-        let named = |name: &str| self.topics.named(name).map(|it| it.info().id);
-        let (topic, needs) = match request {
-            Request::Stats => return self.catch_up_all(Needs::Deliveries),
-            Request::StatsPage { after } => return self.catch_up_page(after),
-            Request::Policy { .. } | Request::Explain { .. } | Request::ExplainPage { .. } => {
-                return;
+        let needs = request.handling().tail;
+        let topic = match request.address() {
+            _ if needs == Needs::Nothing => None,
+            Address::Named(name) => self.topics.named(name).map(|it| it.info().id),
+            Address::Topic(topic) => Some(topic),
+            Address::Producer(id) => self.producers.topic_at(id.slot),
+            Address::Consumer(id) => {
+                let consumer = self.cx.consumers.get(Port(id.slot));
+                consumer.map(|it| self.subs[it.sub()].info().topic.id)
             }
-            Request::FindTopic { name } | Request::OpenTopic { name, .. } => {
-                (named(name), Needs::Deliveries)
-            }
-            Request::FlushAcks { consumer } | Request::ConsumerStats { consumer } => {
-                (of_consumer(consumer), Needs::Deliveries)
-            }
-            Request::TopicStats { .. }
-            | Request::FlushSubscription { .. }
-            | Request::LastPosition { .. }
-            | Request::BytesAfter { .. }
-            | Request::PlanSkip { .. } => (request.topic(), Needs::Deliveries),
-            Request::CreateTopic { name, .. } => (named(name), Needs::NoLeases),
-            Request::CloseConsumer { consumer } | Request::NackAll { consumer } => {
-                (of_consumer(consumer), Needs::NoLeases)
-            }
-            Request::Subscribe(_)
-            | Request::CreateSubscription { .. }
-            | Request::Unsubscribe { .. }
-            | Request::Ack(_)
-            | Request::Seek { .. }
-            | Request::Skip { .. }
-            | Request::SetPaused { .. }
-            | Request::SetSubscriptionRate { .. } => (request.topic(), Needs::NoLeases),
-            Request::DeleteTopic { name } => (named(name), Needs::Closed),
-            Request::CloseProducer { producer } => {
-                (self.producers.topic_at(producer.slot), Needs::Closed)
-            }
-            _ => (request.topic(), Needs::Closed),
+            Address::Shard => None,
         };
         if let Some(topic) = topic {
             self.catch_up(topic, needs);

@@ -184,17 +184,20 @@ impl Broker {
         self.change_sub(id, sub, change, |it| it.dispatch_rate = rate)
     }
 
-    pub(super) fn apply_acks(&mut self, id: RequestId, acks: &Acks) -> Response {
-        let sub = self
-            .find_sub(acks.topic, &acks.subscription)
-            .ok()
+    pub(super) fn apply_acks(
+        &mut self,
+        id: RequestId,
+        sub: Option<SubId>,
+        acks: &Acks,
+    ) -> Response {
+        let sub = sub
             .filter(|&sub| {
                 self.subs[sub]
                     .seeks()
                     .accepts_acks_from(acks.consumer, self.serials)
             })
             .ok_or_else(|| RequestError::no_consumer(acks.consumer))?;
-        if self.topics[acks.topic].info().durability == Durability::NonPersistent {
+        if self.subs[sub].info().topic.durability == Durability::NonPersistent {
             return Ok(Some(Reply::Done));
         }
         self.subs[sub].apply_acks(acks, &mut self.cx)?;

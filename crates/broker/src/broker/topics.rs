@@ -25,7 +25,7 @@ impl Broker {
         id: RequestId,
         name: String,
         durability: Durability,
-        subscriptions: impl IntoIterator<Item = String>,
+        subscriptions: BTreeSet<String>,
         is_partition: bool,
     ) -> Response {
         check_name(Resource::Topic, &name)?;

@@ -3,17 +3,20 @@
 use pelton_storage::Durability;
 
 use super::world::World;
-use crate::{Policy, Reply, Request, RequestError, Resource, SkipTo, SubscriptionKind};
+use crate::{
+    NamedOp, Policy, Reply, Request, RequestError, Resource, SkipTo, SubscriptionKind,
+    SubscriptionOp,
+};
 
 impl World {
     /// Returns the number of skipped messages and whether the request must be repeated.
     pub(super) fn skip(&mut self, to: SkipTo) -> (u64, bool) {
         let (topic, subscription) = (self.topic, "s".to_owned());
-        let done = self.ask(Request::Skip {
+        let done = self.ask(Request::Subscription(
             topic,
             subscription,
-            to,
-        });
+            SubscriptionOp::Skip(to),
+        ));
         self.settle();
         self.check();
         match done {
@@ -32,7 +35,7 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
     };
     world.policy(policy.clone());
     let name = "t".to_owned();
-    let Ok(Reply::Found(found)) = world.ask(Request::FindTopic { name }) else {
+    let Ok(Reply::Found(found)) = world.ask(Request::Named(name, NamedOp::Find)) else {
         panic!("it exists")
     };
     assert_eq!(
@@ -40,7 +43,7 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
         (world.topic, Durability::Memory, policy)
     );
     let name = "other".to_owned();
-    let found = world.ask(Request::FindTopic { name });
+    let found = world.ask(Request::Named(name, NamedOp::Find));
     assert!(
         matches!(
             found,
@@ -53,9 +56,7 @@ fn lookup_returns_the_policy_without_creating_a_topic() {
     );
     assert!(
         world
-            .ask(Request::FindTopic {
-                name: "other".to_owned()
-            })
+            .ask(Request::Named("other".to_owned(), NamedOp::Find))
             .is_err(),
         "it was not made"
     );

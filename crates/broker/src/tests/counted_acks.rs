@@ -3,7 +3,7 @@
 use pelton_flow::Counted;
 
 use super::world::World;
-use crate::{ConsumerId, Event, Reply, Request, SubscriptionKind};
+use crate::{ConsumerId, ConsumerOp, Event, Reply, Request, SubscriptionKind, SubscriptionOp};
 
 /// Delivers four entries and acks the first three through the counter, without an event.
 fn three_of_four_acked() -> (World, ConsumerId) {
@@ -51,9 +51,9 @@ fn a_rewind_does_not_overtake_counted_acks() {
 #[test]
 fn requests_do_not_overtake_counted_acks() {
     let requests: [fn(ConsumerId) -> Request; 3] = [
-        |consumer| Request::FlushAcks { consumer },
-        |consumer| Request::CloseConsumer { consumer },
-        |consumer| Request::ConsumerStats { consumer },
+        |consumer| Request::Consumer(consumer, ConsumerOp::FlushAcks),
+        |consumer| Request::Consumer(consumer, ConsumerOp::Close),
+        |consumer| Request::Consumer(consumer, ConsumerOp::Stats),
     ];
     for request in requests {
         let (mut world, consumer) = three_of_four_acked();
@@ -63,19 +63,17 @@ fn requests_do_not_overtake_counted_acks() {
 
     let (mut world, _) = three_of_four_acked();
     let (topic, subscription) = (world.topic, "s".to_owned());
-    let flush = Request::FlushSubscription {
-        topic,
-        subscription,
-    };
+    let flush = Request::Subscription(topic, subscription, SubscriptionOp::FlushAcks);
     world.ask(flush).unwrap();
     assert_eq!(world.stats().acked_messages, 6);
 
     let (mut world, _) = three_of_four_acked();
     let (topic, subscription) = (world.topic, "s".to_owned());
-    let reply = world.ask(Request::LastPosition {
+    let reply = world.ask(Request::Subscription(
         topic,
         subscription,
-    });
+        SubscriptionOp::LastPosition,
+    ));
     let Ok(Reply::LastPosition { mark_delete, .. }) = reply else {
         panic!("{reply:?}")
     };

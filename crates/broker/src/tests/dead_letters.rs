@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::explain::{kinds, settle_all};
 use super::world::{DeadLetterMode, World};
 use crate::{
-    Backoff, ConsumerId, DeadLetter, DeadlineAction, Event, Policy, Properties, Reply, Request,
-    RequestError, SubscriptionKind,
+    Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, Event, Policy, Properties, Reply,
+    Request, RequestError, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -41,7 +41,7 @@ fn reject(world: &mut World, consumer: ConsumerId, position: Position) {
 fn read(world: &mut World, name: &str, durability: Durability) -> Vec<(Vec<u8>, Vec<u8>)> {
     world.read.clear();
     let name = name.to_owned();
-    let Ok(Reply::Topic(topic)) = world.ask(Request::OpenTopic { name, durability }) else {
+    let Ok(Reply::Topic(topic)) = world.ask(Request::open_topic(name, durability)) else {
         panic!("no topic")
     };
     let own = std::mem::replace(&mut world.topic, topic);
@@ -81,10 +81,11 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
     world.nack(c, positions[3]);
     let floor = |world: &mut World| {
         let (topic, subscription) = (world.topic, "s".to_owned());
-        match world.ask(Request::LastPosition {
+        match world.ask(Request::Subscription(
             topic,
             subscription,
-        }) {
+            SubscriptionOp::LastPosition,
+        )) {
             Ok(Reply::LastPosition { mark_delete, .. }) => mark_delete,
             other => panic!("{other:?}"),
         }
@@ -106,7 +107,9 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
         }
     }
     let consumer = c;
-    world.ask(Request::FlushAcks { consumer }).unwrap();
+    world
+        .ask(Request::Consumer(consumer, ConsumerOp::FlushAcks))
+        .unwrap();
     let mut again = World::reopen(world.disk, Durability::Synced);
     again.config.capped = true;
     let c = again.attach(0);
@@ -484,7 +487,7 @@ fn invalid_name_in_a_dead_letter_policy_is_rejected() {
     let mut bad = policy(1, 0);
     bad.dead_letter.as_mut().unwrap().topic = Some(" blank".to_owned());
     let (topic, policy) = (world.topic, Box::new(bad));
-    let refused = world.ask(Request::SetPolicy { topic, policy });
+    let refused = world.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
     assert!(matches!(refused, Err(RequestError::InvalidName { .. })));
 }
 

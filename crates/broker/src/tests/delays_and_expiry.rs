@@ -3,7 +3,10 @@
 use pelton_storage::Durability;
 
 use super::world::World;
-use crate::{ConsumerId, Outcome, Policy, Publish, Refusal, Request, SeekTo, SubscriptionKind};
+use crate::{
+    ConsumerId, Outcome, Policy, Publish, Refusal, Request, SeekTo, SubscriptionKind,
+    SubscriptionOp,
+};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -417,11 +420,11 @@ fn seek_reapplies_delivery_times_and_deadlines() {
     let (topic, subscription) = (world.topic, "s".to_owned());
     let to = SeekTo::Start(crate::InitialPosition::Earliest);
     world
-        .ask(Request::Seek {
+        .ask(Request::Subscription(
             topic,
             subscription,
-            to,
-        })
+            SubscriptionOp::Seek(to),
+        ))
         .unwrap();
     world.settle();
     let again: ConsumerId = world.resets[0].1;

@@ -4,7 +4,9 @@ use pelton_flow::{DispatchRate, ScopeKind, Unit};
 use pelton_storage::Durability;
 
 use super::world::World;
-use crate::{ConsumerId, Event, Policy, Reply, Request, SubscriptionKind, Why};
+use crate::{
+    ConsumerId, Event, Policy, Reply, Request, ShardOp, SubscriptionKind, SubscriptionOp, Why,
+};
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 pub(super) const AMPLE: u32 = 1 << 30;
@@ -242,7 +244,9 @@ fn lowest_of_three_rate_limit_scopes_applies() {
         ..Policy::default()
     });
     let rate = PER_S(1000);
-    world.ask(Request::SetDispatchRate { rate }).unwrap();
+    world
+        .ask(Request::Shard(ShardOp::SetDispatchRate(rate)))
+        .unwrap();
     let consumers = subscribe_all(&mut world, 3);
     world.publish(1200, 1);
     assert_eq!(grant_all(&mut world, &consumers), 300);
@@ -251,7 +255,9 @@ fn lowest_of_three_rate_limit_scopes_applies() {
     let shares: Vec<usize> = consumers.into_iter().map(share).collect();
     assert_eq!(shares, [1100; 3]);
     let rate = PER_S(30);
-    world.ask(Request::SetDispatchRate { rate }).unwrap();
+    world
+        .ask(Request::Shard(ShardOp::SetDispatchRate(rate)))
+        .unwrap();
     world.got.clear();
     leave(&mut world, 5);
     let got = world.got.len();
@@ -270,11 +276,11 @@ fn subscription_rate_override_applies_until_removed() {
         world.policy(limit_of_each(PER_S(10)));
         let mut consumers = subscribe_all(&mut world, 2);
         let set = |world: &mut World, rate| {
-            let done = world.ask(Request::SetSubscriptionRate {
-                topic: world.topic,
-                subscription: "s1".to_owned(),
-                rate,
-            });
+            let done = world.ask(Request::Subscription(
+                world.topic,
+                "s1".to_owned(),
+                SubscriptionOp::SetRate(rate),
+            ));
             assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
         };
         set(&mut world, Some(PER_S(5)));
@@ -390,10 +396,7 @@ fn counters_outlive_consumers_kinds_and_limits() {
     assert_eq!(world.stats().throttled.withheld_messages, 20);
     world.close(c);
     let (topic, subscription) = (world.topic, "s".to_owned());
-    let gone = Request::Unsubscribe {
-        topic,
-        subscription,
-    };
+    let gone = Request::Subscription(topic, subscription, SubscriptionOp::Delete);
     world.ask(gone).unwrap();
     world.attach(0);
     assert_eq!(world.stats().throttled, Default::default());

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::dispatch_rate::{AMPLE, PER_S, SECOND, grant_all, subscribe_all};
 use super::world::World;
-use crate::{Event, Policy, Request, Why};
+use crate::{Event, Policy, Request, ShardOp, Why};
 
 /// Also checks the reason reported while a shard waits for its lease.
 #[test]
@@ -85,7 +85,9 @@ fn stats_show_current_tokens_and_debt() {
 /// Creates two shards under one engine-wide limit.
 fn two_shards(rate: DispatchRate) -> [World; 2] {
     let mut shards = [World::on_shard(0, 2), World::on_shard(1, 2)];
-    shards[0].ask(Request::SetDispatchRate { rate }).unwrap();
+    shards[0]
+        .ask(Request::Shard(ShardOp::SetDispatchRate(rate)))
+        .unwrap();
     carry_news(&mut shards);
     for world in &mut shards {
         world.config.capped = true;
@@ -193,7 +195,7 @@ proptest! {
                 }
                 Step::Limit(per_s) => {
                     let rate = PER_S(per_s);
-                    shards[0].ask(Request::SetDispatchRate { rate }).unwrap();
+                    shards[0].ask(Request::Shard(ShardOp::SetDispatchRate(rate))).unwrap();
                 }
                 Step::Pass { ms } => run_all(&mut shards, ms * 1_000_000),
             }

@@ -5,7 +5,8 @@ use pelton_storage::Durability;
 use super::world::{DeadLetterMode, World};
 use crate::keys::KeyRange;
 use crate::{
-    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, Subscribe, SubscriptionKind, Why,
+    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, ShardOp, Subscribe,
+    SubscriptionKind, SubscriptionOp, TopicOp, Why,
 };
 
 fn world(kind: SubscriptionKind) -> World {
@@ -348,11 +349,11 @@ fn a_seek_that_is_not_durable_and_a_log_that_failed() {
     world.flow(c, 10);
     world.disk.holds_syncs = true;
     world.at_ms(40);
-    let seek = Request::Seek {
-        topic: world.topic,
-        subscription: "s".to_owned(),
-        to: SeekTo::Start(crate::InitialPosition::Earliest),
-    };
+    let seek = Request::Subscription(
+        world.topic,
+        "s".to_owned(),
+        SubscriptionOp::Seek(SeekTo::Start(crate::InitialPosition::Earliest)),
+    );
     world.begin(seek);
     world.settle();
     assert!(matches!(world.why()[0], (40, Why::Seeking { target: Some(at) }) if at.entry == 0));
@@ -460,8 +461,9 @@ fn explain_is_read_only_and_filters_by_topic() {
     world.publish(3, 1);
     world.flow(c, 2);
     let before = world.broker.stats();
-    for topic in [None, Some(world.topic)] {
-        let Ok(crate::Reply::Explain(all)) = world.ask(Request::Explain { topic }) else {
+    let of_topic = Request::Topic(world.topic, TopicOp::Explain);
+    for request in [Request::Shard(ShardOp::Explain), of_topic] {
+        let Ok(crate::Reply::Explain(all)) = world.ask(request) else {
             panic!("no explanation")
         };
         let names: Vec<_> = all.iter().map(|one| &*one.subscription).collect();
@@ -469,8 +471,7 @@ fn explain_is_read_only_and_filters_by_topic() {
     }
     world.send(Event::Tick);
     assert_eq!(world.broker.stats(), before);
-    let topic = Some(crate::TopicId(77));
-    let nothing = world.ask(Request::Explain { topic });
+    let nothing = world.ask(Request::Topic(crate::TopicId(77), TopicOp::Explain));
     assert!(matches!(nothing, Ok(crate::Reply::Explain(all)) if all.is_empty()));
 }
 

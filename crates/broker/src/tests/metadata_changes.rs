@@ -5,47 +5,29 @@ use pelton_storage::Durability;
 use super::explain::settle_all;
 use super::world::World;
 use crate::{
-    Event, InitialPosition, OpenProducer, Outcome, Policy, ProducerAccess, Refusal, Reply, Request,
-    RequestError, Subscribe, SubscriptionKind,
+    ConsumerOp, Event, InitialPosition, NamedOp, OpenProducer, Outcome, Policy, ProducerAccess,
+    Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 fn delete() -> Request {
-    Request::DeleteTopic {
-        name: "t".to_owned(),
-    }
+    Request::Named("t".to_owned(), NamedOp::Delete)
 }
 
 fn open() -> Request {
-    Request::OpenTopic {
-        name: "t".to_owned(),
-        durability: Durability::Synced,
-    }
+    Request::open_topic("t".to_owned(), Durability::Synced)
 }
 
 fn unsubscribe(world: &World, name: &str) -> Request {
-    Request::Unsubscribe {
-        topic: world.topic,
-        subscription: name.to_owned(),
-    }
+    Request::Subscription(world.topic, name.to_owned(), SubscriptionOp::Delete)
 }
 
 fn subscribe(world: &World, name: &str, slot: u32) -> Request {
     let (_, account) = pelton_flow::Granter::pair();
-    Request::Subscribe(Box::new(Subscribe {
-        topic: world.topic,
-        subscription: name.to_owned(),
-        kind: SubscriptionKind::Shared,
-        initial: InitialPosition::Earliest,
-        durable: true,
+    Request::from(Subscribe {
         consumer: format!("c{slot}"),
-        priority_level: 0,
-        delays: Default::default(),
-        read_compacted: false,
-        properties: Default::default(),
-        key_shared: crate::KeyShared::default(),
-        account,
         slot,
-    }))
+        ..Subscribe::shared(world.topic, name, account)
+    })
 }
 
 /// Returns the outcomes of the replies since the last call.
@@ -77,7 +59,9 @@ fn world() -> World {
     world.store();
     world.flow(consumer, 4);
     world.ack_all();
-    world.ask(Request::FlushAcks { consumer }).unwrap();
+    world
+        .ask(Request::Consumer(consumer, ConsumerOp::FlushAcks))
+        .unwrap();
     world.close(consumer);
     let producer = world.producer;
     world.ask(Request::CloseProducer { producer }).unwrap();
@@ -147,14 +131,15 @@ fn removal_applies_once_stored() {
 
 #[test]
 fn requests_for_a_busy_topic_run_in_order() {
-    let last_position = |world: &World| Request::LastPosition {
-        topic: world.topic,
-        subscription: "s".to_owned(),
+    let last_position = |world: &World| {
+        Request::Subscription(world.topic, "s".to_owned(), SubscriptionOp::LastPosition)
     };
-    let seek = |world: &World| Request::Seek {
-        topic: world.topic,
-        subscription: "s".to_owned(),
-        to: InitialPosition::Latest.into(),
+    let seek = |world: &World| {
+        Request::Subscription(
+            world.topic,
+            "s".to_owned(),
+            SubscriptionOp::Seek(InitialPosition::Latest.into()),
+        )
     };
     for well in [true, false] {
         let mut world = world();
@@ -205,7 +190,7 @@ fn data_path_continues_during_a_metadata_write() {
     let (a, b) = (world.attach(0), world.attach(1));
     world.disk.holds_meta = true;
     let (topic, policy) = (world.topic, Box::new(Policy::default()));
-    world.begin(Request::SetPolicy { topic, policy });
+    world.begin(Request::Topic(topic, TopicOp::SetPolicy(policy)));
     world.publish(4, 1);
     world.store();
     assert_eq!(world.flow(a, 2), 2);
@@ -217,7 +202,7 @@ fn data_path_continues_during_a_metadata_write() {
     // Its unacked entries are redelivered immediately.
     assert_eq!(world.flow(b, 1), 1);
     let got = world.got.len();
-    world.begin(Request::CloseConsumer { consumer: b });
+    world.begin(Request::Consumer(b, ConsumerOp::Close));
     assert_eq!(answers(&mut world), ["done"]);
     assert_eq!(world.flow(a, 2), 2);
     assert_eq!(world.got[got].1, world.got[got - 1].1);
@@ -234,7 +219,7 @@ fn topic_accepts_entries_until_termination_is_stored() {
         slot: 1,
         ..OpenProducer::shared(topic, "late")
     };
-    world.begin(Request::Terminate { topic });
+    world.begin(Request::Topic(topic, TopicOp::Terminate));
     world.begin(late().into());
     for well in [false, true] {
         world.publish(1, 1);
@@ -247,7 +232,7 @@ fn topic_accepts_entries_until_termination_is_stored() {
         match well {
             false => {
                 assert_eq!(answers(&mut world), ["metadata", "producer"]);
-                world.begin(Request::Terminate { topic });
+                world.begin(Request::Topic(topic, TopicOp::Terminate));
                 world.begin(late().into());
             }
             true => assert_eq!(answers(&mut world), ["done", "terminated"]),

@@ -8,8 +8,8 @@ use pelton_storage::{Log, Options as LogOptions, Position};
 use super::dispatch_rate::{PER_S, SECOND, leave};
 use super::world::World;
 use crate::{
-    Backoff, Broker, ConsumerId, Event, Options, Outcome, Policy, ReleaseError, Request,
-    SubscriptionKind,
+    Backoff, Broker, ConsumerId, ConsumerOp, Event, Options, Outcome, Policy, ReleaseError,
+    Request, SubscriptionKind, TopicOp,
 };
 
 impl World {
@@ -68,7 +68,9 @@ fn run(
         ..Policy::default()
     });
     let topic = world.topic;
-    world.ask(Request::SetPolicy { topic, policy }).unwrap();
+    world
+        .ask(Request::Topic(topic, TopicOp::SetPolicy(policy)))
+        .unwrap();
     let mut next_slot = 0;
     let mut consumers = Vec::new();
     for _ in 0..300 {
@@ -81,7 +83,9 @@ fn run(
             }
             1 if consumers.len() > 1 && rng.roll(4) == 0 => {
                 let consumer = consumers.remove(rng.roll(consumers.len() as u64) as usize);
-                world.ask(Request::CloseConsumer { consumer }).unwrap();
+                world
+                    .ask(Request::Consumer(consumer, ConsumerOp::Close))
+                    .unwrap();
             }
             2 | 3 => {
                 let (entries, messages) = (rng.roll(5) as usize, 1 + rng.roll(3) as u32);

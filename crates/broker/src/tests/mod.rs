@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use pelton_storage::Position;
 use proptest::prelude::*;
 
-use crate::{ConsumerId, Event, Outcome, Request, RequestError, SubscriptionKind};
+use crate::{
+    ConsumerId, ConsumerOp, Event, NamedOp, Outcome, Request, RequestError, SubscriptionKind,
+};
 
 mod admin;
 mod chunks;
@@ -313,15 +315,15 @@ fn receipts_are_coalesced_per_turn() {
 fn topic_in_use_cannot_be_deleted() {
     let mut world = World::new();
     let c = world.attach(0);
-    let delete = || Request::DeleteTopic {
-        name: "t".to_owned(),
-    };
+    let delete = || Request::Named("t".to_owned(), NamedOp::Delete);
     assert!(matches!(
         world.ask(delete()),
         Err(RequestError::InUse { users: 2, .. })
     ));
     let consumer = c;
-    world.ask(Request::CloseConsumer { consumer }).unwrap();
+    world
+        .ask(Request::Consumer(consumer, ConsumerOp::Close))
+        .unwrap();
     let producer = world.producer;
     world.ask(Request::CloseProducer { producer }).unwrap();
     world.ask(delete()).unwrap();

@@ -7,7 +7,8 @@ use super::retention::{keeps, limits};
 use super::world::World;
 use crate::{
     Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, OpenProducer, Options,
-    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, SubscriptionKind, Why,
+    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, SubscriptionKind,
+    SubscriptionOp, Why,
 };
 
 /// Enough for several pages.
@@ -51,7 +52,7 @@ impl World {
     /// Writes to another topic until all entries are packed.
     fn pack(mut self) -> World {
         let (name, durability) = ("u".to_owned(), Durability::Synced);
-        let Ok(Reply::Topic(topic)) = self.ask(Request::OpenTopic { name, durability }) else {
+        let Ok(Reply::Topic(topic)) = self.ask(Request::open_topic(name, durability)) else {
             panic!("no topic")
         };
         let shared = OpenProducer::shared(topic, "p");
@@ -83,11 +84,11 @@ impl World {
 
     fn seek_to(&mut self, to: impl Into<SeekTo>) -> Result<Reply, RequestError> {
         let (topic, subscription, to) = (self.topic, "s".to_owned(), to.into());
-        self.ask(Request::Seek {
+        self.ask(Request::Subscription(
             topic,
             subscription,
-            to,
-        })
+            SubscriptionOp::Seek(to),
+        ))
     }
 
     /// Returns the numbers of all entries that a new consumer of a subscription receives.
@@ -106,6 +107,10 @@ impl World {
 
 fn at(entry: u64) -> Position {
     Position { ledger: 1, entry }
+}
+
+fn ack_request(topic: crate::TopicId, acks: Acks) -> Request {
+    Request::Subscription(topic, "s".to_owned(), SubscriptionOp::Ack(acks))
 }
 
 #[test]
@@ -204,10 +209,11 @@ fn skips_count_their_messages_exactly() {
 fn the_last_position_has_the_size_of_its_batch() {
     let mut world = packed(|_, _| {});
     let (topic, subscription) = (world.topic, "s".to_owned());
-    let reply = world.ask(Request::LastPosition {
+    let reply = world.ask(Request::Subscription(
         topic,
         subscription,
-    });
+        SubscriptionOp::LastPosition,
+    ));
     let Ok(Reply::LastPosition {
         last_deliverable, ..
     }) = reply
@@ -233,13 +239,11 @@ fn acks_of_unread_entries_apply_and_the_backlog_becomes_exact_again() {
         messages_from(0) - (2_100..2_110).map(messages).sum::<u64>()
     );
     let acks = Acks {
-        topic: world.topic,
-        subscription: "s".to_owned(),
         consumer,
         cumulative: false,
         entries: vec![(at(2_503), [0b110].into())],
     };
-    world.ask(Request::Ack(Box::new(acks))).unwrap();
+    world.ask(ack_request(world.topic, acks)).unwrap();
     assert_eq!(world.flow(consumer, 1 << 20) as u64, ENTRIES - 10);
     assert_eq!(world.parts, [(at(2_503), vec![0b110])]);
     world.ack_all();
@@ -353,14 +357,12 @@ fn acked_entries_behind_an_unacked_one_are_removed() {
     );
     let consumer = world.attach(0);
     let acks = Acks {
-        topic: world.topic,
-        subscription: "s".to_owned(),
         consumer,
         cumulative: false,
         entries: Vec::from([5, 1_500, 2_999].map(|entry| (at(entry), [].into()))),
     };
     world
-        .ask(Request::Ack(Box::new(acks)))
+        .ask(ack_request(world.topic, acks))
         .expect("a repeated ack is no error");
     world.seek_to(InitialPosition::At(at(500))).unwrap();
     assert_eq!(world.drain("s"), [1_000, 2_000]);
@@ -376,13 +378,11 @@ fn a_cumulative_ack_removes_packed_entries_only_if_its_ledger_is_known() {
     };
     for (position, left) in [(unknown, 3), (at(1_500), 1)] {
         let acks = Acks {
-            topic: world.topic,
-            subscription: "s".to_owned(),
             consumer,
             cumulative: true,
             entries: vec![(position, [].into())],
         };
-        world.ask(Request::Ack(Box::new(acks))).unwrap();
+        world.ask(ack_request(world.topic, acks)).unwrap();
         assert_eq!(world.backlog().0, left);
     }
 }

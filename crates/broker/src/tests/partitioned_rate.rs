@@ -7,7 +7,10 @@ use proptest::prelude::*;
 use super::dispatch_rate::{AMPLE, PER_S, SECOND};
 use super::engine_rate::{carry_news, run_all};
 use super::world::World;
-use crate::{InitialPosition, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, Why};
+use crate::{
+    InitialPosition, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, ShardOp,
+    SubscriptionOp, TopicOp, Why,
+};
 
 const MS: u64 = SECOND / 1_000;
 
@@ -46,10 +49,7 @@ impl Partitions {
         let shard = at % self.shards.len();
         let world = &mut self.shards[shard];
         world.config.capped = true;
-        let open = Request::OpenTopic {
-            name: name.to_owned(),
-            durability,
-        };
+        let open = Request::open_topic(name.to_owned(), durability);
         let Ok(Reply::Topic(topic)) = world.ask(open) else {
             panic!("no topic")
         };
@@ -172,7 +172,7 @@ fn batches_and_singles(shards: u32, scope: ScopeKind, unit: Unit, seconds: usize
                     whole_topic: false,
                     ..rate
                 };
-                let set = parted.shards[0].ask(Request::SetDispatchRate { rate });
+                let set = parted.shards[0].ask(Request::Shard(ShardOp::SetDispatchRate(rate)));
                 set.unwrap();
             }
             ScopeKind::Topic => parted.limit_one(at, rate, PER_S(0)),
@@ -351,7 +351,7 @@ fn a_non_persistent_topic_far_below_a_leased_limit_drops_nothing() {
         parted.open("p-partition-1", Durability::NonPersistent);
         let rate = whole(100);
         match of_engine {
-            true => drop(parted.shards[0].ask(Request::SetDispatchRate { rate })),
+            true => drop(parted.shards[0].ask(Request::Shard(ShardOp::SetDispatchRate(rate)))),
             false => parted.limit(rate),
         }
         parted.run(SECOND);
@@ -379,12 +379,8 @@ fn a_rate_of_all_partitions_cannot_follow_the_publishers() {
     });
     let (topic, subscription, rate) = (world.topic, "s".to_owned(), Some(rate));
     for request in [
-        Request::SetPolicy { topic, policy },
-        Request::SetSubscriptionRate {
-            topic,
-            subscription,
-            rate,
-        },
+        Request::Topic(topic, TopicOp::SetPolicy(policy)),
+        Request::Subscription(topic, subscription, SubscriptionOp::SetRate(rate)),
     ] {
         let refused = world.ask(request);
         assert!(matches!(refused, Err(RequestError::InvalidPolicy { .. })));

@@ -6,7 +6,10 @@ use pelton_storage::Durability;
 use super::engine_rate::carry_news;
 use super::explain::{settle_all, whys};
 use super::world::World;
-use crate::{CapScope, ConsumerId, Event, Faults, Options, Policy, Request, SubscriptionKind, Why};
+use crate::{
+    CapScope, ConsumerId, ConsumerOp, Event, Faults, Options, Policy, Request, SubscriptionKind,
+    Why,
+};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -31,7 +34,9 @@ fn with_holes(durability: Durability) -> (World, ConsumerId) {
     for at in [1, 3, 5] {
         world.ack(consumer, world.got[at].1);
     }
-    world.ask(Request::FlushAcks { consumer }).unwrap();
+    world
+        .ask(Request::Consumer(consumer, ConsumerOp::FlushAcks))
+        .unwrap();
     run_watchdog(&mut world);
     (world, consumer)
 }
@@ -86,7 +91,9 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
             still,
         });
     }
-    world.ask(Request::FlushAcks { consumer }).unwrap();
+    world
+        .ask(Request::Consumer(consumer, ConsumerOp::FlushAcks))
+        .unwrap();
     run_watchdog(&mut world);
     world.publish(1, 1);
     settle_all(&mut world);

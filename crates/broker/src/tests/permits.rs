@@ -3,7 +3,7 @@
 use super::explain::{kinds, settle_all, whys};
 use super::reads_in_flight::{Rng, cold, numbers};
 use super::world::World;
-use crate::{ConsumerId, Event, Reply, Request, RequestError, SubscriptionKind, Why};
+use crate::{ConsumerId, ConsumerOp, Event, Reply, Request, RequestError, SubscriptionKind, Why};
 
 /// Attaches one consumer per (priority level, permits) pair.
 fn attach(world: &mut World, all: &[(i32, u32)]) -> Vec<ConsumerId> {
@@ -197,7 +197,7 @@ fn ack_is_confirmed_only_after_a_successful_sync() {
         settle_all(&mut world);
         world.disk.holds_syncs = true;
         world.ack_all();
-        world.begin(Request::FlushAcks { consumer });
+        world.begin(Request::Consumer(consumer, ConsumerOp::FlushAcks));
         settle_all(&mut world);
         assert!(world.replies.is_empty());
         world.disk.let_go(well);

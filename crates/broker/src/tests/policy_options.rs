@@ -113,7 +113,7 @@ fn new_quiet_time_applies_to_attached_consumers() {
         "u-partition-1".to_owned(),
         pelton_storage::Durability::Memory,
     );
-    let Ok(Reply::Topic(topic)) = world.ask(Request::OpenTopic { name, durability }) else {
+    let Ok(Reply::Topic(topic)) = world.ask(Request::open_topic(name, durability)) else {
         panic!("no topic")
     };
     (world.topic, world.config.kind) = (topic, SubscriptionKind::Failover);

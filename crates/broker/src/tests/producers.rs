@@ -5,8 +5,8 @@ use pelton_storage::Durability;
 use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
-    BacklogPolicy, Numbered, OpenProducer, OpenedProducer, Outcome, Policy, ProducerAccess,
-    ProducerId, Refusal, Reply, Request, RequestError,
+    BacklogPolicy, NamedOp, Numbered, OpenProducer, OpenedProducer, Outcome, Policy,
+    ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
 };
 
 impl World {
@@ -119,7 +119,7 @@ fn exclusive_producer_blocks_others_until_it_closes() {
             Outcome::Stored(_)
         ));
         let name = "t".to_owned();
-        let in_use = world.ask(Request::DeleteTopic { name });
+        let in_use = world.ask(Request::Named(name, NamedOp::Delete));
         assert!(matches!(in_use, Err(RequestError::InUse { users: 2, .. })));
         world.begin(Request::CloseProducer { producer: first.id });
         world.settle();
@@ -138,10 +138,7 @@ fn cancelled_waiting_producer_does_not_block_others() {
     let shared = world.producer;
     world.wait_for_topic(1);
     let topic = world.topic;
-    let cancel = |name: &str| Request::CancelProducer {
-        topic,
-        name: name.into(),
-    };
+    let cancel = |name: &str| Request::Topic(topic, TopicOp::CancelProducer(name.into()));
     // Cancelling a producer that is not waiting has no effect.
     assert!(matches!(world.ask(cancel("q")), Ok(Reply::Done)));
     world.begin(cancel("p"));
@@ -259,7 +256,7 @@ fn termination_rejects_waiting_producers() {
     let mut world = World::new();
     world.wait_for_topic(1);
     let topic = world.topic;
-    world.begin(Request::Terminate { topic });
+    world.begin(Request::Topic(topic, TopicOp::Terminate));
     world.settle();
     let refused = |reply| matches!(reply, &Err(RequestError::Terminated { .. }));
     assert!(world.replies.iter().any(refused), "{:?}", world.replies);

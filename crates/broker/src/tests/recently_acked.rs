@@ -42,7 +42,7 @@ fn fill_idle_topics(world: &mut World) -> u64 {
     let mut most = 0;
     for slot in 1..=200 {
         let (name, durability) = (format!("idle-{slot}"), Durability::Synced);
-        let Ok(Reply::Topic(topic)) = world.ask(Request::OpenTopic { name, durability }) else {
+        let Ok(Reply::Topic(topic)) = world.ask(Request::open_topic(name, durability)) else {
             panic!("no topic")
         };
         let open = OpenProducer {

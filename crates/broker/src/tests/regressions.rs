@@ -7,9 +7,9 @@ use pelton_storage::{
 
 use super::world::World;
 use crate::{
-    Broker, Effect, Event, Handled, InitialPosition, KeyShared, MetaDone, MetaOp, Now, Options,
-    Policy, Reply, Request, RequestError, RequestId, Subscribe, SubscriptionKind, TOPIC_PREFIX,
-    TopicId, TopicRecord,
+    Broker, Effect, Event, Handled, InitialPosition, MetaDone, MetaOp, Now, Options, Policy, Reply,
+    Request, RequestError, RequestId, ShardOp, Subscribe, SubscriptionKind, SubscriptionOp,
+    TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
 };
 
 /// Creates a broker whose disk never responds and whose metadata writes the test completes.
@@ -54,7 +54,7 @@ fn request(broker: &mut Broker, request: Request) {
 
 fn open_topic(broker: &mut Broker) -> TopicId {
     let (name, durability) = ("t".to_owned(), Durability::Synced);
-    request(broker, Request::OpenTopic { name, durability });
+    request(broker, Request::open_topic(name, durability));
     let (_, ops) = take(broker);
     end(broker, &ops[0], Ok(()));
     match take(broker).0.pop() {
@@ -65,21 +65,11 @@ fn open_topic(broker: &mut Broker) -> TopicId {
 
 fn subscribe(broker: &mut Broker, topic: TopicId, slot: u32) {
     let asked = Subscribe {
-        topic,
-        subscription: "s".to_owned(),
-        kind: SubscriptionKind::Shared,
-        initial: InitialPosition::Earliest,
-        durable: true,
         consumer: format!("c{slot}"),
-        priority_level: 0,
-        delays: Default::default(),
-        read_compacted: false,
-        properties: Default::default(),
-        key_shared: KeyShared::default(),
-        account: Granter::pair().1,
         slot,
+        ..Subscribe::shared(topic, "s", Granter::pair().1)
     };
-    request(broker, Request::Subscribe(Box::new(asked)));
+    request(broker, Request::from(asked));
 }
 
 #[test]
@@ -188,7 +178,7 @@ fn failed_policy_write_does_not_affect_later_ones() {
             max_unacked_messages_per_consumer: max,
             ..Policy::default()
         });
-        request(broker, Request::SetPolicy { topic, policy });
+        request(broker, Request::Topic(topic, TopicOp::SetPolicy(policy)));
     };
     let in_use = |broker: &Broker| {
         broker.topics()[crate::TopicId(0)]
@@ -249,11 +239,7 @@ fn subscribe_reply_precedes_the_reset_of_an_early_seek() {
     let subscription = "s".to_owned();
     request(
         &mut broker,
-        Request::Seek {
-            topic,
-            subscription,
-            to,
-        },
+        Request::Subscription(topic, subscription, SubscriptionOp::Seek(to)),
     );
     end(&mut broker, &ops[0], Ok(()));
     let mut told = None;
@@ -305,7 +291,7 @@ fn reader_continues_after_its_deferred_entries_are_trimmed() {
 fn a_second_request_to_terminate_does_not_rely_on_the_first() {
     let mut broker = durable();
     let topic = open_topic(&mut broker);
-    (0..2).for_each(|_| request(&mut broker, Request::Terminate { topic }));
+    (0..2).for_each(|_| request(&mut broker, Request::Topic(topic, TopicOp::Terminate)));
     let first = take(&mut broker).1.remove(0);
     end(&mut broker, &first, Err("no".to_owned()));
     let (replies, ops) = take(&mut broker);
@@ -322,7 +308,7 @@ fn entries_before_the_first_subscription_are_trimmed() {
     let latest = |asked: &mut Subscribe| asked.initial = InitialPosition::Latest;
     world.subscribe("s", 0, latest).unwrap();
     world.settle();
-    let Ok(Reply::Stats(stats)) = world.ask(Request::Stats) else {
+    let Ok(Reply::Stats(stats)) = world.ask(Request::Shard(ShardOp::Stats)) else {
         panic!("no stats")
     };
     assert_eq!(stats.topics[0].entries, 0);

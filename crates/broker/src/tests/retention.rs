@@ -6,7 +6,7 @@ use super::world::World;
 use crate::{
     BacklogPolicy, BacklogQuota, ConsumerId, Event, Handled, InitialPosition, Letter, OpenProducer,
     Options, Outcome, Policy, Publish, Refusal, Reply, Request, RequestError, Retention, SeekTo,
-    SubscriptionKind, TopicStats,
+    ShardOp, SubscriptionKind, SubscriptionOp, TopicOp, TopicStats,
 };
 
 const MINUTE_MS: u64 = 60_000;
@@ -41,7 +41,7 @@ pub(super) fn limits(limit_size: i64, limit_time: i64, policy: BacklogPolicy) ->
 
 impl World {
     fn topic_stats(&mut self) -> TopicStats {
-        let Ok(Reply::Stats(mut stats)) = self.ask(Request::Stats) else {
+        let Ok(Reply::Stats(mut stats)) = self.ask(Request::Shard(ShardOp::Stats)) else {
             panic!("no stats")
         };
         stats.topics.remove(0)
@@ -192,11 +192,11 @@ fn size_retention_trims_the_oldest_entries() {
         let stats = world.topic_stats();
         assert_eq!((stats.entries, stats.bytes), (16, 1 << 20));
         // Retained entries are visible to seeks and new subscriptions.
-        let done = world.ask(Request::Seek {
-            topic: world.topic,
-            subscription: "s".to_owned(),
-            to: SeekTo::Start(InitialPosition::Earliest),
-        });
+        let done = world.ask(Request::Subscription(
+            world.topic,
+            "s".to_owned(),
+            SubscriptionOp::Seek(SeekTo::Start(InitialPosition::Earliest)),
+        ));
         assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
         world.settle();
         assert_eq!(world.stats().backlog_entries, 16);
@@ -283,7 +283,7 @@ fn incomplete_retention_policy_is_rejected() {
     for (minutes, mb) in [(0, 1), (1, 0), (-2, 1), (1, -2)] {
         let policy = Box::new(keeps(minutes, mb));
         let topic = world.topic;
-        let refused = world.ask(Request::SetPolicy { topic, policy });
+        let refused = world.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
         assert!(matches!(refused, Err(RequestError::InvalidPolicy { .. })));
     }
 }
@@ -318,10 +318,11 @@ fn size_quota_blocks_producers() {
     // Non-durable subscriptions do not count towards the quota.
     world.close(consumer);
     world.reader(1);
-    let unsubscribed = world.ask(Request::Unsubscribe {
-        topic: world.topic,
-        subscription: "s".to_owned(),
-    });
+    let unsubscribed = world.ask(Request::Subscription(
+        world.topic,
+        "s".to_owned(),
+        SubscriptionOp::Delete,
+    ));
     assert!(matches!(unsubscribed, Ok(Reply::Done)));
     assert!(matches!(world.offer_large(), Some(Outcome::Stored(_))));
 }
@@ -446,7 +447,7 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
             body: vec![1; 10],
             encoding: Default::default(),
         };
-        let stored = world.ask(Request::DeadLetter(Box::new(letter)));
+        let stored = world.ask(Request::Shard(ShardOp::DeadLetter(Box::new(letter))));
         assert!(matches!(stored, Ok(Reply::Done)), "{stored:?}");
         world.settle();
         let stats = world.stats();

@@ -6,8 +6,8 @@ use super::disk::FakeDisk;
 use super::reads_in_flight::Rng;
 use super::world::World;
 use crate::{
-    EntryFormat, Event, InitialPosition, Options, Publish, ReleaseError, Request, RequestError,
-    Resource,
+    EntryFormat, Event, InitialPosition, NamedOp, Options, Publish, ReleaseError, Request,
+    RequestError, Resource, SubscriptionOp,
 };
 
 /// Opens a topic whose bodies are publish times.
@@ -48,11 +48,11 @@ fn restarted(times: &[u64]) -> World {
 }
 
 fn seek(world: &World, name: &str, to: InitialPosition) -> Request {
-    Request::Seek {
-        topic: world.topic,
-        subscription: name.to_owned(),
-        to: to.into(),
-    }
+    Request::Subscription(
+        world.topic,
+        name.to_owned(),
+        SubscriptionOp::Seek(to.into()),
+    )
 }
 
 fn backlog_since(world: &mut World, name: &str, ms: u64) -> Result<usize, RequestError> {
@@ -150,7 +150,7 @@ fn deleting_a_topic_fails_its_scans_with_its_name() {
     world.pass_ns(1_000);
     let producer = world.producer;
     world.begin(Request::CloseProducer { producer });
-    world.begin(Request::DeleteTopic { name: "t".into() });
+    world.begin(Request::Named("t".into(), NamedOp::Delete));
     world.pass_ns(1_000);
     let errors: Vec<_> = world.replies.drain(..).filter_map(Result::err).collect();
     assert_eq!(

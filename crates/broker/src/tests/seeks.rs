@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::world::World;
 use crate::{
     ConsumerId, Event, InitialPosition, Policy, Reply, Request, RequestError, SeekTo,
-    SubscriptionKind,
+    SubscriptionKind, SubscriptionOp,
 };
 
 const EARLIEST: SeekTo = SeekTo::Start(InitialPosition::Earliest);
@@ -21,11 +21,7 @@ fn kept(durability: Durability) -> (World, ConsumerId) {
 }
 
 fn seek(to: SeekTo, world: &World) -> Request {
-    Request::Seek {
-        topic: world.topic,
-        subscription: "s".to_owned(),
-        to,
-    }
+    Request::Subscription(world.topic, "s".to_owned(), SubscriptionOp::Seek(to))
 }
 
 /// Seeks and returns the consumer's new id.
@@ -503,10 +499,12 @@ fn non_durable_subscription_awaits_reconnect_after_seek() {
         entry: 12,
         ..position
     });
-    let request = |world: &World| Request::Seek {
-        topic: world.topic,
-        subscription: "r".to_owned(),
-        to: to.clone(),
+    let request = |world: &World| {
+        Request::Subscription(
+            world.topic,
+            "r".to_owned(),
+            SubscriptionOp::Seek(to.clone()),
+        )
     };
     world.ask(request(&world)).unwrap();
     // A remote client disconnects and reconnects.
@@ -597,10 +595,11 @@ fn last_position_survives_trimming() {
     let c = world.try_attach(c, SubscriptionKind::Exclusive).unwrap();
     let ask = |world: &mut World| {
         let (topic, subscription) = (world.topic, "s".to_owned());
-        match world.ask(Request::LastPosition {
+        match world.ask(Request::Subscription(
             topic,
             subscription,
-        }) {
+            SubscriptionOp::LastPosition,
+        )) {
             Ok(Reply::LastPosition {
                 last, mark_delete, ..
             }) => (last, mark_delete),

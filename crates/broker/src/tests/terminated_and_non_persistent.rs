@@ -5,22 +5,18 @@ use pelton_storage::Durability;
 use super::world::World;
 use crate::{
     InitialPosition, OpenProducer, Outcome, Refusal, Reply, Request, RequestError, SeekTo,
-    SubscriptionKind,
+    SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 fn terminate(world: &mut World) {
     let topic = world.topic;
-    let done = world.ask(Request::Terminate { topic });
+    let done = world.ask(Request::Topic(topic, TopicOp::Terminate));
     assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
     world.settle();
 }
 
 fn seek(world: &World, to: InitialPosition) -> Request {
-    Request::Seek {
-        topic: world.topic,
-        subscription: "s".to_owned(),
-        to: to.into(),
-    }
+    Request::Subscription(world.topic, "s".to_owned(), SubscriptionOp::Seek(to.into()))
 }
 
 #[test]
@@ -107,7 +103,7 @@ fn non_persistent_entry_is_dropped_without_a_ready_consumer() {
     let refused = world.ask(seek(&world, InitialPosition::Earliest));
     assert!(matches!(refused, Err(RequestError::NotPossible { .. })));
     let topic = world.topic;
-    let refused = world.ask(Request::Terminate { topic });
+    let refused = world.ask(Request::Topic(topic, TopicOp::Terminate));
     assert!(matches!(refused, Err(RequestError::NotPossible { .. })));
 }
 
@@ -145,10 +141,10 @@ fn seek_on_an_unknown_subscription_is_rejected() {
     let mut world = World::new();
     let to: SeekTo = InitialPosition::Latest.into();
     let (topic, subscription) = (world.topic, "nobody".to_owned());
-    let refused = world.ask(Request::Seek {
+    let refused = world.ask(Request::Subscription(
         topic,
         subscription,
-        to,
-    });
+        SubscriptionOp::Seek(to),
+    ));
     assert!(matches!(refused, Err(RequestError::NotFound { .. })));
 }

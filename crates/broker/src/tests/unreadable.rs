@@ -5,7 +5,9 @@ use pelton_storage::Durability;
 use super::disk::FakeDisk;
 use super::explain::{kinds, settle_all, whys};
 use super::world::World;
-use crate::{ConsumerId, InitialPosition, Policy, Request, SkipTo, SubscriptionKind, Why};
+use crate::{
+    ConsumerId, InitialPosition, Policy, Request, SkipTo, SubscriptionKind, SubscriptionOp, Why,
+};
 
 /// The body of entry 10.
 const ODD: u64 = 0x5EED_F00D_5EED_F00D;
@@ -134,21 +136,21 @@ fn corrupt_entry_is_reported_until_acked_skipped_or_sought_past() {
             "skip" => {
                 let to = SkipTo::End;
                 world
-                    .ask(Request::Skip {
+                    .ask(Request::Subscription(
                         topic,
                         subscription,
-                        to,
-                    })
+                        SubscriptionOp::Skip(to),
+                    ))
                     .unwrap();
             }
             _ => {
                 let to = InitialPosition::Latest.into();
                 world
-                    .ask(Request::Seek {
+                    .ask(Request::Subscription(
                         topic,
                         subscription,
-                        to,
-                    })
+                        SubscriptionOp::Seek(to),
+                    ))
                     .unwrap();
             }
         }

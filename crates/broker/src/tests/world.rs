@@ -8,9 +8,10 @@ use pelton_storage::{Durability, Log, Options as LogOptions, Position};
 
 use super::disk::FakeDisk;
 use crate::{
-    Broker, ConsumerId, Effect, Event, Handled, InitialPosition, KeyShared, Letter, LimitMessage,
-    Now, OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply, Request,
-    RequestError, RequestId, Subscribe, SubscriptionKind, SubscriptionStats, TopicId, Why,
+    Broker, ConsumerId, ConsumerOp, Effect, Event, Handled, InitialPosition, KeyShared, Letter,
+    LimitMessage, Now, OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply,
+    Request, RequestError, RequestId, ShardOp, Subscribe, SubscriptionKind, SubscriptionOp,
+    SubscriptionStats, TopicId, TopicOp, Why,
 };
 
 /// How the harness forwards dead letters to their topic in the same broker.
@@ -168,7 +169,7 @@ impl World {
             read: Vec::new(),
         };
         let name = "t".to_owned();
-        let open = Request::OpenTopic { name, durability };
+        let open = Request::open_topic(name, durability);
         let Ok(Reply::Topic(topic)) = world.ask(open) else {
             panic!("no topic")
         };
@@ -236,7 +237,7 @@ impl World {
                 self.send(Event::DeadLettered { token, stored });
                 continue;
             }
-            let request = Request::DeadLetter(letter);
+            let request = Request::Shard(ShardOp::DeadLetter(letter));
             let id = RequestId(LETTER + token);
             self.send(Event::Request { id, request });
         }
@@ -360,22 +361,14 @@ impl World {
             .clone()
             .unwrap_or_else(|| format!("c{slot}"));
         let mut asked = Subscribe {
-            topic: self.topic,
-            subscription: subscription.to_owned(),
-            kind: SubscriptionKind::Shared,
-            initial: InitialPosition::Earliest,
             consumer: name,
             priority_level: self.config.priority_level,
-            durable: true,
             key_shared: self.config.key_shared.clone(),
-            delays: Default::default(),
-            read_compacted: false,
-            properties: Default::default(),
-            account,
             slot,
+            ..Subscribe::shared(self.topic, subscription, account)
         };
         ask(&mut asked);
-        match self.ask(Request::Subscribe(Box::new(asked)))? {
+        match self.ask(Request::from(asked))? {
             Reply::Consumer(id) => {
                 self.granters.insert(id, granter);
                 Ok(id)
@@ -415,13 +408,13 @@ impl World {
     }
 
     pub(super) fn close(&mut self, consumer: ConsumerId) {
-        let done = self.ask(Request::CloseConsumer { consumer });
+        let done = self.ask(Request::Consumer(consumer, ConsumerOp::Close));
         assert!(matches!(done, Ok(Reply::Done)));
         self.settle();
     }
 
     pub(super) fn stats(&mut self) -> SubscriptionStats {
-        let Ok(Reply::Stats(mut stats)) = self.ask(Request::Stats) else {
+        let Ok(Reply::Stats(mut stats)) = self.ask(Request::Shard(ShardOp::Stats)) else {
             panic!("no stats")
         };
         stats.topics[0].subscriptions.remove(0)
@@ -429,8 +422,8 @@ impl World {
 
     /// Returns the first subscription's reasons for waiting, with their start times.
     pub(super) fn why(&mut self) -> Vec<(u64, Why)> {
-        let topic = Some(self.topic);
-        let Ok(Reply::Explain(mut all)) = self.ask(Request::Explain { topic }) else {
+        let request = Request::Topic(self.topic, TopicOp::Explain);
+        let Ok(Reply::Explain(mut all)) = self.ask(request) else {
             panic!("no explanation")
         };
         let reasons = all.drain(..).next().map_or(Vec::new(), |one| one.reasons);
@@ -529,7 +522,7 @@ impl World {
 
     pub(super) fn policy(&mut self, policy: Policy) -> usize {
         let (topic, policy) = (self.topic, Box::new(policy));
-        let done = self.ask(Request::SetPolicy { topic, policy });
+        let done = self.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
         assert!(matches!(done, Ok(Reply::Done)));
         self.settle()
     }
@@ -543,11 +536,11 @@ impl World {
     pub(super) fn seek_earliest(&mut self) {
         let (topic, subscription) = (self.topic, "s".to_owned());
         let to = InitialPosition::Earliest.into();
-        self.ask(Request::Seek {
+        self.ask(Request::Subscription(
             topic,
             subscription,
-            to,
-        })
+            SubscriptionOp::Seek(to),
+        ))
         .unwrap();
     }
 

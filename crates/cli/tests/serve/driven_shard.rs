@@ -100,8 +100,8 @@ fn a_ping_is_answered_within_two_turns_with_a_full_control_lane() {
 
 /// Returns a control request that takes some work.
 fn new_topic(number: u32) -> Request {
-    Request::OpenTopic {
-        name: format!("persistent://public/default/{number}"),
-        durability: Durability::Memory,
-    }
+    Request::open_topic(
+        format!("persistent://public/default/{number}"),
+        Durability::Memory,
+    )
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_shard::broker::Request;
 use pelton_shard::broker::storage::{DiskOp, DiskOpKind, Fill, PageBuf, Repair, SegmentId};
+use pelton_shard::broker::{NamedOp, Request};
 use pelton_shard::{EngineOptions, Ports, Replica, Table, Volume, reply};
 use tokio::time::Instant;
 
@@ -219,7 +219,7 @@ fn an_engine_without_a_lease_pauses_until_it_is_renewed_or_lost() {
             ..Default::default()
         })
         .unwrap();
-        let request = Request::FindTopic { name: "t".into() };
+        let request = Request::Named("t".into(), NamedOp::Find);
         let answer = engine.handle(0).send_request(request, Ports::None);
         assert!(matches!(
             answer.wait_timeout(Duration::from_millis(50)),

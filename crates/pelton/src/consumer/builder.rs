@@ -328,21 +328,16 @@ impl SubscribeBuilder {
         ports: Ports,
         attach: impl FnOnce(SubscribeBuilder, ConsumerId) -> T + Send + 'static,
     ) -> Pending<Result<T, SubscribeError>> {
-        let request = Request::Subscribe(Box::new(Subscribe {
-            topic: self.topic.id,
-            subscription: self.subscription.clone(),
+        let request = Request::from(Subscribe {
             kind: self.kind,
             initial: self.initial,
             durable: self.durable,
             consumer: self.name.clone(),
-            account,
-            slot: 0,
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
             delays: self.delays,
-            read_compacted: false,
-            properties: Default::default(),
-        }));
+            ..Subscribe::shared(self.topic.id, self.subscription.clone(), account)
+        });
         Arc::clone(&self.topic).request(request, ports, |result| match result {
             Ok(Reply::Consumer(id)) => Ok(attach(self, id)),
             other => Err(self.error(Failure::from_result(other))),

@@ -14,8 +14,8 @@ use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    CloseReason, ConsumerId, ConsumerSignal, Encoding, EntryMeta, ForwardTo, Handler, Ports,
-    Request, ShardDelivery, ShardHandle,
+    CloseReason, ConsumerId, ConsumerOp, ConsumerSignal, Encoding, EntryMeta, ForwardTo, Handler,
+    Ports, Request, ShardDelivery, ShardHandle,
 };
 use crate::producer::{ForwardFn, Forwarder};
 use crate::{Clock, Verdict};
@@ -216,7 +216,7 @@ impl HandlerGuard {
     /// The result is available once the closure has been dropped. It is `false` if the engine was
     /// already closed.
     pub fn close(self) -> Pending<bool> {
-        let request = Request::CloseConsumer { consumer: self.id };
+        let request = Request::Consumer(self.id, ConsumerOp::Close);
         // Dropping `self` repeats the request, which is harmless.
         self.topic
             .shards()
@@ -226,7 +226,7 @@ impl HandlerGuard {
 
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
-        let request = Request::CloseConsumer { consumer: self.id };
+        let request = Request::Consumer(self.id, ConsumerOp::Close);
         self.topic.shards().detach(self.shard(), request);
     }
 }

@@ -35,7 +35,7 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, Data, EntryBuf, Lender, Request, Run};
+use crate::port::{AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo};
@@ -372,9 +372,7 @@ impl Consumer {
     /// The non-blocking form of [`Consumer::flush_acks`].
     pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
-        let request = Request::FlushAcks {
-            consumer: self.handle.id(),
-        };
+        let request = Request::Consumer(self.handle.id(), ConsumerOp::FlushAcks);
         let to_error = |failure| AckError::new(topic, subscription, failure);
         self.topic
             .shards()

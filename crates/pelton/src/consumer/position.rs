@@ -3,7 +3,7 @@
 use crate::context::TopicContext;
 use crate::error::{Failure, PositionError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request};
+use crate::port::{Ports, Reply, Request, SubscriptionOp};
 use crate::{Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
@@ -40,19 +40,20 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn seek(&self, to: SeekTo) -> Pending<Result<(), PositionError>> {
-        let request = Request::Seek {
-            topic: self.topic.id,
-            subscription: self.subscription.to_owned(),
-            to,
-        };
+        let request = Request::Subscription(
+            self.topic.id,
+            self.subscription.to_owned(),
+            SubscriptionOp::Seek(to),
+        );
         self.topic.command(request, self.to_error())
     }
 
     pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, PositionError>> {
-        let request = Request::LastPosition {
-            topic: self.topic.id,
-            subscription: self.subscription.to_owned(),
-        };
+        let request = Request::Subscription(
+            self.topic.id,
+            self.subscription.to_owned(),
+            SubscriptionOp::LastPosition,
+        );
         let to_error = self.to_error();
         self.topic.request(request, Ports::None, move |result| {
             let Ok(Reply::LastPosition {

@@ -28,7 +28,7 @@ use crate::error::{DeleteError, Failure, RateError, StatsError};
 use crate::link::{Link, then_report};
 use crate::ownership::Ownership;
 use crate::pending::{Call, Pending};
-use crate::port::{Control, LogOptions, MoveTopic, Request, ShardHandle, reply};
+use crate::port::{Control, LogOptions, MoveTopic, NamedOp, Request, ShardHandle, ShardOp, reply};
 use crate::shards::Shards;
 use crate::topic::TopicBuilder;
 use crate::wait::{WaitPolicy, default_waiting};
@@ -146,7 +146,7 @@ impl Engine {
     /// The non-blocking form of [`Engine::delete_topic`].
     pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), DeleteError>> {
         let (shard, name) = (self.owner(name), name.to_owned());
-        let request = Request::DeleteTopic { name: name.clone() };
+        let request = Request::Named(name.clone(), NamedOp::Delete);
         let (link, topic) = (self.context.link.clone(), name.clone());
         let to_error = |failure| DeleteError::new("topic", name, failure);
         let deleted = self.context.shards.command(shard, request, to_error);
@@ -169,7 +169,7 @@ impl Engine {
 
     /// The non-blocking form of [`Engine::set_dispatch_rate`].
     pub fn begin_set_dispatch_rate(&self, rate: DispatchRate) -> Pending<Result<(), RateError>> {
-        let request = Request::SetDispatchRate { rate };
+        let request = Request::Shard(ShardOp::SetDispatchRate(rate));
         let to_error = |failure| RateError::new(ENGINE.to_owned(), failure);
         // Shard 0 distributes the limit to the others.
         let shard = self.runtime.handle(0);

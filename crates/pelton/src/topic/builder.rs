@@ -8,7 +8,7 @@ use crate::error::{Failure, TopicError};
 use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
-use crate::port::{Ports, Reply, Request};
+use crate::port::{NamedOp, Ports, Reply, Request};
 use crate::{Durability, InitialPosition};
 
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
@@ -189,7 +189,7 @@ impl TopicBuilder {
     fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {
         let (shards, topic) = (&self.engine.shards, self.name.clone());
         let shard = shards.owner_of(&name);
-        let request = Request::FindTopic { name };
+        let request = Request::Named(name, NamedOp::Find);
         shards.request(shard, request, Ports::None, |result| match result {
             Ok(Reply::Found(found)) => Ok(Some(found)),
             Err(failure @ Failure::EngineClosed) => Err(TopicError::new(topic, failure)),

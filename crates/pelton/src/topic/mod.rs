@@ -15,7 +15,7 @@ use crate::error::{
     DeleteError, PauseError, PositionError, ProducerError, RateError, TerminateError,
 };
 use crate::pending::Pending;
-use crate::port::Request;
+use crate::port::{Request, SubscriptionOp, TopicOp};
 use crate::producer::{Forwarder, ProducerBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
@@ -157,9 +157,7 @@ impl Topic {
     /// The non-blocking form of [`Topic::terminate`].
     pub fn begin_terminate(&self) -> Pending<Result<(), TerminateError>> {
         let topic = self.inner.name.clone();
-        let request = Request::Terminate {
-            topic: self.inner.id,
-        };
+        let request = Request::Topic(self.inner.id, TopicOp::Terminate);
         self.inner
             .command(request, |failure| TerminateError::new(topic, failure))
     }
@@ -192,11 +190,11 @@ impl Topic {
         rate: Option<DispatchRate>,
     ) -> Pending<Result<(), RateError>> {
         let of = self.describe(subscription);
-        let request = Request::SetSubscriptionRate {
-            topic: self.inner.id,
-            subscription: subscription.to_owned(),
-            rate,
-        };
+        let request = Request::Subscription(
+            self.inner.id,
+            subscription.to_owned(),
+            SubscriptionOp::SetRate(rate),
+        );
         self.inner
             .command(request, |failure| RateError::new(of, failure))
     }
@@ -224,11 +222,11 @@ impl Topic {
         paused: bool,
     ) -> Pending<Result<(), PauseError>> {
         let of = self.describe(subscription);
-        let request = Request::SetPaused {
-            topic: self.inner.id,
-            subscription: subscription.to_owned(),
-            paused,
-        };
+        let request = Request::Subscription(
+            self.inner.id,
+            subscription.to_owned(),
+            SubscriptionOp::SetPaused(paused),
+        );
         self.inner
             .command(request, |failure| PauseError::new(of, failure))
     }
@@ -253,10 +251,7 @@ impl Topic {
     /// The non-blocking form of [`Topic::unsubscribe`].
     pub fn begin_unsubscribe(&self, subscription: &str) -> Pending<Result<(), DeleteError>> {
         let name = subscription.to_owned();
-        let request = Request::Unsubscribe {
-            topic: self.inner.id,
-            subscription: name.clone(),
-        };
+        let request = Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Delete);
         self.inner.command(request, |failure| {
             DeleteError::new("subscription", name, failure)
         })

@@ -4,7 +4,7 @@ use super::{PartitionedTopic, Topic};
 use crate::Policy;
 use crate::error::{Failure, LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request, block_on};
+use crate::port::{Ports, Reply, Request, TopicOp, block_on};
 
 impl Topic {
     /// Returns the topic's policy. Blocks for the shard's reply.
@@ -26,7 +26,7 @@ impl Topic {
             other => Err(LookupError::new(name, Failure::from_result(other))),
         };
         self.inner
-            .request(Request::Policy { topic }, Ports::None, finish)
+            .request(Request::Topic(topic, TopicOp::Policy), Ports::None, finish)
     }
 
     /// Changes part of the topic's policy, and returns the result. Blocks until it is durable.
@@ -69,7 +69,8 @@ impl Topic {
         mut update: impl FnMut(&mut Policy),
     ) -> Result<Policy, PolicyError> {
         let topic = self.inner.id;
-        let (mut request, mut updated) = (Request::Policy { topic }, Policy::default());
+        let (mut request, mut updated) =
+            (Request::Topic(topic, TopicOp::Policy), Policy::default());
         loop {
             let reply = self.inner.request(request, Ports::None, |result| result);
             let expected = match reply.await {
@@ -82,11 +83,13 @@ impl Topic {
             };
             updated.clone_from(&expected);
             update(&mut updated);
-            request = Request::ReplacePolicy {
+            request = Request::Topic(
                 topic,
-                expected,
-                policy: Box::new(updated.clone()),
-            };
+                TopicOp::ReplacePolicy {
+                    expected,
+                    policy: Box::new(updated.clone()),
+                },
+            );
         }
     }
 
@@ -110,10 +113,7 @@ impl Topic {
     /// The non-blocking form of [`Topic::set_policy`].
     pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
         let topic = self.inner.name.clone();
-        let request = Request::SetPolicy {
-            topic: self.inner.id,
-            policy: Box::new(policy.clone()),
-        };
+        let request = Request::Topic(self.inner.id, TopicOp::SetPolicy(Box::new(policy.clone())));
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))
     }

@@ -3,7 +3,7 @@
 use super::{PartitionedTopic, Topic};
 use crate::error::{Failure, LookupError, SubscribeError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request};
+use crate::port::{Ports, Reply, Request, SubscriptionOp, TopicOp};
 use crate::{InitialPosition, SubscriptionStats};
 
 impl Topic {
@@ -46,11 +46,8 @@ impl Topic {
         initial: InitialPosition,
     ) -> Pending<Result<(), SubscribeError>> {
         let (topic, name) = (self.inner.name.clone(), subscription.to_owned());
-        let request = Request::CreateSubscription {
-            topic: self.inner.id,
-            subscription: name.clone(),
-            initial,
-        };
+        let request =
+            Request::Subscription(self.inner.id, name.clone(), SubscriptionOp::Create(initial));
         self.inner
             .command(request, |failure| SubscribeError::new(topic, name, failure))
     }
@@ -81,7 +78,7 @@ impl Topic {
             other => Err(LookupError::new(name, Failure::from_result(other))),
         };
         self.inner
-            .request(Request::TopicStats { topic }, Ports::None, finish)
+            .request(Request::Topic(topic, TopicOp::Stats), Ports::None, finish)
     }
 }
 

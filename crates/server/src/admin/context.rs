@@ -161,7 +161,13 @@ impl Context {
     /// Looks a topic up without creating it. Its id is valid on the returned shard.
     pub(super) async fn find(&self, name: &str) -> Result<(&ShardHandle, FoundTopic)> {
         let (shard, name) = (self.owner(name), name.to_owned());
-        match call(shard, broker::Request::FindTopic { name }, Ports::None).await? {
+        match call(
+            shard,
+            broker::Request::Named(name, broker::NamedOp::Find),
+            Ports::None,
+        )
+        .await?
+        {
             Reply::Found(found) => Ok((shard, *found)),
             other => Err(unexpected(&other)),
         }
@@ -191,7 +197,7 @@ impl Context {
     async fn report_topic(&self, name: &str) -> Result<Option<(u32, Reported)>> {
         let ask = async {
             let (shard, found) = self.find(name).await?;
-            let request = broker::Request::TopicStats { topic: found.id };
+            let request = broker::Request::Topic(found.id, broker::TopicOp::Stats);
             call(shard, request, Ports::None).await
         };
         match ask.await {
@@ -371,8 +377,13 @@ impl Context {
         shard: &ShardHandle,
         topic: TopicId,
     ) -> Result<Vec<Explanation>> {
-        let topic = Some(topic);
-        match call(shard, broker::Request::Explain { topic }, Ports::None).await? {
+        match call(
+            shard,
+            broker::Request::Topic(topic, broker::TopicOp::Explain),
+            Ports::None,
+        )
+        .await?
+        {
             Reply::Explain(all) => Ok(self.hide_topics(all)),
             other => Err(unexpected(&other)),
         }

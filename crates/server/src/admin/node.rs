@@ -155,8 +155,9 @@ impl Node {
                 partitions: catalog.partition_names().await??,
             }),
             Call::Letter(letter) => {
-                let request =
-                    broker::Request::DeadLetter(letter.decode().ok_or_else(invalid)?.into());
+                let request = broker::Request::Shard(broker::ShardOp::DeadLetter(
+                    letter.decode().ok_or_else(invalid)?.into(),
+                ));
                 json!(
                     call(&shared.handles[0], request, Ports::None)
                         .await

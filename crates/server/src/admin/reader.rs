@@ -8,6 +8,7 @@ use std::time::Duration;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
     DeadlineAction, InitialPosition, Reply, Request, Run, Subscribe, SubscriptionKind,
+    SubscriptionOp,
 };
 use pelton_shard::{ConsumerHandle, Popped, Ports, UnattachedConsumer};
 use tokio::time;
@@ -15,7 +16,6 @@ use tokio::time;
 use super::context::{call, unexpected};
 use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
-use crate::topic::subscribe;
 
 /// How long a read waits for its entry, which a dispatch rate can hold back.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,11 +47,12 @@ impl<'a> Reader<'a> {
             READERS.fetch_add(1, Ordering::Relaxed)
         );
         let (unattached, account, ports) = UnattachedConsumer::new(2, 0);
-        let request = Request::Subscribe(Box::new(Subscribe {
+        let request = Request::from(Subscribe {
             kind: SubscriptionKind::Exclusive,
             durable: false,
-            ..subscribe(found.id, name.clone(), initial, account)
-        }));
+            initial,
+            ..Subscribe::shared(found.id, &name, account)
+        });
         match call(shard, request, ports).await? {
             Reply::Consumer(id) => Ok(Reader {
                 // The topic may have moved meanwhile.
@@ -72,10 +73,11 @@ impl<'a> Reader<'a> {
     /// Returns the topic's last entry and its number of messages, even if it has been trimmed.
     pub(super) async fn last(&self) -> Result<Option<(Position, u32)>> {
         let (shard, found) = self.subscription.topic.find().await?;
-        let request = Request::LastPosition {
-            topic: found.id,
-            subscription: self.subscription.name.clone(),
-        };
+        let request = Request::Subscription(
+            found.id,
+            self.subscription.name.clone(),
+            SubscriptionOp::LastPosition,
+        );
         match call(shard, request, Ports::None).await? {
             Reply::LastPosition {
                 last,

@@ -1,7 +1,7 @@
 //! The policy that has a topic compacted whenever it has grown by a number of bytes.
 
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, TopicId,
+    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, SubscriptionOp, TopicId,
 };
 use serde_json::Value;
 
@@ -49,20 +49,21 @@ impl<'a> ViewChanges<'a> {
             shards.run(requests).map(drop)
         };
         run(&self.create, |topic, subscription| {
-            Request::CreateSubscription {
+            Request::Subscription(
                 topic,
                 subscription,
-                initial: InitialPosition::Earliest,
-            }
+                SubscriptionOp::Create(InitialPosition::Earliest),
+            )
         })?;
-        run(&self.create, |topic, subscription| Request::SetProperties {
-            topic,
-            subscription,
-            properties: [(AWAITS_JOB.to_owned(), "true".to_owned())].into(),
+        run(&self.create, |topic, subscription| {
+            Request::Subscription(
+                topic,
+                subscription,
+                SubscriptionOp::SetProperties([(AWAITS_JOB.to_owned(), "true".to_owned())].into()),
+            )
         })?;
-        let deleted = run(&self.delete, |topic, subscription| Request::Unsubscribe {
-            topic,
-            subscription,
+        let deleted = run(&self.delete, |topic, subscription| {
+            Request::Subscription(topic, subscription, SubscriptionOp::Delete)
         });
         match deleted {
             // A consumer of the library has taken the name.

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Request};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Request, ShardOp, TopicOp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -340,7 +340,7 @@ impl Policies {
 
     fn limit_shards(&self, messages: u64) -> Result<(), Refusal> {
         self.shards
-            .broadcast(|| Request::SetUnackedLimit { messages })
+            .broadcast(|| Request::Shard(ShardOp::SetUnackedLimit { messages }))
             .map(drop)
     }
 
@@ -372,15 +372,11 @@ impl Policies {
             if *policy != found.policy || !unpin.is_empty() {
                 changes.push((
                     path,
-                    Request::ApplyPolicy {
-                        topic,
-                        policy,
-                        unpin,
-                    },
+                    Request::Topic(topic, TopicOp::ApplyPolicy { policy, unpin }),
                 ));
             }
             if quota != found.age_quota {
-                changes.push((path, Request::SetAgeQuota { topic, quota }));
+                changes.push((path, Request::Topic(topic, TopicOp::SetAgeQuota(quota))));
             }
         }
         let result = views.apply(&self.shards);

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use pelton_shard::broker::{FoundTopic, InitialPosition, Reply, Request, RequestError, TopicStats};
+use pelton_shard::broker::{
+    ConsumerOp, FoundTopic, InitialPosition, NamedOp, Reply, Request, RequestError, SubscriptionOp,
+    TopicOp, TopicStats,
+};
 use pelton_shard::{
     Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle, block_on,
 };
@@ -82,14 +85,8 @@ impl Shards {
         &self,
         topics: &'a [TopicPath],
     ) -> Result<Vec<(&'a TopicPath, Box<FoundTopic>)>, Refusal> {
-        let find = |topic: &'a TopicPath| {
-            (
-                topic,
-                Request::FindTopic {
-                    name: topic.name.clone(),
-                },
-            )
-        };
+        let find =
+            |topic: &'a TopicPath| (topic, Request::Named(topic.name.clone(), NamedOp::Find));
         let replies = topics.iter().zip(self.run(topics.iter().map(find))?);
         let found = replies.filter_map(|(topic, reply)| match reply {
             Some(Reply::Found(found)) => Some((topic, found)),
@@ -110,7 +107,7 @@ impl Shards {
         let Some((_, found)) = self.find(std::slice::from_ref(topic))?.pop() else {
             return Ok(None);
         };
-        let request = Request::TopicStats { topic: found.id };
+        let request = Request::Topic(found.id, TopicOp::Stats);
         match wait(self.owner(topic).send_request(request, Ports::None))? {
             Some(Reply::TopicStats { stats, .. }) => Ok(Some((*found, *stats))),
             _ => Ok(None),
@@ -120,7 +117,7 @@ impl Shards {
     /// Returns whether any of the topics has a producer or has had a message.
     pub(super) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
         let found = self.find(topics)?.into_iter();
-        let requests = found.map(|(path, found)| (path, Request::TopicStats { topic: found.id }));
+        let requests = found.map(|(path, found)| (path, Request::Topic(found.id, TopicOp::Stats)));
         Ok(self.run(requests)?.iter().flatten().any(|reply| {
             matches!(reply, Reply::TopicStats { stats, .. } if stats.producers > 0 || stats.messages > 0)
         }))
@@ -144,7 +141,7 @@ impl Shards {
         for (topic, from) in sent {
             match wait(from) {
                 Ok(Some(Reply::Consumer(consumer))) => {
-                    closes.push((topic, Request::CloseConsumer { consumer }))
+                    closes.push((topic, Request::Consumer(consumer, ConsumerOp::Close)))
                 }
                 other => result = result.and(other.map(drop)),
             }
@@ -164,10 +161,7 @@ impl Shards {
             for subscription in found.subscriptions.into_iter().filter(|name| selects(name)) {
                 requests.push((
                     path,
-                    Request::Unsubscribe {
-                        topic,
-                        subscription,
-                    },
+                    Request::Subscription(topic, subscription, SubscriptionOp::Delete),
                 ));
             }
         }
@@ -175,14 +169,9 @@ impl Shards {
     }
 
     pub(super) fn delete(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
-        let requests = topics.iter().map(|topic| {
-            (
-                topic,
-                Request::DeleteTopic {
-                    name: topic.name.clone(),
-                },
-            )
-        });
+        let requests = topics
+            .iter()
+            .map(|topic| (topic, Request::Named(topic.name.clone(), NamedOp::Delete)));
         self.run(requests).map(drop)
     }
 

@@ -4,7 +4,7 @@
 //! the operation after a crash skips exactly the same messages.
 
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{Reply, Request, SkipTo, TopicId};
+use pelton_shard::broker::{Reply, Request, SkipTo, SubscriptionOp, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::Shards;
@@ -54,12 +54,11 @@ impl Shards {
         for subscription in subscriptions {
             let (mut next, mut after) = (Some(to), None);
             while let Some(to) = next.take() {
-                let request = Request::PlanSkip {
+                let request = Request::Subscription(
                     topic,
-                    subscription: subscription.clone(),
-                    to,
-                    after,
-                };
+                    subscription.clone(),
+                    SubscriptionOp::PlanSkip { to, after },
+                );
                 if let [Some(Reply::SkipPlan { last, rest })] = self.run([(path, request)])?[..] {
                     (next, after) = (rest, last.or(after));
                 }
@@ -97,16 +96,16 @@ impl Shards {
         } in targets
         {
             let to = SkipTo::Through(Position { ledger, entry });
-            let skip = || Request::Skip {
-                topic,
-                subscription: subscription.clone(),
-                to,
-            };
+            let skip =
+                || Request::Subscription(topic, subscription.clone(), SubscriptionOp::Skip(to));
             while let [Some(Reply::Skipped { more: true, .. })] = self.run([(path, skip())])?[..] {}
         }
-        let flush = |target: &Target| Request::FlushSubscription {
-            topic,
-            subscription: target.subscription.clone(),
+        let flush = |target: &Target| {
+            Request::Subscription(
+                topic,
+                target.subscription.clone(),
+                SubscriptionOp::FlushAcks,
+            )
         };
         self.run(targets.iter().map(|target| (path, flush(target))))
             .map(drop)

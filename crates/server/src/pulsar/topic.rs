@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use pelton_shard::broker::storage::{Durability, Position};
-use pelton_shard::broker::{Reply, Request, RequestError, TopicId};
+use pelton_shard::broker::{NamedOp, Reply, Request, RequestError, TopicId};
 use pelton_shard::{Ports, ShardHandle};
 use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
@@ -59,7 +59,7 @@ impl Topic {
         let mut durability = found.unwrap_or(default);
         let id = loop {
             let name = path.name.clone();
-            let request = Request::OpenTopic { name, durability };
+            let request = Request::open_topic(name, durability);
             match shared
                 .owner(&path.name)
                 .send_request(request, Ports::None)
@@ -126,7 +126,12 @@ impl Topic {
 /// Returns the durability of a topic, or `None` if it does not exist.
 pub(crate) async fn find(shared: &Shared, path: &TopicPath) -> Result<Option<Durability>, Refusal> {
     let name = path.name.clone();
-    match call(shared.owner(&path.name), Request::FindTopic { name }).await {
+    match call(
+        shared.owner(&path.name),
+        Request::Named(name, NamedOp::Find),
+    )
+    .await
+    {
         Ok(Reply::Found(found)) => Ok(Some(found.durability)),
         Err(refusal) if refusal.code == ServerError::TopicNotFound => Ok(None),
         Err(refusal) => Err(refusal),

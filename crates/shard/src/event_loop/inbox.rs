@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use pelton_broker::{Handled, ProducerId, Publish, Request};
+use pelton_broker::{Fence, Handled, ProducerId, Publish, Request};
 use pelton_rings::{Credit, Lane};
 
 use crate::endpoint::polled::PolledProducers;
@@ -611,19 +611,11 @@ impl Inbox {
             Control::Barrier(_) => return self.lanes.fence_behind_data(item),
             _ => return Some(item),
         };
-        match request {
-            Request::CloseConsumer { .. }
-            | Request::FlushAcks { .. }
-            | Request::ConsumerStats { .. }
-            | Request::NackAll { .. }
-            | Request::Ack(_)
-            | Request::Seek { .. }
-            | Request::LastPosition { .. }
-            | Request::Unsubscribe { .. }
-            | Request::DeleteTopic { .. } => self.lanes.fence_behind_data(item),
-            // A client that closes a consumer and subscribes again must find the old one gone.
-            Request::Subscribe(_) => self.lanes.fence_behind_fenced(item),
-            _ => self.fence_producer_close(item),
+        match request.handling().fence {
+            Fence::None => Some(item),
+            Fence::Data => self.lanes.fence_behind_data(item),
+            Fence::Fenced => self.lanes.fence_behind_fenced(item),
+            Fence::Entries => self.fence_producer_close(item),
         }
     }
 

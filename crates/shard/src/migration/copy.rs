@@ -16,7 +16,7 @@
 
 use std::collections::VecDeque;
 
-use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, CopyStep, Request};
+use pelton_broker::{Broker, CopyEnd, CopyHead, CopyId, CopyStep, Request, ShardOp};
 
 use crate::event_loop::requests::Pending;
 use crate::mesh::Outbox;
@@ -105,7 +105,7 @@ pub(super) struct Import {
 
 impl Import {
     pub(super) fn begin(cx: &mut MoveCtx<'_>, source: MovePeer, head: Box<CopyHead>) -> Import {
-        let request = Request::BeginCopy(head);
+        let request = Request::Shard(ShardOp::BeginCopy(head));
         cx.requests
             .submit(cx.broker, request, Pending::Import(source), cx.now);
         Import {
@@ -156,7 +156,7 @@ impl Import {
         }
         if let Some(end) = self.end.take() {
             self.committing = true;
-            let request = Request::EndCopy(copy, end);
+            let request = Request::Shard(ShardOp::EndCopy(copy, end));
             cx.requests
                 .submit(cx.broker, request, Pending::Import(self.source), cx.now);
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use pelton_broker::{Request, TopicId};
+use pelton_broker::{Address, Request, TopicId};
 
 use crate::mesh::message::{Redirected, TopicTransfer};
 use crate::port::Control;
@@ -42,15 +42,6 @@ struct Unsettled {
     deferred: Vec<Redirected>,
 }
 
-/// The topic or port that an item refers to.
-enum Subject<'a> {
-    Named(&'a str),
-    Topic(TopicId),
-    Producer(u32),
-    Consumer(u32),
-    None,
-}
-
 impl Locations {
     pub(super) fn new(shard: u32) -> Locations {
         Locations {
@@ -71,22 +62,22 @@ impl Locations {
     }
 
     pub(crate) fn of_control(&self, control: &Control) -> Location {
-        self.of(Subject::of_control(control))
+        self.of(control.address())
     }
 
     #[inline]
     pub(crate) fn of_item(&self, item: &Redirected) -> Location {
-        self.of(Subject::of_item(item))
+        self.of(address_of_item(item))
     }
 
     #[inline]
-    fn of(&self, subject: Subject<'_>) -> Location {
-        match subject {
-            Subject::Named(name) => self.topics.named(name).unwrap_or(Location::Local),
-            Subject::Producer(slot) => self.producers.get(slot),
-            Subject::Consumer(slot) => self.consumers.get(slot),
-            Subject::Topic(topic) => self.topics.get(topic).0,
-            Subject::None => Location::Local,
+    fn of(&self, address: Address<'_>) -> Location {
+        match address {
+            Address::Named(name) => self.topics.named(name).unwrap_or(Location::Local),
+            Address::Producer(id) => self.producers.get(id.slot),
+            Address::Consumer(id) => self.consumers.get(id.slot),
+            Address::Topic(topic) => self.topics.get(topic).0,
+            Address::Shard => Location::Local,
         }
     }
 
@@ -97,8 +88,8 @@ impl Locations {
 
     /// Replaces the global topic id in `request` with the local one.
     pub(crate) fn localize(&self, request: &mut Request) {
-        if let Some(topic) = request.topic() {
-            request.set_topic(self.topics.get(topic).1);
+        if let Some(topic) = request.topic_mut() {
+            *topic = self.topics.get(*topic).1;
         }
     }
 
@@ -165,8 +156,8 @@ impl Locations {
 
     /// Defers an item whose location is `Settling` or `Detached`.
     pub(super) fn defer(&mut self, item: Redirected) {
-        let subject = Subject::of_item(&item);
-        let topic = self.unsettled.iter_mut().find(|it| it.matches(&subject));
+        let address = address_of_item(&item);
+        let topic = self.unsettled.iter_mut().find(|it| it.matches(&address));
         topic.expect("the topic is unsettled").deferred.push(item);
     }
 
@@ -185,45 +176,23 @@ impl Locations {
 }
 
 impl Unsettled {
-    fn matches(&self, subject: &Subject<'_>) -> bool {
-        match subject {
-            Subject::Named(name) => **name == *self.name,
-            Subject::Topic(id) => *id == self.id,
-            Subject::Producer(slot) => self.producers.contains(slot),
-            Subject::Consumer(slot) => self.consumers.contains(slot),
-            Subject::None => false,
+    fn matches(&self, address: &Address<'_>) -> bool {
+        match address {
+            Address::Named(name) => **name == *self.name,
+            Address::Topic(id) => *id == self.id,
+            Address::Producer(id) => self.producers.contains(&id.slot),
+            Address::Consumer(id) => self.consumers.contains(&id.slot),
+            Address::Shard => false,
         }
     }
 }
 
-impl Subject<'_> {
-    #[inline]
-    fn of_item(item: &Redirected) -> Subject<'_> {
-        match item {
-            Redirected::Data(data) => Subject::Consumer(data.consumer().slot),
-            Redirected::Control(item) => Subject::of_control(&item.control),
-            Redirected::DeadLetter { letter, .. } => Subject::Named(&letter.topic),
-        }
-    }
-
-    fn of_control(control: &Control) -> Subject<'_> {
-        let request = match control {
-            Control::Request { request, .. } => request,
-            Control::Move(request) => return Subject::Named(&request.topic),
-            _ => return Subject::None,
-        };
-        match request {
-            Request::OpenTopic { name, .. }
-            | Request::CreateTopic { name, .. }
-            | Request::FindTopic { name }
-            | Request::DeleteTopic { name } => Subject::Named(name),
-            Request::CloseProducer { producer } => Subject::Producer(producer.slot),
-            Request::CloseConsumer { consumer }
-            | Request::FlushAcks { consumer }
-            | Request::ConsumerStats { consumer }
-            | Request::NackAll { consumer } => Subject::Consumer(consumer.slot),
-            _ => request.topic().map_or(Subject::None, Subject::Topic),
-        }
+#[inline]
+fn address_of_item(item: &Redirected) -> Address<'_> {
+    match item {
+        Redirected::Data(data) => Address::Consumer(data.consumer()),
+        Redirected::Control(item) => item.control.address(),
+        Redirected::DeadLetter { letter, .. } => Address::Named(&letter.topic),
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{MutexGuard, PoisonError};
 
-use pelton_broker::{Request, RequestError, Resource};
+use pelton_broker::{NamedOp, Request, RequestError, Resource, ShardOp};
 
 use crate::names::Twins;
 use crate::port::partition;
@@ -44,7 +44,7 @@ impl TakenNames {
         let has_partitions = |name| has_partitions(&taken, &twins.key(&partition::name(name, 0)));
         let why = match partition::parse(name) {
             _ if has_partitions(name) => "cannot be created: it has partitions; use those",
-            Some(_) if matches!(request, Request::DeadLetter(_)) => {
+            Some(_) if matches!(request, Request::Shard(ShardOp::DeadLetter(_))) => {
                 "does not exist, and a dead letter creates no partition"
             }
             // Earlier releases allowed both, and such a topic can still grow.
@@ -54,10 +54,13 @@ impl TakenNames {
             _ => {
                 let is_marked = matches!(
                     request,
-                    Request::CreateTopic {
-                        is_partition: true,
-                        ..
-                    }
+                    Request::Named(
+                        _,
+                        NamedOp::Create {
+                            is_partition: true,
+                            ..
+                        }
+                    )
                 );
                 taken.insert(twins.key(name).into(), is_marked);
                 return Ok(());

@@ -5,7 +5,7 @@ use std::task::Waker;
 
 use pelton_broker::flow::{Account, AckSender, Grant, Granter};
 use pelton_broker::storage::{Position, Taken};
-use pelton_broker::{ConsumerId, Request, Run};
+use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
 use pelton_rings::{Receiver, spsc};
 
 use super::lease_holder::LeaseHolder;
@@ -275,7 +275,7 @@ impl<R: Route> ConsumerHandle<R> {
 
     /// Returns the request that detaches this consumer.
     pub fn close_request(&self) -> Request {
-        Request::CloseConsumer { consumer: self.id }
+        Request::Consumer(self.id, ConsumerOp::Close)
     }
 
     fn notify(&self) {

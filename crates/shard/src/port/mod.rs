@@ -13,7 +13,9 @@ use std::sync::{Arc, OnceLock};
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
 use pelton_broker::storage::{LeaseReader, Position};
-use pelton_broker::{BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run};
+use pelton_broker::{
+    Address, BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run,
+};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
     CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Wake,
@@ -160,6 +162,23 @@ pub enum Control {
 }
 
 impl Control {
+    /// Returns the topic or port that the item follows to another shard.
+    pub(crate) fn address(&self) -> Address<'_> {
+        match self {
+            Control::Request { request, .. } => request.address(),
+            Control::Move(request) => Address::Named(&request.topic),
+            Control::InstallFrontend { .. }
+            | Control::Load { .. }
+            | Control::Hot { .. }
+            | Control::Memory(_)
+            | Control::Trace { .. }
+            | Control::Backup(_)
+            | Control::Barrier(_)
+            | Control::Stats { .. }
+            | Control::Totals { .. } => Address::Shard,
+        }
+    }
+
     /// Wraps a request for the broker, and returns the receiver of its reply.
     #[must_use]
     pub fn request(request: Request, ports: Ports) -> (Control, ReplyFrom<RequestResult>) {

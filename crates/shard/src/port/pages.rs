@@ -7,7 +7,7 @@
 //! grow by the whole result, and faulting that in and reclaiming it takes milliseconds of a turn.
 
 use pelton_broker::{
-    BrokerStats, Delivered, Explanation, Paged, Reply, Request, StorageStats, TopicStats,
+    BrokerStats, Delivered, Explanation, Paged, Reply, Request, ShardOp, StorageStats, TopicStats,
     TopicSummary,
 };
 
@@ -43,7 +43,10 @@ impl ShardHandle {
     async fn complete(&self, first: Paged<ShardTotals>) -> Result<ShardTotals, NoReply> {
         let (mut all, mut next) = (first.content, first.next);
         while let Some(after) = next {
-            let Reply::StatsPage(page) = self.ask(Request::StatsPage { after }).await? else {
+            let Reply::StatsPage(page) = self
+                .ask(Request::Shard(ShardOp::StatsPage { after }))
+                .await?
+            else {
                 return Err(NoReply);
             };
             next = page.next;
@@ -67,7 +70,7 @@ impl ShardHandle {
     /// request is sent immediately.
     pub fn topics(&self) -> impl Future<Output = Result<Vec<TopicSummary>, NoReply>> + use<> {
         let (shard, after) = (self.clone(), String::new());
-        let mut reply = self.ask(Request::SummariesPage { after });
+        let mut reply = self.ask(Request::Shard(ShardOp::SummariesPage { after }));
         async move {
             let mut all = Vec::new();
             while let Reply::SummariesPage(page) = reply.await? {
@@ -75,7 +78,7 @@ impl ShardHandle {
                 let Some(after) = page.next else {
                     return Ok(all);
                 };
-                reply = shard.ask(Request::SummariesPage { after });
+                reply = shard.ask(Request::Shard(ShardOp::SummariesPage { after }));
             }
             Err(NoReply)
         }
@@ -84,7 +87,7 @@ impl ShardHandle {
     /// Explains every stalled subscription. The first request is sent immediately.
     pub fn explain_all(&self) -> impl Future<Output = Result<Vec<Explanation>, NoReply>> + use<> {
         let (shard, after) = (self.clone(), String::new());
-        let mut reply = self.ask(Request::ExplainPage { after });
+        let mut reply = self.ask(Request::Shard(ShardOp::ExplainPage { after }));
         async move {
             let mut all = Vec::new();
             while let Reply::ExplainPage(page) = reply.await? {
@@ -92,7 +95,7 @@ impl ShardHandle {
                 let Some(after) = page.next else {
                     return Ok(all);
                 };
-                reply = shard.ask(Request::ExplainPage { after });
+                reply = shard.ask(Request::Shard(ShardOp::ExplainPage { after }));
             }
             Err(NoReply)
         }
@@ -105,7 +108,10 @@ impl ShardHandle {
     pub async fn topic_names(&self, mut each: impl FnMut(Vec<String>)) -> Result<(), NoReply> {
         let mut next = Some(String::new());
         while let Some(after) = next {
-            let Reply::NamesPage(page) = self.ask(Request::NamesPage { after }).await? else {
+            let Reply::NamesPage(page) = self
+                .ask(Request::Shard(ShardOp::NamesPage { after }))
+                .await?
+            else {
                 return Err(NoReply);
             };
             next = page.next;
@@ -116,7 +122,7 @@ impl ShardHandle {
 
     /// Returns the shard's disk use and collection work. The request is sent immediately.
     pub fn storage_stats(&self) -> impl Future<Output = Result<StorageStats, NoReply>> + use<> {
-        let reply = self.ask(Request::StorageStats);
+        let reply = self.ask(Request::Shard(ShardOp::StorageStats));
         async move {
             match reply.await? {
                 Reply::StorageStats(stats) => Ok(*stats),

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{FoundTopic, Request, RequestError, Resource, check_name};
+use pelton_broker::{FoundTopic, NamedOp, Request, RequestError, Resource, check_name};
 
 /// The server's largest partition count. Clients open a producer or consumer for each partition.
 pub const PARTITIONS_MAX: u32 = 1_000;
@@ -85,12 +85,14 @@ impl Inherited {
             (Some((parent, _)), Some((_, index))) => name(parent, index),
             _ => topic.to_owned(),
         };
-        Request::CreateTopic {
+        Request::Named(
             name,
-            durability,
-            subscriptions: self.subscriptions.clone(),
-            is_partition,
-        }
+            NamedOp::Create {
+                durability,
+                subscriptions: self.subscriptions.clone(),
+                is_partition,
+            },
+        )
     }
 }
 

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use pelton_broker::Request;
 use pelton_rings::CachePadded;
 
 use super::Control;
@@ -21,12 +20,11 @@ pub(crate) struct Precedence(Arc<CachePadded<AtomicU32>>);
 
 impl Precedences {
     pub(super) fn of(&self, control: &Control) -> Option<Precedence> {
-        matches!(control, Control::Request { request, .. } if affects_later_entries(request)).then(
-            || {
+        matches!(control, Control::Request { request, .. } if request.handling().precedes_sends)
+            .then(|| {
                 self.0.fetch_add(1, Ordering::Relaxed);
                 Precedence(Arc::clone(&self.0))
-            },
-        )
+            })
     }
 
     /// Acquire: after `false`, a tail that a request has closed is seen as closed.
@@ -40,25 +38,4 @@ impl Drop for Precedence {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Release);
     }
-}
-
-fn affects_later_entries(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Subscribe(_)
-            | Request::CreateSubscription { .. }
-            | Request::CloseConsumer { .. }
-            | Request::Unsubscribe { .. }
-            | Request::Seek { .. }
-            | Request::Skip { .. }
-            | Request::SetPaused { .. }
-            | Request::OpenProducer(_)
-            | Request::Terminate { .. }
-            | Request::DeleteTopic { .. }
-            | Request::ApplyPolicy { .. }
-            | Request::SetPolicy { .. }
-            | Request::ReplacePolicy { .. }
-            | Request::SetSubscriptionRate { .. }
-            | Request::SetDispatchRate { .. }
-    )
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use pelton_broker::{Reply, Request, Why};
+use pelton_broker::{Reply, Request, ShardOp, Why};
 
 use super::harness::{
     TIMEOUT, TestConsumer, TestProducer, call, memory_topic, open_handler, options, spawn, stats,
@@ -100,7 +100,7 @@ fn single_hot_topic_appears_in_explanations() {
         let (handle, topic) = memory_topic(runtime, &names[0]);
         let _consumer = TestConsumer::open(handle, topic, 1);
         runtime.balancer().unwrap().run(Rounds::Watch);
-        let reasons = || match call(handle, Request::Explain { topic: None }, Ports::None) {
+        let reasons = || match call(handle, Request::Shard(ShardOp::Explain), Ports::None) {
             Ok(Reply::Explain(all)) => all.into_iter().flat_map(|one| one.reasons),
             other => panic!("{other:?}"),
         };

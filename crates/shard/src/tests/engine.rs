@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::{Durability, Options as LogOptions};
-use pelton_broker::{Reply, Request, SubscriptionKind};
+use pelton_broker::{ConsumerOp, Reply, Request, SubscriptionKind};
 use pelton_metrics::Counter;
 
 use super::harness::{
@@ -157,9 +157,7 @@ fn ack_flush_follows_earlier_acks() {
             })
             .collect();
         received.iter().for_each(|received| consumer.ack(received));
-        let request = Request::FlushAcks {
-            consumer: consumer.id,
-        };
+        let request = Request::Consumer(consumer.id, ConsumerOp::FlushAcks);
         assert!(call(handle, request, Ports::None).is_ok());
         let stats = stats(handle);
         let sub = &stats.broker.topics[0].subscriptions[0];
@@ -184,9 +182,7 @@ fn exclusive_consumer_can_resubscribe_right_after_close() {
             consumer.ack(&received);
         }
         // Do not wait for the reply.
-        let request = Request::CloseConsumer {
-            consumer: consumer.id,
-        };
+        let request = Request::Consumer(consumer.id, ConsumerOp::Close);
         drop(handle.request(request, Ports::None).unwrap());
     }
 }
@@ -323,7 +319,12 @@ fn panic_in_a_handlers_drop_does_not_kill_the_shard() {
     let runtime = open(options()).unwrap();
     let (handle, topic) = memory_topic(&runtime, "drops");
     let (consumer, _) = open_handler(handle, topic, 10, handler(Held));
-    call(handle, Request::CloseConsumer { consumer }, Ports::None).unwrap();
+    call(
+        handle,
+        Request::Consumer(consumer, ConsumerOp::Close),
+        Ports::None,
+    )
+    .unwrap();
     // This one is dropped at shutdown.
     open_handler(handle, topic, 10, handler(Held));
     let report = runtime.shutdown(TIMEOUT, false);
@@ -418,13 +419,7 @@ fn driven_engine_progresses_only_in_the_callers_turns() {
     let handle = runtime.handle(0).clone();
     let name = "driven".to_owned();
     let pending = handle
-        .request(
-            Request::OpenTopic {
-                name,
-                durability: Durability::Memory,
-            },
-            Ports::None,
-        )
+        .request(Request::open_topic(name, Durability::Memory), Ports::None)
         .unwrap();
     assert!(pending.try_take().unwrap().is_none(), "no turn has run yet");
     while driver.run_once().items > 0 {}

@@ -8,8 +8,8 @@ use crossbeam_channel::{Receiver as Bell, Sender as Ring, bounded};
 use pelton_broker::flow::{Grant, Granter};
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
-    ConsumerId, InitialPosition, KeyShared, OpenProducer, OpenedProducer, ProducerId, Reply,
-    Request, Run, Subscribe, SubscriptionKind, TopicId,
+    ConsumerId, OpenProducer, OpenedProducer, ProducerId, Reply, Request, Run, Subscribe,
+    SubscriptionKind, TopicId,
 };
 use pelton_rings::{Receiver, SlotSender, slots, spsc};
 
@@ -72,10 +72,7 @@ pub(super) fn call(handle: &ShardHandle, request: Request, ports: Ports) -> crat
 }
 
 pub(super) fn open_topic(handle: &ShardHandle, name: &str, durability: Durability) -> TopicId {
-    let request = Request::OpenTopic {
-        name: name.to_owned(),
-        durability,
-    };
+    let request = Request::open_topic(name.to_owned(), durability);
     match call(handle, request, Ports::None) {
         Ok(Reply::Topic(topic)) => topic,
         other => panic!("{other:?}"),
@@ -351,21 +348,11 @@ pub(super) fn subscribe(
     kind: SubscriptionKind,
     account: pelton_broker::flow::Account,
 ) -> Request {
-    Request::Subscribe(Box::new(Subscribe {
-        topic,
-        subscription: subscription.to_owned(),
+    Request::from(Subscribe {
         kind,
-        initial: InitialPosition::Earliest,
         consumer: "c".to_owned(),
-        account,
-        slot: 0,
-        priority_level: 0,
-        durable: true,
-        key_shared: KeyShared::default(),
-        delays: Default::default(),
-        read_compacted: false,
-        properties: Default::default(),
-    }))
+        ..Subscribe::shared(topic, subscription, account)
+    })
 }
 
 /// Attaches a handler with a window of `window` messages.

@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use pelton_broker::storage::Position;
-use pelton_broker::{ConsumerId, Handled, ProducerId, Request};
+use pelton_broker::{
+    ConsumerId, ConsumerOp, Handled, ProducerId, Request, ShardOp, SubscriptionOp,
+};
 use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
 
@@ -44,7 +46,9 @@ fn fixture() -> Fixture {
 
 impl Fixture {
     fn control(&self) -> bool {
-        self.handle.request(Request::Stats, Ports::None).is_ok()
+        self.handle
+            .request(Request::Shard(ShardOp::Stats), Ports::None)
+            .is_ok()
     }
 
     fn data(&self, entry: u64) -> bool {
@@ -426,9 +430,7 @@ fn consumer_close_waits_for_earlier_acks_and_other_control_does_not() {
     for entry in 0..100 {
         assert!(fixture.data(entry));
     }
-    let request = || Request::FlushAcks {
-        consumer: ConsumerId { slot: 0, serial: 1 },
-    };
+    let request = || Request::Consumer(ConsumerId { slot: 0, serial: 1 }, ConsumerOp::FlushAcks);
     assert!(fixture.handle.request(request(), Ports::None).is_ok());
     for entry in 100..200 {
         assert!(fixture.data(entry));
@@ -455,19 +457,9 @@ fn seek_and_unsubscribe_wait_for_earlier_acks() {
     let (topic, name) = (pelton_broker::TopicId(0), || "s".to_owned());
     let to = pelton_broker::InitialPosition::Earliest.into();
     for request in [
-        Request::Seek {
-            topic,
-            subscription: name(),
-            to,
-        },
-        Request::LastPosition {
-            topic,
-            subscription: name(),
-        },
-        Request::Unsubscribe {
-            topic,
-            subscription: name(),
-        },
+        Request::Subscription(topic, name(), SubscriptionOp::Seek(to)),
+        Request::Subscription(topic, name(), SubscriptionOp::LastPosition),
+        Request::Subscription(topic, name(), SubscriptionOp::Delete),
     ] {
         let mut fixture = fixture();
         assert!((0..100).all(|entry| fixture.data(entry)));
@@ -486,12 +478,12 @@ fn overflow_preserves_lane_order() {
     for i in data..data + 300 {
         fixture.handle.keep_data(ack(i)).unwrap();
     }
-    let close = Request::CloseConsumer { consumer };
+    let close = Request::Consumer(consumer, ConsumerOp::Close);
     let _closed = fixture.handle.request(close, Ports::None).unwrap();
     let control = 1 + (0..).take_while(|_| fixture.control()).count();
     let (reply, _from) = crate::port::reply();
     let flush = Control::Request {
-        request: Request::FlushAcks { consumer },
+        request: Request::Consumer(consumer, ConsumerOp::FlushAcks),
         ports: Ports::None,
         reply,
     };
@@ -536,7 +528,8 @@ fn is_fenced(control: &Control) -> bool {
     matches!(
         control,
         Control::Request {
-            request: Request::FlushAcks { .. } | Request::CloseConsumer { .. },
+            request: Request::Consumer(_, ConsumerOp::FlushAcks)
+                | Request::Consumer(_, ConsumerOp::Close),
             ..
         }
     )
@@ -558,7 +551,12 @@ fn full_lane_does_not_affect_the_other() {
 fn closing_the_inbox_counts_queued_items_and_fails_their_replies() {
     let mut fixture = fixture();
     let pending: Vec<_> = (0..10)
-        .map(|_| fixture.handle.request(Request::Stats, Ports::None).unwrap())
+        .map(|_| {
+            fixture
+                .handle
+                .request(Request::Shard(ShardOp::Stats), Ports::None)
+                .unwrap()
+        })
         .collect();
     for entry in 0..500 {
         assert!(fixture.data(entry));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::Durability;
-use pelton_broker::{OpenProducer, OpenedProducer, Reply, Request, SubscriptionKind};
+use pelton_broker::{OpenProducer, OpenedProducer, Reply, Request, ShardOp, SubscriptionKind};
 
 use super::harness::{
     TestConsumer, TestProducer, call, is_stored, memory_topic, open_handler, options, spawn, stats,
@@ -232,10 +232,7 @@ impl Stepped {
     }
 
     fn open_topic(&mut self, name: &str) -> pelton_broker::TopicId {
-        let request = Request::OpenTopic {
-            name: name.to_owned(),
-            durability: Durability::Memory,
-        };
+        let request = Request::open_topic(name.to_owned(), Durability::Memory);
         match self.call(request, Ports::None) {
             Reply::Topic(topic) => topic,
             other => panic!("{other:?}"),
@@ -263,7 +260,7 @@ impl Stepped {
     }
 
     fn stats(&mut self) -> Reply {
-        self.call(Request::Stats, Ports::None)
+        self.call(Request::Shard(ShardOp::Stats), Ports::None)
     }
 }
 

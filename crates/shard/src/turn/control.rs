@@ -2,8 +2,8 @@
 
 use pelton_broker::storage::Encoding;
 use pelton_broker::{
-    BrokerStats, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request, RequestError,
-    RequestId, Resource, TopicId, Why,
+    BrokerStats, ConsumerOp, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request,
+    RequestError, RequestId, Resource, ShardOp, TopicId, TopicOp, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
@@ -113,9 +113,9 @@ impl Shard {
         reply: ReplyTo<Paged<ShardTotals>>,
         now: Now,
     ) {
-        let request = Request::StatsPage {
+        let request = Request::Shard(ShardOp::StatsPage {
             after: String::new(),
-        };
+        });
         let pending = Pending::Stats {
             spare,
             period,
@@ -129,12 +129,9 @@ impl Shard {
     fn remote_owner(&self, control: &Control) -> Option<u32> {
         let name = match control {
             Control::Request {
-                request:
-                    Request::OpenTopic { name, .. }
-                    | Request::CreateTopic { name, .. }
-                    | Request::DeleteTopic { name },
+                request: request @ Request::Named(name, _),
                 ..
-            } => name,
+            } if request.handling().name_change.is_some() => name,
             Control::Move(args) => &args.topic,
             _ => return None,
         };
@@ -149,14 +146,7 @@ impl Shard {
         reply: ReplyTo<RequestResult>,
         now: Now,
     ) {
-        let opens = matches!(
-            request,
-            Request::OpenTopic { .. }
-                | Request::CreateTopic { .. }
-                | Request::OpenProducer(_)
-                | Request::Subscribe(_)
-        );
-        if opens && self.shutdown.is_some() {
+        if request.handling().opens && self.shutdown.is_some() {
             return; // Dropping the reply tells the caller that the engine is stopping.
         }
         let topic = match self.take_name(&request) {
@@ -198,18 +188,24 @@ impl Shard {
                 self.inbox.set_consumer_slots(self.consumers.slot_bound());
                 PortChange::OpenConsumer { slot }
             }
-            (Request::Explain { topic }, _) => {
-                let all = self.explain(Selection::Topic(*topic), now).content;
+            (Request::Topic(topic, TopicOp::Explain), _) => {
+                let all = self.explain(Selection::Topic(Some(*topic)), now).content;
                 return reply.send(Ok(Reply::Explain(all)));
             }
-            (Request::ExplainPage { after }, _) => {
+            (Request::Shard(ShardOp::Explain), _) => {
+                let all = self.explain(Selection::Topic(None), now).content;
+                return reply.send(Ok(Reply::Explain(all)));
+            }
+            (Request::Shard(ShardOp::ExplainPage { after }), _) => {
                 let page = self.explain(Selection::Page { after }, now);
                 // An immediate reply could bring the request for the next page into this turn.
                 let page = Reply::ExplainPage(page);
                 return self.requests.reply_as_effect(&mut self.broker, reply, page);
             }
             (Request::CloseProducer { producer }, _) => PortChange::CloseProducer(*producer),
-            (Request::CloseConsumer { consumer }, _) => PortChange::CloseConsumer(*consumer),
+            (Request::Consumer(consumer, ConsumerOp::Close), _) => {
+                PortChange::CloseConsumer(*consumer)
+            }
             _ => PortChange::None,
         };
         self.requests.submit(

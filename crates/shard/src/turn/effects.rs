@@ -3,7 +3,7 @@
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_broker::{
-    ConsumerId, Effect, Event, LogState, Now, Outcome, Receipts, Refusal, Request, Run,
+    ConsumerId, ConsumerOp, Effect, Event, LogState, Now, Outcome, Receipts, Refusal, Request, Run,
 };
 use pelton_metrics::Counter;
 
@@ -231,7 +231,7 @@ impl Shard {
         self.consumers.close(consumer, CloseReason::HandlerPanicked);
         self.requests.submit(
             &mut self.broker,
-            Request::CloseConsumer { consumer },
+            Request::Consumer(consumer, ConsumerOp::Close),
             Pending::Internal,
             now,
         );

@@ -1,6 +1,6 @@
 //! Prepares dead letters and carries them to their topic.
 
-use pelton_broker::{Event, Letter, Now, Request};
+use pelton_broker::{Event, Letter, Now, Request, ShardOp};
 
 use crate::event_loop::requests::Pending;
 use crate::mesh::message::{LetterHop, PeerMessage, Redirected};
@@ -69,7 +69,7 @@ impl Shard {
             (letter.topic).truncate(letter.topic.len() - FIRST_PARTITION.len());
             return self.forward_letter(origin, token, letter, LetterHop::Named);
         }
-        let request = Request::DeadLetter(letter);
+        let request = Request::Shard(ShardOp::DeadLetter(letter));
         match self.take_name(&request) {
             Ok(topic) => {
                 let pending = Pending::DeadLetter {

@@ -1,6 +1,6 @@
 //! Keeps the engine's set of taken names in step with this shard's topics.
 
-use pelton_broker::{Request, RequestError};
+use pelton_broker::{NameChange, Request, RequestError};
 
 use crate::turn::Shard;
 
@@ -8,16 +8,14 @@ impl Shard {
     /// Takes the name of the topic that a request would create. Returns the name to pass to
     /// [`Shard::settle_name`] with the reply.
     pub(super) fn take_name(&self, request: &Request) -> Result<Option<String>, RequestError> {
-        let name = match request {
-            Request::OpenTopic { name, .. } | Request::CreateTopic { name, .. } => name,
-            Request::DeadLetter(letter) => &letter.topic,
-            Request::DeleteTopic { name } => return Ok(Some(name.clone())),
-            _ => return Ok(None),
+        let (Some(change), Some(name)) = (request.handling().name_change, request.topic_name())
+        else {
+            return Ok(None);
         };
-        if !self.broker.has_topic(name) {
+        if change == NameChange::Take && !self.broker.has_topic(name) {
             self.routes.take_name(name, request)?;
         }
-        Ok(Some(name.clone()))
+        Ok(Some(name.to_owned()))
     }
 
     /// Frees a name whose topic was deleted or could not be created.

@@ -19,11 +19,7 @@ impl Shard {
     pub(super) fn respell_control(&self, control: &mut Control) {
         match control {
             Control::Request {
-                request:
-                    Request::OpenTopic { name, .. }
-                    | Request::CreateTopic { name, .. }
-                    | Request::FindTopic { name }
-                    | Request::DeleteTopic { name },
+                request: Request::Named(name, _),
                 ..
             } => self.respell(name),
             Control::Move(request) => self.respell(&mut request.topic),

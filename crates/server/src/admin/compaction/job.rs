@@ -7,7 +7,7 @@ use std::mem::take;
 
 use pelton_codec::Stored;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{AckSet, FoundTopic, Reply, Request, Run, TopicId};
+use pelton_shard::broker::{AckSet, FoundTopic, NamedOp, Reply, Request, Run, TopicId, TopicOp};
 use pelton_shard::{Ports, ShardHandle};
 use tokio::task;
 
@@ -40,7 +40,7 @@ impl Target<'_> {
 
     async fn find_on(self, shard: &ShardHandle) -> Result<FoundTopic> {
         let name = self.name.to_owned();
-        match call(shard, Request::FindTopic { name }, Ports::None).await? {
+        match call(shard, Request::Named(name, NamedOp::Find), Ports::None).await? {
             Reply::Found(found) => Ok(*found),
             other => Err(unexpected(&other)),
         }
@@ -103,10 +103,14 @@ async fn sweep(mut walk: Walk<'_>, table: &KeyTable) -> Result<()> {
 async fn remove(target: Target<'_>, superseded: Removals, tombstones: Removals) -> Result<()> {
     for (entries, are_tombstones) in [(superseded, false), (tombstones, true)] {
         if !entries.is_empty() {
-            let request = |topic| Request::Compact {
-                topic,
-                entries,
-                are_tombstones,
+            let request = |topic| {
+                Request::Topic(
+                    topic,
+                    TopicOp::Compact {
+                        entries,
+                        are_tombstones,
+                    },
+                )
             };
             target.call(request).await?;
         }
@@ -141,7 +145,7 @@ impl<'a> Walk<'a> {
         while self.runs.is_empty()
             && let Some(from) = self.next_read
         {
-            let request = |topic| Request::ReadCompacted { topic, from };
+            let request = |topic| Request::Topic(topic, TopicOp::ReadCompacted { from });
             match self.target.call(request).await? {
                 Reply::Entries { runs, next } => {
                     (self.runs, self.next_read) = (runs, next.map(Some))

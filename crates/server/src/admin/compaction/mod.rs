@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Reply, Request};
+use pelton_shard::broker::{
+    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Reply, Request, SubscriptionOp, TopicOp,
+};
 use pelton_shard::{Clock, log};
 use tokio::sync::Mutex;
 use tokio::{task, time};
@@ -126,7 +128,7 @@ impl Compactor {
     async fn new_bytes(&self, topic: &str) -> Result<u64> {
         let target = self.target(topic);
         let after = property(&target.find().await?, HORIZON).and_then(parse_position);
-        let request = |topic| Request::BytesAfter { topic, after };
+        let request = |topic| Request::Topic(topic, TopicOp::BytesAfter(after));
         match target.call(request).await? {
             Reply::Bytes(bytes) => Ok(bytes),
             other => Err(unexpected(&other)),
@@ -159,10 +161,12 @@ impl Job {
 
     /// From here on, the topic keeps its messages for the job.
     async fn prepare(&self) -> Result<()> {
-        let create = |topic| Request::CreateSubscription {
-            topic,
-            subscription: COMPACTION_SUBSCRIPTION.to_owned(),
-            initial: InitialPosition::Earliest,
+        let create = |topic| {
+            Request::Subscription(
+                topic,
+                COMPACTION_SUBSCRIPTION.to_owned(),
+                SubscriptionOp::Create(InitialPosition::Earliest),
+            )
         };
         self.target().call(create).await?;
         self.record(ERROR, INTERRUPTED.to_owned()).await
@@ -196,10 +200,12 @@ impl Job {
 
     /// Replaces the properties by this one.
     async fn record(&self, name: &str, value: String) -> Result<()> {
-        let request = |topic| Request::SetProperties {
-            topic,
-            subscription: COMPACTION_SUBSCRIPTION.to_owned(),
-            properties: [(name.to_owned(), value)].into(),
+        let request = |topic| {
+            Request::Subscription(
+                topic,
+                COMPACTION_SUBSCRIPTION.to_owned(),
+                SubscriptionOp::SetProperties([(name.to_owned(), value)].into()),
+            )
         };
         self.target().call(request).await.map(drop)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_shard::broker::{Request, RequestError, Resource};
+use pelton_shard::broker::{Request, RequestError, Resource, SubscriptionOp};
 
 use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
@@ -86,9 +86,8 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         };
         return sub.topic.operate(operation).await;
     }
-    sub.call(|topic, subscription| Request::Unsubscribe {
-        topic,
-        subscription,
+    sub.call(|topic, subscription| {
+        Request::Subscription(topic, subscription, SubscriptionOp::Delete)
     })
     .await
 }

@@ -3,7 +3,7 @@
 use pelton_codec::Stored;
 use pelton_shard::Ports;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{InitialPosition, Reply, Request, SkipTo};
+use pelton_shard::broker::{InitialPosition, Reply, Request, SkipTo, SubscriptionOp};
 use serde_json::Value;
 
 use super::{entry, position};
@@ -127,12 +127,14 @@ async fn advance(
     let (shard, found) = sub.topic.find().await?;
     let (mut next, mut reached) = (Some(SkipTo::Messages(messages)), None);
     while let Some(to) = next {
-        let request = Request::PlanSkip {
-            topic: found.id,
-            subscription: sub.name.clone(),
-            to,
-            after: reached.or(after),
-        };
+        let request = Request::Subscription(
+            found.id,
+            sub.name.clone(),
+            SubscriptionOp::PlanSkip {
+                to,
+                after: reached.or(after),
+            },
+        );
         match call(shard, request, Ports::None).await? {
             Reply::SkipPlan { last, rest } => (next, reached) = (rest, last.or(reached)),
             other => return Err(unexpected(&other)),

@@ -1,6 +1,6 @@
 //! The partition count of a topic, and operations on all of its partitions.
 
-use pelton_shard::broker::Request;
+use pelton_shard::broker::{Request, TopicOp};
 use serde_json::{Map, Value, json};
 
 use super::{messages, properties, topics};
@@ -61,7 +61,9 @@ pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
     let paths = topic.path.partitions(0..topic.require_partitions().await?);
     for (index, path) in paths.into_iter().enumerate() {
         let partition = Topic { cx, path };
-        partition.call(|topic| Request::Terminate { topic }).await?;
+        partition
+            .call(|topic| Request::Topic(topic, TopicOp::Terminate))
+            .await?;
         ids.insert(index.to_string(), messages::last_id_of(&partition).await?);
     }
     Ok(response::json(ids))

@@ -2,7 +2,7 @@
 
 use pelton_shard::Ports;
 use pelton_shard::broker::flow::DispatchRate;
-use pelton_shard::broker::{Reply, Request};
+use pelton_shard::broker::{Reply, Request, ShardOp, SubscriptionOp};
 
 use crate::admin::context::{Context, call, unexpected};
 use crate::admin::response::{self, HttpError, Result};
@@ -29,9 +29,9 @@ pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Resul
 }
 
 pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
-    let request = Request::StatsPage {
+    let request = Request::Shard(ShardOp::StatsPage {
         after: String::new(),
-    };
+    });
     let rate = match call(&cx.shared().handles[0], request, Ports::None).await? {
         Reply::StatsPage(page) => page.content.0.dispatch_rate,
         other => return Err(unexpected(&other)),
@@ -51,10 +51,8 @@ pub(in crate::admin) async fn unset_server(cx: &Context) -> Result {
 }
 
 async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -> Result {
-    sub.call_each(|topic, subscription| Request::SetSubscriptionRate {
-        topic,
-        subscription,
-        rate,
+    sub.call_each(|topic, subscription| {
+        Request::Subscription(topic, subscription, SubscriptionOp::SetRate(rate))
     })
     .await
 }
@@ -66,7 +64,12 @@ async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {
     }
     // The first shard propagates the rate to the others.
     let first = &cx.shared().handles[0];
-    call(first, Request::SetDispatchRate { rate }, Ports::None).await?;
+    call(
+        first,
+        Request::Shard(ShardOp::SetDispatchRate(rate)),
+        Ports::None,
+    )
+    .await?;
     Ok(response::no_content())
 }
 

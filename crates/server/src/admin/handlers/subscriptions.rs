@@ -2,7 +2,8 @@
 
 use pelton_shard::Ports;
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, InitialPosition, Reply, Request, Resource, SeekTo, SkipTo, check_name,
+    COMPACTION_SUBSCRIPTION, ConsumerOp, InitialPosition, Reply, Request, Resource, SeekTo, SkipTo,
+    SubscriptionOp, check_name,
 };
 
 use super::{partitions, position};
@@ -44,7 +45,12 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
         Reply::Consumer(consumer) => {
             // The topic may have moved meanwhile.
             let owner = topic.cx.owner(&topic.path.name);
-            call(owner, Request::CloseConsumer { consumer }, Ports::None).await?;
+            call(
+                owner,
+                Request::Consumer(consumer, ConsumerOp::Close),
+                Ports::None,
+            )
+            .await?;
             Ok(response::no_content())
         }
         other => Err(unexpected(&other)),
@@ -78,10 +84,8 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
 }
 
 pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
-    sub.call_each(|topic, subscription| Request::SetPaused {
-        topic,
-        subscription,
-        paused,
+    sub.call_each(|topic, subscription| {
+        Request::Subscription(topic, subscription, SubscriptionOp::SetPaused(paused))
     })
     .await
 }
@@ -101,10 +105,8 @@ pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>)
             "a message id belongs to one partition: reset the cursor of that partition",
         ));
     }
-    sub.call_each(|topic, subscription| Request::Seek {
-        topic,
-        subscription,
-        to: to.clone(),
+    sub.call_each(|topic, subscription| {
+        Request::Subscription(topic, subscription, SubscriptionOp::Seek(to.clone()))
     })
     .await
 }

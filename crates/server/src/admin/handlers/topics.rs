@@ -1,6 +1,6 @@
 //! Looks up, creates, terminates and unloads topics.
 
-use pelton_shard::broker::Request;
+use pelton_shard::broker::{Request, TopicOp};
 use pelton_shard::{Control, MoveTopic, reply};
 use serde_json::{Value, json};
 
@@ -44,7 +44,9 @@ pub(in crate::admin) async fn create(topic: Topic<'_>) -> Result {
 
 /// Returns the id of the last message to Pulsar's admin clients. Other programs may rely on 204.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
-    let done = topic.call(|topic| Request::Terminate { topic }).await?;
+    let done = topic
+        .call(|topic| Request::Topic(topic, TopicOp::Terminate))
+        .await?;
     if topic.cx.request().dialect() == Dialect::Standard {
         return Ok(done);
     }

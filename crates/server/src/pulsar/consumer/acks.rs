@@ -3,7 +3,7 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
-use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind};
+use pelton_shard::broker::{Acks, ConsumerId, Request, SubscriptionKind, SubscriptionOp};
 use pelton_shard::log;
 use pelton_wire::NO_ID;
 use pelton_wire::commands::{Ack, AckResponse, AckType, ValidationError};
@@ -93,13 +93,14 @@ pub(super) fn confirm<T: 'static>(
     let mut entries = ids.map(|id| (position(&id), ack_set(&id))).peekable();
     let receipt = Rc::new(AckReceipt::new(ack, None));
     loop {
-        let request = Request::Ack(Box::new(Acks {
-            topic: subscription.topic.id(),
-            subscription: subscription.name.clone(),
+        let acks = Acks {
             consumer,
             cumulative: ack.ack_type == AckType::Cumulative,
             entries: entries.by_ref().take(IDS_MAX).collect(),
-        }));
+        };
+        let name = subscription.name.clone();
+        let request =
+            Request::Subscription(subscription.topic.id(), name, SubscriptionOp::Ack(acks));
         let reply = call(subscription.topic.shard(), request);
         let receipt = Rc::clone(&receipt);
         tasks.push(async move {

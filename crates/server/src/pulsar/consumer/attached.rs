@@ -6,7 +6,8 @@ use std::task::Waker;
 use pelton_codec::DecodeError;
 use pelton_shard::broker::storage::{EntryMeta, Position};
 use pelton_shard::broker::{
-    AckSet, ConsumerId, ConsumerStats, InitialPosition, Reply, Request, Run, SubscriptionKind,
+    AckSet, ConsumerId, ConsumerOp, ConsumerStats, InitialPosition, Reply, Request, Run,
+    SubscriptionKind,
 };
 use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, log};
 use pelton_wire::Values;
@@ -123,7 +124,7 @@ impl Consumer {
 
     pub(super) fn request_stats(&self) -> impl Future<Output = Result<Reply, Refusal>> + use<> {
         let consumer = self.id();
-        self.call(Request::ConsumerStats { consumer })
+        self.call(Request::Consumer(consumer, ConsumerOp::Stats))
     }
 
     /// Grants permits, and returns whether their number was valid. Returns `None` during a seek.

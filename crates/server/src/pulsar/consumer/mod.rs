@@ -15,7 +15,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::{ConsumerId, ConsumerStats, Reply, Request, SubscriptionKind};
+use pelton_shard::broker::{
+    ConsumerId, ConsumerOp, ConsumerStats, Reply, Request, SubscriptionKind, SubscriptionOp,
+};
 use pelton_shard::{UnattachedConsumer, log};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{
@@ -231,7 +233,7 @@ impl Consumers {
         {
             consumer.epoch().begin_rewind();
             let id = consumer.id();
-            let reply = consumer.call(Request::NackAll { consumer: id });
+            let reply = consumer.call(Request::Consumer(id, ConsumerOp::NackAll));
             self.tasks.push(async move {
                 Event::Rewound {
                     key,
@@ -362,11 +364,11 @@ impl Consumers {
             return session.refuse(request_id, &refusal);
         };
         consumer.begin_seek(session);
-        let reply = consumer.call(Request::Seek {
-            topic: consumer.subscription().topic.id(),
-            subscription: consumer.subscription().name.clone(),
-            to,
-        });
+        let reply = consumer.call(Request::Subscription(
+            consumer.subscription().topic.id(),
+            consumer.subscription().name.clone(),
+            SubscriptionOp::Seek(to),
+        ));
         self.tasks
             .push(async move { Event::SeekDone(request_id, key, reply.await) });
     }
@@ -389,10 +391,11 @@ impl Consumers {
         let Some(consumer) = self.open.get(&key) else {
             return session.refuse(request_id, &not_found());
         };
-        let reply = consumer.call(Request::LastPosition {
-            topic: consumer.subscription().topic.id(),
-            subscription: consumer.subscription().name.clone(),
-        });
+        let reply = consumer.call(Request::Subscription(
+            consumer.subscription().topic.id(),
+            consumer.subscription().name.clone(),
+            SubscriptionOp::LastPosition,
+        ));
         self.tasks
             .push(async move { Event::LastId(request_id, key, reply.await) });
     }
@@ -461,10 +464,7 @@ impl Consumers {
             });
         }
         let Subscription { topic, name, .. } = &state.subscription;
-        let request = Request::Unsubscribe {
-            topic: topic.id(),
-            subscription: name.clone(),
-        };
+        let request = Request::Subscription(topic.id(), name.clone(), SubscriptionOp::Delete);
         let reply = call(topic.shard(), request);
         self.tasks
             .push(async { Event::Unsubscribed(state, reply.await) });
@@ -658,7 +658,7 @@ impl Consumers {
             cx.spawn_cleanup(async move {
                 // `attaching` holds the claim until the shard has replied.
                 if let Event::Attached(attaching, Ok(Reply::Consumer(consumer))) = task.await {
-                    let close = Request::CloseConsumer { consumer };
+                    let close = Request::Consumer(consumer, ConsumerOp::Close);
                     let _ = call(shared.owner(attaching.topic.name()), close).await;
                 }
             });

@@ -99,7 +99,7 @@ impl Opening {
     }
 
     pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> Request {
-        Request::Subscribe(Box::new(broker::Subscribe {
+        Request::from(broker::Subscribe {
             topic,
             subscription: self.claim.name().to_owned(),
             kind: self.kind,
@@ -113,7 +113,7 @@ impl Opening {
             key_shared: std::mem::take(&mut self.key_shared),
             account,
             slot: 0,
-        }))
+        })
     }
 
     /// Returns `true` if messages are retained while the consumer reconnects.

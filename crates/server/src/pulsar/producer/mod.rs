@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::{InitialPosition, OpenedProducer, ProducerAccess, Reply, Request};
+use pelton_shard::broker::{
+    ConsumerOp, InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, TopicOp,
+};
 use pelton_shard::memory::{Borrower, Purpose};
 use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
 use pelton_wire::ServerError;
@@ -406,7 +408,7 @@ impl Producers {
         let shared = Arc::clone(&cx.shared);
         self.tasks.push(async move {
             if let Ok(Reply::Consumer(consumer)) = reply.await {
-                let close = Request::CloseConsumer { consumer };
+                let close = Request::Consumer(consumer, ConsumerOp::Close);
                 drop(shared.owner(topic.name()).send_request(close, Ports::None));
             }
             Event::SubscriptionCreated
@@ -589,9 +591,6 @@ async fn admit(
 
 /// Removes a producer from the queue for exclusive access, which fails its attach request.
 fn cancel_queued((topic, name): &(Topic, String)) {
-    let request = Request::CancelProducer {
-        topic: topic.id(),
-        name: name.clone(),
-    };
+    let request = Request::Topic(topic.id(), TopicOp::CancelProducer(name.clone()));
     drop(topic.shard().send_request(request, Ports::None));
 }

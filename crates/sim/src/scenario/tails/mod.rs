@@ -12,7 +12,7 @@ use pelton_broker::flow::{DispatchRate, Granter};
 use pelton_broker::storage::{Appender, Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{
     Event, InitialPosition, KeyShared, Now, Outcome, Policy, Publish, Reply, Request, SkipTo,
-    SubscriptionKind, TopicId,
+    SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
 };
 use pelton_fakes::{Disk, Meta, Rng};
 
@@ -466,11 +466,11 @@ impl World {
 
     fn pause(&mut self, sub: usize, paused: bool) -> Check {
         if self.model.subs[sub].is_some() {
-            self.ask(ClientRequest::Other(Request::SetPaused {
-                topic: self.topic,
-                subscription: sub.to_string(),
-                paused,
-            }))?;
+            self.ask(ClientRequest::Other(Request::Subscription(
+                self.topic,
+                sub.to_string(),
+                SubscriptionOp::SetPaused(paused),
+            )))?;
             self.model.sub(sub).is_paused = paused;
         }
         Ok(())
@@ -479,7 +479,7 @@ impl World {
     /// Statistics include everything that clients have done, and all deliveries that were possible.
     fn check_stats(&mut self) -> Check {
         self.notify_of_consumers()?;
-        let request = Request::TopicStats { topic: self.topic };
+        let request = Request::Topic(self.topic, TopicOp::Stats);
         let Reply::TopicStats { stats, .. } = self.ask(ClientRequest::Other(request))? else {
             return Err(violation("refused", "no statistics".to_owned()));
         };

@@ -1,0 +1,173 @@
+//! The requests that attach a producer or a consumer.
+
+use pelton_flow::Account;
+use pelton_storage::Encoding;
+
+use super::{InitialPosition, SubscriptionProperties};
+use crate::api::{Backoff, TopicId};
+use crate::keys::KeyRange;
+
+/// A producer to attach.
+#[derive(Debug)]
+pub struct OpenProducer {
+    /// From [`crate::Reply::Topic`].
+    pub topic: TopicId,
+    /// The name that scopes its sequence ids. Need not be unique.
+    pub name: String,
+    /// The access mode.
+    pub access: ProducerAccess,
+    /// The epoch of its previous attachment, if any. It is refused if another producer has had
+    /// exclusive access since.
+    pub topic_epoch: Option<u64>,
+    /// The refusals that stop it.
+    pub stop_on: StopOn,
+    /// The format of the bodies that it publishes, which is stored with each entry.
+    pub encoding: Encoding,
+    /// The port slot assigned by the shard.
+    pub slot: u32,
+}
+
+/// The refusals after which all entries of a producer are refused as [`crate::Refusal::Closed`].
+/// Its client then opens a new producer and resends what has no receipt, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopOn {
+    /// No refusal stops it.
+    Never,
+    /// An exceeded backlog quota, even if the policy is to hold producers.
+    Quota,
+    /// Also a full disk, any refused chunk, and any refusal on a topic with deduplication.
+    Refusal,
+}
+
+impl OpenProducer {
+    /// Creates a request for shared access. The shard assigns the port later.
+    #[must_use]
+    pub fn shared(topic: TopicId, name: impl Into<String>) -> OpenProducer {
+        OpenProducer {
+            topic,
+            name: name.into(),
+            access: ProducerAccess::Shared,
+            topic_epoch: None,
+            stop_on: StopOn::Never,
+            encoding: Encoding::Native,
+            slot: 0,
+        }
+    }
+}
+
+/// The access mode of a producer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub enum ProducerAccess {
+    /// Shares the topic with any number of other shared producers.
+    #[default]
+    Shared,
+    /// Exclusive access. Fails if there is another producer.
+    Exclusive,
+    /// Exclusive access. Waits until there is no other producer.
+    WaitForExclusive,
+    /// Exclusive access. Fences the other producers and refuses the waiting ones.
+    ExclusiveWithFencing,
+}
+
+/// A consumer to attach.
+#[derive(Debug)]
+pub struct Subscribe {
+    /// From [`crate::Reply::Topic`].
+    pub topic: TopicId,
+    /// Subscription name, checked by [`crate::check_name`].
+    pub subscription: String,
+    /// The subscription type. Must match that of the attached consumers.
+    pub kind: SubscriptionKind,
+    /// Where a new subscription starts.
+    pub initial: InitialPosition,
+    /// Whether the subscription is stored and retains its backlog. A non-durable one is deleted
+    /// with its last consumer. Must match an existing subscription.
+    pub durable: bool,
+    /// The consumer name, used in statistics and Failover elections.
+    pub consumer: String,
+    /// Lower numbers take precedence. Shared serves a level only while no consumer of a lower one
+    /// is ready; Failover elects within the lowest.
+    pub priority_level: i32,
+    /// The key assignment of a KeyShared subscription. A non-durable Exclusive one skips the
+    /// entries outside the ranges, if there are any.
+    pub key_shared: KeyShared,
+    /// How it delays entries.
+    pub delays: Delays,
+    /// Whether the subscription skips what compaction has removed, when its first consumer attaches
+    /// and after each seek. Must match the attached consumers.
+    pub read_compacted: bool,
+    /// The properties of a new subscription. An existing one keeps its own.
+    pub properties: SubscriptionProperties,
+    /// The shard's side of its permits.
+    pub account: Account,
+    /// The port slot assigned by the shard.
+    pub slot: u32,
+}
+
+impl Subscribe {
+    /// Creates a request for an unnamed consumer of a durable Shared subscription, which starts at
+    /// the earliest position. The shard assigns the port later.
+    #[must_use]
+    pub fn shared(topic: TopicId, subscription: impl Into<String>, account: Account) -> Subscribe {
+        Subscribe {
+            topic,
+            subscription: subscription.into(),
+            kind: SubscriptionKind::Shared,
+            initial: InitialPosition::Earliest,
+            durable: true,
+            consumer: String::new(),
+            priority_level: 0,
+            key_shared: KeyShared::default(),
+            delays: Delays::default(),
+            read_compacted: false,
+            properties: SubscriptionProperties::new(),
+            account,
+            slot: 0,
+        }
+    }
+}
+
+/// The delays that a consumer asks for. With either, later entries overtake earlier ones even on an
+/// Exclusive or Failover subscription, which then ignores cumulative acks.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Delays {
+    /// Whether delivery times apply, as they always do on Shared and KeyShared subscriptions.
+    pub delivery: bool,
+    /// Replaces the policy's backoff for this consumer's nacks, which then never rewind.
+    pub redelivery: Option<Backoff>,
+}
+
+/// The key assignment of a KeyShared subscription. The first consumer determines the mode.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyShared {
+    /// This consumer's sticky hash ranges. Empty for automatic assignment.
+    pub ranges: Vec<KeyRange>,
+    /// Whether entries of a key may be delivered out of order rather than wait.
+    pub allow_out_of_order_delivery: bool,
+}
+
+/// How the consumers of a subscription share its entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub enum SubscriptionKind {
+    /// One consumer receives all entries in order.
+    #[default]
+    Exclusive,
+    /// One active consumer receives all entries in order. The others are on standby.
+    Failover,
+    /// Any number of consumers, round robin among those with permits.
+    Shared,
+    /// Any number of consumers; entries of one key go to one of them, in order.
+    #[serde(rename = "Key_Shared")]
+    KeyShared,
+}
+
+impl SubscriptionKind {
+    /// Returns whether one consumer at a time receives all entries in order.
+    #[must_use]
+    pub fn is_single(self) -> bool {
+        matches!(
+            self,
+            SubscriptionKind::Exclusive | SubscriptionKind::Failover
+        )
+    }
+}

@@ -1,0 +1,41 @@
+//! Operations on a topic that is addressed by name.
+
+use std::collections::BTreeSet;
+
+use pelton_storage::Durability;
+
+use super::{Fence, Handling, NameChange, Needs};
+
+/// The operation of a [`crate::Request::Named`].
+#[derive(Clone, Debug)]
+pub enum NamedOp {
+    /// Opens a topic, whose name is checked by [`crate::check_name`]. A new one is created together
+    /// with its subscriptions in one metadata write, so neither a publish nor a crash can come
+    /// between them.
+    Create {
+        /// Must match the durability of an existing topic.
+        durability: Durability,
+        /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
+        subscriptions: BTreeSet<String>,
+        /// Becomes [`crate::FoundTopic::is_partition`]. Ignored if the topic exists.
+        is_partition: bool,
+    },
+    /// Looks up a topic without creating it.
+    Find,
+    /// Deletes a topic that has neither producers nor consumers, with its subscriptions.
+    Delete,
+}
+
+impl NamedOp {
+    pub(super) fn handling(&self) -> Handling<'_> {
+        match self {
+            Self::Create { .. } => Handling::ordered(Needs::NoLeases)
+                .changes_name(NameChange::Take)
+                .opens(),
+            Self::Find => Handling::ordered(Needs::Deliveries),
+            Self::Delete => Handling::changes(Needs::Closed)
+                .changes_name(NameChange::Free)
+                .behind(Fence::Data),
+        }
+    }
+}

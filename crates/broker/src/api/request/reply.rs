@@ -1,0 +1,137 @@
+//! The results of successful requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pelton_storage::{Durability, Position};
+
+use super::{RequestError, SkipTo, SubscriptionProperties};
+use crate::api::{
+    BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyId, Delivered, Explanation, Paged,
+    Policy, ProducerId, Run, StorageStats, TopicId, TopicStats, TopicSummary,
+};
+
+/// The result of a successful request.
+#[derive(Debug)]
+pub enum Reply {
+    /// The topic is open.
+    Topic(TopicId),
+    /// The topic exists.
+    Found(Box<FoundTopic>),
+    /// Entries were skipped.
+    Skipped {
+        /// The number of newly acked messages.
+        messages: u64,
+        /// True if the target was not reached. Repeat the request.
+        more: bool,
+    },
+    /// How far a skip would go.
+    SkipPlan {
+        /// The last entry that it would ack, if any.
+        last: Option<Position>,
+        /// What remains to be planned after `last`: messages are counted in parts.
+        rest: Option<SkipTo>,
+    },
+    /// Some entries of the compacted view, in order. Damaged ones are left out.
+    Entries {
+        /// May be empty even if more follow.
+        runs: Vec<Run>,
+        /// Where to continue, unless the end was reached.
+        next: Option<Position>,
+    },
+    /// A size.
+    Bytes(u64),
+    /// The producer is attached.
+    Producer(OpenedProducer),
+    /// The consumer is attached.
+    Consumer(ConsumerId),
+    /// The request completed.
+    Done,
+    /// The end of a topic and a subscription's position. Unknown values are `None`.
+    LastPosition {
+        /// The last entry that can be delivered, whether it still exists or not.
+        last: Option<Position>,
+        /// Messages in it, while it exists.
+        last_messages: Option<u32>,
+        /// The last entry that still exists and has not expired, with its message count.
+        last_deliverable: Option<(Position, u32)>,
+        /// The subscription has acked everything up to this entry.
+        mark_delete: Option<Position>,
+    },
+    /// The shard is ready to receive a copy.
+    Copy(CopyId),
+    /// The statistics of one consumer.
+    ConsumerStats {
+        /// The consumer's counters.
+        stats: Box<ConsumerStats>,
+        /// The backlog of its subscription.
+        backlog_messages: u64,
+    },
+    /// Statistics.
+    Stats(Box<BrokerStats>),
+    /// The subscriptions that are stalled or have a stalled consumer.
+    Explain(Vec<Explanation>),
+    /// The statistics of some topics, and their deliveries in the same order. Its token totals cover
+    /// only those.
+    StatsPage(Box<Paged<(BrokerStats, Vec<Delivered>)>>),
+    /// The statistics of one topic.
+    TopicStats {
+        /// The shard that owns it.
+        shard: u32,
+        /// The statistics.
+        stats: Box<TopicStats>,
+        /// Its deliveries.
+        delivered: Delivered,
+    },
+    /// Disk use and collection work.
+    StorageStats(Box<StorageStats>),
+    /// The names of some topics.
+    NamesPage(Paged<Vec<String>>),
+    /// The summaries of some topics.
+    SummariesPage(Paged<Vec<TopicSummary>>),
+    /// A topic's current policy.
+    Policy(Box<Policy>),
+    /// Like [`Reply::Explain`], for some topics.
+    ExplainPage(Paged<Vec<Explanation>>),
+}
+
+/// A producer that was attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpenedProducer {
+    /// The id of the attachment.
+    pub id: ProducerId,
+    /// The topic's epoch, if it ever had an exclusive producer.
+    pub topic_epoch: Option<u64>,
+    /// The highest stored sequence id for its name, if deduplication is enabled.
+    pub last_sequence: Option<u64>,
+    /// The last chunked messages of its name.
+    pub recent_chunks: crate::RecentChunks,
+}
+
+/// A topic that exists.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FoundTopic {
+    /// The topic's id.
+    pub id: TopicId,
+    /// The name under which the topic was created.
+    pub name: String,
+    /// Whether the library created the topic as part of a partitioned topic.
+    pub is_partition: bool,
+    /// The topic's durability.
+    pub durability: Durability,
+    /// The topic's policy.
+    pub policy: Policy,
+    /// The JSON names of the fields that [`crate::TopicOp::SetPolicy`] has changed.
+    pub pinned: BTreeSet<String>,
+    /// The override set by [`crate::TopicOp::SetAgeQuota`].
+    pub age_quota: Option<BacklogQuota>,
+    /// Names of its durable subscriptions.
+    pub subscriptions: Vec<String>,
+    /// The properties of the subscriptions that have any, by name.
+    pub properties: BTreeMap<String, SubscriptionProperties>,
+    /// The last entry that was appended, whether it still exists or not.
+    pub last: Option<Position>,
+}
+
+/// The result of starting a request. `Ok(None)` means that the reply follows a metadata write or
+/// commit.
+pub(crate) type Response = Result<Option<Reply>, RequestError>;

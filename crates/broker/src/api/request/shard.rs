@@ -1,0 +1,73 @@
+//! Operations on a shard.
+
+use pelton_flow::DispatchRate;
+
+use super::{Handling, NameChange, Needs};
+use crate::api::{CopyEnd, CopyHead, CopyId, Letter};
+
+/// The operation of a [`crate::Request::Shard`].
+#[derive(Debug)]
+pub enum ShardOp {
+    /// Changes the rate limit for all subscriptions of all shards together. Send it to shard 0,
+    /// which notifies the others.
+    SetDispatchRate(DispatchRate),
+    /// Changes [`crate::Options::max_unacked_messages`] for this run. Send it to every shard.
+    SetUnackedLimit {
+        /// 0 means unlimited.
+        messages: u64,
+    },
+    /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
+    /// topic. The sender finds the topic's shard.
+    DeadLetter(Box<Letter>),
+    /// Prepares to receive a copy of another shard's durable topic.
+    BeginCopy(Box<CopyHead>),
+    /// Completes a copy. Replies once the metadata assigns the topic to this shard.
+    EndCopy(CopyId, Box<CopyEnd>),
+    /// Returns the statistics of every topic at one instant, for tests and the simulator. The work
+    /// is unbounded; a running engine uses [`ShardOp::StatsPage`].
+    Stats,
+    /// Returns the statistics of the next few topics.
+    StatsPage {
+        /// From [`crate::Paged::next`]; empty for the first page.
+        after: String,
+    },
+    /// Returns the log's disk use and collection work.
+    StorageStats,
+    /// Returns the names of the next few topics.
+    NamesPage {
+        /// From [`crate::Paged::next`]; empty for the first page.
+        after: String,
+    },
+    /// Like [`ShardOp::NamesPage`], with what is needed to open each topic.
+    SummariesPage {
+        /// From [`crate::Paged::next`]; empty for the first page.
+        after: String,
+    },
+    /// Explains all stalled subscriptions, which is as unbounded as [`ShardOp::Stats`].
+    Explain,
+    /// Explains the stalled subscriptions of the next few topics.
+    ExplainPage {
+        /// From [`crate::Paged::next`]; empty for the first page.
+        after: String,
+    },
+}
+
+impl ShardOp {
+    /// Each brings the tails of the topics that it visits up to date when it is executed.
+    pub(super) fn handling(&self) -> Handling<'_> {
+        match self {
+            Self::SetDispatchRate(_) => Handling::changes(Needs::Nothing),
+            Self::DeadLetter(_) => Handling::ordered(Needs::Nothing).changes_name(NameChange::Take),
+            Self::SetUnackedLimit { .. }
+            | Self::BeginCopy(_)
+            | Self::EndCopy(..)
+            | Self::Stats
+            | Self::StatsPage { .. }
+            | Self::StorageStats
+            | Self::NamesPage { .. }
+            | Self::SummariesPage { .. }
+            | Self::Explain
+            | Self::ExplainPage { .. } => Handling::immediate(Needs::Nothing),
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Operations on a subscription.
+
+use std::collections::BTreeMap;
+
+use pelton_flow::DispatchRate;
+use pelton_storage::Position;
+
+use super::{Fence, Handling, InitialPosition, Lookup, Needs, SeekTo, SkipTo};
+use crate::api::ConsumerId;
+
+/// The durable subscription whose unacked messages are a topic's compacted view. It has no
+/// consumers, and backlog quotas ignore it.
+pub const COMPACTION_SUBSCRIPTION: &str = "__compaction";
+
+/// Text that users attach to a subscription. The engine only stores it.
+pub type SubscriptionProperties = BTreeMap<String, String>;
+
+/// The operation of a [`crate::Request::Subscription`].
+#[derive(Clone, Debug)]
+pub enum SubscriptionOp {
+    /// Creates a durable subscription without a consumer, unless it exists. Its name is checked by
+    /// [`crate::check_name`].
+    Create(InitialPosition),
+    /// Deletes a subscription that has no consumers.
+    Delete,
+    /// Moves the cursor, and replies once that is as durable as the topic. Every consumer gets a
+    /// [`crate::Effect::Reset`]. Seeks are applied in order.
+    Seek(SeekTo),
+    /// Acks up to 10,000 of the oldest entries, even if consumers hold them.
+    Skip(SkipTo),
+    /// Finds the last entry that a skip would ack, without changing anything.
+    PlanSkip {
+        /// The end of the skip.
+        to: SkipTo,
+        /// The `last` entry of the [`crate::Reply::SkipPlan`] that this request continues.
+        after: Option<Position>,
+    },
+    /// Applies and flushes acks from a consumer that may have closed. Fails if any is invalid.
+    Ack(Acks),
+    /// Like [`crate::ConsumerOp::FlushAcks`], for a subscription that need not have a consumer.
+    FlushAcks,
+    /// Returns the end of the topic and the mark-delete position.
+    LastPosition,
+    /// Replaces all properties.
+    SetProperties(SubscriptionProperties),
+    /// Overrides the policy's rate limit. `None` removes the override.
+    SetRate(Option<DispatchRate>),
+    /// Pauses or resumes dispatch.
+    SetPaused(bool),
+}
+
+impl SubscriptionOp {
+    pub(super) fn handling<'a>(&'a self, subscription: &'a str) -> Handling<'a> {
+        let changes = Handling::changes(Needs::NoLeases);
+        let reads = Handling::ordered(Needs::Deliveries);
+        let skip = |to, after| Lookup::Skip {
+            subscription,
+            to,
+            after,
+        };
+        match self {
+            Self::Create(initial) => changes.looks_up(Lookup::Start {
+                initial: *initial,
+                unless_exists: None,
+            }),
+            Self::Delete => changes.behind(Fence::Data),
+            Self::Seek(to) => changes.behind(Fence::Data).looks_up(Lookup::Seek(to)),
+            Self::Skip(to) => changes.looks_up(skip(*to, None)),
+            Self::PlanSkip { to, after } => reads.looks_up(skip(*to, *after)),
+            Self::Ack(acks) => Handling::immediate(Needs::NoLeases)
+                .behind(Fence::Data)
+                .looks_up(Lookup::Acks(&acks.entries)),
+            Self::FlushAcks => reads,
+            Self::LastPosition => reads
+                .behind(Fence::Data)
+                .looks_up(Lookup::Last(subscription)),
+            Self::SetProperties(_) => Handling::ordered(Needs::Closed),
+            Self::SetRate(_) | Self::SetPaused(_) => changes,
+        }
+    }
+}
+
+/// The acks of a [`SubscriptionOp::Ack`].
+#[derive(Clone, Debug)]
+pub struct Acks {
+    /// The sender.
+    pub consumer: ConsumerId,
+    /// Whether the acks are cumulative.
+    pub cumulative: bool,
+    /// Each entry with its unacked messages, as in [`crate::Event::AckBatch`].
+    pub entries: Vec<(Position, Box<[u64]>)>,
+}

@@ -1,0 +1,82 @@
+//! Operations on a topic.
+
+use std::collections::BTreeSet;
+
+use pelton_storage::Position;
+
+use super::{Handling, Lookup, Needs};
+use crate::api::{BacklogQuota, Policy};
+
+/// The operation of a [`crate::Request::Topic`].
+#[derive(Clone, Debug)]
+pub enum TopicOp {
+    /// Returns the policy.
+    Policy,
+    /// Replaces the policy.
+    SetPolicy(Box<Policy>),
+    /// Like [`TopicOp::SetPolicy`] if the policy is still `expected`. Otherwise changes nothing,
+    /// and replies with [`crate::Reply::Policy`].
+    ReplacePolicy {
+        /// The policy from which the new one was derived.
+        expected: Box<Policy>,
+        /// The complete policy.
+        policy: Box<Policy>,
+    },
+    /// Sets the fields of the policy that are not [pinned](crate::FoundTopic::pinned).
+    ApplyPolicy {
+        /// The new values.
+        policy: Box<Policy>,
+        /// The fields to unpin first.
+        unpin: BTreeSet<String>,
+    },
+    /// Replaces the policy's age limit by one whose action differs from that of the size limit. It
+    /// applies while the policy has a backlog quota, follows a move, and is not persisted.
+    SetAgeQuota(Option<BacklogQuota>),
+    /// Terminates the topic: publishes are refused, and the backlog is still delivered.
+    Terminate,
+    /// Refuses the producers of this name that wait for exclusive access. Attached ones are
+    /// unaffected.
+    CancelProducer(String),
+    /// Returns the next few entries of the compacted view, without delivering them.
+    ReadCompacted {
+        /// From [`crate::Reply::Entries`]; `None` for the start.
+        from: Option<Position>,
+    },
+    /// Removes messages from the compacted view. Replies once that is as durable as the topic.
+    Compact {
+        /// Each entry with the messages that stay, as in [`crate::Event::AckBatch`].
+        entries: Vec<(Position, Box<[u64]>)>,
+        /// If true, those stay too that a subscription which reads the view still needs: its consumer
+        /// may hold the values that they delete.
+        are_tombstones: bool,
+    },
+    /// Returns the size of the entries after a position, or of all entries.
+    BytesAfter(Option<Position>),
+    /// Returns the statistics.
+    Stats,
+    /// Explains the stalled subscriptions.
+    Explain,
+}
+
+impl TopicOp {
+    pub(super) fn handling(&self) -> Handling<'_> {
+        match self {
+            Self::Policy => Handling::ordered(Needs::Nothing),
+            Self::SetPolicy(_)
+            | Self::ReplacePolicy { .. }
+            | Self::ApplyPolicy { .. }
+            | Self::Terminate => Handling::changes(Needs::Closed),
+            Self::SetAgeQuota(_) | Self::CancelProducer(_) => Handling::ordered(Needs::Closed),
+            // What the scans of these two have loaded could be evicted during a wait.
+            Self::ReadCompacted { from } => {
+                Handling::immediate(Needs::Closed).looks_up(Lookup::Compacted(*from))
+            }
+            Self::Compact { entries, .. } => {
+                Handling::immediate(Needs::Closed).looks_up(Lookup::Acks(entries))
+            }
+            Self::BytesAfter(_) => Handling::ordered(Needs::Deliveries),
+            Self::Stats => Handling::immediate(Needs::Deliveries),
+            Self::Explain => Handling::immediate(Needs::Nothing),
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Executes each operation of a request.
+
+use super::Broker;
+use crate::api::{
+    COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, NamedOp, Needs, Reply, Request, RequestError,
+    RequestId, Resource, Response, ShardOp, StorageStats, SubscriptionOp, TopicId, TopicOp,
+};
+use crate::ids::Port;
+use crate::metadata::Change;
+
+impl Broker {
+    pub(super) fn execute(&mut self, id: RequestId, request: Request) -> Response {
+        self.before_request(&request);
+        match request {
+            Request::Named(name, op) => self.execute_named(id, name, op),
+            Request::Topic(topic, op) => self.execute_topic(id, topic, op),
+            Request::Subscription(topic, name, op) => {
+                self.execute_subscription(id, topic, name, op)
+            }
+            Request::OpenProducer(request) => self.open_producer(id, *request),
+            Request::CloseProducer { producer } => {
+                self.close_producer(producer);
+                Ok(Some(Reply::Done))
+            }
+            Request::Subscribe(request) => self.subscribe(id, request),
+            Request::Consumer(consumer, op) => self.execute_consumer(id, consumer, op),
+            Request::Shard(op) => self.execute_shard(id, op),
+        }
+    }
+
+    fn execute_named(&mut self, id: RequestId, name: String, op: NamedOp) -> Response {
+        match op {
+            NamedOp::Create {
+                durability,
+                subscriptions,
+                is_partition,
+            } => self.open_topic(id, name, durability, subscriptions, is_partition),
+            NamedOp::Find => match self.topics.named(&name) {
+                Some(topic) => {
+                    let found = topic.describe(&self.subs, &self.cx);
+                    Ok(Some(Reply::Found(Box::new(found))))
+                }
+                None => Err(RequestError::not_found(Resource::Topic, name)),
+            },
+            NamedOp::Delete => self.delete_topic(id, name),
+        }
+    }
+
+    fn execute_topic(&mut self, id: RequestId, topic: TopicId, op: TopicOp) -> Response {
+        let cx = &mut self.cx;
+        match op {
+            TopicOp::Policy => self.policy(topic),
+            TopicOp::SetPolicy(policy) => self.set_policy(id, topic, *policy),
+            TopicOp::ReplacePolicy { expected, policy } => {
+                match *self.topics.find(topic)?.policy() == *expected {
+                    true => self.set_policy(id, topic, *policy),
+                    false => self.policy(topic),
+                }
+            }
+            TopicOp::ApplyPolicy { policy, unpin } => self.apply_policy(id, topic, *policy, &unpin),
+            TopicOp::SetAgeQuota(quota) => {
+                self.topics.find_mut(topic)?.set_age_quota(quota, cx);
+                Ok(Some(Reply::Done))
+            }
+            TopicOp::Terminate => self.terminate(id, topic),
+            TopicOp::CancelProducer(name) => {
+                self.topics.find_mut(topic)?.cancel_producer(&name, cx);
+                Ok(Some(Reply::Done))
+            }
+            TopicOp::ReadCompacted { from } => {
+                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
+                let view = self.subs[view].as_view();
+                Ok(Some(view.read_kept(from, &mut self.cx.log)))
+            }
+            TopicOp::Compact {
+                entries,
+                are_tombstones,
+            } => {
+                let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
+                let end = match are_tombstones {
+                    true => self.topics[topic].consumed_end(&self.subs),
+                    false => u64::MAX,
+                };
+                self.subs[view].compact(&entries, end, &mut self.cx)?;
+                self.flush_acks(id, view)
+            }
+            TopicOp::BytesAfter(after) => {
+                let slot = self.topics.find(topic)?.info().slot;
+                let from = after.map_or(0, |after| cx.log.ordinal_after(slot, after));
+                Ok(Some(Reply::Bytes(cx.log.bytes_from(slot, from))))
+            }
+            TopicOp::Stats => Ok(Some(Reply::TopicStats {
+                shard: self.options.shard,
+                stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
+                delivered: self.topics[topic].delivered(&self.subs),
+            })),
+            TopicOp::Explain => {
+                let explanations = self.explain(Some(topic), self.cx.now, |_| Vec::new());
+                Ok(Some(Reply::Explain(explanations)))
+            }
+        }
+    }
+
+    fn execute_subscription(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        name: String,
+        op: SubscriptionOp,
+    ) -> Response {
+        let sub = self.find_sub(topic, &name);
+        match op {
+            SubscriptionOp::Create(initial) => self.ensure_subscription(id, topic, name, initial),
+            SubscriptionOp::Delete => self.unsubscribe(id, sub?),
+            SubscriptionOp::Seek(to) => self.seek(id, sub?, &to),
+            SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, &mut self.cx).map(Some),
+            SubscriptionOp::PlanSkip { to, after } => {
+                self.subs[sub?].plan_skip(to, after, &self.cx).map(Some)
+            }
+            SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),
+            SubscriptionOp::FlushAcks => self.flush_acks(id, sub?),
+            SubscriptionOp::LastPosition => {
+                let sub = sub?;
+                self.subs.collect_all_acks(sub, &mut self.cx);
+                let view = self.topics[topic].view_of(sub, &self.subs);
+                Ok(Some(self.subs[sub].last_position(view, &self.cx)))
+            }
+            SubscriptionOp::SetProperties(properties) => {
+                let sub = sub?;
+                let change = Change::Properties(sub, properties.clone());
+                self.change_sub(id, sub, change, |it| it.properties = properties)
+            }
+            SubscriptionOp::SetRate(rate) => self.set_subscription_rate(id, sub?, rate),
+            SubscriptionOp::SetPaused(paused) => {
+                let sub = sub?;
+                let change = Change::Paused(sub, paused);
+                self.change_sub(id, sub, change, |it| it.paused = paused)
+            }
+        }
+    }
+
+    fn execute_consumer(
+        &mut self,
+        id: RequestId,
+        consumer: ConsumerId,
+        op: ConsumerOp,
+    ) -> Response {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        match op {
+            ConsumerOp::Close => {
+                subs.collect_earlier_acks(Port(consumer.slot), cx);
+                self.close_consumer(consumer);
+                Ok(Some(Reply::Done))
+            }
+            ConsumerOp::FlushAcks => {
+                let sub = self.sub_of(consumer)?;
+                self.flush_acks(id, sub)
+            }
+            ConsumerOp::Stats => {
+                subs.collect_earlier_acks(Port(consumer.slot), cx);
+                self.consumer_stats(consumer)
+            }
+            ConsumerOp::NackAll => {
+                subs.nack_all(consumer, cx);
+                self.consumer_stats(consumer)
+            }
+        }
+    }
+
+    fn execute_shard(&mut self, id: RequestId, op: ShardOp) -> Response {
+        let cx = &mut self.cx;
+        let reply = match op {
+            ShardOp::SetDispatchRate(rate) if self.options.durable => {
+                let write = self.metadata.put_engine_rate(id, rate);
+                cx.effects.push_back(write);
+                return Ok(None);
+            }
+            ShardOp::SetDispatchRate(rate) => return self.apply(id, Change::DispatchRate(rate)),
+            ShardOp::SetUnackedLimit { messages } => {
+                self.unacked_limit.set_limit(messages, &mut self.subs, cx);
+                Reply::Done
+            }
+            ShardOp::DeadLetter(letter) => return self.receive_letter(id, letter),
+            ShardOp::BeginCopy(head) => return self.begin_import(id, head),
+            ShardOp::EndCopy(copy, end) => return self.end_import(id, copy, *end),
+            ShardOp::Stats => {
+                self.catch_up_all(Needs::Deliveries);
+                Reply::Stats(Box::new(self.stats()))
+            }
+            ShardOp::StatsPage { after } => {
+                self.catch_up_page(&after);
+                Reply::StatsPage(Box::new(self.stats_page(&after)))
+            }
+            ShardOp::StorageStats => {
+                Reply::StorageStats(Box::new(StorageStats::of(&cx.log.stats())))
+            }
+            ShardOp::NamesPage { after } => Reply::NamesPage(self.names_page(&after)),
+            ShardOp::SummariesPage { after } => Reply::SummariesPage(self.summaries_page(&after)),
+            ShardOp::Explain => Reply::Explain(self.explain(None, self.cx.now, |_| Vec::new())),
+            ShardOp::ExplainPage { after } => {
+                Reply::ExplainPage(self.explain_page(&after, self.cx.now, |_| Vec::new()))
+            }
+        };
+        Ok(Some(reply))
+    }
+}

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::Failure;
 use crate::link::Link;
 use crate::pending::Pending;
-use crate::port::{LogOptions, Ports, Reply, Request, ShardHandle, TopicId};
+use crate::port::{LogOptions, Request, ShardCall, ShardHandle, TopicId};
 use crate::shards::Shards;
 use crate::wait::WaitPolicy;
 use crate::{Clock, Durability};
@@ -91,13 +91,12 @@ impl TopicContext {
     }
 
     /// Calls [`Shards::request`] on the topic's owner.
-    pub(crate) fn request<T: 'static>(
+    pub(crate) fn request<R: 'static, T: 'static>(
         &self,
-        request: Request,
-        ports: Ports,
-        finish: impl FnOnce(Result<Reply, Failure>) -> T + Send + 'static,
+        call: ShardCall<R>,
+        finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
-        self.shards().request(self.shard(), request, ports, finish)
+        self.shards().request(self.shard(), call, finish)
     }
 
     /// Calls [`Shards::command`] on the topic's owner.

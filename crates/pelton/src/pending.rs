@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::port::{
-    Control, NoReply, Ports, PushError, ReplyFrom, Request, RequestResult, ShardHandle,
-};
+use crate::port::{Control, NoReply, PushError, ReplyFrom, ShardHandle};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// The future result of a request, returned by the `begin` methods.
@@ -229,50 +227,41 @@ impl<T: 'static> Wake for Orphan<T> {
     }
 }
 
-/// A control item for one shard. Polling sends it, retrying while the lane is full, and then awaits
-/// the reply.
-pub(crate) struct Call<A> {
+/// A control item on its way into a shard's lane.
+pub(crate) struct Outgoing {
     handle: ShardHandle,
     unsent: Option<Control>,
-    receiver: ReplyFrom<A>,
 }
 
-impl Call<RequestResult> {
-    pub(crate) fn request(
-        shard: &ShardHandle,
-        request: Request,
-        ports: Ports,
-    ) -> Call<RequestResult> {
-        let (control, reply) = Control::request(request, ports);
-        Call::new(shard.clone(), control, reply)
-    }
-}
-
-impl<A> Call<A> {
-    pub(crate) fn new(handle: ShardHandle, control: Control, receiver: ReplyFrom<A>) -> Call<A> {
-        Call {
-            handle,
-            unsent: Some(control),
-            receiver,
-        }
+impl Outgoing {
+    pub(crate) fn new(handle: ShardHandle, control: Control) -> Outgoing {
+        let unsent = Some(control);
+        Outgoing { handle, unsent }
     }
 
-    pub(crate) fn poll(&mut self, waker: Option<&Waker>) -> Option<Result<A, NoReply>> {
-        if let Some(control) = self.unsent.take() {
-            match self.handle.control(control) {
-                Ok(()) => {}
-                Err(PushError::Closed(_)) => return Some(Err(NoReply)),
-                Err(PushError::Full(control)) => {
-                    self.unsent = Some(control);
-                    // Lanes do not signal free space, but this one is short, so poll again at once.
-                    if let Some(waker) = waker {
-                        waker.wake_by_ref();
-                    }
-                    return None;
+    /// Sends the item unless it has been sent, and then polls for its reply. Fails with `stopped` if the
+    /// shard has stopped.
+    pub(crate) fn poll<T, E>(
+        &mut self,
+        waker: Option<&Waker>,
+        stopped: E,
+        reply: impl FnOnce() -> Option<Result<T, E>>,
+    ) -> Option<Result<T, E>> {
+        let Some(control) = self.unsent.take() else {
+            return reply();
+        };
+        match self.handle.control(control) {
+            Ok(()) => reply(),
+            Err(PushError::Closed(_)) => Some(Err(stopped)),
+            Err(PushError::Full(control)) => {
+                self.unsent = Some(control);
+                // Lanes do not signal free space, but this one is short, so poll again at once.
+                if let Some(waker) = waker {
+                    waker.wake_by_ref();
                 }
+                None
             }
         }
-        poll_reply(&self.receiver, waker)
     }
 }
 

@@ -1,13 +1,15 @@
 //! Sends requests and acks to shards, and handles full lanes.
 
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use crate::error::Failure;
 use crate::ownership::{Loss, Ownership};
-use crate::pending::{Call, Pending};
+use crate::pending::{Outgoing, Pending};
 use crate::port::{
-    Control, Data, NamedOp, Owners, Ports, PushError, Reply, Request, Route, ShardHandle,
+    CallError, Control, Data, NamedOp, Owners, Ports, PushError, Request, Route, ShardCall,
+    ShardHandle,
 };
 use crate::wait::WaitPolicy;
 
@@ -57,34 +59,38 @@ impl Shards {
 
     /// Sends a request, and converts its result with `finish`.
     ///
-    /// If the request attaches `ports`, dropping the converted value must detach them. That value is
+    /// If the request attaches ports, dropping the converted value must detach them. That value is
     /// then created and dropped even if the [`Pending`] is dropped first.
-    pub(crate) fn request<T: 'static>(
+    pub(crate) fn request<R: 'static, T: 'static>(
         &self,
         shard: &ShardHandle,
-        request: Request,
-        ports: Ports,
-        finish: impl FnOnce(Result<Reply, Failure>) -> T + Send + 'static,
+        call: impl Into<ShardCall<R>>,
+        finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
+        let call = call.into();
         // A standby opens handles, so that a program gets `NotOwner` where it sends or subscribes.
         let opens = matches!(
-            request,
-            Request::Named(_, NamedOp::Find)
-                | Request::Named(_, NamedOp::Create { .. })
-                | Request::OpenProducer { .. }
+            call.request(),
+            Request::Named(_, NamedOp::Find | NamedOp::Create { .. }) | Request::OpenProducer(_)
         );
         let is_refused = self.ownership.is_standby() && !opens;
-        let (attaches, ownership) = (!matches!(ports, Ports::None), Arc::clone(&self.ownership));
-        let mut call = (!is_refused).then(|| Call::request(shard, request, ports));
+        let attaches = call.attaches();
+        let ownership = Arc::clone(&self.ownership);
+        let (control, reply) = call.into_control();
+        let mut outgoing = (!is_refused).then(|| Outgoing::new(shard.clone(), control));
         let mut finish = Some(finish);
         let pending = Pending::new(self.wait, move |waker| {
-            let result = match call.as_mut().map(|it| it.poll(waker)) {
-                Some(reply) => match (reply?, ownership.loss()) {
-                    (Ok(Ok(reply)), _) => Ok(reply),
-                    (_, Some(loss)) => Err(Failure::Lost(loss)),
-                    (Ok(Err(error)), None) => Err(Failure::Refused(error)),
-                    (Err(_), None) => Err(Failure::EngineClosed),
-                },
+            let take_reply = || match waker.map(|waker| reply.poll(waker)) {
+                Some(Poll::Ready(result)) => Some(result),
+                Some(Poll::Pending) => None,
+                None => reply.try_take(),
+            };
+            let to_failure =
+                |error: CallError| ownership.loss().map_or(error.into(), Failure::Lost);
+            let result = match &mut outgoing {
+                Some(it) => it
+                    .poll(waker, CallError::NoReply, take_reply)?
+                    .map_err(to_failure),
                 None => Err(Failure::Lost(Loss::NotOwner)),
             };
             finish.take().map(|finish| finish(result))
@@ -103,9 +109,7 @@ impl Shards {
         request: Request,
         to_error: impl FnOnce(Failure) -> E + Send + 'static,
     ) -> Pending<Result<(), E>> {
-        self.request(shard, request, Ports::None, |result| {
-            result.map(drop).map_err(to_error)
-        })
+        self.request(shard, request, |result| result.map(drop).map_err(to_error))
     }
 
     /// Pushes into the data lane. If the lane is full, this waits, or uses the overflow queue on a

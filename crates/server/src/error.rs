@@ -1,7 +1,7 @@
 //! The error that a refused request returns to its client.
 
-use pelton_shard::NoReply;
 use pelton_shard::broker::{BacklogPolicy, RequestError, Resource};
+use pelton_shard::{CallError, NoReply};
 use pelton_wire::ServerError;
 
 /// A protocol error code, which decides whether the client retries, and a message.
@@ -80,5 +80,14 @@ impl From<RequestError> for Refusal {
 impl From<NoReply> for Refusal {
     fn from(_: NoReply) -> Refusal {
         Refusal::stopping()
+    }
+}
+
+impl From<CallError> for Refusal {
+    fn from(error: CallError) -> Refusal {
+        match error {
+            CallError::Refused(error) => error.into(),
+            CallError::NoReply | CallError::Unexpected(_) => Refusal::stopping(),
+        }
     }
 }

@@ -1,11 +1,9 @@
-//! Topic names, and requests that the protocol and the admin API share.
+//! Topic and subscription names.
 
 use std::ops::Range;
 
-use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, InitialPosition, Request, Resource, Subscribe, TopicId, check_name,
-};
-use pelton_shard::{Ports, UnattachedConsumer, partition};
+use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, Resource, check_name};
+use pelton_shard::partition;
 use pelton_wire::{Domain, TopicName};
 
 use crate::error::Refusal;
@@ -74,21 +72,6 @@ pub(crate) fn namespace_of(topic: &str) -> &str {
 /// Returns the tenant of a namespace.
 pub(crate) fn tenant_of(namespace: &str) -> &str {
     namespace.split_once('/').map_or("", |(tenant, _)| tenant)
-}
-
-/// Returns a request that creates a durable subscription unless it exists. It attaches a consumer,
-/// which the caller must close.
-pub(crate) fn create_subscription(
-    topic: TopicId,
-    subscription: String,
-    initial: InitialPosition,
-) -> (Request, Ports) {
-    let (_unused, account, ports) = UnattachedConsumer::new(2, 0);
-    let request = Subscribe {
-        initial,
-        ..Subscribe::shared(topic, subscription, account)
-    };
-    (Request::from(request), ports)
 }
 
 /// Checks the name of a subscription that a client would create or consume from.

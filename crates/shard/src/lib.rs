@@ -64,6 +64,7 @@ pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use lifecycle::split::Split;
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
+pub use placement::walk::{Retry, Walked};
 pub use port::*;
 pub use trace::{StallTraces, Trace};
 pub use turn::Work;

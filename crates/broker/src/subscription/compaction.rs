@@ -11,7 +11,7 @@ use pelton_storage::{Log, Place, Position, TopicSlot};
 use super::Subscription;
 use super::cursor::Cursor;
 use super::cursor::window::State;
-use crate::api::{AckSet, Reply, RequestError, Run};
+use crate::api::{AckSet, Entries, Reply, RequestError, Run};
 use crate::context::Ctx;
 
 /// One read of the view ends after this many entries, or with the run that reaches this many bytes.
@@ -77,7 +77,7 @@ impl View<'_> {
             ordinal = window.next_unacked(ordinal + u64::from(count));
         }
         let next = log.position(slot, ordinal).filter(|_| ordinal < end);
-        Reply::Entries { runs, next }
+        Reply::Entries(Entries { runs, next })
     }
 
     /// Returns whole entries from `ordinal` on, or the rest of one batch.

@@ -10,7 +10,9 @@ use super::Subscription;
 use super::dispatch::chunks::Chunks;
 use super::redelivery::timing::{Lifetime, Timing};
 use super::redelivery::{Redeliveries, Return};
-use crate::api::{AckSet, ConsumerId, InitialPosition, Policy, Reason, Reply, SeekTo, Why};
+use crate::api::{
+    AckSet, ConsumerId, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
+};
 use crate::context::{Ctx, Serials};
 
 /// The most undeliverable entries at the end of a topic that one request looks past.
@@ -288,11 +290,11 @@ impl Subscription {
                 (ready_end.checked_sub(1)).and_then(|last| cx.log.messages(self.slot(), last)),
             ),
         };
-        Reply::LastPosition {
+        Reply::LastPosition(LastPosition {
             last_deliverable,
             last_messages,
             last,
             mark_delete: cx.log.position_before(self.slot(), self.floor()),
-        }
+        })
     }
 }

@@ -3,7 +3,9 @@
 use pelton_flow::Counted;
 
 use super::world::World;
-use crate::{ConsumerId, ConsumerOp, Event, Reply, Request, SubscriptionKind, SubscriptionOp};
+use crate::{
+    ConsumerId, ConsumerOp, Event, LastPosition, Reply, Request, SubscriptionKind, SubscriptionOp,
+};
 
 /// Delivers four entries and acks the first three through the counter, without an event.
 fn three_of_four_acked() -> (World, ConsumerId) {
@@ -74,7 +76,7 @@ fn requests_do_not_overtake_counted_acks() {
         subscription,
         SubscriptionOp::LastPosition,
     ));
-    let Ok(Reply::LastPosition { mark_delete, .. }) = reply else {
+    let Ok(Reply::LastPosition(LastPosition { mark_delete, .. })) = reply else {
         panic!("{reply:?}")
     };
     assert_eq!(mark_delete, Some(world.got[2].1));

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::explain::{kinds, settle_all};
 use super::world::{DeadLetterMode, World};
 use crate::{
-    Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, Event, Policy, Properties, Reply,
-    Request, RequestError, SubscriptionKind, SubscriptionOp, TopicOp,
+    Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, Event, LastPosition, Policy,
+    Properties, Reply, Request, RequestError, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -86,7 +86,7 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
             subscription,
             SubscriptionOp::LastPosition,
         )) {
-            Ok(Reply::LastPosition { mark_delete, .. }) => mark_delete,
+            Ok(Reply::LastPosition(LastPosition { mark_delete, .. })) => mark_delete,
             other => panic!("{other:?}"),
         }
     };

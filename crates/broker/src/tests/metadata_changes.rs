@@ -5,8 +5,9 @@ use pelton_storage::Durability;
 use super::explain::settle_all;
 use super::world::World;
 use crate::{
-    ConsumerOp, Event, InitialPosition, NamedOp, OpenProducer, Outcome, Policy, ProducerAccess,
-    Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind, SubscriptionOp, TopicOp,
+    ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome, Policy,
+    ProducerAccess, Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind,
+    SubscriptionOp, TopicOp,
 };
 
 fn delete() -> Request {
@@ -38,7 +39,7 @@ fn answers(world: &mut World) -> Vec<&'static str> {
         Ok(Reply::Topic(_)) => "topic",
         Ok(Reply::Consumer(_)) => "consumer",
         Ok(Reply::Producer(_)) => "producer",
-        Ok(Reply::LastPosition { .. }) => "position",
+        Ok(Reply::LastPosition(LastPosition { .. })) => "position",
         Ok(_) => "done",
         Err(RequestError::Metadata { .. }) => "metadata",
         Err(RequestError::NotFound { .. }) => "not found",

@@ -6,9 +6,9 @@ use super::disk::FakeDisk;
 use super::retention::{keeps, limits};
 use super::world::World;
 use crate::{
-    Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, OpenProducer, Options,
-    Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo, SubscriptionKind,
-    SubscriptionOp, Why,
+    Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, LastPosition,
+    OpenProducer, Options, Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo,
+    SubscriptionKind, SubscriptionOp, Why,
 };
 
 /// Enough for several pages.
@@ -214,9 +214,9 @@ fn the_last_position_has_the_size_of_its_batch() {
         subscription,
         SubscriptionOp::LastPosition,
     ));
-    let Ok(Reply::LastPosition {
+    let Ok(Reply::LastPosition(LastPosition {
         last_deliverable, ..
-    }) = reply
+    })) = reply
     else {
         panic!("{reply:?}")
     };

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::world::World;
 use crate::{
-    ConsumerId, Event, InitialPosition, Policy, Reply, Request, RequestError, SeekTo,
+    ConsumerId, Event, InitialPosition, LastPosition, Policy, Reply, Request, RequestError, SeekTo,
     SubscriptionKind, SubscriptionOp,
 };
 
@@ -600,9 +600,9 @@ fn last_position_survives_trimming() {
             subscription,
             SubscriptionOp::LastPosition,
         )) {
-            Ok(Reply::LastPosition {
+            Ok(Reply::LastPosition(LastPosition {
                 last, mark_delete, ..
-            }) => (last, mark_delete),
+            })) => (last, mark_delete),
             other => panic!("{other:?}"),
         }
     };

@@ -220,7 +220,7 @@ fn an_engine_without_a_lease_pauses_until_it_is_renewed_or_lost() {
         })
         .unwrap();
         let request = Request::Named("t".into(), NamedOp::Find);
-        let answer = engine.handle(0).send_request(request, Ports::None);
+        let answer = engine.handle(0).request(request, Ports::None).unwrap();
         assert!(matches!(
             answer.wait_timeout(Duration::from_millis(50)),
             Ok(None)

@@ -13,8 +13,8 @@ use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
-    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, Ports, Reply, Request,
-    Subscribe, UnattachedConsumer, nanos,
+    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, Ports, ShardCall, Subscribe,
+    UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
 use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
@@ -328,7 +328,7 @@ impl SubscribeBuilder {
         ports: Ports,
         attach: impl FnOnce(SubscribeBuilder, ConsumerId) -> T + Send + 'static,
     ) -> Pending<Result<T, SubscribeError>> {
-        let request = Request::from(Subscribe {
+        let request = Subscribe {
             kind: self.kind,
             initial: self.initial,
             durable: self.durable,
@@ -337,10 +337,11 @@ impl SubscribeBuilder {
             key_shared: self.key_shared.clone(),
             delays: self.delays,
             ..Subscribe::shared(self.topic.id, self.subscription.clone(), account)
-        });
-        Arc::clone(&self.topic).request(request, ports, |result| match result {
-            Ok(Reply::Consumer(id)) => Ok(attach(self, id)),
-            other => Err(self.error(Failure::from_result(other))),
+        };
+        let call = ShardCall::subscribe(request, ports);
+        Arc::clone(&self.topic).request(call, |result| match result {
+            Ok(id) => Ok(attach(self, id)),
+            Err(failure) => Err(self.error(failure)),
         })
     }
 

@@ -15,7 +15,7 @@ use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
     CloseReason, ConsumerId, ConsumerOp, ConsumerSignal, Encoding, EntryMeta, ForwardTo, Handler,
-    Ports, Request, ShardDelivery, ShardHandle,
+    Request, ShardDelivery, ShardHandle,
 };
 use crate::producer::{ForwardFn, Forwarder};
 use crate::{Clock, Verdict};
@@ -220,7 +220,7 @@ impl HandlerGuard {
         // Dropping `self` repeats the request, which is harmless.
         self.topic
             .shards()
-            .request(self.shard(), request, Ports::None, |result| result.is_ok())
+            .request(self.shard(), request, |result| result.is_ok())
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::context::TopicContext;
 use crate::error::{Failure, PositionError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request, SubscriptionOp};
+use crate::port::{Request, ShardCall, SubscriptionOp};
 use crate::{Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
@@ -49,26 +49,15 @@ impl<'a> Cursor<'a> {
     }
 
     pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, PositionError>> {
-        let request = Request::Subscription(
-            self.topic.id,
-            self.subscription.to_owned(),
-            SubscriptionOp::LastPosition,
-        );
+        let call = ShardCall::last_position(self.topic.id, self.subscription.to_owned());
         let to_error = self.to_error();
-        self.topic.request(request, Ports::None, move |result| {
-            let Ok(Reply::LastPosition {
-                last,
-                last_deliverable,
-                mark_delete,
-                ..
-            }) = result
-            else {
-                return Err(to_error(Failure::from_result(result)));
-            };
+        self.topic.request(call, move |result| {
+            let found = result.map_err(to_error)?;
             let last = match end {
-                End::Stored => last,
-                End::Deliverable => last_deliverable.map(|(position, _)| position),
+                End::Stored => found.last,
+                End::Deliverable => found.last_deliverable.map(|(position, _)| position),
             };
+            let mark_delete = found.mark_delete;
             Ok(LastPosition { last, mark_delete })
         })
     }

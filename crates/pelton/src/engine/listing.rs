@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use pelton_shard::Router;
+use pelton_shard::Retry;
 
 use super::Engine;
 use super::stats::join_all;
@@ -39,15 +39,16 @@ impl Engine {
         let (handles, router) = (self.runtime.handles().to_vec(), self.runtime.router());
         Pending::of_future(self.wait_policy(), async move {
             // A walk can miss a topic that moves, so the results of several are combined.
-            let mut all = BTreeMap::new();
-            for _ in 0..=Router::EXPLAIN_RETRIES {
-                let moves = router.moves();
-                let shards = join_all(handles.iter().map(ShardHandle::topics).collect()).await?;
-                all.extend(shards.into_iter().flatten().map(|it| (it.name.clone(), it)));
-                if router.is_stable_since(moves) {
-                    break;
+            let walk = router.walk(Retry::Briefly, |earlier: Option<BTreeMap<_, _>>| {
+                let shards = join_all(handles.iter().map(ShardHandle::topics).collect());
+                async move {
+                    let mut all = earlier.unwrap_or_default();
+                    let topics = shards.await?.into_iter().flatten();
+                    all.extend(topics.map(|it| (it.name.clone(), it)));
+                    Ok(all)
                 }
-            }
+            });
+            let all = walk.await?.result;
             Ok(all.into_values().collect())
         })
     }

@@ -27,8 +27,10 @@ use crate::context::EngineContext;
 use crate::error::{DeleteError, Failure, RateError, StatsError};
 use crate::link::{Link, then_report};
 use crate::ownership::Ownership;
-use crate::pending::{Call, Pending};
-use crate::port::{Control, LogOptions, MoveTopic, NamedOp, Request, ShardHandle, ShardOp, reply};
+use crate::pending::{Outgoing, Pending, poll_reply};
+use crate::port::{
+    Control, LogOptions, MoveTopic, NamedOp, NoReply, Request, ShardHandle, ShardOp, reply,
+};
 use crate::shards::Shards;
 use crate::topic::TopicBuilder;
 use crate::wait::{WaitPolicy, default_waiting};
@@ -360,9 +362,9 @@ impl Engine {
             reason: reason.to_owned(),
             reply: to,
         });
-        let mut call = Call::new(self.owner(name).clone(), request, from);
+        let mut outgoing = Outgoing::new(self.owner(name).clone(), request);
         Pending::new(self.wait_policy(), move |waker| {
-            let result = call.poll(waker)?;
+            let result = outgoing.poll(waker, NoReply, || poll_reply(&from, waker))?;
             let closed = |_| {
                 let topic = topic.clone();
                 Err(MoveError::EngineClosed { topic })

@@ -6,7 +6,7 @@ use std::task::Poll;
 use pelton_shard::Router;
 
 use crate::error::StatsError;
-use crate::pending::{Call, Pending};
+use crate::pending::{Outgoing, Pending, poll_reply};
 use crate::port::{Control, NoReply, ShardHandle, ShardStats, reply};
 use crate::wait::WaitPolicy;
 use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicStats};
@@ -62,11 +62,12 @@ pub(super) fn begin(
     let of_shard = |handle: &ShardHandle| {
         let (handle, (to, from)) = (handle.clone(), reply());
         let spare = Box::new(ShardMetrics::new());
-        let mut call = Call::new(handle.clone(), Control::Stats { spare, reply: to }, from);
+        let mut outgoing = Outgoing::new(handle.clone(), Control::Stats { spare, reply: to });
         async move {
-            let first = poll_fn(|task| {
-                call.poll(Some(task.waker()))
-                    .map_or(Poll::Pending, Poll::Ready)
+            let first = poll_fn(move |task| {
+                let waker = Some(task.waker());
+                let reply = outgoing.poll(waker, NoReply, || poll_reply(&from, waker));
+                reply.map_or(Poll::Pending, Poll::Ready)
             });
             handle.complete_stats(first.await?).await
         }
@@ -94,16 +95,11 @@ pub(super) fn begin_explain(
 ) -> Pending<Result<Vec<Explanation>, StatsError>> {
     let handles = handles.to_vec();
     Pending::of_future(wait, async move {
-        let mut all = Vec::new();
-        for _ in 0..=Router::EXPLAIN_RETRIES {
-            let moves = router.moves();
-            let shards = Vec::from_iter(handles.iter().map(ShardHandle::explain_all));
-            all = join_all(shards).await?.into_iter().flatten().collect();
-            if router.explains_all(moves, &all) {
-                break;
-            }
-        }
-        Ok(all)
+        let walk = router.walk_explanations(|| {
+            let shards = join_all(handles.iter().map(ShardHandle::explain_all).collect());
+            async move { Ok(shards.await?.into_iter().flatten().collect()) }
+        });
+        walk.await
     })
 }
 

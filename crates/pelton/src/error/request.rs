@@ -1,7 +1,7 @@
 //! The parts that all errors of broker requests have in common.
 
 use crate::ownership::Loss;
-use crate::port::{Reply, RequestError};
+use crate::port::{CallError, Reply, RequestError};
 
 /// The cause of a failed request, before it is converted to the operation's error type.
 #[derive(Debug)]
@@ -13,15 +13,17 @@ pub(crate) enum Failure {
     UnexpectedReply(Box<Reply>),
 }
 
-impl Failure {
-    /// Converts a result that is not the expected reply.
-    pub(crate) fn from_result(result: Result<Reply, Failure>) -> Failure {
-        match result {
-            Ok(reply) => Failure::UnexpectedReply(Box::new(reply)),
-            Err(failure) => failure,
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Failure {
+        match error {
+            CallError::Refused(error) => Failure::Refused(error),
+            CallError::NoReply => Failure::EngineClosed,
+            CallError::Unexpected(reply) => Failure::UnexpectedReply(reply),
         }
     }
+}
 
+impl Failure {
     /// Describes the cause, for errors that have no variant for it.
     pub(crate) fn describe(&self) -> String {
         match self {

@@ -6,9 +6,9 @@ use super::Producer;
 use crate::ProducerAccess;
 use crate::context::TopicContext;
 use crate::coop::Coop;
-use crate::error::{Failure, ProducerError};
+use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{OpenProducer, Reply, UnattachedProducer};
+use crate::port::{OpenProducer, ShardCall, UnattachedProducer};
 use crate::wait::Waiter;
 
 /// The maximum value of [`ProducerBuilder::queue`].
@@ -106,8 +106,9 @@ impl ProducerBuilder {
             topic_epoch,
             ..OpenProducer::shared(topic.id, name.clone())
         };
-        Arc::clone(&topic).request(request.into(), ports, |result| match result {
-            Ok(Reply::Producer(opened)) => {
+        let call = ShardCall::open_producer(request, ports);
+        Arc::clone(&topic).request(call, |result| match result {
+            Ok(opened) => {
                 let mut handle = unattached.attach(opened.id, topic.shards().clone());
                 handle.use_tail(&name, &topic.engine.clock);
                 if topic.shards().ownership().is_standby() {
@@ -125,10 +126,7 @@ impl ProducerBuilder {
                     name,
                 })
             }
-            other => Err(ProducerError::new(
-                topic.name.clone(),
-                Failure::from_result(other),
-            )),
+            Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
         })
     }
 }

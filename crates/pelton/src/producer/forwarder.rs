@@ -4,10 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::context::TopicContext;
-use crate::error::{Failure, ForwardError, ProducerError};
+use crate::error::{ForwardError, ProducerError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
 use crate::pending::Pending;
-use crate::port::{ForwardTo, OpenProducer, Ports, Reply, Request, ShardForwardError};
+use crate::port::{ForwardTo, OpenProducer, Ports, Request, ShardCall, ShardForwardError};
 
 /// Queues a body with its message count and key hash on the handler's shard.
 pub(crate) type ForwardFn<'a> =
@@ -27,9 +27,9 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
-        let request = OpenProducer::shared(topic.id, "").into();
-        Arc::clone(&topic).request(request, Ports::Forward, |result| match result {
-            Ok(Reply::Producer(opened)) => Ok(Forwarder {
+        let call = ShardCall::open_producer(OpenProducer::shared(topic.id, ""), Ports::Forward);
+        Arc::clone(&topic).request(call, |result| match result {
+            Ok(opened) => Ok(Forwarder {
                 to: ForwardTo {
                     // A topic cannot migrate while it has a forwarder.
                     shard: topic.shard().index(),
@@ -38,10 +38,7 @@ impl Forwarder {
                 topic,
                 body: Vec::new(),
             }),
-            other => Err(ProducerError::new(
-                topic.name.clone(),
-                Failure::from_result(other),
-            )),
+            Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
         })
     }
 

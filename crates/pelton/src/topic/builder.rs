@@ -8,7 +8,7 @@ use crate::error::{Failure, TopicError};
 use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
-use crate::port::{NamedOp, Ports, Reply, Request};
+use crate::port::{Request, ShardCall};
 use crate::{Durability, InitialPosition};
 
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
@@ -189,9 +189,8 @@ impl TopicBuilder {
     fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {
         let (shards, topic) = (&self.engine.shards, self.name.clone());
         let shard = shards.owner_of(&name);
-        let request = Request::Named(name, NamedOp::Find);
-        shards.request(shard, request, Ports::None, |result| match result {
-            Ok(Reply::Found(found)) => Ok(Some(found)),
+        shards.request(shard, ShardCall::find_topic(name), |result| match result {
+            Ok(found) => Ok(Some(found)),
             Err(failure @ Failure::EngineClosed) => Err(TopicError::new(topic, failure)),
             _ => Ok(None),
         })
@@ -207,11 +206,12 @@ impl TopicBuilder {
         let (durability, engine) = (self.durability, self.engine.clone());
         let shards = &self.engine.shards;
         let shard = shards.owner_of(&name);
-        shards.request(shard, request, Ports::None, move |result| match result {
-            Ok(Reply::Topic(id)) => Ok(Topic {
+        let call = ShardCall::create_topic(request);
+        shards.request(shard, call, move |result| match result {
+            Ok(id) => Ok(Topic {
                 inner: TopicContext::new(name, id, durability, engine),
             }),
-            other => Err(TopicError::new(name, Failure::from_result(other))),
+            Err(failure) => Err(TopicError::new(name, failure)),
         })
     }
 }

@@ -1,10 +1,12 @@
 //! Reading and changing a topic's policy.
 
 use super::{PartitionedTopic, Topic};
+use std::convert::identity;
+
 use crate::Policy;
-use crate::error::{Failure, LookupError, PolicyError};
+use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request, TopicOp, block_on};
+use crate::port::{Request, ShardCall, TopicOp, block_on};
 
 impl Topic {
     /// Returns the topic's policy. Blocks for the shard's reply.
@@ -21,12 +23,9 @@ impl Topic {
     /// The non-blocking form of [`Topic::policy`].
     pub fn begin_policy(&self) -> Pending<Result<Policy, LookupError>> {
         let (name, topic) = (self.inner.name.clone(), self.inner.id);
-        let finish = |result| match result {
-            Ok(Reply::Policy(policy)) => Ok(*policy),
-            other => Err(LookupError::new(name, Failure::from_result(other))),
-        };
-        self.inner
-            .request(Request::Topic(topic, TopicOp::Policy), Ports::None, finish)
+        self.inner.request(ShardCall::policy(topic), |result| {
+            result.map_err(|failure| LookupError::new(name, failure))
+        })
     }
 
     /// Changes part of the topic's policy, and returns the result. Blocks until it is durable.
@@ -69,27 +68,17 @@ impl Topic {
         mut update: impl FnMut(&mut Policy),
     ) -> Result<Policy, PolicyError> {
         let topic = self.inner.id;
-        let (mut request, mut updated) =
-            (Request::Topic(topic, TopicOp::Policy), Policy::default());
+        let to_error = |failure| PolicyError::new(self.inner.name.clone(), failure);
+        let read = self.inner.request(ShardCall::policy(topic), identity);
+        let mut expected = read.await.map_err(to_error)?;
         loop {
-            let reply = self.inner.request(request, Ports::None, |result| result);
-            let expected = match reply.await {
-                Ok(Reply::Policy(current)) => current,
-                Ok(Reply::Done) => return Ok(updated),
-                other => {
-                    let name = self.inner.name.clone();
-                    return Err(PolicyError::new(name, Failure::from_result(other)));
-                }
-            };
-            updated.clone_from(&expected);
+            let mut updated = expected.clone();
             update(&mut updated);
-            request = Request::Topic(
-                topic,
-                TopicOp::ReplacePolicy {
-                    expected,
-                    policy: Box::new(updated.clone()),
-                },
-            );
+            let call = ShardCall::replace_policy(topic, expected, updated.clone());
+            match self.inner.request(call, identity).await.map_err(to_error)? {
+                Some(current) => expected = current,
+                None => return Ok(updated),
+            }
         }
     }
 

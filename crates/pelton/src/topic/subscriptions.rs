@@ -3,7 +3,7 @@
 use super::{PartitionedTopic, Topic};
 use crate::error::{Failure, LookupError, SubscribeError};
 use crate::pending::Pending;
-use crate::port::{Ports, Reply, Request, SubscriptionOp, TopicOp};
+use crate::port::{Request, ShardCall, SubscriptionOp};
 use crate::{InitialPosition, SubscriptionStats};
 
 impl Topic {
@@ -69,16 +69,12 @@ impl Topic {
     /// The non-blocking form of [`Topic::subscriptions`].
     pub fn begin_subscriptions(&self) -> Pending<Result<Vec<SubscriptionStats>, LookupError>> {
         let (name, topic) = (self.inner.name.clone(), self.inner.id);
-        let finish = |result| match result {
-            Ok(Reply::TopicStats { stats, .. }) => {
-                let mut all = stats.subscriptions;
-                all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-                Ok(all)
-            }
-            other => Err(LookupError::new(name, Failure::from_result(other))),
-        };
-        self.inner
-            .request(Request::Topic(topic, TopicOp::Stats), Ports::None, finish)
+        self.inner.request(ShardCall::topic_stats(topic), |result| {
+            let report = result.map_err(|failure| LookupError::new(name, failure))?;
+            let mut all = report.stats.subscriptions;
+            all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+            Ok(all)
+        })
     }
 }
 

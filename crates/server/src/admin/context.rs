@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_shard::broker::{self, Explanation, FoundTopic, Reply, TopicId, TopicStats};
+use pelton_shard::broker::{Explanation, FoundTopic, TopicId, TopicStats};
 use pelton_shard::port::ShardTotals;
-use pelton_shard::{Clock, Control, Ports, PushError, Router, ShardHandle, ShardStats};
+use pelton_shard::{Clock, Control, PushError, Retry, ShardCall, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
 
@@ -160,17 +160,9 @@ impl Context {
 
     /// Looks a topic up without creating it. Its id is valid on the returned shard.
     pub(super) async fn find(&self, name: &str) -> Result<(&ShardHandle, FoundTopic)> {
-        let (shard, name) = (self.owner(name), name.to_owned());
-        match call(
-            shard,
-            broker::Request::Named(name, broker::NamedOp::Find),
-            Ports::None,
-        )
-        .await?
-        {
-            Reply::Found(found) => Ok((shard, *found)),
-            other => Err(unexpected(&other)),
-        }
+        let shard = self.owner(name);
+        let found = call(shard, ShardCall::find_topic(name.to_owned())).await?;
+        Ok((shard, *found))
     }
 
     /// Replaces the name under which a topic was created by its full name, if clients can reach it.
@@ -197,20 +189,15 @@ impl Context {
     async fn report_topic(&self, name: &str) -> Result<Option<(u32, Reported)>> {
         let ask = async {
             let (shard, found) = self.find(name).await?;
-            let request = broker::Request::Topic(found.id, broker::TopicOp::Stats);
-            call(shard, request, Ports::None).await
+            call(shard, ShardCall::topic_stats(found.id)).await
         };
         match ask.await {
-            Ok(Reply::TopicStats {
-                shard,
-                mut stats,
-                delivered,
-            }) => {
-                self.qualify(&mut stats.name);
+            Ok(mut report) => {
+                self.qualify(&mut report.stats.name);
                 let logical = self.shared.member.as_ref().map(|it| it.shard_of(name));
-                Ok(Some((logical.unwrap_or(shard), (*stats, delivered))))
+                let shard = logical.unwrap_or(report.shard);
+                Ok(Some((shard, (report.stats, report.delivered))))
             }
-            Ok(other) => Err(unexpected(&other)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error),
         }
@@ -340,33 +327,35 @@ impl Context {
     {
         let _walking = self.admin.walk.lock().await;
         let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
-        loop {
-            let moves = self.shared.router.moves();
-            let mut results = Vec::new();
-            for (number, shard) in self.shards() {
-                results.push(visit(number, shard).await?);
-            }
-            if self.shared.router.is_stable_since(moves) || self.clock.now_ns() > deadline_ns {
-                return Ok(results);
-            }
-            time::sleep(RETRY_DELAY).await;
-        }
+        let retry = Retry::Until(self.clock.clone(), deadline_ns);
+        let visit = &visit;
+        let walk = self
+            .shared
+            .router
+            .walk(retry, |earlier: Option<Vec<T>>| async move {
+                if earlier.map(drop).is_some() {
+                    time::sleep(RETRY_DELAY).await;
+                }
+                let mut results = Vec::new();
+                for (number, shard) in self.shards() {
+                    results.push(visit(number, shard).await?);
+                }
+                Result::Ok(results)
+            });
+        Ok(walk.await?.result)
     }
 
     /// Returns an explanation for each waiting subscription on any shard.
     pub(super) async fn explanations(&self) -> Result<Vec<Explanation>> {
         let _walking = self.admin.walk.lock().await;
-        let mut all = Vec::new();
-        for _ in 0..=Router::EXPLAIN_RETRIES {
-            let moves = self.shared.router.moves();
-            all.clear();
+        let walk = self.shared.router.walk_explanations(|| async {
+            let mut all = Vec::new();
             for (_, shard) in self.shards() {
                 all.extend(shard.explain_all().await?);
             }
-            if self.shared.router.explains_all(moves, &all) {
-                break;
-            }
-        }
+            Result::Ok(all)
+        });
+        let mut all = walk.await?;
         all.retain(|it| self.is_visible(&it.topic));
         Ok(self.hide_topics(all))
     }
@@ -377,16 +366,7 @@ impl Context {
         shard: &ShardHandle,
         topic: TopicId,
     ) -> Result<Vec<Explanation>> {
-        match call(
-            shard,
-            broker::Request::Topic(topic, broker::TopicOp::Explain),
-            Ports::None,
-        )
-        .await?
-        {
-            Reply::Explain(all) => Ok(self.hide_topics(all)),
-            other => Err(unexpected(&other)),
-        }
+        Ok(self.hide_topics(call(shard, ShardCall::explain(topic)).await?))
     }
 
     /// Uses full names, and removes other topics that the client may not see from the reasons.
@@ -422,14 +402,10 @@ impl Context {
 }
 
 /// Sends a request to a shard and waits for its reply.
-pub(super) async fn call(
-    shard: &ShardHandle,
-    request: broker::Request,
-    ports: Ports,
-) -> Result<Reply> {
-    let (control, from) = Control::request(request, ports);
+pub(super) async fn call<T>(shard: &ShardHandle, call: impl Into<ShardCall<T>>) -> Result<T> {
+    let (control, reply) = call.into().into_control();
     push(shard, control).await?;
-    Ok(from.await??)
+    Ok(reply.await?)
 }
 
 /// Pushes to a shard's control lane, waiting while it is full.
@@ -442,8 +418,4 @@ pub(super) async fn push(shard: &ShardHandle, mut control: Control) -> Result<()
         }
         time::sleep(RETRY_DELAY).await;
     }
-}
-
-pub(super) fn unexpected(reply: &Reply) -> HttpError {
-    HttpError::internal(format!("unexpected reply from a shard: {reply:?}"))
 }

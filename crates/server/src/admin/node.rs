@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::http::request::Parts;
 use pelton_shard::cluster::OWNER_TIMEOUT;
-use pelton_shard::{Clock, Ports, ReplyTo, broker};
+use pelton_shard::{Clock, ReplyTo, broker};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::{task, time};
@@ -155,11 +155,10 @@ impl Node {
                 partitions: catalog.partition_names().await??,
             }),
             Call::Letter(letter) => {
-                let request = broker::Request::Shard(broker::ShardOp::DeadLetter(
-                    letter.decode().ok_or_else(invalid)?.into(),
-                ));
+                let letter = letter.decode().ok_or_else(invalid)?.into();
+                let request = broker::Request::Shard(broker::ShardOp::DeadLetter(letter));
                 json!(
-                    call(&shared.handles[0], request, Ports::None)
+                    call(&shared.handles[0], request)
                         .await
                         .map(drop)
                         .map_err(failed)?

@@ -6,14 +6,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{
-    DeadlineAction, InitialPosition, Reply, Request, Run, Subscribe, SubscriptionKind,
-    SubscriptionOp,
-};
-use pelton_shard::{ConsumerHandle, Popped, Ports, UnattachedConsumer};
+use pelton_shard::broker::{DeadlineAction, InitialPosition, Run, Subscribe, SubscriptionKind};
+use pelton_shard::{ConsumerHandle, Popped, ShardCall, UnattachedConsumer};
 use tokio::time;
 
-use super::context::{call, unexpected};
+use super::context::call;
 use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
 
@@ -47,23 +44,21 @@ impl<'a> Reader<'a> {
             READERS.fetch_add(1, Ordering::Relaxed)
         );
         let (unattached, account, ports) = UnattachedConsumer::new(2, 0);
-        let request = Request::from(Subscribe {
+        let request = Subscribe {
             kind: SubscriptionKind::Exclusive,
             durable: false,
             initial,
             ..Subscribe::shared(found.id, &name, account)
-        });
-        match call(shard, request, ports).await? {
-            Reply::Consumer(id) => Ok(Reader {
-                // The topic may have moved meanwhile.
-                handle: unattached.attach(id, cx.owner(&path.name).clone()),
-                subscription: Subscription {
-                    topic: Topic { cx, path },
-                    name,
-                },
-            }),
-            other => Err(unexpected(&other)),
-        }
+        };
+        let id = call(shard, ShardCall::subscribe(request, ports)).await?;
+        Ok(Reader {
+            // The topic may have moved meanwhile.
+            handle: unattached.attach(id, cx.owner(&path.name).clone()),
+            subscription: Subscription {
+                topic: Topic { cx, path },
+                name,
+            },
+        })
     }
 
     pub(super) fn subscription(&self) -> &Subscription<'a> {
@@ -73,19 +68,9 @@ impl<'a> Reader<'a> {
     /// Returns the topic's last entry and its number of messages, even if it has been trimmed.
     pub(super) async fn last(&self) -> Result<Option<(Position, u32)>> {
         let (shard, found) = self.subscription.topic.find().await?;
-        let request = Request::Subscription(
-            found.id,
-            self.subscription.name.clone(),
-            SubscriptionOp::LastPosition,
-        );
-        match call(shard, request, Ports::None).await? {
-            Reply::LastPosition {
-                last,
-                last_messages,
-                ..
-            } => Ok(last.map(|at| (at, last_messages.unwrap_or(1)))),
-            other => Err(unexpected(&other)),
-        }
+        let name = self.subscription.name.clone();
+        let end = call(shard, ShardCall::last_position(found.id, name)).await?;
+        Ok(end.last.map(|at| (at, end.last_messages.unwrap_or(1))))
     }
 
     /// Returns the first entries that are delivered.
@@ -113,6 +98,6 @@ impl<'a> Reader<'a> {
 impl Drop for Reader<'_> {
     fn drop(&mut self) {
         let request = self.handle.close_request();
-        drop(self.handle.shard().send_request(request, Ports::None));
+        drop(self.handle.shard().call(request));
     }
 }

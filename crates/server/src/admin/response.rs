@@ -8,7 +8,7 @@ use hyper::header::{
 };
 use pelton_shard::broker::RequestError;
 use pelton_shard::broker::flow::ControlQuota;
-use pelton_shard::{MoveError, NoReply};
+use pelton_shard::{CallError, MoveError, NoReply};
 use pelton_wire::ServerError;
 use serde::Serialize;
 
@@ -191,6 +191,18 @@ impl From<Refusal> for HttpError {
             ServerError::Authorization => Self::forbidden(text),
             ServerError::Metadata | ServerError::Persistence => Self::internal(text),
             _ => Self::invalid(text),
+        }
+    }
+}
+
+impl From<CallError> for HttpError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(error) => error.into(),
+            CallError::NoReply => NoReply.into(),
+            CallError::Unexpected(reply) => {
+                Self::internal(format!("unexpected reply from a shard: {reply:?}"))
+            }
         }
     }
 }

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use pelton_shard::broker::{FoundTopic, Request, SubscriptionStats, TopicId, TopicStats};
-use pelton_shard::{Ports, ShardHandle, partition};
+use pelton_shard::broker::{
+    FoundTopic, Request, SubscriptionOp, SubscriptionStats, TopicId, TopicStats,
+};
+use pelton_shard::{ShardHandle, partition};
 use pelton_wire::Domain;
 
 use super::context::{Context, call};
@@ -170,7 +172,7 @@ impl<'a> Topic<'a> {
     /// Sends a request to the topic's shard and responds with 204.
     pub(super) async fn call(&self, request: impl FnOnce(TopicId) -> Request) -> Result {
         let (shard, found) = self.find().await?;
-        call(shard, request(found.id), Ports::None).await?;
+        call(shard, request(found.id)).await?;
         Ok(response::no_content())
     }
 
@@ -241,9 +243,9 @@ impl<'a> Subscription<'a> {
     }
 
     /// Like [`Self::call`], for each of [`Self::members`] in turn.
-    pub(super) async fn call_each(self, request: impl Fn(TopicId, String) -> Request) -> Result {
+    pub(super) async fn call_each(self, op: SubscriptionOp) -> Result {
         for member in self.members().await? {
-            member.call(&request).await?;
+            member.call(op.clone()).await?;
         }
         Ok(response::no_content())
     }
@@ -255,7 +257,8 @@ impl<'a> Subscription<'a> {
     }
 
     /// Sends a request about this subscription to its shard and responds with 204.
-    pub(super) async fn call(self, request: impl FnOnce(TopicId, String) -> Request) -> Result {
-        self.topic.call(|topic| request(topic, self.name)).await
+    pub(super) async fn call(self, op: SubscriptionOp) -> Result {
+        let request = |topic| Request::Subscription(topic, self.name, op);
+        self.topic.call(request).await
     }
 }

@@ -43,28 +43,19 @@ impl<'a> ViewChanges<'a> {
     }
 
     pub(super) fn apply(self, shards: &Shards) -> Result<(), Refusal> {
-        let run = |topics: &[(&TopicPath, TopicId)], request: fn(TopicId, String) -> Request| {
-            let name = || COMPACTION_SUBSCRIPTION.to_owned();
-            let requests = topics.iter().map(|&(path, id)| (path, request(id, name())));
+        let run = |topics: &[(&TopicPath, TopicId)], op: SubscriptionOp| {
+            let request =
+                |id| Request::Subscription(id, COMPACTION_SUBSCRIPTION.to_owned(), op.clone());
+            let requests = topics.iter().map(|&(path, id)| (path, request(id)));
             shards.run(requests).map(drop)
         };
-        run(&self.create, |topic, subscription| {
-            Request::Subscription(
-                topic,
-                subscription,
-                SubscriptionOp::Create(InitialPosition::Earliest),
-            )
-        })?;
-        run(&self.create, |topic, subscription| {
-            Request::Subscription(
-                topic,
-                subscription,
-                SubscriptionOp::SetProperties([(AWAITS_JOB.to_owned(), "true".to_owned())].into()),
-            )
-        })?;
-        let deleted = run(&self.delete, |topic, subscription| {
-            Request::Subscription(topic, subscription, SubscriptionOp::Delete)
-        });
+        let awaits_job = [(AWAITS_JOB.to_owned(), "true".to_owned())].into();
+        run(
+            &self.create,
+            SubscriptionOp::Create(InitialPosition::Earliest),
+        )?;
+        run(&self.create, SubscriptionOp::SetProperties(awaits_job))?;
+        let deleted = run(&self.delete, SubscriptionOp::Delete);
         match deleted {
             // A consumer of the library has taken the name.
             Err(refusal) if refusal.is_in_use() => Ok(()),

@@ -3,16 +3,15 @@
 use std::collections::BTreeSet;
 
 use pelton_shard::broker::{
-    ConsumerOp, FoundTopic, InitialPosition, NamedOp, Reply, Request, RequestError, SubscriptionOp,
-    TopicOp, TopicStats,
+    FoundTopic, InitialPosition, NamedOp, Reply, Request, RequestError, SubscriptionOp, TopicStats,
 };
 use pelton_shard::{
-    Clock, Ports, ReplyFrom, RequestResult, Router, Runtime, ShardHandle, block_on,
+    CallError, CallReply, Clock, Retry, Router, Runtime, ShardCall, ShardHandle, block_on,
 };
 
 use crate::error::Refusal;
 use crate::topic::LISTING_TIMEOUT_NS;
-use crate::topic::{TopicPath, create_subscription};
+use crate::topic::TopicPath;
 
 /// Requests are sent in batches, so that the shards can group their metadata writes.
 #[derive(Clone)]
@@ -37,21 +36,18 @@ impl Shards {
 
     /// Sends a request to every shard in turn.
     pub(super) fn broadcast(&self, request: impl Fn() -> Request) -> Result<Vec<Reply>, Refusal> {
-        let replies = self
-            .handles
-            .iter()
-            .map(|shard| wait(shard.send_request(request(), Ports::None)));
+        let replies = self.handles.iter().map(|shard| wait(shard.call(request())));
         replies.filter_map(Result::transpose).collect()
     }
 
     /// Waits for all requests, even if one fails. A reply is `None` if its subject does not exist.
-    pub(super) fn run<'a>(
+    pub(super) fn run<'a, T>(
         &self,
-        requests: impl IntoIterator<Item = (&'a TopicPath, Request)>,
-    ) -> Result<Vec<Option<Reply>>, Refusal> {
+        requests: impl IntoIterator<Item = (&'a TopicPath, impl Into<ShardCall<T>>)>,
+    ) -> Result<Vec<Option<T>>, Refusal> {
         let sent: Vec<_> = requests
             .into_iter()
-            .map(|(topic, request)| self.owner(topic).send_request(request, Ports::None))
+            .map(|(topic, request)| self.owner(topic).call(request))
             .collect();
         let replies: Vec<_> = sent.into_iter().map(wait).collect();
         replies.into_iter().collect()
@@ -59,20 +55,24 @@ impl Shards {
 
     /// Lists the topics that clients can reach. Repeats the scan if a topic moved during it.
     pub(super) fn topics(&self) -> Result<Vec<TopicPath>, Refusal> {
-        let mut names = BTreeSet::new();
-        let deadline_ns = self.clock.now_ns() + LISTING_TIMEOUT_NS;
-        while self.clock.now_ns() < deadline_ns {
-            let moves = self.router.moves();
+        let retry = Retry::Until(self.clock.clone(), self.now_ns() + LISTING_TIMEOUT_NS);
+        let names = block_on(self.router.walk(retry, |earlier| async {
+            let mut names: BTreeSet<String> = earlier.unwrap_or_default();
             for shard in &self.handles {
-                block_on(shard.topic_names(|page| names.extend(page)))?;
+                shard.topic_names(|page| names.extend(page)).await?;
             }
-            if self.router.is_stable_since(moves) {
-                return Ok(names.iter().filter_map(|name| self.path_of(name)).collect());
-            }
+            Ok::<_, Refusal>(names)
+        }))?;
+        if !names.is_complete {
+            return Err(Refusal::not_ready(
+                "topics cannot be listed while they are moving",
+            ));
         }
-        Err(Refusal::not_ready(
-            "topics cannot be listed while they are moving",
-        ))
+        Ok(names
+            .result
+            .iter()
+            .filter_map(|it| self.path_of(it))
+            .collect())
     }
 
     /// Returns the path by which clients reach a topic, if they can.
@@ -85,14 +85,11 @@ impl Shards {
         &self,
         topics: &'a [TopicPath],
     ) -> Result<Vec<(&'a TopicPath, Box<FoundTopic>)>, Refusal> {
-        let find =
-            |topic: &'a TopicPath| (topic, Request::Named(topic.name.clone(), NamedOp::Find));
+        let find = |topic: &'a TopicPath| (topic, ShardCall::find_topic(topic.name.clone()));
         let replies = topics.iter().zip(self.run(topics.iter().map(find))?);
-        let found = replies.filter_map(|(topic, reply)| match reply {
-            Some(Reply::Found(found)) => Some((topic, found)),
-            _ => None,
-        });
-        Ok(found.collect())
+        Ok(replies
+            .filter_map(|(topic, it)| Some((topic, it?)))
+            .collect())
     }
 
     pub(super) fn exists(&self, topic: &TopicPath) -> Result<bool, Refusal> {
@@ -107,20 +104,16 @@ impl Shards {
         let Some((_, found)) = self.find(std::slice::from_ref(topic))?.pop() else {
             return Ok(None);
         };
-        let request = Request::Topic(found.id, TopicOp::Stats);
-        match wait(self.owner(topic).send_request(request, Ports::None))? {
-            Some(Reply::TopicStats { stats, .. }) => Ok(Some((*found, *stats))),
-            _ => Ok(None),
-        }
+        let report = wait(self.owner(topic).call(ShardCall::topic_stats(found.id)))?;
+        Ok(report.map(|it| (*found, it.stats)))
     }
 
     /// Returns whether any of the topics has a producer or has had a message.
     pub(super) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
         let found = self.find(topics)?.into_iter();
-        let requests = found.map(|(path, found)| (path, Request::Topic(found.id, TopicOp::Stats)));
-        Ok(self.run(requests)?.iter().flatten().any(|reply| {
-            matches!(reply, Reply::TopicStats { stats, .. } if stats.producers > 0 || stats.messages > 0)
-        }))
+        let reports = self.run(found.map(|(path, it)| (path, ShardCall::topic_stats(it.id))))?;
+        let mut stats = reports.iter().flatten().map(|it| &it.stats);
+        Ok(stats.any(|it| it.producers > 0 || it.messages > 0))
     }
 
     /// Creates a durable subscription on each topic that lacks it.
@@ -130,23 +123,12 @@ impl Shards {
         name: &str,
         initial: InitialPosition,
     ) -> Result<(), Refusal> {
-        let mut sent = Vec::new();
-        for (topic, found) in self.find(topics)? {
-            if !found.subscriptions.iter().any(|it| it == name) {
-                let (request, ports) = create_subscription(found.id, name.to_owned(), initial);
-                sent.push((topic, self.owner(topic).send_request(request, ports)));
-            }
-        }
-        let (mut closes, mut result) = (Vec::new(), Ok(()));
-        for (topic, from) in sent {
-            match wait(from) {
-                Ok(Some(Reply::Consumer(consumer))) => {
-                    closes.push((topic, Request::Consumer(consumer, ConsumerOp::Close)))
-                }
-                other => result = result.and(other.map(drop)),
-            }
-        }
-        self.run(closes).and(result)
+        let mut found = self.find(topics)?;
+        found.retain(|(_, topic)| !topic.subscriptions.iter().any(|it| it == name));
+        let create =
+            |id| Request::Subscription(id, name.to_owned(), SubscriptionOp::Create(initial));
+        let requests = found.iter().map(|(path, topic)| (*path, create(topic.id)));
+        self.run(requests).map(drop)
     }
 
     /// Deletes the selected durable subscriptions of each topic.
@@ -180,10 +162,9 @@ impl Shards {
     }
 }
 
-fn wait(from: ReplyFrom<RequestResult>) -> Result<Option<Reply>, Refusal> {
-    match from.wait() {
-        Ok(Err(RequestError::NotFound { .. })) => Ok(None),
-        Ok(answer) => Ok(Some(answer?)),
-        Err(_) => Err(Refusal::not_ready("the server is stopping")),
+fn wait<T>(reply: CallReply<T>) -> Result<Option<T>, Refusal> {
+    match block_on(reply) {
+        Err(CallError::Refused(RequestError::NotFound { .. })) => Ok(None),
+        result => Ok(Some(result?)),
     }
 }

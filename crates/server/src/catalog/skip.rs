@@ -3,6 +3,7 @@
 //! A shard acks a long backlog in parts. The target is resolved to a position first, so that repeating
 //! the operation after a crash skips exactly the same messages.
 
+use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{Reply, Request, SkipTo, SubscriptionOp, TopicId};
 use serde::{Deserialize, Serialize};
@@ -54,13 +55,10 @@ impl Shards {
         for subscription in subscriptions {
             let (mut next, mut after) = (Some(to), None);
             while let Some(to) = next.take() {
-                let request = Request::Subscription(
-                    topic,
-                    subscription.clone(),
-                    SubscriptionOp::PlanSkip { to, after },
-                );
-                if let [Some(Reply::SkipPlan { last, rest })] = self.run([(path, request)])?[..] {
-                    (next, after) = (rest, last.or(after));
+                let plan = ShardCall::plan_skip(topic, subscription.clone(), to, after);
+                if let [Some(plan)] = self.run([(path, plan)])?[..] {
+                    next = plan.rest;
+                    after = plan.last.or(after);
                 }
             }
             targets.extend(after.map(|Position { ledger, entry }| Target {

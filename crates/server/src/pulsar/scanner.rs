@@ -4,6 +4,7 @@
 //! are watchers, it lists the topics once for all of them and compares, which also finds those that
 //! the library or a dead letter creates.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
@@ -11,7 +12,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use pelton_shard::{Clock, block_on, spawn_named};
+use pelton_shard::{Clock, Retry, block_on, spawn_named};
 use pelton_wire::{Namespace, TopicName};
 use regex_lite::{Regex, RegexBuilder};
 
@@ -35,26 +36,33 @@ const PAUSE_MAX_NS: u64 = 20_000_000_000;
 
 /// Calls `each` with the full name of every topic, perhaps twice. Returns `false` if the list may be
 /// incomplete.
-pub(super) async fn list(shared: &Shared, mut each: impl FnMut(String)) -> Result<bool, Refusal> {
+pub(super) async fn list(shared: &Shared, each: impl FnMut(String)) -> Result<bool, Refusal> {
     if let Some(member) = &shared.member {
         let all = member.list().await?;
         all.topics.into_iter().chain(all.partitions).for_each(each);
         return Ok(true);
     }
-    let moves = shared.router.moves();
-    for shard in shared.handles.iter().rev() {
-        let full = |name: String| shared.router.full_name(&name);
-        let page = |names: Vec<String>| names.into_iter().filter_map(full).for_each(&mut each);
-        shard.topic_names(page).await?;
-    }
+    let each = RefCell::new(each);
+    let walk = shared.router.walk(Retry::Never, |_| async {
+        let page = |names: Vec<String>| {
+            let full = names
+                .iter()
+                .filter_map(|name| shared.router.full_name(name));
+            full.for_each(&mut *each.borrow_mut());
+        };
+        for shard in shared.handles.iter().rev() {
+            shard.topic_names(page).await?;
+        }
+        Ok::<(), Refusal>(())
+    });
     // A moving topic is on neither shard, and clients unsubscribe from topics that are not listed.
-    if !shared.router.is_stable_since(moves) {
+    if !walk.await?.is_complete {
         return Ok(false);
     }
     // Declared partitions are listed even if no client has used them.
     if shared.catalog.any_partitioned() {
         let names = shared.catalog.partition_names().await??;
-        names.into_iter().for_each(each);
+        names.into_iter().for_each(each.into_inner());
     }
     Ok(true)
 }

@@ -7,8 +7,7 @@ use std::future::ready;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use pelton_shard::broker::{Reply, Request};
-use pelton_shard::{Ports, ShardHandle};
+use pelton_shard::{ShardCall, ShardHandle};
 
 use crate::error::Refusal;
 
@@ -86,21 +85,12 @@ impl<T: 'static> Tasks<T> {
 }
 
 /// Sends a request immediately, and returns a future of its reply.
-pub(crate) fn call(
+pub(crate) fn call<T, C: Into<ShardCall<T>>>(
     shard: &ShardHandle,
-    request: Request,
-) -> impl Future<Output = Result<Reply, Refusal>> + use<> {
-    call_with(shard, request, Ports::None)
-}
-
-/// Like [`call`], for a request that attaches a producer or consumer.
-pub(crate) fn call_with(
-    shard: &ShardHandle,
-    request: Request,
-    ports: Ports,
-) -> impl Future<Output = Result<Reply, Refusal>> + use<> {
-    let reply = shard.send_request(request, ports);
-    async move { Ok(reply.await??) }
+    call: C,
+) -> impl Future<Output = Result<T, Refusal>> + use<T, C> {
+    let reply = shard.call(call);
+    async move { Ok(reply.await?) }
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use pelton_shard::broker::storage::{Durability, Position};
-use pelton_shard::broker::{NamedOp, Reply, Request, RequestError, TopicId};
-use pelton_shard::{Ports, ShardHandle};
+use pelton_shard::broker::{RequestError, TopicId};
+use pelton_shard::{CallError, ShardCall, ShardHandle};
 use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
 use super::tasks::call;
@@ -58,18 +58,13 @@ impl Topic {
         let schema_version = admit(shared, path, found.is_some(), options).await?;
         let mut durability = found.unwrap_or(default);
         let id = loop {
-            let name = path.name.clone();
-            let request = Request::open_topic(name, durability);
-            match shared
-                .owner(&path.name)
-                .send_request(request, Ports::None)
-                .await?
-            {
-                Ok(Reply::Topic(id)) => break id,
+            let open = ShardCall::open_topic(path.name.clone(), durability);
+            match shared.owner(&path.name).call(open).await {
                 // An existing topic keeps the durability it was created with.
-                Err(RequestError::DurabilityMismatch { existing, .. }) => durability = existing,
-                Err(error) => return Err(error.into()),
-                Ok(_) => return Err(Refusal::stopping()),
+                Err(CallError::Refused(RequestError::DurabilityMismatch { existing, .. })) => {
+                    durability = existing
+                }
+                result => break result?,
             }
         };
         if shared.catalog.any_policies() {
@@ -125,17 +120,11 @@ impl Topic {
 
 /// Returns the durability of a topic, or `None` if it does not exist.
 pub(crate) async fn find(shared: &Shared, path: &TopicPath) -> Result<Option<Durability>, Refusal> {
-    let name = path.name.clone();
-    match call(
-        shared.owner(&path.name),
-        Request::Named(name, NamedOp::Find),
-    )
-    .await
-    {
-        Ok(Reply::Found(found)) => Ok(Some(found.durability)),
+    let find = ShardCall::find_topic(path.name.clone());
+    match call(shared.owner(&path.name), find).await {
+        Ok(found) => Ok(Some(found.durability)),
         Err(refusal) if refusal.code == ServerError::TopicNotFound => Ok(None),
         Err(refusal) => Err(refusal),
-        Ok(_) => Err(Refusal::stopping()),
     }
 }
 

@@ -4,3 +4,4 @@ pub(crate) mod balancer;
 pub(crate) mod load;
 pub(crate) mod routes;
 mod taken;
+pub(crate) mod walk;

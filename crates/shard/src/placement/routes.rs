@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use pelton_broker::{Explanation, Reason, Request, RequestError, Why};
+use pelton_broker::{Request, RequestError};
 
 use super::taken::TakenNames;
 use crate::names::Twins;
@@ -18,10 +18,6 @@ impl Router {
     pub(crate) fn new(routes: Arc<Routes>) -> Router {
         Router(routes)
     }
-
-    /// How often to ask again if [`Router::explains_all`] is false. Bounded, because a moving topic
-    /// without subscriptions is never listed.
-    pub const EXPLAIN_RETRIES: u32 = 8;
 
     /// Returns the shard that owns a topic, or would own it if it were created now.
     #[must_use]
@@ -49,31 +45,10 @@ impl Router {
         moved.map_or(0, |moved| moved.moves.load(Ordering::Acquire))
     }
 
-    /// Returns true if no topic was in transit since [`Router::moves`] returned `moves`. Only then
-    /// does querying the shards one by one see each topic exactly once.
-    #[must_use]
-    pub fn is_stable_since(&self, moves: u64) -> bool {
-        self.0.departures.load(Ordering::Acquire) == moves
-    }
-
-    /// Whether `all`, collected from every shard since [`Router::moves`] returned `moves`, covers
-    /// each topic once. Between two shards a topic is explained only while its new owner is stored.
-    #[must_use]
-    pub fn explains_all(&self, moves: u64, all: &[Explanation]) -> bool {
-        let is_storing = |it: &Reason| {
-            matches!(
-                it.why,
-                Why::Moving {
-                    phase: "storing",
-                    ..
-                }
-            )
-        };
-        let storing = all.iter().filter(|one| one.reasons.iter().any(is_storing));
-        let topics = storing
-            .map(|one| &one.topic)
-            .collect::<std::collections::BTreeSet<_>>();
-        self.is_stable_since(moves + topics.len() as u64) && self.moves() == moves
+    /// Returns whether no topic has arrived since [`Router::moves`] returned `moves`, and exactly
+    /// `in_transit` have left.
+    pub(super) fn is_stable_since(&self, moves: u64, in_transit: u64) -> bool {
+        self.0.departures.load(Ordering::Acquire) == moves + in_transit && self.moves() == moves
     }
 }
 

@@ -24,6 +24,7 @@ use pelton_rings::{
 use pelton_sys::{Clock, Notifier};
 
 mod backup;
+mod call;
 mod consumer_handle;
 mod forward;
 mod frontend;
@@ -56,6 +57,7 @@ use memory::{Borrower, Budget, ClientMemory, Line, MemoryStats};
 use overflow::{Overflow, overflow};
 
 pub use backup::{BackupStep, Overwritten};
+pub use call::{CallError, CallReply, ShardCall, TopicReport};
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 #[cfg(test)]
 pub(crate) use forward::ForwardToken;
@@ -538,16 +540,6 @@ impl ShardHandle {
     ) -> Result<ReplyFrom<RequestResult>, PushError<Control>> {
         let (control, receiver) = Control::request(request, ports);
         self.control(control).map(|()| receiver)
-    }
-
-    /// Sends a request, through the overflow queue if the lane is full. If the shard has stopped,
-    /// the receiver reports [`NoReply`].
-    pub fn send_request(&self, request: Request, ports: Ports) -> ReplyFrom<RequestResult> {
-        let (control, receiver) = Control::request(request, ports);
-        if let Err(PushError::Full(control)) = self.control(control) {
-            let _stopped = self.keep_control(control);
-        }
-        receiver
     }
 
     /// Sends an item, through the overflow queue if the lane is full. Returns `true` if it

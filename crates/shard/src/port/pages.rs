@@ -7,12 +7,16 @@
 //! grow by the whole result, and faulting that in and reclaiming it takes milliseconds of a turn.
 
 use pelton_broker::{
-    BrokerStats, Delivered, Explanation, Paged, Reply, Request, ShardOp, StorageStats, TopicStats,
-    TopicSummary,
+    BrokerStats, Delivered, Explanation, Paged, StorageStats, TopicStats, TopicSummary,
 };
 
 use super::memory::MemoryStats;
-use super::{Control, NoReply, Ports, PushError, ReplyTo, ShardHandle, ShardStats, reply};
+use super::{Control, NoReply, ReplyFrom, ReplyTo, ShardCall, ShardHandle, ShardStats, reply};
+
+/// Requests the page that follows a topic name.
+type PageCall<T> = fn(String) -> ShardCall<Paged<T>>;
+
+const FIRST_PAGE: Option<String> = Some(String::new());
 
 /// A shard's statistics, and the deliveries of its topics.
 #[derive(Debug)]
@@ -41,19 +45,16 @@ impl ShardHandle {
     }
 
     async fn complete(&self, first: Paged<ShardTotals>) -> Result<ShardTotals, NoReply> {
-        let (mut all, mut next) = (first.content, first.next);
-        while let Some(after) = next {
-            let Reply::StatsPage(page) = self
-                .ask(Request::Shard(ShardOp::StatsPage { after }))
-                .await?
-            else {
-                return Err(NoReply);
-            };
-            next = page.next;
-            let (broker, delivered) = page.content;
-            append(&mut all.stats.broker, broker);
-            all.delivered.extend_from_slice(&delivered);
-        }
+        let rest = self.pages(
+            first.next,
+            ShardCall::stats_page,
+            first.content,
+            |all, page| {
+                append(&mut all.stats.broker, &page.0);
+                all.delivered.extend_from_slice(&page.1);
+            },
+        );
+        let mut all = rest.await?;
         all.stats.notes.extend(damage_notes(&all.stats.broker));
         Ok(all)
     }
@@ -62,103 +63,87 @@ impl ShardHandle {
     /// request is sent immediately.
     pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         let (shard, spare) = (self.clone(), Box::default());
-        let first = self.call(|reply| Control::Totals { spare, reply });
+        let first = self.ask(|reply| Control::Totals { spare, reply });
         async move { shard.complete(first.await?).await }
     }
 
     /// Lists every topic. One that is leaving the shard may be listed more than once. The first
     /// request is sent immediately.
     pub fn topics(&self) -> impl Future<Output = Result<Vec<TopicSummary>, NoReply>> + use<> {
-        let (shard, after) = (self.clone(), String::new());
-        let mut reply = self.ask(Request::Shard(ShardOp::SummariesPage { after }));
-        async move {
-            let mut all = Vec::new();
-            while let Reply::SummariesPage(page) = reply.await? {
-                all.extend_from_slice(&page.content);
-                let Some(after) = page.next else {
-                    return Ok(all);
-                };
-                reply = shard.ask(Request::Shard(ShardOp::SummariesPage { after }));
-            }
-            Err(NoReply)
-        }
+        self.concat(ShardCall::summaries_page)
     }
 
     /// Explains every stalled subscription. The first request is sent immediately.
     pub fn explain_all(&self) -> impl Future<Output = Result<Vec<Explanation>, NoReply>> + use<> {
-        let (shard, after) = (self.clone(), String::new());
-        let mut reply = self.ask(Request::Shard(ShardOp::ExplainPage { after }));
-        async move {
-            let mut all = Vec::new();
-            while let Reply::ExplainPage(page) = reply.await? {
-                all.extend_from_slice(&page.content);
-                let Some(after) = page.next else {
-                    return Ok(all);
-                };
-                reply = shard.ask(Request::Shard(ShardOp::ExplainPage { after }));
-            }
-            Err(NoReply)
-        }
+        self.concat(ShardCall::explain_page)
     }
 
     /// Passes the names of all topics to `each`, in order and a page at a time.
     ///
     /// # Errors
     /// Fails if the shard stops.
-    pub async fn topic_names(&self, mut each: impl FnMut(Vec<String>)) -> Result<(), NoReply> {
-        let mut next = Some(String::new());
-        while let Some(after) = next {
-            let Reply::NamesPage(page) = self
-                .ask(Request::Shard(ShardOp::NamesPage { after }))
-                .await?
-            else {
-                return Err(NoReply);
-            };
-            next = page.next;
-            each(page.content.clone());
-        }
-        Ok(())
+    pub async fn topic_names(&self, each: impl FnMut(Vec<String>)) -> Result<(), NoReply> {
+        let pages = self.pages(FIRST_PAGE, ShardCall::names_page, each, |each, page| {
+            each(page.clone())
+        });
+        pages.await.map(drop)
     }
 
     /// Returns the shard's disk use and collection work. The request is sent immediately.
     pub fn storage_stats(&self) -> impl Future<Output = Result<StorageStats, NoReply>> + use<> {
-        let reply = self.ask(Request::Shard(ShardOp::StorageStats));
-        async move {
-            match reply.await? {
-                Reply::StorageStats(stats) => Ok(*stats),
-                _ => Err(NoReply),
-            }
-        }
+        let reply = self.call(ShardCall::storage_stats());
+        async move { reply.await.map_err(|_| NoReply) }
     }
 
     /// Returns the shard's memory by use. The request is sent immediately.
     pub fn memory_stats(&self) -> impl Future<Output = Result<MemoryStats, NoReply>> + use<> {
-        self.call(Control::Memory)
+        self.ask(Control::Memory)
     }
 
     /// Sends a control item, through the overflow queue if the lane is full.
-    pub(crate) fn call<T, F: FnOnce(ReplyTo<T>) -> Control>(
-        &self,
-        control: F,
-    ) -> impl Future<Output = Result<T, NoReply>> + use<T, F> {
+    pub(crate) fn ask<T>(&self, control: impl FnOnce(ReplyTo<T>) -> Control) -> ReplyFrom<T> {
         let (to, from) = reply();
-        if let Err(PushError::Full(control)) = self.control(control(to)) {
-            let _stopped = self.keep_control(control);
-        }
+        self.send_control(control(to));
         from
     }
 
-    /// Sends a request that the broker never refuses.
-    fn ask(&self, request: Request) -> impl Future<Output = Result<Reply, NoReply>> + use<> {
-        let reply = self.send_request(request, Ports::None);
-        async move { reply.await?.map_err(|_| NoReply) }
+    fn concat<T: Clone>(
+        &self,
+        page: PageCall<Vec<T>>,
+    ) -> impl Future<Output = Result<Vec<T>, NoReply>> + use<T> {
+        self.pages(FIRST_PAGE, page, Vec::new(), |all, page| {
+            all.extend_from_slice(page)
+        })
+    }
+
+    /// Adds each page from `next` on to `all`. The first request is sent immediately. The broker
+    /// refuses none of them.
+    fn pages<T, A>(
+        &self,
+        next: Option<String>,
+        page: PageCall<T>,
+        mut all: A,
+        add: fn(&mut A, &T),
+    ) -> impl Future<Output = Result<A, NoReply>> + use<T, A> {
+        let shard = self.clone();
+        let ask = move |after| shard.call::<Paged<T>>(page(after));
+        let mut pending = next.map(&ask);
+        async move {
+            while let Some(reply) = pending {
+                let page = reply.await.map_err(|_| NoReply)?;
+                add(&mut all, &page.content);
+                drop(page.content);
+                pending = page.next.map(&ask);
+            }
+            Ok(all)
+        }
     }
 }
 
-fn append(all: &mut BrokerStats, page: BrokerStats) {
+fn append(all: &mut BrokerStats, page: &BrokerStats) {
     all.topics.extend_from_slice(&page.topics);
     let sums = all.tokens.iter_mut().flatten();
-    for (sum, part) in sums.zip(page.tokens.into_iter().flatten()) {
+    for (sum, part) in sums.zip(page.tokens.iter().flatten()) {
         sum.debt = sum.debt.saturating_add(part.debt);
         sum.leased = sum.leased.saturating_add(part.leased);
     }

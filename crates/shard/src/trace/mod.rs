@@ -34,7 +34,7 @@ impl Trace {
         let spare = vec![Span::EMPTY; RECENT_SPANS + 2 * SLOW_SPANS + IN_FLIGHT_SPANS];
         let requests = shards.iter().zip(vec![spare; shards.len()]);
         let replies =
-            requests.map(|(shard, spare)| shard.call(|reply| Control::Trace { spare, reply }));
+            requests.map(|(shard, spare)| shard.ask(|reply| Control::Trace { spare, reply }));
         let (replies, clock) = (Vec::from_iter(replies), shards[0].clock.clone());
         async move {
             let mut shards = Vec::new();

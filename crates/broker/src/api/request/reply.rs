@@ -25,19 +25,9 @@ pub enum Reply {
         more: bool,
     },
     /// How far a skip would go.
-    SkipPlan {
-        /// The last entry that it would ack, if any.
-        last: Option<Position>,
-        /// What remains to be planned after `last`: messages are counted in parts.
-        rest: Option<SkipTo>,
-    },
+    SkipPlan(SkipPlan),
     /// Some entries of the compacted view, in order. Damaged ones are left out.
-    Entries {
-        /// May be empty even if more follow.
-        runs: Vec<Run>,
-        /// Where to continue, unless the end was reached.
-        next: Option<Position>,
-    },
+    Entries(Entries),
     /// A size.
     Bytes(u64),
     /// The producer is attached.
@@ -47,16 +37,7 @@ pub enum Reply {
     /// The request completed.
     Done,
     /// The end of a topic and a subscription's position. Unknown values are `None`.
-    LastPosition {
-        /// The last entry that can be delivered, whether it still exists or not.
-        last: Option<Position>,
-        /// Messages in it, while it exists.
-        last_messages: Option<u32>,
-        /// The last entry that still exists and has not expired, with its message count.
-        last_deliverable: Option<(Position, u32)>,
-        /// The subscription has acked everything up to this entry.
-        mark_delete: Option<Position>,
-    },
+    LastPosition(LastPosition),
     /// The shard is ready to receive a copy.
     Copy(CopyId),
     /// The statistics of one consumer.
@@ -92,6 +73,37 @@ pub enum Reply {
     Policy(Box<Policy>),
     /// Like [`Reply::Explain`], for some topics.
     ExplainPage(Paged<Vec<Explanation>>),
+}
+
+/// How far a skip would go.
+#[derive(Clone, Copy, Debug)]
+pub struct SkipPlan {
+    /// The last entry that it would ack, if any.
+    pub last: Option<Position>,
+    /// What remains to be planned after `last`: messages are counted in parts.
+    pub rest: Option<SkipTo>,
+}
+
+/// Some entries of the compacted view, in order. Damaged ones are left out.
+#[derive(Debug)]
+pub struct Entries {
+    /// May be empty even if more follow.
+    pub runs: Vec<Run>,
+    /// Where to continue, unless the end was reached.
+    pub next: Option<Position>,
+}
+
+/// The end of a topic and a subscription's position. Unknown values are `None`.
+#[derive(Clone, Copy, Debug)]
+pub struct LastPosition {
+    /// The last entry that can be delivered, whether it still exists or not.
+    pub last: Option<Position>,
+    /// Messages in it, while it exists.
+    pub last_messages: Option<u32>,
+    /// The last entry that still exists and has not expired, with its message count.
+    pub last_deliverable: Option<(Position, u32)>,
+    /// The subscription has acked everything up to this entry.
+    pub mark_delete: Option<Position>,
 }
 
 /// A producer that was attached.

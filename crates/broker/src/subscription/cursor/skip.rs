@@ -4,7 +4,7 @@ use pelton_storage::{Durability, Log, Position, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
-use crate::api::{Reply, RequestError, SkipTo};
+use crate::api::{Reply, RequestError, SkipPlan, SkipTo};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 
@@ -71,7 +71,7 @@ impl Subscription {
             .log
             .position_before(self.slot(), end)
             .filter(|_| end > from);
-        Ok(Reply::SkipPlan { last, rest })
+        Ok(Reply::SkipPlan(SkipPlan { last, rest }))
     }
 
     /// Acks the oldest entries, whether or not a consumer holds them.

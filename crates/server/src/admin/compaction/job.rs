@@ -7,13 +7,13 @@ use std::mem::take;
 
 use pelton_codec::Stored;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{AckSet, FoundTopic, NamedOp, Reply, Request, Run, TopicId, TopicOp};
-use pelton_shard::{Ports, ShardHandle};
+use pelton_shard::broker::{AckSet, FoundTopic, Request, Run, TopicId, TopicOp};
+use pelton_shard::{ShardCall, ShardHandle};
 use tokio::task;
 
 use super::table::KeyTable;
 use super::updates::{Parsed, Parser};
-use crate::admin::context::{call, unexpected};
+use crate::admin::context::call;
 use crate::admin::response::Result;
 use crate::state::Shared;
 
@@ -39,17 +39,16 @@ impl Target<'_> {
     }
 
     async fn find_on(self, shard: &ShardHandle) -> Result<FoundTopic> {
-        let name = self.name.to_owned();
-        match call(shard, Request::Named(name, NamedOp::Find), Ports::None).await? {
-            Reply::Found(found) => Ok(*found),
-            other => Err(unexpected(&other)),
-        }
+        Ok(*call(shard, ShardCall::find_topic(self.name.to_owned())).await?)
     }
 
-    pub(super) async fn call(self, request: impl FnOnce(TopicId) -> Request) -> Result<Reply> {
+    pub(super) async fn call<T, C: Into<ShardCall<T>>>(
+        self,
+        request: impl FnOnce(TopicId) -> C,
+    ) -> Result<T> {
         // An id is valid on the shard that was asked for it, which forwards requests after a move.
         let shard = self.shared.owner(self.name);
-        call(shard, request(self.find_on(shard).await?.id), Ports::None).await
+        call(shard, request(self.find_on(shard).await?.id)).await
     }
 }
 
@@ -103,15 +102,11 @@ async fn sweep(mut walk: Walk<'_>, table: &KeyTable) -> Result<()> {
 async fn remove(target: Target<'_>, superseded: Removals, tombstones: Removals) -> Result<()> {
     for (entries, are_tombstones) in [(superseded, false), (tombstones, true)] {
         if !entries.is_empty() {
-            let request = |topic| {
-                Request::Topic(
-                    topic,
-                    TopicOp::Compact {
-                        entries,
-                        are_tombstones,
-                    },
-                )
+            let compact = TopicOp::Compact {
+                entries,
+                are_tombstones,
             };
+            let request = |topic| Request::Topic(topic, compact);
             target.call(request).await?;
         }
     }
@@ -145,13 +140,10 @@ impl<'a> Walk<'a> {
         while self.runs.is_empty()
             && let Some(from) = self.next_read
         {
-            let request = |topic| Request::Topic(topic, TopicOp::ReadCompacted { from });
-            match self.target.call(request).await? {
-                Reply::Entries { runs, next } => {
-                    (self.runs, self.next_read) = (runs, next.map(Some))
-                }
-                other => return Err(unexpected(&other)),
-            }
+            let read = |topic| ShardCall::read_compacted(topic, from);
+            let entries = self.target.call(read).await?;
+            self.next_read = entries.next.map(Some);
+            self.runs = entries.runs;
             self.runs.reverse();
         }
         let Some(run) = self.runs.last_mut() else {

@@ -15,13 +15,12 @@ use std::time::Duration;
 
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Reply, Request, SubscriptionOp, TopicOp,
+    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, SubscriptionOp,
 };
-use pelton_shard::{Clock, log};
+use pelton_shard::{Clock, ShardCall, log};
 use tokio::sync::Mutex;
 use tokio::{task, time};
 
-use super::context::unexpected;
 use super::response::{HttpError, Result};
 use crate::state::Shared;
 use job::Target;
@@ -128,11 +127,9 @@ impl Compactor {
     async fn new_bytes(&self, topic: &str) -> Result<u64> {
         let target = self.target(topic);
         let after = property(&target.find().await?, HORIZON).and_then(parse_position);
-        let request = |topic| Request::Topic(topic, TopicOp::BytesAfter(after));
-        match target.call(request).await? {
-            Reply::Bytes(bytes) => Ok(bytes),
-            other => Err(unexpected(&other)),
-        }
+        target
+            .call(|topic| ShardCall::bytes_after(topic, after))
+            .await
     }
 
     fn claim(self: &Rc<Self>, topic: String) -> Result<Job> {
@@ -161,14 +158,8 @@ impl Job {
 
     /// From here on, the topic keeps its messages for the job.
     async fn prepare(&self) -> Result<()> {
-        let create = |topic| {
-            Request::Subscription(
-                topic,
-                COMPACTION_SUBSCRIPTION.to_owned(),
-                SubscriptionOp::Create(InitialPosition::Earliest),
-            )
-        };
-        self.target().call(create).await?;
+        self.change_view(SubscriptionOp::Create(InitialPosition::Earliest))
+            .await?;
         self.record(ERROR, INTERRUPTED.to_owned()).await
     }
 
@@ -200,13 +191,13 @@ impl Job {
 
     /// Replaces the properties by this one.
     async fn record(&self, name: &str, value: String) -> Result<()> {
-        let request = |topic| {
-            Request::Subscription(
-                topic,
-                COMPACTION_SUBSCRIPTION.to_owned(),
-                SubscriptionOp::SetProperties([(name.to_owned(), value)].into()),
-            )
-        };
+        let properties = [(name.to_owned(), value)].into();
+        self.change_view(SubscriptionOp::SetProperties(properties))
+            .await
+    }
+
+    async fn change_view(&self, op: SubscriptionOp) -> Result<()> {
+        let request = |topic| Request::Subscription(topic, COMPACTION_SUBSCRIPTION.to_owned(), op);
         self.target().call(request).await.map(drop)
     }
 }

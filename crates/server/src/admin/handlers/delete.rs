@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_shard::broker::{Request, RequestError, Resource, SubscriptionOp};
+use pelton_shard::broker::{RequestError, Resource, SubscriptionOp};
 
 use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
@@ -86,10 +86,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         };
         return sub.topic.operate(operation).await;
     }
-    sub.call(|topic, subscription| {
-        Request::Subscription(topic, subscription, SubscriptionOp::Delete)
-    })
-    .await
+    sub.call(SubscriptionOp::Delete).await
 }
 
 /// Fails if the program that embeds the server has a producer or consumer attached. Those cannot be

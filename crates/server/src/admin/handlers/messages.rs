@@ -1,13 +1,13 @@
 //! Finds single entries of a topic by their place, and responds with their id or their content.
 
 use pelton_codec::Stored;
-use pelton_shard::Ports;
+use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{InitialPosition, Reply, Request, SkipTo, SubscriptionOp};
+use pelton_shard::broker::{InitialPosition, SkipTo};
 use serde_json::Value;
 
 use super::{entry, position};
-use crate::admin::context::{call, unexpected};
+use crate::admin::context::call;
 use crate::admin::reader::Reader;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
@@ -127,18 +127,10 @@ async fn advance(
     let (shard, found) = sub.topic.find().await?;
     let (mut next, mut reached) = (Some(SkipTo::Messages(messages)), None);
     while let Some(to) = next {
-        let request = Request::Subscription(
-            found.id,
-            sub.name.clone(),
-            SubscriptionOp::PlanSkip {
-                to,
-                after: reached.or(after),
-            },
-        );
-        match call(shard, request, Ports::None).await? {
-            Reply::SkipPlan { last, rest } => (next, reached) = (rest, last.or(reached)),
-            other => return Err(unexpected(&other)),
-        }
+        let plan = ShardCall::plan_skip(found.id, sub.name.clone(), to, reached.or(after));
+        let plan = call(shard, plan).await?;
+        next = plan.rest;
+        reached = plan.last.or(reached);
     }
     Ok(reached)
 }

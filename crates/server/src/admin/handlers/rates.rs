@@ -1,10 +1,10 @@
 //! Dispatch rate limits of one subscription and of the whole server. A topic's limits are policies.
 
-use pelton_shard::Ports;
+use pelton_shard::ShardCall;
 use pelton_shard::broker::flow::DispatchRate;
-use pelton_shard::broker::{Reply, Request, ShardOp, SubscriptionOp};
+use pelton_shard::broker::{Request, ShardOp, SubscriptionOp};
 
-use crate::admin::context::{Context, call, unexpected};
+use crate::admin::context::{Context, call};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
 
@@ -29,13 +29,9 @@ pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Resul
 }
 
 pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
-    let request = Request::Shard(ShardOp::StatsPage {
-        after: String::new(),
-    });
-    let rate = match call(&cx.shared().handles[0], request, Ports::None).await? {
-        Reply::StatsPage(page) => page.content.0.dispatch_rate,
-        other => return Err(unexpected(&other)),
-    };
+    let first_page = ShardCall::stats_page(String::new());
+    let (stats, _) = call(&cx.shared().handles[0], first_page).await?.content;
+    let rate = stats.dispatch_rate;
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {
         true => Ok(response::json(rate)),
         false => Ok(response::no_content()),
@@ -51,10 +47,7 @@ pub(in crate::admin) async fn unset_server(cx: &Context) -> Result {
 }
 
 async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -> Result {
-    sub.call_each(|topic, subscription| {
-        Request::Subscription(topic, subscription, SubscriptionOp::SetRate(rate))
-    })
-    .await
+    sub.call_each(SubscriptionOp::SetRate(rate)).await
 }
 
 async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {
@@ -64,12 +57,7 @@ async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {
     }
     // The first shard propagates the rate to the others.
     let first = &cx.shared().handles[0];
-    call(
-        first,
-        Request::Shard(ShardOp::SetDispatchRate(rate)),
-        Ports::None,
-    )
-    .await?;
+    call(first, Request::Shard(ShardOp::SetDispatchRate(rate))).await?;
     Ok(response::no_content())
 }
 

@@ -1,6 +1,6 @@
 //! The properties of subscriptions.
 
-use pelton_shard::broker::{Request, SubscriptionOp};
+use pelton_shard::broker::SubscriptionOp;
 use serde_json::Value;
 
 use super::properties::{parse, parse_body};
@@ -39,14 +39,8 @@ pub(in crate::admin) async fn create_subscription(sub: Subscription<'_>) -> Resu
 }
 
 async fn set(sub: Subscription<'_>, properties: Properties) -> Result {
-    sub.call_each(|topic, subscription| {
-        Request::Subscription(
-            topic,
-            subscription,
-            SubscriptionOp::SetProperties(properties.clone()),
-        )
-    })
-    .await
+    sub.call_each(SubscriptionOp::SetProperties(properties))
+        .await
 }
 
 fn within_limits(properties: Properties) -> Result<Properties> {

@@ -1,19 +1,17 @@
 //! Creates and pauses subscriptions, and moves their cursors.
 
-use pelton_shard::Ports;
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, ConsumerOp, InitialPosition, Reply, Request, Resource, SeekTo, SkipTo,
-    SubscriptionOp, check_name,
+    COMPACTION_SUBSCRIPTION, InitialPosition, Resource, SeekTo, SkipTo, SubscriptionOp, check_name,
 };
 
 use super::{partitions, position};
-use crate::admin::context::{Context, call, unexpected};
+use crate::admin::context::Context;
 use crate::admin::path::Dialect;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::catalog::Operation;
-use crate::topic::{create_subscription, refuse_compaction};
+use crate::topic::refuse_compaction;
 
 pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
     topic.subscription_names().await.map(response::json)
@@ -36,25 +34,13 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
     if topic.partition_count().await? > 0 {
         return create_on_partitions(topic, name, initial).await;
     }
-    let (shard, found) = topic.find().await?;
+    topic.find().await?;
     if topic.subscription_names().await?.contains(&name) {
         return Err(HttpError::conflict(format!("subscription {name:?} exists")));
     }
-    let (request, ports) = create_subscription(found.id, name, initial);
-    match call(shard, request, ports).await? {
-        Reply::Consumer(consumer) => {
-            // The topic may have moved meanwhile.
-            let owner = topic.cx.owner(&topic.path.name);
-            call(
-                owner,
-                Request::Consumer(consumer, ConsumerOp::Close),
-                Ports::None,
-            )
-            .await?;
-            Ok(response::no_content())
-        }
-        other => Err(unexpected(&other)),
-    }
+    Subscription { topic, name }
+        .call(SubscriptionOp::Create(initial))
+        .await
 }
 
 /// Creates a topic as a consumer would.
@@ -84,10 +70,7 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
 }
 
 pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
-    sub.call_each(|topic, subscription| {
-        Request::Subscription(topic, subscription, SubscriptionOp::SetPaused(paused))
-    })
-    .await
+    sub.call_each(SubscriptionOp::SetPaused(paused)).await
 }
 
 /// Seeks to a publish time, or without one to the position in the body.
@@ -105,10 +88,7 @@ pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>)
             "a message id belongs to one partition: reset the cursor of that partition",
         ));
     }
-    sub.call_each(|topic, subscription| {
-        Request::Subscription(topic, subscription, SubscriptionOp::Seek(to.clone()))
-    })
-    .await
+    sub.call_each(SubscriptionOp::Seek(to)).await
 }
 
 pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {

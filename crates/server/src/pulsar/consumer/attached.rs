@@ -9,7 +9,7 @@ use pelton_shard::broker::{
     AckSet, ConsumerId, ConsumerOp, ConsumerStats, InitialPosition, Reply, Request, Run,
     SubscriptionKind,
 };
-use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, log};
+use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, ShardCall, log};
 use pelton_wire::Values;
 use pelton_wire::commands::{
     Ack, AckType, ConsumerStatsResponse, Message, RedeliverUnacknowledgedMessages,
@@ -115,10 +115,10 @@ impl Consumer {
         &mut self.epoch
     }
 
-    pub(super) fn call(
+    pub(super) fn call<T, C: Into<ShardCall<T>>>(
         &self,
-        request: Request,
-    ) -> impl Future<Output = Result<Reply, Refusal>> + use<> {
+        request: C,
+    ) -> impl Future<Output = Result<T, Refusal>> + use<T, C> {
         call(self.handle.shard(), request)
     }
 

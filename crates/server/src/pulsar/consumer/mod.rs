@@ -16,9 +16,10 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::{
-    ConsumerId, ConsumerOp, ConsumerStats, Reply, Request, SubscriptionKind, SubscriptionOp,
+    ConsumerId, ConsumerOp, ConsumerStats, LastPosition, Reply, Request, SubscriptionKind,
+    SubscriptionOp,
 };
-use pelton_shard::{UnattachedConsumer, log};
+use pelton_shard::{ShardCall, UnattachedConsumer, log};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{
     self, Ack, CloseConsumer, Command, Flow, GetLastMessageId, RedeliverUnacknowledgedMessages,
@@ -27,7 +28,7 @@ use pelton_wire::commands::{
 
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
-use super::tasks::{Pass, Tasks, call, call_with};
+use super::tasks::{Pass, Tasks, call};
 use super::topic::{OpenOptions, Role, Topic, declared_schema};
 use crate::auth::Right;
 use crate::error::Refusal;
@@ -79,7 +80,7 @@ struct Unsubscribing {
 enum Event {
     Probed(Probed),
     TopicOpened(Box<Opening>, Result<Topic, Refusal>),
-    Attached(Box<Attaching>, Result<Reply, Refusal>),
+    Attached(Box<Attaching>, Result<ConsumerId, Refusal>),
     Detached(Detach),
     Acked(Rc<AckReceipt>),
     LaneDrained,
@@ -96,7 +97,7 @@ enum Event {
     },
     Unsubscribed(Unsubscribing, Result<Reply, Refusal>),
     SeekDone(u64, ConsumerKey, Result<Reply, Refusal>),
-    LastId(u64, ConsumerKey, Result<Reply, Refusal>),
+    LastId(u64, ConsumerKey, Result<LastPosition, Refusal>),
     Stats(u64, ConsumerKey, Result<Reply, Refusal>),
 }
 
@@ -319,7 +320,7 @@ impl Consumers {
     fn attach(&mut self, mut opening: Opening, topic: Topic) {
         let (handle, account, ports) = UnattachedConsumer::new(RING_RUNS, 0);
         let request = opening.attach_request(topic.id(), account);
-        let reply = call_with(topic.shard(), request, ports);
+        let reply = call(topic.shard(), ShardCall::subscribe(request, ports));
         let attaching = Box::new(Attaching {
             opening,
             topic,
@@ -332,15 +333,15 @@ impl Consumers {
     fn on_attached(
         &mut self,
         attaching: Attaching,
-        reply: Result<Reply, Refusal>,
+        reply: Result<ConsumerId, Refusal>,
         session: &mut Session,
         cx: &Context,
     ) {
         let (opening, mut topic) = (attaching.opening, attaching.topic);
         let (key, request_id) = (opening.key, opening.request_id);
-        let Ok(Reply::Consumer(id)) = reply else {
-            let refusal = reply.err().unwrap_or_else(Refusal::stopping);
-            return session.refuse_open(key, request_id, &refusal);
+        let id = match reply {
+            Ok(id) => id,
+            Err(refusal) => return session.refuse_open(key, request_id, &refusal),
         };
         session.on_attached(key.into(), id.slot, &opening.claim, &mut topic, cx);
         let handle = attaching.handle.attach(id, topic.shard().clone());
@@ -391,11 +392,8 @@ impl Consumers {
         let Some(consumer) = self.open.get(&key) else {
             return session.refuse(request_id, &not_found());
         };
-        let reply = consumer.call(Request::Subscription(
-            consumer.subscription().topic.id(),
-            consumer.subscription().name.clone(),
-            SubscriptionOp::LastPosition,
-        ));
+        let Subscription { topic, name, .. } = consumer.subscription();
+        let reply = consumer.call(ShardCall::last_position(topic.id(), name.clone()));
         self.tasks
             .push(async move { Event::LastId(request_id, key, reply.await) });
     }
@@ -657,7 +655,7 @@ impl Consumers {
             let shared = Arc::clone(&cx.shared);
             cx.spawn_cleanup(async move {
                 // `attaching` holds the claim until the shard has replied.
-                if let Event::Attached(attaching, Ok(Reply::Consumer(consumer))) = task.await {
+                if let Event::Attached(attaching, Ok(consumer)) = task.await {
                     let close = Request::Consumer(consumer, ConsumerOp::Close);
                     let _ = call(shared.owner(attaching.topic.name()), close).await;
                 }

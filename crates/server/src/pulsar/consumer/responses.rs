@@ -1,7 +1,7 @@
 //! Responses to a consumer's queries. The consumer may have closed since it asked.
 
-use pelton_shard::broker::Reply;
 use pelton_shard::broker::storage::Position;
+use pelton_shard::broker::{LastPosition, Reply};
 use pelton_wire::commands::{ConsumerStatsResponse, GetLastMessageIdResponse};
 use pelton_wire::{MessageId, ServerError};
 
@@ -16,18 +16,15 @@ pub(super) fn not_found() -> Refusal {
 pub(super) fn send_last_id(
     request_id: u64,
     consumer: Option<&mut Consumer>,
-    reply: Reply,
+    end: LastPosition,
     session: &mut Session,
 ) {
-    let Reply::LastPosition {
+    let LastPosition {
         last,
         last_messages,
         last_deliverable,
         mark_delete,
-    } = reply
-    else {
-        return;
-    };
+    } = end;
     let (mut last, mut partition) = (last.map(|at| (at, last_messages.unwrap_or(1))), None);
     if let Some(consumer) = consumer {
         partition = consumer.subscription().topic.partition();

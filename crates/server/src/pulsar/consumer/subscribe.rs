@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_shard::broker::flow::Account;
 use pelton_shard::broker::keys::KeyRange;
-use pelton_shard::broker::{self, InitialPosition, KeyShared, Request, SubscriptionKind, TopicId};
+use pelton_shard::broker::{self, InitialPosition, KeyShared, SubscriptionKind, TopicId};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
 
@@ -98,8 +98,8 @@ impl Opening {
         Ok((opening, other))
     }
 
-    pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> Request {
-        Request::from(broker::Subscribe {
+    pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> broker::Subscribe {
+        broker::Subscribe {
             topic,
             subscription: self.claim.name().to_owned(),
             kind: self.kind,
@@ -113,7 +113,7 @@ impl Opening {
             key_shared: std::mem::take(&mut self.key_shared),
             account,
             slot: 0,
-        })
+        }
     }
 
     /// Returns `true` if messages are retained while the consumer reconnects.

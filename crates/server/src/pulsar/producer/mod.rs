@@ -12,17 +12,17 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use pelton_shard::broker::{
-    ConsumerOp, InitialPosition, OpenedProducer, ProducerAccess, Reply, Request, TopicOp,
+    InitialPosition, OpenedProducer, ProducerAccess, Request, SubscriptionOp, TopicOp,
 };
 use pelton_shard::memory::{Borrower, Purpose};
-use pelton_shard::{Ports, ProducerHandle, UnattachedProducer};
+use pelton_shard::{ProducerHandle, ShardCall, UnattachedProducer};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, CloseProducer, Command, Send};
 
 use super::close::CloseReason;
 use super::context::Context;
 use super::session::{Closing, Detach, Probed, Recent, Session};
-use super::tasks::{Pass, Tasks, call, call_with};
+use super::tasks::{Pass, Tasks, call};
 use super::topic::{OpenOptions, Role, Topic, declared_schema};
 use super::transport::Outbox;
 use crate::auth::Right;
@@ -30,7 +30,7 @@ use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
 use crate::registry::{Claim, ProducerKey};
 use crate::state::Shared;
-use crate::topic::{TopicPath, check_subscription_name, create_subscription};
+use crate::topic::{TopicPath, check_subscription_name};
 use chunk_names::ChunkNames;
 use open::{OpenResponse, Opening};
 use overflow::Overflow;
@@ -340,7 +340,7 @@ impl Producers {
             match event {
                 Event::Probed(probed) => self.on_probed(&probed, session, cx),
                 Event::TopicOpened(opening, Ok(admitted)) => {
-                    self.attach(opening, admitted, session, cx)
+                    self.attach(opening, admitted, session)
                 }
                 Event::TopicOpened(opening, Err(refusal)) => {
                     session.refuse_open(opening.key, opening.request_id, &refusal)
@@ -367,16 +367,10 @@ impl Producers {
         }
     }
 
-    fn attach(
-        &mut self,
-        mut opening: Opening,
-        admitted: Admitted,
-        session: &mut Session,
-        cx: &Context,
-    ) {
+    fn attach(&mut self, mut opening: Opening, admitted: Admitted, session: &mut Session) {
         let topic = &admitted.topic;
         if let Some(name) = opening.initial_subscription.take() {
-            self.create_subscription(topic.clone(), name, cx);
+            self.create_subscription(topic, name);
         }
         if opening.access == ProducerAccess::WaitForExclusive {
             // A second response follows when access is granted.
@@ -385,32 +379,27 @@ impl Producers {
             self.queued.insert(opening.key, (topic.clone(), name));
         }
         let (handle, ports) = UnattachedProducer::new(RING_ENTRIES);
-        let reply = call_with(topic.shard(), opening.attach_request(topic.id()), ports);
+        let open = ShardCall::open_producer(opening.attach_request(topic.id()), ports);
+        let reply = call(topic.shard(), open);
         let attaching = Box::new(Attaching {
             opening,
             admitted,
             handle,
         });
-        self.tasks.push(async {
-            let result = reply.await.and_then(|reply| match reply {
-                Reply::Producer(opened) => Ok(opened),
-                _ => Err(Refusal::stopping()),
-            });
-            Event::Attached(attaching, result)
-        });
+        self.tasks
+            .push(async { Event::Attached(attaching, reply.await) });
     }
 
     /// Creates a durable subscription unless it exists. Dead-letter producers ask for one so that
     /// their messages are retained.
-    fn create_subscription(&mut self, topic: Topic, name: String, cx: &Context) {
-        let (request, ports) = create_subscription(topic.id(), name, InitialPosition::Earliest);
-        let reply = call_with(topic.shard(), request, ports);
-        let shared = Arc::clone(&cx.shared);
+    fn create_subscription(&mut self, topic: &Topic, name: String) {
+        let create = SubscriptionOp::Create(InitialPosition::Earliest);
+        let reply = call(
+            topic.shard(),
+            Request::Subscription(topic.id(), name, create),
+        );
         self.tasks.push(async move {
-            if let Ok(Reply::Consumer(consumer)) = reply.await {
-                let close = Request::Consumer(consumer, ConsumerOp::Close);
-                drop(shared.owner(topic.name()).send_request(close, Ports::None));
-            }
+            let _ = reply.await;
             Event::SubscriptionCreated
         });
     }
@@ -592,5 +581,5 @@ async fn admit(
 /// Removes a producer from the queue for exclusive access, which fails its attach request.
 fn cancel_queued((topic, name): &(Topic, String)) {
     let request = Request::Topic(topic.id(), TopicOp::CancelProducer(name.clone()));
-    drop(topic.shard().send_request(request, Ports::None));
+    drop(topic.shard().call(request));
 }

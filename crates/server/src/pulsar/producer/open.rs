@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use pelton_shard::ProducerState;
 use pelton_shard::broker::storage::Encoding;
-use pelton_shard::broker::{OpenProducer, ProducerAccess, Request, TopicId};
+use pelton_shard::broker::{OpenProducer, ProducerAccess, TopicId};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, AccessMode, ProducerSuccess};
 
@@ -64,14 +64,14 @@ impl Opening {
         Ok((opening, conflict))
     }
 
-    pub(super) fn attach_request(&self, topic: TopicId) -> Request {
-        Request::from(OpenProducer {
+    pub(super) fn attach_request(&self, topic: TopicId) -> OpenProducer {
+        OpenProducer {
             access: self.access,
             topic_epoch: self.topic_epoch,
             stop_on: self.client.stop_on(),
             encoding: Encoding::Pulsar,
             ..OpenProducer::shared(topic, self.claim.name().to_owned())
-        })
+        }
     }
 
     /// Refuses a reconnect of the C++ client while the log refuses writes. That client restarts its

@@ -1,7 +1,7 @@
 //! Checks of receipts and replies.
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{BacklogPolicy, Outcome, Receipts, Refusal, Reply, RequestError};
+use pelton_broker::{BacklogPolicy, LastPosition, Outcome, Receipts, Refusal, Reply, RequestError};
 
 use crate::check::{Check, ensure};
 use crate::client::{Owed, Producer, producer_name};
@@ -172,9 +172,9 @@ impl World {
             }
             (
                 Expected::LastPosition(expected),
-                Ok(Reply::LastPosition {
+                Ok(Reply::LastPosition(LastPosition {
                     last, mark_delete, ..
-                }),
+                })),
             ) => self.oracle.is_last(expected, *last, *mark_delete),
             (Expected::Done, Ok(Reply::Done)) => true,
             (Expected::Refused(why), Err(error)) => name_of(error) == *why,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use pelton_metrics::Counter;
 
-use crate::api::Policy;
+use crate::api::Settings;
 use crate::ids::SubId;
 use crate::scheduler::DueQueue;
 
@@ -56,7 +56,7 @@ pub(crate) struct DeadEntry {
     pub(crate) ordinal: u64,
     pub(crate) reason: DeadReason,
     /// The policy at the time, used if the dead-letter policy is removed before the copy is stored.
-    pub(crate) policy: Arc<Policy>,
+    pub(crate) policy: Arc<Settings>,
     /// Set once the entry is copied as a part of its chunked message.
     pub(crate) chunk: Option<ChunkCopy>,
 }

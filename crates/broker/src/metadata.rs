@@ -12,7 +12,7 @@ use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
     CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, Letter, MetaOp, NEXT_KEY_PREFIX,
-    OpenProducer, Options, Policy, Request, RequestId, RestoreError, Subscribe,
+    OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
@@ -38,8 +38,8 @@ pub(crate) enum Change {
         initial: InitialPosition,
     },
     Unsubscribe(SubId),
-    /// A policy and its pinned fields.
-    Policy(TopicId, Arc<Policy>, BTreeSet<String>),
+    /// Settings, and the pinned fields of their policy.
+    Settings(TopicId, Arc<Settings>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
     Properties(SubId, SubscriptionProperties),

@@ -15,6 +15,7 @@ mod properties;
 mod reason;
 mod records;
 mod request;
+mod settings;
 mod stats;
 mod waits;
 
@@ -32,5 +33,6 @@ pub use properties::*;
 pub use reason::*;
 pub use records::*;
 pub use request::*;
+pub use settings::*;
 pub use stats::*;
 pub use waits::*;

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::Policy;
@@ -12,7 +13,7 @@ use super::Policy;
 impl Policy {
     /// Returns the JSON names of the fields that differ from `other`.
     pub(crate) fn differences(&self, other: &Policy) -> BTreeSet<String> {
-        let (own, other) = (self.fields(), other.fields());
+        let (own, other) = (fields(self), fields(other));
         let names = own.keys().chain(other.keys());
         let differs = |name: &&String| own.get(*name) != other.get(*name);
         names.filter(differs).cloned().collect()
@@ -20,22 +21,18 @@ impl Policy {
 
     /// Returns this policy with the named fields taken from `other`. Both must be valid.
     pub(crate) fn with_fields_of(&self, other: &Policy, names: &BTreeSet<String>) -> Policy {
-        let mut fields = self.fields();
-        fields.retain(|name, _| !names.contains(name));
-        fields.extend(
-            other
-                .fields()
-                .into_iter()
-                .filter(|it| names.contains(&it.0)),
-        );
-        serde_json::from_value(Value::Object(fields)).expect("the fields of valid policies")
+        let mut merged = fields(self);
+        merged.retain(|name, _| !names.contains(name));
+        merged.extend(fields(other).into_iter().filter(|it| names.contains(&it.0)));
+        serde_json::from_value(Value::Object(merged)).expect("the fields of valid policies")
     }
+}
 
-    fn fields(&self) -> Map<String, Value> {
-        match serde_json::json!(self) {
-            Value::Object(fields) => fields,
-            _ => unreachable!("a struct is a JSON object"),
-        }
+/// Returns the fields of a struct by their JSON names.
+pub(super) fn fields(value: &impl Serialize) -> Map<String, Value> {
+    match serde_json::json!(value) {
+        Value::Object(fields) => fields,
+        _ => unreachable!("a struct is a JSON object"),
     }
 }
 

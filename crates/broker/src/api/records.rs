@@ -6,7 +6,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Policy, SubscriptionProperties};
+use super::{Policy, Settings, StoredSettings, SubscriptionProperties};
 
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
@@ -39,6 +39,9 @@ pub struct TopicRecord {
     /// The policy, or `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<Policy>,
+    /// The settings that are not part of the policy.
+    #[serde(default, skip_serializing_if = "StoredSettings::is_empty")]
+    pub settings: StoredSettings,
     /// The fields of the policy that the program has changed, by their JSON names. Absent if there
     /// are none and the name is a full one, and in the records of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,6 +102,7 @@ impl TopicRecord {
             shard,
             durability: durability_name(durability).to_owned(),
             policy: None,
+            settings: StoredSettings::new(),
             pinned: None,
             is_partition: false,
             topic_epoch: None,
@@ -122,12 +126,21 @@ impl TopicRecord {
         if record.durable().is_none() {
             return Err(error(format!("unknown durability {:?}", record.durability)));
         }
+        Settings::from_stored(&record.settings).map_err(|e| error(e.to_string()))?;
         Ok(record)
     }
 
-    pub(crate) fn set_policy(&mut self, policy: Policy, pinned: &BTreeSet<String>) {
-        self.policy = Some(policy);
-        self.set_pinned(pinned);
+    /// Returns the settings, or `None` if the topic has none of its own.
+    pub(crate) fn settings(&self) -> Option<Settings> {
+        let policy = self.policy.clone()?;
+        let mut settings = Settings::from_stored(&self.settings).expect("checked when decoded");
+        settings.policy = policy;
+        Some(settings)
+    }
+
+    pub(crate) fn set_settings(&mut self, settings: &Settings) {
+        self.policy = Some(settings.policy.clone());
+        self.settings = settings.stored();
     }
 
     pub(crate) fn set_pinned(&mut self, pinned: &BTreeSet<String>) {

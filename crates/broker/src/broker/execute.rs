@@ -57,10 +57,8 @@ impl Broker {
                     false => self.policy(topic),
                 }
             }
-            TopicOp::ApplyPolicy { policy, unpin } => self.apply_policy(id, topic, *policy, &unpin),
-            TopicOp::SetAgeQuota(quota) => {
-                self.topics.find_mut(topic)?.set_age_quota(quota, cx);
-                Ok(Some(Reply::Done))
+            TopicOp::ApplySettings { settings, unpin } => {
+                self.apply_settings(id, topic, *settings, &unpin)
             }
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {

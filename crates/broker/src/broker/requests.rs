@@ -167,9 +167,9 @@ impl Broker {
                 self.create_subscription(topic, &new);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
-            Change::Policy(topic, policy, pinned) => {
+            Change::Settings(topic, settings, pinned) => {
                 if let Some(topic) = topics.get_mut(topic) {
-                    topic.set_policy(policy, pinned, subs, cx);
+                    topic.set_settings(settings, pinned, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }
             }

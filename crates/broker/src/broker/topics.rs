@@ -8,7 +8,7 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 use super::Broker;
 use crate::api::{
     Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId, Resource, Response,
-    SubscriptionRecord, TopicId, TopicRecord, check_name,
+    Settings, SubscriptionRecord, TopicId, TopicRecord, check_name,
 };
 use crate::metadata::Change;
 use crate::topic::Admit;
@@ -89,35 +89,43 @@ impl Broker {
 
     /// Replaces the policy, and pins the fields that change.
     pub(super) fn set_policy(&mut self, id: RequestId, topic: TopicId, policy: Policy) -> Response {
-        self.check_policy(topic, &policy)?;
-        let current = &self.topics[topic];
-        let pinned = current.pinned() | &policy.differences(current.policy());
-        self.store_policy(id, topic, policy, pinned)
+        let current = self.topics.find(topic)?;
+        let mut settings = current.settings().clone();
+        settings.policy = policy;
+        self.check_settings(topic, &settings)?;
+        let pinned = current.pinned() | &settings.differences(current.policy());
+        let is_stored = current.is_stored();
+        self.change_settings(id, topic, is_stored, settings, pinned)
     }
 
-    pub(super) fn apply_policy(
+    pub(super) fn apply_settings(
         &mut self,
         id: RequestId,
         topic: TopicId,
-        mut policy: Policy,
+        mut settings: Settings,
         unpin: &BTreeSet<String>,
     ) -> Response {
-        self.check_policy(topic, &policy)?;
+        self.check_settings(topic, &settings)?;
         let current = &self.topics[topic];
         let pinned = current.pinned() - unpin;
         if !pinned.is_empty() {
-            policy = policy.with_fields_of(current.policy(), &pinned);
+            settings.policy = settings.with_fields_of(current.policy(), &pinned);
         }
-        self.store_policy(id, topic, policy, pinned)
+        // A setting that the record omits is applied at every start, which must not need a write.
+        let keeps_record = pinned == *current.pinned()
+            && settings.policy == *current.policy()
+            && settings.stored() == current.settings().stored();
+        let is_stored = current.is_stored() && !keeps_record;
+        self.change_settings(id, topic, is_stored, settings, pinned)
     }
 
-    fn check_policy(&self, topic: TopicId, policy: &Policy) -> Result<(), RequestError> {
+    fn check_settings(&self, topic: TopicId, settings: &Settings) -> Result<(), RequestError> {
         let topic = self.topics.find(topic)?;
-        if let Err(why) = policy.check() {
+        if let Err(why) = settings.check() {
             let topic = topic.info().name.to_string();
             return Err(RequestError::InvalidPolicy { topic, why });
         }
-        if let Some(dead_letter) = &policy.dead_letter {
+        if let Some(dead_letter) = &settings.dead_letter {
             check_name(Resource::Subscription, &dead_letter.initial_subscription)?;
             dead_letter
                 .topic
@@ -127,17 +135,19 @@ impl Broker {
         Ok(())
     }
 
-    fn store_policy(
+    fn change_settings(
         &mut self,
         id: RequestId,
         topic: TopicId,
-        policy: Policy,
+        is_stored: bool,
+        settings: Settings,
         pinned: BTreeSet<String>,
     ) -> Response {
-        let is_stored = self.topics[topic].is_stored();
-        let change = Change::Policy(topic, Arc::new(policy.clone()), pinned.clone());
+        let settings = Arc::new(settings);
+        let change = Change::Settings(topic, Arc::clone(&settings), pinned.clone());
         self.change(id, topic, is_stored, change, |record| {
-            record.set_policy(policy, &pinned);
+            record.set_settings(&settings);
+            record.set_pinned(&pinned);
         })
     }
 

@@ -50,7 +50,7 @@ use self::redelivery::delayed::DelayedIndex;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
-use crate::api::{Policy, SubscriptionProperties, SubscriptionRecord, Wait};
+use crate::api::{Policy, Settings, SubscriptionProperties, SubscriptionRecord, Wait};
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
 use crate::selector::Selector;
@@ -67,7 +67,7 @@ pub(crate) use table::Subscriptions;
 #[derive(Debug)]
 pub(crate) struct Subscription {
     info: SubInfo,
-    policy: Arc<Policy>,
+    policy: Arc<Settings>,
     cursor: Cursor,
     members: Members,
     selector: Selector,
@@ -97,7 +97,7 @@ pub(crate) struct Subscription {
 
 impl Subscription {
     /// Creates a subscription whose first unacked entry is `floor`.
-    pub(crate) fn new(info: SubInfo, policy: Arc<Policy>, floor: u64, now_ns: u64) -> Self {
+    pub(crate) fn new(info: SubInfo, policy: Arc<Settings>, floor: u64, now_ns: u64) -> Self {
         Self {
             info,
             policy,
@@ -257,7 +257,7 @@ impl Subscription {
     }
 
     /// Applies a new policy, also to pending entries.
-    pub(crate) fn set_policy(&mut self, policy: Arc<Policy>, cx: &mut Ctx) {
+    pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, cx: &mut Ctx) {
         self.policy = policy;
         self.backpressure
             .apply_caps(&self.members, &self.policy, &mut cx.consumers);

@@ -34,8 +34,8 @@ use self::retention::Retained;
 use self::shared_tail::Tail;
 use self::time_index::TimeIndex;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, SubscriptionStats, TopicRecord,
-    TopicStats,
+    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, Settings, SubscriptionStats,
+    TopicRecord, TopicStats,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
@@ -51,7 +51,7 @@ pub(crate) use table::Topics;
 pub(crate) struct Topic {
     info: TopicInfo,
     key: TopicKey,
-    policy: Arc<Policy>,
+    policy: Arc<Settings>,
     /// False while the topic uses the default policy, which is not stored.
     has_own_policy: bool,
     /// The fields of the policy that the program has changed.
@@ -92,7 +92,7 @@ struct Gate {
 }
 
 impl Topic {
-    fn new(info: TopicInfo, key: TopicKey, policy: Arc<Policy>) -> Self {
+    fn new(info: TopicInfo, key: TopicKey, policy: Arc<Settings>) -> Self {
         Self {
             info,
             key,
@@ -117,6 +117,10 @@ impl Topic {
     }
 
     pub(crate) fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
         &self.policy
     }
 
@@ -184,8 +188,9 @@ impl Topic {
         self.entries.messages = cx.log.backlog_messages(self.info.slot, first);
         self.account_for_messages();
         self.gate.terminated = record.terminated;
-        if let Some(policy) = &record.policy {
-            (self.policy, self.has_own_policy) = (Arc::new(policy.clone()), true);
+        if let Some(settings) = record.settings() {
+            self.policy = Arc::new(settings);
+            self.has_own_policy = true;
         }
         (self.pinned, self.is_partition) = (record.pinned_fields(), record.is_partition);
         self.access = Access::with_epoch(record.topic_epoch);
@@ -207,14 +212,16 @@ impl Topic {
             subscriptions: durable.map(Subscription::record).collect(),
             ..TopicRecord::new(&self.info.name, self.key, shard, self.info.durability)
         };
-        record.policy = self.has_own_policy.then(|| Policy::clone(&self.policy));
+        if self.has_own_policy {
+            record.set_settings(&self.policy);
+        }
         record.set_pinned(&self.pinned);
         record
     }
 
-    pub(crate) fn set_policy(
+    pub(crate) fn set_settings(
         &mut self,
-        policy: Arc<Policy>,
+        settings: Arc<Settings>,
         pinned: BTreeSet<String>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
@@ -222,7 +229,9 @@ impl Topic {
         if self.policy.retention.keeps() {
             self.account_for_messages();
         }
-        (self.policy, self.pinned, self.has_own_policy) = (policy, pinned, true);
+        self.policy = settings;
+        self.pinned = pinned;
+        self.has_own_policy = true;
         self.update_gate();
         for &id in &self.subs {
             subs[id].set_policy(Arc::clone(&self.policy), cx);
@@ -406,9 +415,9 @@ impl Topic {
             name: self.info.name.to_string(),
             is_partition: self.is_partition,
             durability: self.info.durability,
-            policy: Policy::clone(&self.policy),
+            settings: self.settings().clone(),
             pinned: self.pinned.clone(),
-            age_quota: self.quota.age_override(),
+
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
             properties: (self.subs_in(subs))
                 .filter(|sub| !sub.properties().is_empty())

@@ -29,14 +29,6 @@ pub(super) struct Quota {
     /// When the oldest entry has to be evicted, or an unfinished check continues.
     deadline: Deadline,
     eviction_queued: bool,
-    /// An age limit with its own action, which replaces the age limit of the policy.
-    age_override: Option<BacklogQuota>,
-}
-
-impl Quota {
-    pub(super) fn age_override(&self) -> Option<BacklogQuota> {
-        self.age_override
-    }
 }
 
 /// The backlog of a subscription after an eviction.
@@ -55,7 +47,7 @@ impl Topic {
     }
 
     fn age_quota(&self) -> BacklogQuota {
-        self.quota.age_override.unwrap_or(self.policy.backlog_quota)
+        self.policy.age_quota.unwrap_or(self.policy.backlog_quota)
     }
 
     /// Returns the size and age limits whose action is selected. The others are unlimited.
@@ -79,11 +71,6 @@ impl Topic {
 
     fn evicts(&self) -> bool {
         self.has_quota() && self.evicting_limits().is_limited()
-    }
-
-    pub(crate) fn set_age_quota(&mut self, quota: Option<BacklogQuota>, cx: &mut Ctx) {
-        self.quota.age_override = quota;
-        self.recheck_quota(cx);
     }
 
     /// Invalidates the bounds after the limits changed, or the backlog grew without an append.

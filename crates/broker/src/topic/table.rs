@@ -8,7 +8,7 @@ use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 
 use super::Topic;
 use super::retention::Trimmer;
-use crate::api::{Options, Policy, RequestError, Resource, TopicId};
+use crate::api::{Options, RequestError, Resource, Settings, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::WallTimer;
@@ -25,7 +25,7 @@ pub(crate) struct Topics {
     by_slot: IdMap<TopicSlot, TopicId>,
     /// The ids of topics that migrated away. Only arriving topics reuse them.
     vacated: Vec<TopicId>,
-    default_policy: Arc<Policy>,
+    default_policy: Arc<Settings>,
     trimmer: Trimmer,
     /// The time of the latest expiry sweep, to detect a backward step of the wall clock.
     swept_ms: u64,

@@ -15,7 +15,7 @@ use super::evolution::Strategy;
 use super::lifecycle::{Operation, Outcome};
 use super::link::LinkClaim;
 use super::namespaces::TenantChange;
-use super::policies::Settings;
+use super::policies::InitialPolicies;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
 use super::quotas::{QuotaType, Quotas};
@@ -358,7 +358,7 @@ impl Catalog {
     pub(crate) fn create_namespace(
         &self,
         name: String,
-        settings: Settings,
+        settings: InitialPolicies,
         elsewhere: Vec<String>,
     ) -> Pending<Outcome> {
         self.call(move |worker| worker.create_namespace(&name, settings, elsewhere))

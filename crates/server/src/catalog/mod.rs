@@ -46,7 +46,7 @@ pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
 pub use link::{Link, LinkClaim};
 pub(crate) use namespaces::{TenantChange, check_deletable};
-pub(crate) use policies::Settings;
+pub(crate) use policies::InitialPolicies;
 pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use producers::ProducerPermit;
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};

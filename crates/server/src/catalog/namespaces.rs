@@ -10,7 +10,7 @@ use pelton_wire::{Namespace, ServerError};
 
 use super::Worker;
 use super::lifecycle::Outcome;
-use super::policies::Settings;
+use super::policies::InitialPolicies;
 use super::rights::Tenant;
 use crate::error::Refusal;
 use crate::topic::{TopicPath, namespace_of, tenant_of};
@@ -80,7 +80,7 @@ impl Worker {
     pub(super) fn create_namespace(
         &mut self,
         name: &str,
-        settings: Settings,
+        settings: InitialPolicies,
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
         let tenant = tenant_of(name);

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Request, ShardOp, TopicOp};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Request, Settings, ShardOp, TopicOp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -37,9 +37,9 @@ type Values = BTreeMap<String, Option<Value>>;
 
 /// The policies of a new namespace.
 #[derive(Debug, Default)]
-pub(crate) struct Settings(Values);
+pub(crate) struct InitialPolicies(Values);
 
-impl Settings {
+impl InitialPolicies {
     /// Validates and adds a value. That of a backlog quota is a map by type.
     pub(crate) fn set(
         &mut self,
@@ -178,7 +178,7 @@ impl Policies {
         &mut self,
         store: &Store,
         namespace: &str,
-        Settings(values): Settings,
+        InitialPolicies(values): InitialPolicies,
     ) -> Result<(), Refusal> {
         self.store_scope(store, namespace, values)?;
         // A client may have created a topic in it meanwhile.
@@ -362,21 +362,16 @@ impl Policies {
             views.plan(path, &found, self.compaction_threshold(path).is_some());
             let unpin =
                 BTreeSet::from_iter(found.pinned.extract_if(.., |key| self.unpins(path, key)));
-            let mut policy = Box::new(self.effective_policy(path, &found)?);
-            let mut quota = None;
+            let mut settings = Box::new(self.effective_settings(path, &found)?);
+            settings.age_quota = None;
             if !found.pinned.contains(QUOTA_POLICY)
                 && let Some(quotas) = self.quotas(&scopes_of(path))?
             {
-                (policy.backlog_quota, quota) = quotas.for_engine();
+                (settings.backlog_quota, settings.age_quota) = quotas.for_engine();
             }
-            if *policy != found.policy || !unpin.is_empty() {
-                changes.push((
-                    path,
-                    Request::Topic(topic, TopicOp::ApplyPolicy { policy, unpin }),
-                ));
-            }
-            if quota != found.age_quota {
-                changes.push((path, Request::Topic(topic, TopicOp::SetAgeQuota(quota))));
+            if *settings != found.settings || !unpin.is_empty() {
+                let apply = TopicOp::ApplySettings { settings, unpin };
+                changes.push((path, Request::Topic(topic, apply)));
             }
         }
         let result = views.apply(&self.shards);
@@ -391,8 +386,12 @@ impl Policies {
     }
 
     /// Overrides the fields that any of the topic's scopes has ever set, unless they are pinned.
-    fn effective_policy(&self, path: &TopicPath, found: &FoundTopic) -> Result<Policy, Refusal> {
-        let mut policy = found.policy.clone();
+    fn effective_settings(
+        &self,
+        path: &TopicPath,
+        found: &FoundTopic,
+    ) -> Result<Settings, Refusal> {
+        let mut policy = found.settings.clone();
         for field in POLICY_FIELDS
             .iter()
             .filter(|field| field.name() != QUOTA_POLICY && !field.is_pinned(found))
@@ -400,7 +399,7 @@ impl Policies {
             let values = scopes_of(path).map(|scope| self.scopes.get(scope)?.get(field.name()));
             if values.iter().any(Option::is_some) {
                 let nearest = values.into_iter().flatten().find_map(Clone::clone);
-                let value = nearest.unwrap_or_else(|| field.get(&Policy::default()));
+                let value = nearest.unwrap_or_else(|| field.get(&Settings::default()));
                 field.put(&mut policy, value)?;
             }
         }

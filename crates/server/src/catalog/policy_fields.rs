@@ -1,9 +1,9 @@
 //! The policy fields that operators can set.
 //!
-//! An entry in [`POLICY_FIELDS`] gives a field of [`Policy`] its routes on namespaces and topics,
+//! An entry in [`POLICY_FIELDS`] gives a field of [`Settings`] its routes on namespaces and topics,
 //! persistence and inheritance. So does an entry for a policy that the catalog enforces itself.
 
-use pelton_shard::broker::{DeadLetter, FoundTopic, Policy, Resource, check_name};
+use pelton_shard::broker::{DeadLetter, FoundTopic, Resource, Settings, check_name};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ use crate::topic::{TopicPath, check_subscription_name};
 
 pub(super) const DEAD_LETTER_POLICY: &str = "deadLetter";
 
-/// The one entry that sets two fields of [`Policy`], and their JSON names.
+/// The one entry that sets two fields of [`Settings`], and their JSON names.
 const DELAYED_DELIVERY: &str = "delayedDelivery";
 const DELAYED_DELIVERY_FIELDS: [&str; 2] =
     ["delayedDeliveryEnabled", "delayedDeliveryMaxDelayInMillis"];
@@ -34,9 +34,11 @@ pub(crate) struct PolicyField {
     name: &'static str,
     /// Other names that routes accept.
     aliases: &'static [&'static str],
-    get: fn(&Policy) -> Value,
-    set: fn(&mut Policy, Value) -> Result<(), serde_json::Error>,
-    /// Validates a field that is not part of [`Policy`]. For such a field, `get` returns the default.
+    /// The key in Pulsar's `Policies` document of a namespace, if it has one.
+    document_key: Option<&'static str>,
+    get: fn(&Settings) -> Value,
+    set: fn(&mut Settings, Value) -> Result<(), serde_json::Error>,
+    /// Validates a field that is not part of [`Settings`]. For such a field, `get` returns the default.
     normalize: Option<Normalize>,
 }
 
@@ -44,12 +46,13 @@ type Normalize = fn(Value) -> Result<Value, String>;
 
 const fn catalog_field(
     name: &'static str,
-    default: fn(&Policy) -> Value,
+    default: fn(&Settings) -> Value,
     normalize: Normalize,
 ) -> PolicyField {
     PolicyField {
         name,
         aliases: &[],
+        document_key: None,
         get: default,
         set: |_, _| Ok(()),
         normalize: Some(normalize),
@@ -61,6 +64,7 @@ macro_rules! field {
         PolicyField {
             name: $name,
             aliases: &[$($alias),*],
+            document_key: None,
             get: |policy| json!(policy.$field),
             set: |policy, value| put(&mut policy.$field, value),
             normalize: None,
@@ -71,16 +75,16 @@ macro_rules! field {
 /// Every field, named after Pulsar's route or broker setting where there is one.
 #[rustfmt::skip]
 pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
-    field!("maxUnackedMessagesOnConsumer", max_unacked_messages_per_consumer, "maxUnackedMessagesPerConsumer"),
-    field!("maxUnackedMessagesOnSubscription", max_unacked_messages_per_subscription, "maxUnackedMessagesPerSubscription"),
+    field!("maxUnackedMessagesOnConsumer", max_unacked_messages_per_consumer, "maxUnackedMessagesPerConsumer").in_document("max_unacked_messages_per_consumer"),
+    field!("maxUnackedMessagesOnSubscription", max_unacked_messages_per_subscription, "maxUnackedMessagesPerSubscription").in_document("max_unacked_messages_per_subscription"),
     field!("maxUnackedMessagesUnblockRatio", max_unacked_messages_unblock_ratio),
-    field!("maxConsumersPerSubscription", max_consumers_per_subscription),
+    field!("maxConsumersPerSubscription", max_consumers_per_subscription).in_document("max_consumers_per_subscription"),
     field!("managedLedgerMaxUnackedRangesToPersist", managed_ledger_max_unacked_ranges_to_persist),
     field!("autoSkipNonRecoverableData", auto_skip_non_recoverable_data),
     field!("unblockStuckSubscriptionEnabled", unblock_stuck_subscription_enabled),
     field!("dispatchPaused", dispatch_paused),
-    field!("dispatchRate", dispatch_rate),
-    field!("subscriptionDispatchRate", subscription_dispatch_rate),
+    field!("dispatchRate", dispatch_rate).in_document("topicDispatchRate"),
+    field!("subscriptionDispatchRate", subscription_dispatch_rate).in_document("subscriptionDispatchRate"),
     field!("dispatchThrottlingOnNonBacklogConsumerEnabled", dispatch_throttling_on_non_backlog_consumer_enabled),
     field!("managedLedgerCursorBackloggedThreshold", managed_ledger_cursor_backlogged_threshold),
     field!("dispatchThrottlingOnBatchMessageEnabled", dispatch_throttling_on_batch_message_enabled),
@@ -93,12 +97,12 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("acknowledgmentAtBatchIndexLevelEnabled", acknowledgment_at_batch_index_level_enabled),
     field!("redeliveryBackoff", redelivery_backoff),
     field!("delayedDeliveryMaxEntriesPerSubscription", delayed_delivery_max_entries_per_subscription),
-    field!("deduplicationEnabled", deduplication_enabled, "deduplication", "brokerDeduplicationEnabled"),
-    field!("messageTTL", message_ttl_seconds),
+    field!("deduplicationEnabled", deduplication_enabled, "deduplication", "brokerDeduplicationEnabled").in_document("deduplicationEnabled"),
+    field!("messageTTL", message_ttl_seconds).in_document("message_ttl_in_seconds"),
     field!("maxDeliveryLagMillis", max_delivery_lag_millis),
     field!("deadlineAction", deadline_action),
-    field!("retention", retention),
-    field!(QUOTA_POLICY, backlog_quota, QUOTA_MAP),
+    field!("retention", retention).in_document("retention_policies"),
+    field!(QUOTA_POLICY, backlog_quota, QUOTA_MAP).in_document("backlog_quota_map"),
     field!(DEAD_LETTER_POLICY, dead_letter),
     field!("subscriptionKeySharedUseConsistentHashing", subscription_key_shared_use_consistent_hashing),
     field!("subscriptionKeySharedConsistentHashingReplicaPoints", subscription_key_shared_consistent_hashing_replica_points),
@@ -106,14 +110,14 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("keySharedLookAheadMsgInReplayThresholdPerSubscription", key_shared_look_ahead_msg_in_replay_threshold_per_subscription),
     field!("activeConsumerFailoverDelayTimeMillis", active_consumer_failover_delay_time_millis),
     field!("failoverRebalanceQuietMillis", failover_rebalance_quiet_millis),
-    PolicyField { name: DELAYED_DELIVERY, aliases: &[], get: delayed_delivery, set: set_delayed_delivery, normalize: None },
-    catalog_field(THRESHOLD_POLICY, |_| json!(0), compaction::normalize),
-    catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize),
-    catalog_field(AUTO_CREATION_POLICY, |_| Value::Null, AutoCreation::normalize),
-    catalog_field(PUBLISH_RATE_POLICY, |_| json!(PublishRate::default()), PublishRate::normalize),
-    PolicyField { aliases: &["maxProducers"], ..catalog_field(MAX_PRODUCERS_POLICY, |_| json!(0), normalize_max_producers) },
-    catalog_field(INACTIVE_TOPIC_POLICY, |_| json!(InactiveTopicPolicy::default()), InactiveTopicPolicy::normalize),
-    catalog_field(SUBSCRIPTION_EXPIRY_POLICY, |_| json!(0), SubscriptionExpiry::normalize),
+    PolicyField { name: DELAYED_DELIVERY, aliases: &[], document_key: None, get: delayed_delivery, set: set_delayed_delivery, normalize: None }.in_document("delayed_delivery_policies"),
+    catalog_field(THRESHOLD_POLICY, |_| json!(0), compaction::normalize).in_document("compaction_threshold"),
+    catalog_field(STRATEGY_POLICY, |_| json!(Strategy::Undefined), Strategy::normalize).in_document("schema_compatibility_strategy"),
+    catalog_field(AUTO_CREATION_POLICY, |_| Value::Null, AutoCreation::normalize).in_document("autoTopicCreationOverride"),
+    catalog_field(PUBLISH_RATE_POLICY, |_| json!(PublishRate::default()), PublishRate::normalize).in_document("publishMaxMessageRate"),
+    PolicyField { aliases: &["maxProducers"], ..catalog_field(MAX_PRODUCERS_POLICY, |_| json!(0), normalize_max_producers) }.in_document("max_producers_per_topic"),
+    catalog_field(INACTIVE_TOPIC_POLICY, |_| json!(InactiveTopicPolicy::default()), InactiveTopicPolicy::normalize).in_document("inactive_topic_policies"),
+    catalog_field(SUBSCRIPTION_EXPIRY_POLICY, |_| json!(0), SubscriptionExpiry::normalize).in_document("subscription_expiration_time_minutes"),
 ];
 
 fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_json::Error> {
@@ -121,14 +125,14 @@ fn put<T: DeserializeOwned>(place: &mut T, value: Value) -> Result<(), serde_jso
     Ok(())
 }
 
-fn delayed_delivery(policy: &Policy) -> Value {
+fn delayed_delivery(policy: &Settings) -> Value {
     json!({
         "active": policy.delayed_delivery_enabled,
         "maxDeliveryDelayInMillis": policy.delayed_delivery_max_delay_in_millis,
     })
 }
 
-fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_json::Error> {
+fn set_delayed_delivery(policy: &mut Settings, value: Value) -> Result<(), serde_json::Error> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields, rename_all = "camelCase")]
     struct DelayedDelivery {
@@ -147,6 +151,18 @@ fn set_delayed_delivery(policy: &mut Policy, value: Value) -> Result<(), serde_j
 }
 
 impl PolicyField {
+    const fn in_document(mut self, key: &'static str) -> PolicyField {
+        self.document_key = Some(key);
+        self
+    }
+
+    /// Returns the fields of a namespace's `Policies` document, with their keys.
+    pub(crate) fn of_document() -> impl Iterator<Item = (&'static str, &'static PolicyField)> {
+        POLICY_FIELDS
+            .iter()
+            .filter_map(|field| Some((field.document_key?, field)))
+    }
+
     /// Looks a field up by its name or an alias.
     pub(crate) fn find(name: &str) -> Option<&'static PolicyField> {
         POLICY_FIELDS
@@ -158,12 +174,12 @@ impl PolicyField {
         self.name
     }
 
-    /// Returns whether the shards hold this field as part of a topic's [`Policy`].
+    /// Returns whether the shards hold this field as part of a topic's [`Settings`].
     pub(crate) fn is_on_shards(&self) -> bool {
         self.normalize.is_none()
     }
 
-    /// Returns whether this sets the field of [`Policy`] that has the JSON name `key`.
+    /// Returns whether this sets the field of [`Settings`] that has the JSON name `key`.
     pub(super) fn sets(&self, key: &str) -> bool {
         match self.name {
             DELAYED_DELIVERY => DELAYED_DELIVERY_FIELDS.contains(&key),
@@ -176,11 +192,11 @@ impl PolicyField {
         topic.pinned.iter().any(|key| self.sets(key))
     }
 
-    pub(crate) fn get(&self, policy: &Policy) -> Value {
+    pub(crate) fn get(&self, policy: &Settings) -> Value {
         (self.get)(policy)
     }
 
-    pub(super) fn put(&self, policy: &mut Policy, value: Value) -> Result<(), Refusal> {
+    pub(super) fn put(&self, policy: &mut Settings, value: Value) -> Result<(), Refusal> {
         (self.set)(policy, value).map_err(|error| self.invalid(&error.to_string()))?;
         policy.check().map_err(|reason| self.invalid(reason))
     }
@@ -194,7 +210,7 @@ impl PolicyField {
         if let Some(normalize) = self.normalize {
             return normalize(value).map_err(|reason| self.invalid(&reason));
         }
-        let mut policy = Policy::default();
+        let mut policy = Settings::default();
         self.put(&mut policy, value)?;
         if let Some(dead_letter) = &mut policy.dead_letter {
             qualify_dead_letter_topic(dead_letter, namespace)
@@ -227,19 +243,25 @@ fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> R
 
 #[cfg(test)]
 mod tests {
+    use pelton_shard::broker::Policy;
+
     use super::*;
 
     #[test]
     fn every_policy_field_can_be_set() {
-        let policy = Policy {
-            dead_letter: Some(DeadLetter::default()),
-            ..Policy::default()
+        let settings = Settings {
+            policy: Policy {
+                dead_letter: Some(DeadLetter::default()),
+                ..Policy::default()
+            },
+            ..Settings::default()
         };
-        for (name, value) in json!(policy).as_object().unwrap() {
+        let parts = [json!(settings.policy), json!(settings)];
+        for (name, value) in parts.iter().flat_map(|it| it.as_object().unwrap()) {
             let setters = POLICY_FIELDS.iter().filter(|field| field.sets(name));
             assert_eq!(setters.count(), 1, "{name}");
             match PolicyField::find(name) {
-                Some(field) => assert_eq!(field.get(&policy), *value, "{name}"),
+                Some(field) => assert_eq!(field.get(&settings), *value, "{name}"),
                 None => assert!(DELAYED_DELIVERY_FIELDS.contains(&name.as_str()), "{name}"),
             }
         }

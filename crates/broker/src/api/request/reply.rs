@@ -6,8 +6,8 @@ use pelton_storage::{Durability, Position};
 
 use super::{RequestError, SkipTo, SubscriptionProperties};
 use crate::api::{
-    BacklogQuota, BrokerStats, ConsumerId, ConsumerStats, CopyId, Delivered, Explanation, Paged,
-    Policy, ProducerId, Run, StorageStats, TopicId, TopicStats, TopicSummary,
+    BrokerStats, ConsumerId, ConsumerStats, CopyId, Delivered, Explanation, Paged, Policy,
+    ProducerId, Run, Settings, StorageStats, TopicId, TopicStats, TopicSummary,
 };
 
 /// The result of a successful request.
@@ -130,12 +130,10 @@ pub struct FoundTopic {
     pub is_partition: bool,
     /// The topic's durability.
     pub durability: Durability,
-    /// The topic's policy.
-    pub policy: Policy,
+    /// The topic's policy and other settings.
+    pub settings: Settings,
     /// The JSON names of the fields that [`crate::TopicOp::SetPolicy`] has changed.
     pub pinned: BTreeSet<String>,
-    /// The override set by [`crate::TopicOp::SetAgeQuota`].
-    pub age_quota: Option<BacklogQuota>,
     /// Names of its durable subscriptions.
     pub subscriptions: Vec<String>,
     /// The properties of the subscriptions that have any, by name.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pelton_storage::Position;
 
 use super::{Handling, Lookup, Needs};
-use crate::api::{BacklogQuota, Policy};
+use crate::api::{Policy, Settings};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -22,16 +22,13 @@ pub enum TopicOp {
         /// The complete policy.
         policy: Box<Policy>,
     },
-    /// Sets the fields of the policy that are not [pinned](crate::FoundTopic::pinned).
-    ApplyPolicy {
+    /// Replaces the settings, except for the [pinned](crate::FoundTopic::pinned) fields of the policy.
+    ApplySettings {
         /// The new values.
-        policy: Box<Policy>,
+        settings: Box<Settings>,
         /// The fields to unpin first.
         unpin: BTreeSet<String>,
     },
-    /// Replaces the policy's age limit by one whose action differs from that of the size limit. It
-    /// applies while the policy has a backlog quota, follows a move, and is not persisted.
-    SetAgeQuota(Option<BacklogQuota>),
     /// Terminates the topic: publishes are refused, and the backlog is still delivered.
     Terminate,
     /// Refuses the producers of this name that wait for exclusive access. Attached ones are
@@ -64,9 +61,9 @@ impl TopicOp {
             Self::Policy => Handling::ordered(Needs::Nothing),
             Self::SetPolicy(_)
             | Self::ReplacePolicy { .. }
-            | Self::ApplyPolicy { .. }
+            | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
-            Self::SetAgeQuota(_) | Self::CancelProducer(_) => Handling::ordered(Needs::Closed),
+            Self::CancelProducer(_) => Handling::ordered(Needs::Closed),
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {
                 Handling::immediate(Needs::Closed).looks_up(Lookup::Compacted(*from))

@@ -6,41 +6,8 @@ use super::cluster;
 use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
 use crate::auth::Right;
-use crate::catalog::{PolicyField, QUOTA_POLICY, Quotas, STRATEGY_POLICY, Settings};
+use crate::catalog::{InitialPolicies, PolicyField, QUOTA_POLICY, Quotas, STRATEGY_POLICY};
 use crate::topic::namespace_of;
-
-/// The keys of the document, and the policies that they stand for.
-const KEYS: [(&str, &str); 17] = [
-    ("autoTopicCreationOverride", "autoTopicCreation"),
-    ("backlog_quota_map", QUOTA_POLICY),
-    ("compaction_threshold", "compactionThreshold"),
-    ("deduplicationEnabled", "deduplicationEnabled"),
-    ("delayed_delivery_policies", "delayedDelivery"),
-    ("inactive_topic_policies", "inactiveTopicPolicies"),
-    (
-        "max_consumers_per_subscription",
-        "maxConsumersPerSubscription",
-    ),
-    ("max_producers_per_topic", "maxProducersPerTopic"),
-    (
-        "max_unacked_messages_per_consumer",
-        "maxUnackedMessagesOnConsumer",
-    ),
-    (
-        "max_unacked_messages_per_subscription",
-        "maxUnackedMessagesOnSubscription",
-    ),
-    ("message_ttl_in_seconds", "messageTTL"),
-    ("publishMaxMessageRate", "publishRate"),
-    ("retention_policies", "retention"),
-    ("schema_compatibility_strategy", STRATEGY_POLICY),
-    ("subscriptionDispatchRate", "subscriptionDispatchRate"),
-    (
-        "subscription_expiration_time_minutes",
-        "subscriptionExpirationTime",
-    ),
-    ("topicDispatchRate", "dispatchRate"),
-];
 
 /// The deprecated key of the strategy, which counts if the current one is undefined.
 const OLD_STRATEGY: &str = "schema_auto_update_compatibility_strategy";
@@ -52,11 +19,11 @@ pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
         "replication_clusters": [cluster],
         "bundles": { "boundaries": ["0x00000000", "0xffffffff"], "numBundles": 1 },
     });
-    for (key, name) in KEYS {
-        let stored = cx.catalog().policy(namespace.to_owned(), field(name));
+    for (key, field) in PolicyField::of_document() {
+        let stored = cx.catalog().policy(namespace.to_owned(), field);
         document[key] = match stored.await?? {
             None => continue,
-            value if name == QUOTA_POLICY => json!(Quotas::stored(value)?.for_display()),
+            value if field.name() == QUOTA_POLICY => json!(Quotas::stored(value)?.for_display()),
             Some(value) if is_by_cluster(key) => json!({ cluster: value }),
             Some(value) => value,
         };
@@ -65,27 +32,28 @@ pub(super) async fn describe(cx: &Context, namespace: &str) -> Result<Value> {
 }
 
 /// Clients send every key that they know. One without a counterpart here is refused unless it is unset.
-pub(super) fn parse(cx: &Context, namespace: &str) -> Result<Settings> {
+pub(super) fn parse(cx: &Context, namespace: &str) -> Result<InitialPolicies> {
     let mut document: Map<String, Value> = match cx.request().body().trim_ascii() {
         b"" | b"null" => Map::new(),
         body => serde_json::from_slice(body)
             .map_err(|error| HttpError::invalid(format!("invalid namespace policies: {error}")))?,
     };
-    let mut settings = Settings::default();
+    let mut settings = InitialPolicies::default();
     if let Some(old) = document.remove(OLD_STRATEGY).filter(|it| !is_unset(it)) {
-        settings.set(namespace, field(STRATEGY_POLICY), rename_strategy(old))?;
+        let strategy = PolicyField::find(STRATEGY_POLICY).expect("it is a policy");
+        settings.set(namespace, strategy, rename_strategy(old))?;
     }
     for (key, value) in document {
-        match (KEYS.iter().find(|it| it.0 == key), value) {
+        match (PolicyField::of_document().find(|it| it.0 == key), value) {
             (_, Value::Null) => {}
             (Some(_), value) if value == "" || value == json!({}) => {}
-            (Some((_, name)), Value::Object(clusters)) if is_by_cluster(&key) => {
+            (Some((_, field)), Value::Object(clusters)) if is_by_cluster(&key) => {
                 for (cluster, value) in clusters {
                     cluster::check_name(cx, &cluster)?;
-                    settings.set(namespace, field(name), value)?;
+                    settings.set(namespace, field, value)?;
                 }
             }
-            (Some((_, name)), value) => settings.set(namespace, field(name), value)?,
+            (Some((_, field)), value) => settings.set(namespace, field, value)?,
             (None, value) => check_other(cx, &key, &value)?,
         }
     }
@@ -148,8 +116,4 @@ fn permissions(cx: &Context, namespace: &str) -> Value {
 
 fn is_by_cluster(key: &str) -> bool {
     key.ends_with("Rate")
-}
-
-fn field(name: &str) -> &'static PolicyField {
-    PolicyField::find(name).expect("the document has only known policies")
 }

@@ -1,6 +1,6 @@
 //! Reads and changes the policies of namespaces and topics.
 
-use pelton_shard::broker::{FoundTopic, Policy};
+use pelton_shard::broker::{FoundTopic, Settings};
 use pelton_shard::partition;
 use serde_json::{Map, Value, json};
 
@@ -20,7 +20,7 @@ pub(in crate::admin) struct Scope<'a> {
     /// The scopes that this one inherits from, nearest first.
     outer: Vec<String>,
     /// The policy on the shard, if this is a single topic.
-    effective: Option<Policy>,
+    effective: Option<Settings>,
     /// The topic or its first partition, which has the fields that the program has set.
     found: Option<FoundTopic>,
 }
@@ -41,7 +41,7 @@ impl<'a> Scope<'a> {
         let (effective, found) = match topic.partition_count().await? {
             0 => {
                 let (_, found) = topic.find().await?;
-                (Some(found.policy.clone()), Some(found))
+                (Some(found.settings.clone()), Some(found))
             }
             _ => {
                 let first = topic.cx.find(&partition::name(&topic.path.name, 0)).await;
@@ -59,9 +59,9 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the topic's policy if the program has set `field` through the library.
-    fn pinned(&self, field: &PolicyField) -> Option<&Policy> {
+    fn pinned(&self, field: &PolicyField) -> Option<&Settings> {
         let found = self.found.as_ref()?;
-        field.is_pinned(found).then_some(&found.policy)
+        field.is_pinned(found).then_some(&found.settings)
     }
 
     /// Returns the value set on this scope, or with `?applied=true` the effective value.
@@ -84,7 +84,7 @@ impl<'a> Scope<'a> {
                 return Ok(Some(value));
             }
         }
-        Ok(Some(field.get(&Policy::default())))
+        Ok(Some(field.get(&Settings::default())))
     }
 
     async fn quotas(&self, field: &'static PolicyField) -> Result<Quotas> {
@@ -123,7 +123,7 @@ pub(in crate::admin) async fn get(scope: Scope<'_>, field: &'static PolicyField)
     let mut value = scope.value(field).await?;
     // Go's admin client fails on an empty response here.
     if field.name() == STRATEGY_POLICY && scope.outer.is_empty() {
-        value.get_or_insert_with(|| field.get(&Policy::default()));
+        value.get_or_insert_with(|| field.get(&Settings::default()));
     }
     Ok(value.map_or_else(response::no_content, response::json))
 }

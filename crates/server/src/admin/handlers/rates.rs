@@ -13,7 +13,7 @@ pub(in crate::admin) async fn get_subscription(sub: Subscription<'_>) -> Result 
     let mut rate = sub.stats().await?.dispatch_rate;
     if sub.topic.cx.request().flag("applied", false)? {
         let (_, found) = sub.topic.find().await?;
-        rate.get_or_insert(found.policy.subscription_dispatch_rate);
+        rate.get_or_insert(found.settings.subscription_dispatch_rate);
     }
     Ok(rate.map_or_else(response::no_content, response::json))
 }

@@ -159,7 +159,7 @@ pub(super) async fn topic(cx: &Context, measured: &Measured) -> Result<Value> {
     let (shard, topic) = (measured.shard(), measured.stats());
     let name = &topic.name;
     let (owner, found) = cx.find(name).await?;
-    let (policy, explanations) = (found.policy, cx.explain(owner, found.id).await?);
+    let (policy, explanations) = (found.settings, cx.explain(owner, found.id).await?);
     let producers = cx.server_of(name).registry.producers().of_topic(name);
     let consumers = cx.server_of(name).registry.consumers().of_topic(name);
     let subscriptions = topic.subscriptions.iter().map(|sub| {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::api::{Chunk, Policy};
+use crate::api::{Chunk, Settings};
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 
@@ -56,7 +56,7 @@ pub(crate) enum Fate {
     /// The copy waits for the remaining chunks.
     Dead {
         reason: DeadReason,
-        policy: Arc<Policy>,
+        policy: Arc<Settings>,
         since_ns: u64,
     },
     /// This many chunks have yet to be copied.

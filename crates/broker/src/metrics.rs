@@ -1,6 +1,8 @@
 //! Shard-wide counters and histograms, buffered until the shard collects them.
 
-use pelton_metrics::{Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardMetrics, Warning};
+use pelton_metrics::{
+    Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardCounter, ShardMetrics, Warning,
+};
 use pelton_storage::Settled;
 
 use crate::ids::SubId;
@@ -48,8 +50,8 @@ impl Metrics {
     }
 
     #[cold]
-    pub(crate) fn count(&mut self, counter: Counter) {
-        self.counters.increment(counter);
+    pub(crate) fn count(&mut self, counter: impl Into<ShardCounter>) {
+        self.counters.add_any(counter.into(), 1);
     }
 
     /// Counts the entries of a shared tail, except for the shard's `own`, which it has counted.

@@ -11,32 +11,50 @@ pub enum Unit {
     Nanos,
 }
 
-/// Declares each counter's name, unit, label and help text. Counters that share a name must be
-/// adjacent, because a page declares each family once.
+/// Declares each counter's name, unit, label and help text.
+///
+/// [`Counter`] is public and exhaustive, so it cannot grow. A new counter goes after `@later`, and
+/// exists only in [`ShardCounter`].
 macro_rules! counters {
-    ($($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+) => {
+    (
+        $($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+
+        @later $($later:tt)*
+    ) => {
         /// A per-shard counter.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Counter {
             $(#[doc = $help] $id,)+
         }
 
-        const TABLE: &[Row] = &[
-            $(Row { name: $name, unit: Unit::$unit, label: $label, help: $help },)+
-        ];
-
         impl Counter {
             /// All counters in the order of the table.
             pub const ALL: &[Counter] = &[$(Counter::$id,)+];
         }
+
+        counters!(@all $($id = $name, $unit, $label, $help;)+ $($later)*);
+    };
+    (@all $($id:ident = $name:literal, $unit:ident, $label:expr, $help:literal;)+) => {
+        /// Any counter of a shard. Those of [`Counter`] come first. Not part of the public API.
+        #[doc(hidden)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum ShardCounter {
+            $(#[doc = $help] $id,)+
+        }
+
+        /// Indexed by [`ShardCounter`] or [`Counter`].
+        pub(crate) const TABLE: &[Row] = &[
+            $(Row { id: ShardCounter::$id, name: $name, unit: Unit::$unit, label: $label, help: $help },)+
+        ];
     };
 }
 
-struct Row {
-    name: &'static str,
-    unit: Unit,
-    label: Option<(&'static str, &'static str)>,
-    help: &'static str,
+pub(crate) struct Row {
+    pub(crate) id: ShardCounter,
+    pub(crate) name: &'static str,
+    pub(crate) unit: Unit,
+    pub(crate) label: Option<(&'static str, &'static str)>,
+    pub(crate) help: &'static str,
 }
 
 counters! {
@@ -131,6 +149,15 @@ counters! {
     EntriesUnreadable = "pelton_entries_unreadable_total", Count, None, "Entries found damaged by three reads; their neighbours are served.";
     Enters = "pelton_io_uring_enter_total", Count, None, "Calls of io_uring_enter.";
     RingOverflows = "pelton_io_uring_overflow_total", Count, None, "Completions that did not fit the ring; above 0 is a bug.";
+
+    @later
+}
+
+impl From<Counter> for ShardCounter {
+    #[inline]
+    fn from(counter: Counter) -> ShardCounter {
+        TABLE[counter as usize].id
+    }
 }
 
 impl Counter {
@@ -198,6 +225,21 @@ impl Counters {
         self.values[counter as usize]
     }
 
+    /// Like [`Counters::add`], for any counter. Not part of the public API.
+    #[doc(hidden)]
+    #[inline]
+    pub fn add_any(&mut self, counter: ShardCounter, n: u64) {
+        let value = &mut self.values[counter as usize];
+        *value = value.saturating_add(n);
+    }
+
+    /// Like [`Counters::get`], for any counter. Not part of the public API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn get_any(&self, counter: ShardCounter) -> u64 {
+        self.values[counter as usize]
+    }
+
     /// Adds `n` occurrences of a warning; saturates at `u64::MAX`.
     pub fn add_warnings(&mut self, kind: Warning, n: u64) {
         let value = &mut self.warnings[kind as usize];
@@ -220,8 +262,8 @@ impl Counters {
 
     /// Adds every value of `other`; saturates.
     pub fn merge(&mut self, other: &Counters) {
-        for (counter, value) in other.iter() {
-            self.add(counter, value);
+        for row in TABLE {
+            self.add_any(row.id, other.get_any(row.id));
         }
         for &kind in Warning::ALL {
             self.add_warnings(kind, other.warnings(kind));
@@ -232,8 +274,9 @@ impl Counters {
     #[must_use]
     pub fn since(&self, earlier: &Counters) -> Counters {
         let mut difference = Counters::new();
-        for (counter, value) in self.iter() {
-            difference.add(counter, value.saturating_sub(earlier.get(counter)));
+        for row in TABLE {
+            let increase = self.get_any(row.id).saturating_sub(earlier.get_any(row.id));
+            difference.add_any(row.id, increase);
         }
         for &kind in Warning::ALL {
             let increase = self.warnings(kind).saturating_sub(earlier.warnings(kind));
@@ -323,34 +366,33 @@ mod tests {
     }
 
     #[test]
-    fn families_are_adjacent_and_series_are_unique() {
-        let mut names: Vec<&str> = Vec::new();
+    fn series_are_unique_and_a_family_has_one_help_text() {
         let mut series = Vec::new();
-        for &counter in Counter::ALL {
-            assert!(counter.name().starts_with("pelton_") && counter.name().ends_with("_total"));
-            assert_eq!(
-                counter.name().contains("_seconds_"),
-                counter.unit() == Unit::Nanos
-            );
-            assert!(counter.help().ends_with('.'));
-            series.push((counter.name(), counter.label()));
-            if names.last() == Some(&counter.name()) {
-                let first = Counter::ALL
-                    .iter()
-                    .find(|c| c.name() == counter.name())
-                    .unwrap();
-                assert_eq!(first.help(), counter.help(), "one help for one name");
-            } else {
-                assert!(
-                    !names.contains(&counter.name()),
-                    "{} is declared twice",
-                    counter.name()
-                );
-                names.push(counter.name());
-            }
+        for row in TABLE {
+            assert!(row.name.starts_with("pelton_") && row.name.ends_with("_total"));
+            assert_eq!(row.name.contains("_seconds_"), row.unit == Unit::Nanos);
+            assert!(row.help.ends_with('.'));
+            let first = TABLE.iter().find(|it| it.name == row.name).unwrap();
+            assert_eq!(first.help, row.help, "one help for one name");
+            series.push((row.name, row.label));
         }
         series.sort_unstable();
         series.dedup();
-        assert_eq!(series.len(), Counter::ALL.len());
+        assert_eq!(series.len(), TABLE.len());
+    }
+
+    #[test]
+    fn a_page_declares_each_family_once_and_has_every_counter() {
+        let mut shard = ShardMetrics::new();
+        TABLE
+            .iter()
+            .for_each(|row| shard.counters.add_any(row.id, 1));
+        let page = shard_page(&[(0, &shard)]);
+        for row in TABLE {
+            let starting = |start: String| page.lines().filter(|it| it.starts_with(&start)).count();
+            assert_eq!(starting(format!("# TYPE {} ", row.name)), 1);
+            let rows = TABLE.iter().filter(|it| it.name == row.name).count();
+            assert_eq!(starting(format!("{}{{", row.name)), rows);
+        }
     }
 }

@@ -21,6 +21,8 @@ mod warning;
 
 pub use hdrhistogram;
 
+#[doc(hidden)]
+pub use counter::ShardCounter;
 pub use counter::{Counter, Counters, Unit};
 pub use histogram::{Histogram, MAX_NS, Summary};
 pub use snapshot::{Lapse, SHARD_DIGITS, ShardMetrics};

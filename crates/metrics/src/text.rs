@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use crate::{
-    counter::{Counter, Unit},
+    counter::{TABLE, Unit},
     histogram::Histogram,
     snapshot::{Lapse, ShardMetrics},
     warning::Warning,
@@ -242,24 +242,20 @@ pub fn shard_page(shards: &[(u32, &ShardMetrics)]) -> String {
 }
 
 fn counters(page: &mut Page, shards: &[(String, &ShardMetrics)]) {
+    // A later row may join an earlier family, which a page must keep together.
+    let mut rows = Vec::from_iter(TABLE);
+    rows.sort_by_key(|row| TABLE.iter().position(|it| it.name == row.name));
     let mut previous = "";
-    for &counter in Counter::ALL {
-        if counter.name() != previous {
-            previous = counter.name();
-            page.family(counter.name(), Kind::Counter, counter.help());
+    for row in rows {
+        if row.name != previous {
+            previous = row.name;
+            page.family(row.name, Kind::Counter, row.help);
         }
         for (shard, metrics) in shards {
-            let both = [
-                ("shard", shard.as_str()),
-                counter.label().unwrap_or_default(),
-            ];
-            let labels = if counter.label().is_some() {
-                &both[..]
-            } else {
-                &both[..1]
-            };
-            let value = metrics.counters.get(counter);
-            match counter.unit() {
+            let both = [("shard", shard.as_str()), row.label.unwrap_or_default()];
+            let labels = &both[..1 + usize::from(row.label.is_some())];
+            let value = metrics.counters.get_any(row.id);
+            match row.unit {
                 Unit::Count => page.number(labels, value),
                 Unit::Nanos => page.seconds(labels, u128::from(value)),
             }

@@ -2,22 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use pelton_broker::flow::{Account, Granter};
+use pelton_broker::flow::Granter;
 use pelton_broker::storage::{
     CursorState, DiskDone, Durability, EntryBuf, LeaseReader, Log, Options as LogOptions, Position,
     Recovered, SubKey, TopicKey,
 };
 use pelton_broker::{
-    Broker, BrokerStats, ConsumerId, ConsumerOp, CopyEnd, CopyHead, CopyId, Effect, Event, Handled,
-    InitialPosition, Letter, LogState, MetaDone, NamedOp, Now, OpenProducer, Options, Policy,
-    ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, SeekTo, ShardOp,
-    SkipTo, Subscribe, SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord, Why,
-    producer_number,
+    Broker, BrokerStats, ConsumerId, Effect, Event, Handled, Letter, LogState, MetaDone, Now,
+    Options, ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, ShardOp,
+    TOPIC_PREFIX, TopicRecord, Why, producer_number,
 };
 use pelton_fakes::{Disk, Meta};
 
 use crate::check::{Check, ensure};
-use crate::client::{AckSet, SubscribeOptions, names, producer_name};
+use crate::client::{AckSet, names};
 
 #[derive(Debug)]
 pub(crate) struct Driver {
@@ -86,37 +84,6 @@ impl DeliveredEntry {
             properties: block.properties(slot).to_vec(),
         }
     }
-}
-
-/// A client request.
-#[derive(Debug)]
-pub(crate) enum ClientRequest {
-    OpenTopic(String, Durability),
-    DeleteTopic(String),
-    OpenProducer(TopicId, u32),
-    CloseProducer(ProducerId),
-    Subscribe {
-        topic: TopicId,
-        sub: String,
-        subscribe_options: SubscribeOptions,
-        initial: InitialPosition,
-        account: Account,
-        slot: u32,
-    },
-    CloseConsumer(ConsumerId),
-    FlushAcks(ConsumerId),
-    Unsubscribe(TopicId, String),
-    SetPolicy(TopicId, Box<Policy>),
-    Seek(TopicId, String, SeekTo),
-    Skip(TopicId, String, SkipTo),
-    LastPosition(TopicId, String),
-    Terminate(TopicId),
-    /// A dead letter, forwarded as if from another shard.
-    Letter(Box<Letter>),
-    BeginCopy(Box<CopyHead>),
-    EndCopy(CopyId, Box<CopyEnd>),
-    /// A request that needs no translation.
-    Other(Request),
 }
 
 /// An ack or redelivery command from a consumer.
@@ -191,59 +158,7 @@ impl Driver {
         Ok(Opened { core, found, clean })
     }
 
-    pub(crate) fn ask(&mut self, id: u64, ask: ClientRequest, now: Now) {
-        let request = match ask {
-            ClientRequest::OpenTopic(name, durability) => Request::open_topic(name, durability),
-            ClientRequest::DeleteTopic(name) => Request::Named(name, NamedOp::Delete),
-            ClientRequest::OpenProducer(topic, slot) => {
-                let shared = OpenProducer::shared(topic, producer_name(slot));
-                Request::from(OpenProducer { slot, ..shared })
-            }
-            ClientRequest::CloseProducer(producer) => Request::CloseProducer { producer },
-            ClientRequest::Subscribe {
-                topic,
-                sub: subscription,
-                subscribe_options,
-                initial,
-                account,
-                slot,
-            } => Request::from(Subscribe {
-                kind: subscribe_options.kind,
-                initial,
-                durable: subscribe_options.durable,
-                consumer: subscribe_options.name,
-                priority_level: subscribe_options.priority,
-                key_shared: subscribe_options.keys,
-                slot,
-                ..Subscribe::shared(topic, subscription, account)
-            }),
-            ClientRequest::CloseConsumer(consumer) => {
-                Request::Consumer(consumer, ConsumerOp::Close)
-            }
-            ClientRequest::FlushAcks(consumer) => {
-                Request::Consumer(consumer, ConsumerOp::FlushAcks)
-            }
-            ClientRequest::Unsubscribe(topic, subscription) => {
-                Request::Subscription(topic, subscription, SubscriptionOp::Delete)
-            }
-            ClientRequest::SetPolicy(topic, policy) => {
-                Request::Topic(topic, TopicOp::SetPolicy(policy))
-            }
-            ClientRequest::Seek(topic, subscription, to) => {
-                Request::Subscription(topic, subscription, SubscriptionOp::Seek(to))
-            }
-            ClientRequest::Skip(topic, subscription, to) => {
-                Request::Subscription(topic, subscription, SubscriptionOp::Skip(to))
-            }
-            ClientRequest::Terminate(topic) => Request::Topic(topic, TopicOp::Terminate),
-            ClientRequest::BeginCopy(head) => Request::Shard(ShardOp::BeginCopy(head)),
-            ClientRequest::EndCopy(copy, end) => Request::Shard(ShardOp::EndCopy(copy, end)),
-            ClientRequest::Other(request) => request,
-            ClientRequest::Letter(letter) => Request::Shard(ShardOp::DeadLetter(letter)),
-            ClientRequest::LastPosition(topic, subscription) => {
-                Request::Subscription(topic, subscription, SubscriptionOp::LastPosition)
-            }
-        };
+    pub(crate) fn ask(&mut self, id: u64, request: Request, now: Now) {
         let id = RequestId(id);
         self.event(Event::Request { id, request }, now);
     }

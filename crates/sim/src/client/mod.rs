@@ -6,7 +6,10 @@ use std::collections::BTreeMap;
 
 use pelton_broker::flow::{Account, Counted, Grant, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{ConsumerId, KeyShared, ProducerId, SubscriptionKind};
+use pelton_broker::{
+    ConsumerId, InitialPosition, KeyShared, OpenProducer, ProducerId, Request, Subscribe,
+    SubscriptionKind, TopicId,
+};
 
 #[derive(Debug)]
 pub(crate) struct Producer {
@@ -140,6 +143,35 @@ pub(crate) struct SubscribeOptions {
     pub(crate) name: String,
     pub(crate) priority: i32,
     pub(crate) keys: KeyShared,
+}
+
+impl SubscribeOptions {
+    /// Returns the request that attaches a consumer with these options.
+    pub(crate) fn request(
+        &self,
+        topic: TopicId,
+        subscription: &str,
+        initial: InitialPosition,
+        account: Account,
+        slot: u32,
+    ) -> Request {
+        Request::from(Subscribe {
+            kind: self.kind,
+            initial,
+            durable: self.durable,
+            consumer: self.name.clone(),
+            priority_level: self.priority,
+            key_shared: self.keys.clone(),
+            slot,
+            ..Subscribe::shared(topic, subscription, account)
+        })
+    }
+}
+
+/// Returns the request that opens the producer in `slot`.
+pub(crate) fn producer_request(topic: TopicId, slot: u32) -> Request {
+    let shared = OpenProducer::shared(topic, producer_name(slot));
+    Request::from(OpenProducer { slot, ..shared })
 }
 
 /// Bit set of the unacked messages of an entry.

@@ -8,12 +8,13 @@ use std::cell::Cell;
 
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
-    InitialPosition, KeyShared, Outcome, ProducerId, Publish, Receipts, Reply, SubscriptionKind,
+    ConsumerOp, InitialPosition, KeyShared, Outcome, ProducerId, Publish, Receipts, Reply, Request,
+    SubscriptionKind,
 };
 
 use crate::check::{Check, Violation, ensure};
-use crate::client::{Consumer, SubscribeOptions};
-use crate::driver::{ClientRequest, Command, Delivery, Output};
+use crate::client::{Consumer, SubscribeOptions, producer_request};
+use crate::driver::{Command, Delivery, Output};
 use crate::scenario::Totals;
 use crate::scenario::shards::Shards;
 use crate::steps::{End, Step, run_steps};
@@ -88,9 +89,9 @@ impl World {
     /// Starts the brokers and checks that exactly one owns the topic, with all confirmed entries.
     fn open(&mut self) -> Check {
         self.shards.open(&[TOPIC])?;
-        self.ask(ClientRequest::OpenTopic(TOPIC.to_owned(), self.durability))?;
+        self.ask(Request::open_topic(TOPIC.to_owned(), self.durability))?;
         let topic = self.shards.id(TOPIC);
-        if let Reply::Producer(opened) = self.ask(ClientRequest::OpenProducer(topic, 0))? {
+        if let Reply::Producer(opened) = self.ask(producer_request(topic, 0))? {
             self.producer = opened.id;
         }
         self.attach()?;
@@ -109,7 +110,7 @@ impl World {
         }
         // Replace the consumer with one that gets permits only from later steps.
         if let Some(id) = self.consumer.take().and_then(|consumer| consumer.id) {
-            self.ask(ClientRequest::CloseConsumer(id))?;
+            self.ask(Request::Consumer(id, ConsumerOp::Close))?;
         }
         self.forget_deliveries();
         self.attach()
@@ -185,14 +186,13 @@ impl World {
         };
         let (mut consumer, account) =
             Consumer::new(&subscribe_options, 0, SUBSCRIPTION.to_owned(), 0);
-        let reply = self.ask(ClientRequest::Subscribe {
-            topic: self.shards.id(TOPIC),
-            sub: SUBSCRIPTION.to_owned(),
-            subscribe_options,
-            initial: InitialPosition::Earliest,
+        let reply = self.ask(subscribe_options.request(
+            self.shards.id(TOPIC),
+            SUBSCRIPTION,
+            InitialPosition::Earliest,
             account,
-            slot: 0,
-        })?;
+            0,
+        ))?;
         if let Reply::Consumer(id) = reply {
             consumer.id = Some(id);
         }
@@ -240,12 +240,14 @@ impl World {
         let entries = self.entries.iter().enumerate();
         let acked = entries.filter_map(|(number, entry)| entry.is_acked.then_some(number));
         let acked = acked.collect();
-        let request = self.shards.begin(TOPIC, ClientRequest::FlushAcks(id));
+        let request = self
+            .shards
+            .begin(TOPIC, Request::Consumer(id, ConsumerOp::FlushAcks));
         self.flushes.push((request, acked));
         self.pump()
     }
 
-    fn ask(&mut self, request: ClientRequest) -> Result<Reply, Violation> {
+    fn ask(&mut self, request: Request) -> Result<Reply, Violation> {
         let reply = self.shards.ask(TOPIC, request)?;
         self.pump().map(|()| reply)
     }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 
 use pelton_broker::storage::Options as LogOptions;
-use pelton_broker::{CopyId, CopyStep, DetachedTopic, Now, Reply, RequestError, TopicId};
+use pelton_broker::{
+    CopyId, CopyStep, DetachedTopic, Now, Reply, Request, RequestError, ShardOp, TopicId,
+};
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
-use crate::driver::{ClientRequest, Driver, Output};
+use crate::driver::{Driver, Output};
 use crate::scenario::Totals;
 use crate::steps::Step;
 
@@ -152,18 +154,18 @@ impl Shards {
     }
 
     /// Sends a request to the topic's broker and returns its id.
-    pub(crate) fn begin(&mut self, topic: &str, request: ClientRequest) -> u64 {
+    pub(crate) fn begin(&mut self, topic: &str, request: Request) -> u64 {
         self.begin_at(self.homes[topic].0, request)
     }
 
-    fn begin_at(&mut self, shard: usize, request: ClientRequest) -> u64 {
+    fn begin_at(&mut self, shard: usize, request: Request) -> u64 {
         self.last_request += 1;
         self.cores[shard].ask(self.last_request, request, self.now);
         self.last_request
     }
 
     /// Sends a request to the topic's broker and runs until it replies.
-    pub(crate) fn ask(&mut self, topic: &str, request: ClientRequest) -> Result<Reply, Violation> {
+    pub(crate) fn ask(&mut self, topic: &str, request: Request) -> Result<Reply, Violation> {
         let (what, shard) = (format!("{request:?}"), self.homes[topic].0);
         let id = self.begin_at(shard, request);
         for _ in 0..ROUNDS_MAX {
@@ -267,7 +269,7 @@ impl Shards {
                 let head = self.owner(topic).broker().begin_copy(topic);
                 let head = head.expect("the durable topic exists");
                 let (next, to) = (head.first(), 1 - self.homes[topic].0);
-                let request = self.begin_at(to, ClientRequest::BeginCopy(head));
+                let request = self.begin_at(to, Request::Shard(ShardOp::BeginCopy(head)));
                 Ok(Stage::Asked { request, next })
             }
             Stage::Copying { copy, next, held } => self.copy_on(topic, copy, next, held),
@@ -312,7 +314,7 @@ impl Shards {
                     return Ok(copying(next, held));
                 };
                 let end = carried.take_end().expect("the topic is durable");
-                let request = self.begin_at(to, ClientRequest::EndCopy(copy, end));
+                let request = self.begin_at(to, Request::Shard(ShardOp::EndCopy(copy, end)));
                 Ok(Stage::Storing {
                     request,
                     copy,

@@ -2,13 +2,13 @@
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
-use pelton_broker::{InitialPosition, Publish, SeekTo};
+use pelton_broker::{ConsumerOp, InitialPosition, NamedOp, Publish, Request, SeekTo};
 use pelton_fakes::Rng;
 
 use crate::check::{Check, ensure};
 use crate::client::options::{delay_ns, policy, subscribe_options};
-use crate::client::{AckSet, Owed, Producer, producer_name};
-use crate::driver::{ClientRequest, Command};
+use crate::client::{AckSet, Owed, Producer, producer_name, producer_request};
+use crate::driver::Command;
 use crate::model::dedup::numbered;
 use crate::model::key_shared::KEYS;
 use crate::model::request::Operation;
@@ -221,12 +221,7 @@ impl World {
             (true, _) => Durability::Memory,
         };
         let operation = Operation::OpenTopic(asked_for);
-        self.request(
-            topic,
-            None,
-            ClientRequest::OpenTopic(name, asked_for),
-            operation,
-        )
+        self.request(topic, None, Request::open_topic(name, asked_for), operation)
     }
 
     fn delete_topic(&mut self, topic: usize) -> Check {
@@ -234,7 +229,7 @@ impl World {
         self.request(
             topic,
             None,
-            ClientRequest::DeleteTopic(name),
+            Request::Named(name, NamedOp::Delete),
             Operation::DeleteTopic,
         )
     }
@@ -263,12 +258,7 @@ impl World {
             life: serial,
         });
         let operation = Operation::OpenProducer(producer);
-        self.request(
-            topic,
-            Some(serial),
-            ClientRequest::OpenProducer(id, slot),
-            operation,
-        )
+        self.request(topic, Some(serial), producer_request(id, slot), operation)
     }
 
     fn close_producer(&mut self, producer: usize) -> Check {
@@ -281,7 +271,11 @@ impl World {
             }
         }
         let shard = self.oracle.topics[of.topic].shard;
-        self.ask(shard, ClientRequest::CloseProducer(id), Expected::Done)
+        self.ask(
+            shard,
+            Request::CloseProducer { producer: id },
+            Expected::Done,
+        )
     }
 
     fn publish(&mut self, producer: usize, entries: u8, size: u8) -> Check {
@@ -378,7 +372,7 @@ impl World {
         let ack = self.oracle.last_ack;
         self.ask(
             shard,
-            ClientRequest::FlushAcks(id),
+            Request::Consumer(id, ConsumerOp::FlushAcks),
             Expected::FlushAcks { consumer, ack },
         )
     }

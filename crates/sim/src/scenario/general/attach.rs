@@ -1,10 +1,11 @@
 //! Steps that attach and close consumers or change a topic's policy.
 
-use pelton_broker::{InitialPosition, Policy, SeekTo};
+use pelton_broker::{
+    ConsumerOp, InitialPosition, Policy, Request, SeekTo, SubscriptionOp, TopicOp,
+};
 
 use crate::check::{Check, ensure};
 use crate::client::{Consumer, SubscribeOptions};
-use crate::driver::ClientRequest;
 use crate::model::request::Operation;
 use crate::scenario::general::World;
 use crate::scenario::general::actions::free_slot;
@@ -30,14 +31,7 @@ impl World {
         });
         let (mut consumer, account) =
             Consumer::new(&subscribe_options, topic, name.to_owned(), slot);
-        let ask = ClientRequest::Subscribe {
-            topic: id,
-            sub: name.to_owned(),
-            subscribe_options: subscribe_options.clone(),
-            initial,
-            account,
-            slot,
-        };
+        let ask = subscribe_options.request(id, name, initial, account, slot);
         if granted > 0 {
             let rung = consumer.grant(granted);
             ensure("doorbell", !rung, || {
@@ -65,7 +59,11 @@ impl World {
             }
         }
         let shard = self.oracle.topics[topic].shard;
-        self.ask(shard, ClientRequest::CloseConsumer(id), Expected::Done)
+        self.ask(
+            shard,
+            Request::Consumer(id, ConsumerOp::Close),
+            Expected::Done,
+        )
     }
 
     pub(crate) fn unsubscribe(&mut self, topic: usize, name: &str) -> Check {
@@ -73,7 +71,7 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = ClientRequest::Unsubscribe(id, name.clone());
+        let ask = Request::Subscription(id, name.clone(), SubscriptionOp::Delete);
         self.request(topic, Some(life), ask, Operation::Unsubscribe(name))
     }
 
@@ -82,7 +80,7 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = ClientRequest::Seek(id, name.clone(), to.clone());
+        let ask = Request::Subscription(id, name.clone(), SubscriptionOp::Seek(to.clone()));
         self.request(topic, Some(life), ask, Operation::Seek(name, to))
     }
 
@@ -94,7 +92,7 @@ impl World {
         self.request(
             topic,
             Some(life),
-            ClientRequest::Terminate(id),
+            Request::Topic(id, TopicOp::Terminate),
             Operation::Terminate,
         )
     }
@@ -104,7 +102,7 @@ impl World {
             return Ok(());
         };
         let (life, name) = (life.serial, name.to_owned());
-        let ask = ClientRequest::LastPosition(id, name.clone());
+        let ask = Request::Subscription(id, name.clone(), SubscriptionOp::LastPosition);
         self.request(topic, Some(life), ask, Operation::LastPosition(name))
     }
 
@@ -113,7 +111,7 @@ impl World {
             return Ok(());
         };
         let (life, policy) = (life.serial, Box::new(policy));
-        let ask = ClientRequest::SetPolicy(id, policy.clone());
+        let ask = Request::Topic(id, TopicOp::SetPolicy(policy.clone()));
         self.request(topic, Some(life), ask, Operation::SetPolicy(policy))
     }
 }

@@ -8,13 +8,13 @@ mod requests;
 use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Options as LogOptions};
-use pelton_broker::{ConsumerId, InitialPosition, Now};
+use pelton_broker::{ConsumerId, InitialPosition, Now, Request};
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::options::subscribe_options;
 use crate::client::{Consumer, Producer};
-use crate::driver::{ClientRequest, Driver, Output};
+use crate::driver::{Driver, Output};
 use crate::model::recovery::Guarantees;
 use crate::model::{Incarnation, Oracle, Topic};
 use crate::scenario::Totals;
@@ -178,7 +178,7 @@ impl World {
         usize::from(pick) % self.shards.len()
     }
 
-    pub(crate) fn ask(&mut self, shard: usize, ask: ClientRequest, asked: Expected) -> Check {
+    pub(crate) fn ask(&mut self, shard: usize, ask: Request, asked: Expected) -> Check {
         self.last_request += 1;
         self.asked.insert(self.last_request, (shard, asked));
         let (id, now) = (self.last_request, self.now);

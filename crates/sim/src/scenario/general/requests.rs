@@ -6,11 +6,10 @@
 use std::collections::VecDeque;
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{InitialPosition, Policy, SeekTo, SubscriptionKind, TopicRecord};
+use pelton_broker::{InitialPosition, Policy, Request, SeekTo, SubscriptionKind, TopicRecord};
 
 use crate::check::{Check, ensure};
 use crate::client::SubscribeOptions;
-use crate::driver::ClientRequest;
 use crate::model::Incarnation;
 use crate::model::non_persistent::NonPersistentState;
 use crate::model::request::{Operation, QueuedRequest};
@@ -46,7 +45,7 @@ impl World {
         &mut self,
         topic: usize,
         life: Option<u64>,
-        ask: ClientRequest,
+        ask: Request,
         operation: Operation,
     ) -> Check {
         let id = self.last_request + 1;

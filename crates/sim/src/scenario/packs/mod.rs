@@ -10,15 +10,15 @@ use std::cell::Cell;
 
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
-    InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Reply, SkipTo, SubscriptionKind,
-    TopicStats,
+    ConsumerOp, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Reply, Request,
+    SkipTo, SubscriptionKind, SubscriptionOp, TopicStats,
 };
 use pelton_fakes::{Disk, Rng};
 
 use self::model::{Due, Entry, READER, SUBS};
 use crate::check::{Check, Violation, ensure};
-use crate::client::{Consumer, SubscribeOptions};
-use crate::driver::{ClientRequest, Command, Driver, Output};
+use crate::client::{Consumer, SubscribeOptions, producer_request};
+use crate::driver::{Command, Driver, Output};
 use crate::scenario::Totals;
 use crate::scenario::shards::{ROUNDS_MAX, SHARDS, Shards};
 use crate::steps::{End, Step, run_steps};
@@ -108,11 +108,8 @@ impl World {
     fn open(&mut self) -> Check {
         self.shards.open(&TOPICS)?;
         for (topic, name) in TOPICS.into_iter().enumerate() {
-            self.ask(
-                topic,
-                ClientRequest::OpenTopic(name.to_owned(), self.durability),
-            )?;
-            let request = ClientRequest::OpenProducer(self.shards.id(name), topic as u32);
+            self.ask(topic, Request::open_topic(name.to_owned(), self.durability))?;
+            let request = producer_request(self.shards.id(name), topic as u32);
             if let Reply::Producer(opened) = self.ask(topic, request)? {
                 self.topics[topic].producer = Some(opened.id);
             }
@@ -235,7 +232,8 @@ impl World {
                 let consumer = self.topics[topic].consumers[at]
                     .as_ref()
                     .and_then(|it| it.id);
-                let request = ClientRequest::FlushAcks(consumer.expect("it is attached"));
+                let request =
+                    Request::Consumer(consumer.expect("it is attached"), ConsumerOp::FlushAcks);
                 let id = self.shards.begin(TOPICS[topic], request);
                 self.flushes
                     .push((id, sub, self.numbers(sub, |it| it.due[at] == Due::Acked)));
@@ -314,14 +312,13 @@ impl World {
         };
         let (sub, slot) = (SUB_NAMES[at].to_owned(), (topic * SUBS + at) as u32);
         let (mut consumer, account) = Consumer::new(&subscribe_options, topic, sub.clone(), slot);
-        let request = ClientRequest::Subscribe {
-            topic: self.shards.id(TOPICS[topic]),
-            sub,
-            subscribe_options,
-            initial: InitialPosition::Earliest,
+        let request = subscribe_options.request(
+            self.shards.id(TOPICS[topic]),
+            &sub,
+            InitialPosition::Earliest,
             account,
             slot,
-        };
+        );
         match self.ask(topic, request) {
             Ok(Reply::Consumer(id)) => consumer.id = Some(id),
             Err(violation) if !self.may_fail(&violation) => return Err(violation),
@@ -343,7 +340,7 @@ impl World {
             .as_ref()
             .and_then(|it| it.id)
         {
-            self.ask(topic, ClientRequest::CloseConsumer(id))?;
+            self.ask(topic, Request::Consumer(id, ConsumerOp::Close))?;
             self.topics[topic].consumers[at] = None;
             for entry in &mut self.topics[topic].entries {
                 match at {
@@ -397,8 +394,14 @@ impl World {
         let result = self.ask(
             topic,
             match is_seek {
-                true => ClientRequest::Seek(id, name, InitialPosition::At(position).into()),
-                false => ClientRequest::Skip(id, name, SkipTo::Through(position)),
+                true => Request::Subscription(
+                    id,
+                    name,
+                    SubscriptionOp::Seek(InitialPosition::At(position).into()),
+                ),
+                false => {
+                    Request::Subscription(id, name, SubscriptionOp::Skip(SkipTo::Through(position)))
+                }
             },
         );
         let entries = self.topics[topic].entries.iter_mut();
@@ -421,7 +424,7 @@ impl World {
         self.attach(sub)
     }
 
-    fn ask(&mut self, topic: usize, request: ClientRequest) -> Result<Reply, Violation> {
+    fn ask(&mut self, topic: usize, request: Request) -> Result<Reply, Violation> {
         let reply = self.shards.ask(TOPICS[topic], request);
         self.pump().and(reply)
     }

@@ -11,14 +11,14 @@ use std::cell::Cell;
 use pelton_broker::flow::{DispatchRate, Granter};
 use pelton_broker::storage::{Appender, Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{
-    Event, InitialPosition, KeyShared, Now, Outcome, Policy, Publish, Reply, Request, SkipTo,
-    SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
+    ConsumerOp, Event, InitialPosition, KeyShared, Now, Outcome, Policy, Publish, Reply, Request,
+    SkipTo, SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
 };
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
-use crate::client::SubscribeOptions;
-use crate::driver::{ClientRequest, Command, Driver, Output};
+use crate::client::{SubscribeOptions, producer_request};
+use crate::driver::{Command, Driver, Output};
 use crate::scenario::Totals;
 use crate::steps::{Step, run_steps};
 use clients::{Arrival, Consumer, Producer};
@@ -114,7 +114,7 @@ impl World {
             totals: Totals::default(),
         };
         world.model.end_ledger();
-        let open = ClientRequest::OpenTopic("t".to_owned(), Durability::Memory);
+        let open = Request::open_topic("t".to_owned(), Durability::Memory);
         if let Reply::Topic(topic) = world.ask(open)? {
             world.topic = topic;
         }
@@ -148,7 +148,9 @@ impl World {
             Step::CloseProducer { producer } if !self.model.is_terminated => {
                 let at = usize::from(producer) % PRODUCERS;
                 self.settle()?;
-                self.ask(ClientRequest::CloseProducer(self.producers[at].id))?;
+                self.ask(Request::CloseProducer {
+                    producer: self.producers[at].id,
+                })?;
                 self.producers[at] = self.open_producer(at)?;
                 Ok(())
             }
@@ -199,7 +201,7 @@ impl World {
             } => self.set_policy(policy(seed)),
             Step::DeleteTopic { topic } => self.pause(slot(topic) % SUBS, topic < 128),
             Step::Terminate { topic } if topic < 64 => {
-                self.ask(ClientRequest::Terminate(self.topic))?;
+                self.ask(Request::Topic(self.topic, TopicOp::Terminate))?;
                 self.model.is_terminated = true;
                 Ok(())
             }
@@ -217,7 +219,7 @@ impl World {
     // Producers.
 
     fn open_producer(&mut self, at: usize) -> Result<Producer, Violation> {
-        let reply = self.ask(ClientRequest::OpenProducer(self.topic, at as u32))?;
+        let reply = self.ask(producer_request(self.topic, at as u32))?;
         let (Reply::Producer(opened), Some(tail)) =
             (&reply, self.core.broker().share_tail(self.topic))
         else {
@@ -313,20 +315,22 @@ impl World {
         if accepts_leases {
             account.accept_leases();
         }
-        let reply = self.ask(ClientRequest::Subscribe {
-            topic: self.topic,
-            sub: sub.to_string(),
-            subscribe_options: SubscribeOptions {
+        let reply = self.ask(
+            SubscribeOptions {
                 kind,
                 durable: true,
                 name: "c".to_owned(),
                 priority: 0,
                 keys: KeyShared::default(),
-            },
-            initial: self.start(first),
-            account,
-            slot: at as u32,
-        })?;
+            }
+            .request(
+                self.topic,
+                &sub.to_string(),
+                self.start(first),
+                account,
+                at as u32,
+            ),
+        )?;
         let Reply::Consumer(id) = reply else {
             return Err(violation("refused", format!("{reply:?}")));
         };
@@ -370,7 +374,7 @@ impl World {
         let Some(&Consumer { id, sub, .. }) = self.consumers[at].as_ref() else {
             return Ok(());
         };
-        self.ask(ClientRequest::CloseConsumer(id))?;
+        self.ask(Request::Consumer(id, ConsumerOp::Close))?;
         self.model.sub(sub).return_all(at);
         let lease = self.consumers[at].take().and_then(|it| it.lease);
         let has_ended = lease.is_none_or(|it| it.lease().is_revoked());
@@ -379,7 +383,11 @@ impl World {
 
     fn unsubscribe(&mut self, sub: usize) -> Check {
         if self.consumers_of(sub).next().is_none() && self.model.subs[sub].take().is_some() {
-            self.ask(ClientRequest::Unsubscribe(self.topic, sub.to_string()))?;
+            self.ask(Request::Subscription(
+                self.topic,
+                sub.to_string(),
+                SubscriptionOp::Delete,
+            ))?;
         }
         Ok(())
     }
@@ -444,20 +452,28 @@ impl World {
         let (end, name) = (self.model.entries.len(), sub.to_string());
         let to = floor + pick % (end - floor + 1);
         if seeks {
-            self.ask(ClientRequest::Seek(self.topic, name, self.start(to).into()))?;
+            self.ask(Request::Subscription(
+                self.topic,
+                name,
+                SubscriptionOp::Seek(self.start(to).into()),
+            ))?;
             self.model.sub(sub).start_at(to);
             (0..self.consumers.len()).for_each(|at| self.grant(at, pick as u32 % 50));
         } else if let Some(last) = self.model.position(to).filter(|_| to < end) {
-            self.ask(ClientRequest::Skip(self.topic, name, SkipTo::Through(last)))?;
+            self.ask(Request::Subscription(
+                self.topic,
+                name,
+                SubscriptionOp::Skip(SkipTo::Through(last)),
+            ))?;
             self.model.sub(sub).states[..=to].fill(State::Acked);
         }
         Ok(())
     }
 
     fn set_policy(&mut self, policy: Policy) -> Check {
-        self.ask(ClientRequest::SetPolicy(
+        self.ask(Request::Topic(
             self.topic,
-            Box::new(policy.clone()),
+            TopicOp::SetPolicy(Box::new(policy.clone())),
         ))?;
         self.model.policy = policy;
         self.model.was_rate_limited |= self.model.is_rate_limited();
@@ -466,11 +482,11 @@ impl World {
 
     fn pause(&mut self, sub: usize, paused: bool) -> Check {
         if self.model.subs[sub].is_some() {
-            self.ask(ClientRequest::Other(Request::Subscription(
+            self.ask(Request::Subscription(
                 self.topic,
                 sub.to_string(),
                 SubscriptionOp::SetPaused(paused),
-            )))?;
+            ))?;
             self.model.sub(sub).is_paused = paused;
         }
         Ok(())
@@ -480,7 +496,7 @@ impl World {
     fn check_stats(&mut self) -> Check {
         self.notify_of_consumers()?;
         let request = Request::Topic(self.topic, TopicOp::Stats);
-        let Reply::TopicStats { stats, .. } = self.ask(ClientRequest::Other(request))? else {
+        let Reply::TopicStats { stats, .. } = self.ask(request)? else {
             return Err(violation("refused", "no statistics".to_owned()));
         };
         let permits = |at: usize| self.consumers[at].as_ref().map_or(0, Consumer::permits);
@@ -507,7 +523,7 @@ impl World {
     // Shard runtime.
 
     /// Sends a request and runs until the reply arrives.
-    fn ask(&mut self, ask: ClientRequest) -> Result<Reply, Violation> {
+    fn ask(&mut self, ask: Request) -> Result<Reply, Violation> {
         let what = format!("{ask:?}");
         self.core.ask(0, ask, self.now);
         for _ in 0..ROUNDS_MAX {

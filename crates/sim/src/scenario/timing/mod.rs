@@ -10,14 +10,15 @@ use std::collections::VecDeque;
 
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
-    Backoff, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now, Outcome, Policy,
-    ProducerId, Publish, Reply, RequestError, SubscriptionKind, TopicId,
+    Backoff, ConsumerOp, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now,
+    Outcome, Policy, ProducerId, Publish, Reply, Request, RequestError, ShardOp, SubscriptionKind,
+    TopicId, TopicOp,
 };
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
-use crate::client::{Consumer, SubscribeOptions};
-use crate::driver::{ClientRequest, Command, Driver, Output};
+use crate::client::{Consumer, SubscribeOptions, producer_request};
+use crate::driver::{Command, Driver, Output};
 use crate::scenario::Totals;
 use crate::steps::{End, Step, run_steps};
 use rules::TimingModel;
@@ -138,15 +139,15 @@ impl World {
     /// Opens or creates the topic and its clients.
     fn open_clients(&mut self) -> Check {
         self.totals.lives += 1;
-        let open = ClientRequest::OpenTopic(TOPIC.to_owned(), self.durability);
+        let open = Request::open_topic(TOPIC.to_owned(), self.durability);
         if let Reply::Topic(topic) = self.ask(open)? {
             self.topic = topic;
         }
-        self.ask(ClientRequest::SetPolicy(
+        self.ask(Request::Topic(
             self.topic,
-            Box::new(self.policy.clone()),
+            TopicOp::SetPolicy(Box::new(self.policy.clone())),
         ))?;
-        if let Reply::Producer(opened) = self.ask(ClientRequest::OpenProducer(self.topic, 0))? {
+        if let Reply::Producer(opened) = self.ask(producer_request(self.topic, 0))? {
             (self.producer, self.next_sequence) = (opened.id, 0);
         }
         self.attach(0)
@@ -250,14 +251,13 @@ impl World {
         };
         let slot = at as u32;
         let (mut consumer, account) = Consumer::new(&subscribe_options, 0, sub.to_owned(), slot);
-        let reply = self.ask(ClientRequest::Subscribe {
+        let reply = self.ask(subscribe_options.request(
             topic,
-            sub: sub.to_owned(),
-            subscribe_options,
-            initial: InitialPosition::Earliest,
+            sub,
+            InitialPosition::Earliest,
             account,
             slot,
-        })?;
+        ))?;
         if let Reply::Consumer(id) = reply {
             consumer.id = Some(id);
         }
@@ -269,7 +269,7 @@ impl World {
             return Ok(());
         };
         self.rules.left(at);
-        self.ask(ClientRequest::CloseConsumer(id)).map(drop)
+        self.ask(Request::Consumer(id, ConsumerOp::Close)).map(drop)
     }
 
     fn grant(&mut self, consumer: u8, messages: u32) -> Check {
@@ -303,7 +303,7 @@ impl World {
     // Shard runtime.
 
     /// Sends a request and runs until the reply arrives.
-    fn ask(&mut self, ask: ClientRequest) -> Result<Reply, Violation> {
+    fn ask(&mut self, ask: Request) -> Result<Reply, Violation> {
         let what = format!("{ask:?}");
         self.last_request += 1;
         let id = self.last_request;
@@ -348,7 +348,7 @@ impl World {
                 self.core.dead_lettered(token, false, self.now);
             } else {
                 let number = rules::number_of(&letter.body);
-                self.ask(ClientRequest::Letter(letter))?;
+                self.ask(Request::Shard(ShardOp::DeadLetter(letter)))?;
                 self.rules.copied(number);
                 self.core.dead_lettered(token, true, self.now);
             }
@@ -494,7 +494,7 @@ impl World {
         if !self.rules.any_copied() {
             return Ok(None);
         }
-        let open = ClientRequest::OpenTopic(LETTERS.0.to_owned(), self.durability);
+        let open = Request::open_topic(LETTERS.0.to_owned(), self.durability);
         Ok(match self.ask(open)? {
             Reply::Topic(topic) => Some(topic),
             _ => None,

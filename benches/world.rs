@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use pelton_broker::{
     Broker, ConsumerId, Effect, Event, Handled, Now, OpenProducer, Options, Policy, ProducerId,
-    Publish, Reply, Request, RequestId, ShardOp, Subscribe, TopicId, TopicOp,
+    Publish, Reply, Request, RequestId, Settlement, ShardOp, Subscribe, TopicId, TopicOp,
     flow::{DispatchRate, Granter},
     storage::{Durability, Log, Options as LogOptions, Position},
 };
@@ -133,7 +133,10 @@ impl World {
     /// Acks all delivered entries in order.
     pub(crate) fn ack_all(&mut self) {
         while let Some((consumer, position)) = self.held.pop_front() {
-            self.send(Event::Ack { consumer, position });
+            self.send(Event::Settle {
+                consumer,
+                how: &Settlement::Ack(position),
+            });
         }
     }
 

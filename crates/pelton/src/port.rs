@@ -11,11 +11,11 @@ pub(crate) use pelton_shard::broker::{
     Subscribe, SubscriptionOp, TopicId, TopicOp,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, AckPart, BODY_KEPT_MAX, Body, CallError, CloseReason, ConsumerHandle,
-    ConsumerSignal, Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
-    HandlerDelivery as ShardDelivery, MoveTopic, NackChunks, NoReply, Outline, Popped, Ports,
-    ProducerHandle, ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE,
-    ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, Route, ShardCall, ShardHandle, ShardStats,
+    AckCoalescer, BODY_KEPT_MAX, Body, CallError, CloseReason, ConsumerHandle, ConsumerSignal,
+    Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
+    HandlerDelivery as ShardDelivery, MoveTopic, NoReply, Outline, Popped, Ports, ProducerHandle,
+    ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
+    ReceiptPages, ReceiptState, ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats,
     UnattachedConsumer, UnattachedProducer, block_on, on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan};

@@ -9,8 +9,8 @@ use pelton_broker::storage::{
 };
 use pelton_broker::{
     Broker, BrokerStats, ConsumerId, Effect, Event, Handled, Letter, LogState, MetaDone, Now,
-    Options, ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, ShardOp,
-    TOPIC_PREFIX, TopicRecord, Why, producer_number,
+    Options, ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement,
+    ShardOp, TOPIC_PREFIX, TopicRecord, Why, producer_number,
 };
 use pelton_fakes::{Disk, Meta};
 
@@ -86,21 +86,6 @@ impl DeliveredEntry {
     }
 }
 
-/// An ack or redelivery command from a consumer.
-#[derive(Clone, Debug)]
-pub(crate) enum Command {
-    Ack(Position),
-    AckRun(Position, u32),
-    /// Carries the messages that remain unacked.
-    AckBatch(Position, AckSet),
-    AckCumulative(Position, AckSet),
-    /// Carries the requested delay in nanoseconds.
-    Nack(Position, Option<u64>),
-    NackAll,
-    Release(Position),
-    Reject(Position),
-}
-
 /// A recovered topic.
 #[derive(Debug)]
 pub(crate) struct Found {
@@ -168,34 +153,8 @@ impl Driver {
         &mut self.broker
     }
 
-    pub(crate) fn send(&mut self, consumer: ConsumerId, command: &Command, now: Now) {
-        let event = match *command {
-            Command::Ack(position) => Event::Ack { consumer, position },
-            Command::AckRun(first, entries) => Event::AckRun {
-                consumer,
-                first,
-                entries,
-            },
-            Command::AckBatch(position, ref still) => Event::AckBatch {
-                consumer,
-                position,
-                still,
-            },
-            Command::AckCumulative(position, ref still) => Event::AckCumulative {
-                consumer,
-                position,
-                still,
-            },
-            Command::Nack(position, delay_ns) => Event::Nack {
-                consumer,
-                position,
-                delay_ns,
-            },
-            Command::NackAll => Event::NackAll { consumer },
-            Command::Release(position) => Event::Release { consumer, position },
-            Command::Reject(position) => Event::Reject { consumer, position },
-        };
-        self.event(event, now);
+    pub(crate) fn send(&mut self, consumer: ConsumerId, how: &Settlement, now: Now) {
+        self.event(Event::Settle { consumer, how }, now);
     }
 
     /// Returns `false` if the publish was held and must be retried.

@@ -11,7 +11,7 @@ use pelton_flow::Granter;
 use pelton_metrics::{StageTimes, Warning};
 use pelton_storage::{DiskDone, DiskOp, EntryBuf, LeaseReader, Position};
 
-use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Why};
+use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Settlement, Why};
 
 /// The time of a turn, read once and used throughout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,119 +81,12 @@ pub enum Event<'a> {
         /// The producer's port slot.
         slot: u32,
     },
-    /// Acks an entry.
-    Ack {
-        /// The sender, which need not be the consumer that holds the entry.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Acks consecutive entries of one ledger.
-    AckRun {
+    /// An ack or nack.
+    Settle {
         /// The sender.
         consumer: ConsumerId,
-        /// The first entry.
-        first: Position,
-        /// The number of entries, at least 1.
-        entries: u32,
-    },
-    /// Acks some messages of a batch.
-    AckBatch {
-        /// The sender.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-        /// A bit set of the messages that remain unacked. Missing words are 0.
-        still: &'a [u64],
-    },
-    /// Acks one message of a batch.
-    AckMessage {
-        /// The sender.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-        /// The message's index in the batch.
-        index: u32,
-    },
-    /// Acks everything up to and including an entry, except for its messages in `still`. Exclusive
-    /// and Failover only.
-    AckCumulative {
-        /// The sender.
-        consumer: ConsumerId,
-        /// The last entry.
-        position: Position,
-        /// As in [`Event::AckBatch`]. Empty to ack the whole entry.
-        still: &'a [u64],
-    },
-    /// Like [`Event::AckCumulative`], for the entries strictly between two others.
-    AckBetween {
-        /// The sender.
-        consumer: ConsumerId,
-        /// The entry before the first.
-        after: Position,
-        /// The entry after the last.
-        before: Position,
-    },
-    /// Redelivers an entry and raises its redelivery count. An Exclusive or Failover subscription
-    /// is rewound to its first unacked entry instead.
-    Nack {
-        /// The consumer that holds the entry.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-        /// The redelivery delay, or `None` for the policy's backoff.
-        delay_ns: Option<u64>,
-    },
-    /// Like [`Event::Nack`], for the chunks of a message. Separate nacks could each rewind the
-    /// subscription.
-    NackChunks {
-        /// The consumer that holds the entries.
-        consumer: ConsumerId,
-        /// The entries.
-        chunks: &'a [Position],
-        /// The redelivery delay, or `None` for the policy's backoff.
-        delay_ns: Option<u64>,
-    },
-    /// Redelivers an entry without raising its redelivery count.
-    Release {
-        /// The consumer that holds the entry.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
-    Reject {
-        /// The consumer that holds the entry.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Nacks everything that a consumer holds.
-    NackAll {
-        /// The consumer.
-        consumer: ConsumerId,
-    },
-    /// A nack on a subscription that rewinds, which takes effect with the next [`Event::Rewind`].
-    NackForRewind {
-        /// The consumer that holds the entry.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Rewinds the subscription, if an [`Event::NackForRewind`] has asked for that or `is_forced` is
-    /// set. The consumer gets an [answer](pelton_flow::Account::answer_rewind) in either case.
-    Rewind {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// Whether to rewind without a nack.
-        is_forced: bool,
-    },
-    /// Like a forced [`Event::Rewind`], except that the consumer keeps the entries before this one.
-    RewindFrom {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The first entry to redeliver.
-        position: Position,
+        /// Its kind and its entries.
+        how: &'a Settlement,
     },
     /// A parked consumer has granted permits, or a leased one wants its takes settled.
     Granted {
@@ -358,7 +251,7 @@ pub enum Effect {
         /// The consumer's side of its permits.
         granter: Granter,
     },
-    /// The consumer may be waiting for what has just happened: the answer to an [`Event::Rewind`], or
+    /// The consumer may be waiting for what has just happened: the answer to an [`Settlement::Rewind`], or
     /// a new limit on its lease.
     Wake {
         /// The recipient.
@@ -454,7 +347,7 @@ pub struct Run {
     pub messages: u32,
     /// The redelivery count of every entry in the run.
     pub redeliveries: u32,
-    /// The unacked messages, as in [`Event::AckBatch`], if the run is one partially acked batch.
+    /// The unacked messages, as in [`crate::AckPart::still`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
 }
 

@@ -16,6 +16,7 @@ mod reason;
 mod records;
 mod request;
 mod settings;
+mod settlement;
 mod stats;
 mod waits;
 
@@ -34,5 +35,6 @@ pub use reason::*;
 pub use records::*;
 pub use request::*;
 pub use settings::*;
+pub use settlement::*;
 pub use stats::*;
 pub use waits::*;

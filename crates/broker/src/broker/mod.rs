@@ -17,7 +17,8 @@ use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
 use crate::api::{
-    Effect, Event, Handled, LimitMessage, Needs, Now, Options, RestoreError, earlier,
+    ConsumerId, Effect, Event, Handled, LimitMessage, Needs, Now, Options, RestoreError,
+    Settlement, earlier,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::Port;
@@ -119,61 +120,7 @@ impl Broker {
                 return self.producers.publish(producer, entry, topics, subs, cx);
             }
             Event::Appended { slot } => self.on_appended(slot),
-            Event::Ack { consumer, position } => subs.ack(consumer, position, cx),
-            Event::AckRun {
-                consumer,
-                first,
-                entries,
-            } => subs.ack_run(consumer, first, entries, cx),
-            Event::AckBatch {
-                consumer,
-                position,
-                still,
-            } => subs.ack_batch(consumer, position, still, cx),
-            Event::AckMessage {
-                consumer,
-                position,
-                index,
-            } => subs.ack_message(consumer, position, index, cx),
-            Event::AckCumulative {
-                consumer,
-                position,
-                still,
-            } => subs.ack_cumulative(consumer, position, still, cx),
-            Event::AckBetween {
-                consumer,
-                after,
-                before,
-            } => subs.ack_between(consumer, after, before, cx),
-            Event::Nack {
-                consumer,
-                position,
-                delay_ns,
-            } => subs.nack(consumer, position, Return::Nacked { delay_ns }, cx),
-            Event::NackChunks {
-                consumer,
-                chunks,
-                delay_ns,
-            } => {
-                for &position in chunks {
-                    subs.nack(consumer, position, Return::Nacked { delay_ns }, cx);
-                }
-            }
-            Event::Release { consumer, position } => {
-                subs.nack(consumer, position, Return::Released, cx)
-            }
-            Event::Reject { consumer, position } => {
-                subs.nack(consumer, position, Return::Rejected, cx)
-            }
-            Event::NackAll { consumer } => subs.nack_all(consumer, cx),
-            Event::NackForRewind { consumer, position } => {
-                subs.nack_for_rewind(consumer, position, cx)
-            }
-            Event::Rewind {
-                consumer,
-                is_forced,
-            } => subs.rewind(consumer, is_forced, cx),
-            Event::RewindFrom { consumer, position } => subs.rewind_from(consumer, position, cx),
+            Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),
@@ -189,6 +136,34 @@ impl Broker {
             Event::Tick => self.tick(),
         }
         Handled::Taken
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn settle(&mut self, consumer: ConsumerId, how: &Settlement) {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        match *how {
+            Settlement::Ack(position) => subs.ack(consumer, position, cx),
+            Settlement::AckRun(first, entries) => subs.ack_run(consumer, first, entries, cx),
+            Settlement::AckMessage(at, index) => subs.ack_message(consumer, at, index, cx),
+            Settlement::AckPart(ref part) => match part.cumulative {
+                true => subs.ack_cumulative(consumer, part.position, &part.still, cx),
+                false => subs.ack_batch(consumer, part.position, &part.still, cx),
+            },
+            Settlement::AckCumulative(last) => subs.ack_cumulative(consumer, last, &[], cx),
+            Settlement::AckBetween(ref ends) => subs.ack_between(consumer, ends[0], ends[1], cx),
+            Settlement::Nack(_) | Settlement::NackLater(..) | Settlement::NackMany(_) => {
+                let (entries, delay_ns) = how.as_nack().unwrap_or_default();
+                for &position in entries {
+                    subs.nack(consumer, position, Return::Nacked { delay_ns }, cx);
+                }
+            }
+            Settlement::NackAll => subs.nack_all(consumer, cx),
+            Settlement::Release(position) => subs.nack(consumer, position, Return::Released, cx),
+            Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),
+            Settlement::NackForRewind(position) => subs.nack_for_rewind(consumer, position, cx),
+            Settlement::Rewind { is_forced } => subs.rewind(consumer, is_forced, cx),
+            Settlement::RewindFrom(position) => subs.rewind_from(consumer, position, cx),
+        }
     }
 
     fn tick(&mut self) {

@@ -68,35 +68,11 @@ impl Broker {
         let (slot, acked, revokes) = match *event {
             Event::Acked { slot } => (slot, None, false),
             Event::Granted { consumer } => (consumer.slot, None, false),
-            Event::Ack { consumer, position }
-            | Event::AckBatch {
-                consumer, position, ..
+            Event::Settle { consumer, how } => {
+                let acked = how.last_acked();
+                (consumer.slot, acked, acked.is_none())
             }
-            | Event::AckMessage {
-                consumer, position, ..
-            }
-            | Event::AckCumulative {
-                consumer, position, ..
-            }
-            | Event::AckBetween {
-                consumer,
-                before: position,
-                ..
-            } => (consumer.slot, Some(position), false),
-            Event::AckRun {
-                consumer,
-                first,
-                entries,
-            } => (consumer.slot, Some(first.last_of(entries.into())), false),
-            Event::Nack { consumer, .. }
-            | Event::NackChunks { consumer, .. }
-            | Event::Release { consumer, .. }
-            | Event::Reject { consumer, .. }
-            | Event::NackAll { consumer }
-            | Event::NackForRewind { consumer, .. }
-            | Event::Rewind { consumer, .. }
-            | Event::RewindFrom { consumer, .. }
-            | Event::Writable { consumer, .. } => (consumer.slot, None, true),
+            Event::Writable { consumer, .. } => (consumer.slot, None, true),
             Event::Request { .. }
             | Event::Publish { .. }
             | Event::Appended { .. }

@@ -7,7 +7,7 @@ use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
 use super::world::{DeadLetterMode, World};
-use crate::{Chunk, ConsumerId, Event, Options, SubscriptionKind, Why};
+use crate::{Chunk, ConsumerId, Event, Options, Settlement, SubscriptionKind, Why};
 
 fn world(consumers: u32) -> (World, Vec<ConsumerId>) {
     let mut world = World::new();
@@ -186,7 +186,7 @@ fn with_dead_letters(mut world: World, more: &str) -> (World, ConsumerId) {
 
 fn reject(world: &mut World, index: usize) {
     let (consumer, position, ..) = world.got[index];
-    world.send(Event::Reject { consumer, position });
+    world.send_from(consumer, Settlement::Reject(position));
     world.settle();
 }
 
@@ -256,11 +256,7 @@ fn no_chunk_overtakes_the_backoff_of_an_earlier_one() {
     publish(&mut world, 7, 0, 2);
     world.flow(c[0], 10);
     let (consumer, position, ..) = world.got.remove(0);
-    world.send(Event::Nack {
-        consumer,
-        position,
-        delay_ns: Some(1_000_000),
-    });
+    world.send_from(consumer, Settlement::nack(&[position], Some(1_000_000)));
     publish(&mut world, 7, 1, 2);
     assert_eq!(world.settle(), 0);
     world.pass_ns(1_000_000);

@@ -4,7 +4,8 @@ use pelton_flow::Counted;
 
 use super::world::World;
 use crate::{
-    ConsumerId, ConsumerOp, Event, LastPosition, Reply, Request, SubscriptionKind, SubscriptionOp,
+    ConsumerId, ConsumerOp, Event, LastPosition, Reply, Request, Settlement, SubscriptionKind,
+    SubscriptionOp,
 };
 
 /// Delivers four entries and acks the first three through the counter, without an event.
@@ -43,7 +44,7 @@ fn a_rewind_does_not_overtake_counted_acks() {
     for all in [false, true] {
         let (mut world, consumer) = three_of_four_acked();
         match all {
-            true => world.send(Event::NackAll { consumer }),
+            true => world.send_from(consumer, Settlement::NackAll),
             false => world.nack(consumer, world.got[3].1),
         }
         assert_eq!(world.settle(), 1);

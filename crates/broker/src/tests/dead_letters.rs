@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::explain::{kinds, settle_all};
 use super::world::{DeadLetterMode, World};
 use crate::{
-    Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, Event, LastPosition, Policy,
-    Properties, Reply, Request, RequestError, SubscriptionKind, SubscriptionOp, TopicOp,
+    Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, LastPosition, Policy, Properties,
+    Reply, Request, RequestError, Settlement, SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -33,7 +33,7 @@ fn policy(max_redeliver_count: u32, max_deliveries: u32) -> Policy {
 }
 
 fn reject(world: &mut World, consumer: ConsumerId, position: Position) {
-    world.send(Event::Reject { consumer, position });
+    world.send_from(consumer, Settlement::Reject(position));
     world.settle();
 }
 
@@ -169,7 +169,7 @@ fn repeated_redeliver_all_loses_nothing() {
     world.flow(consumer, 2_000_000);
     for _ in 0..1_000 {
         world.got.clear();
-        world.send(Event::NackAll { consumer });
+        world.send_from(consumer, Settlement::NackAll);
         assert_eq!(world.settle(), 1_000);
         assert_eq!(world.stats().unacked_messages, 1_000);
     }
@@ -397,11 +397,7 @@ fn dead_letter_of_a_partly_acked_batch_carries_its_ack_set() {
     world.publish(1, 70);
     world.flow(c, 100);
     let position = world.got[0].1;
-    world.send(Event::AckBatch {
-        consumer: c,
-        position,
-        still: &[!1, 0b11],
-    });
+    world.send_from(c, Settlement::ack_part(position, [!1, 0b11]));
     reject(&mut world, c, position);
     let stats = world.stats();
     let counts = (stats.dead_lettered_messages, stats.acked_messages);
@@ -571,16 +567,9 @@ fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
     for kind in [SubscriptionKind::Exclusive, SubscriptionKind::Failover] {
         let (mut world, consumer, held) = holding(kind);
         world.dead_letter_mode = DeadLetterMode::Fails;
-        world.send(Event::Reject {
-            consumer,
-            position: held[0],
-        });
+        world.send_from(consumer, Settlement::Reject(held[0]));
         for (position, backlog) in [(held[1], 2), (held[2], 1)] {
-            world.send(Event::AckCumulative {
-                consumer,
-                position,
-                still: &[],
-            });
+            world.send_from(consumer, Settlement::AckCumulative(position));
             world.settle();
             assert_eq!(world.stats().backlog_messages, backlog);
         }

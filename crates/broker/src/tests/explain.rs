@@ -5,7 +5,7 @@ use pelton_storage::Durability;
 use super::world::{DeadLetterMode, World};
 use crate::keys::KeyRange;
 use crate::{
-    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, ShardOp, Subscribe,
+    Backoff, CapScope, Event, KeyShared, Policy, Request, SeekTo, Settlement, ShardOp, Subscribe,
     SubscriptionKind, SubscriptionOp, TopicOp, Why,
 };
 
@@ -291,7 +291,7 @@ fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
     world.dead_letter_mode = DeadLetterMode::Fails;
     world.at_ms(20);
     let position = world.got[0].1;
-    world.send(Event::Reject { consumer, position });
+    world.send_from(consumer, Settlement::Reject(position));
     world.settle();
     world.pass_ns(150_500_000);
     let blocked = Why::DeadLetterBlocked {

@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, Position};
 
 use super::world::World;
-use crate::{CapScope, ConsumerId, Event, Policy, Why};
+use crate::{CapScope, ConsumerId, Policy, Settlement, Why};
 
 fn capped(policy: Policy) -> World {
     let mut world = World::new();
@@ -13,11 +13,7 @@ fn capped(policy: Policy) -> World {
 }
 
 fn ack_part(world: &mut World, consumer: ConsumerId, position: Position, still: &[u64]) -> u64 {
-    world.send(Event::AckBatch {
-        consumer,
-        position,
-        still,
-    });
+    world.send_from(consumer, Settlement::ack_part(position, still.to_vec()));
     world.settle();
     world.stats().unacked_messages
 }
@@ -107,7 +103,7 @@ fn ack_set_words_of_one_word_too_many_and_none() {
     assert_eq!(ack_part(&mut world, c, second, &[u64::MAX]), 139);
     assert_eq!(ack_part(&mut world, c, third, &[u64::MAX; 4]), 139);
     assert_eq!(ack_part(&mut world, c, third, &[0; 4]), 127);
-    world.send(Event::NackAll { consumer: c });
+    world.send_from(c, Settlement::NackAll);
     assert_eq!(
         world.settle(),
         2,

@@ -9,7 +9,7 @@ use super::dispatch_rate::{PER_S, SECOND, leave};
 use super::world::World;
 use crate::{
     Backoff, Broker, ConsumerId, ConsumerOp, Event, Options, Outcome, Policy, ReleaseError,
-    Request, SubscriptionKind, TopicOp,
+    Request, Settlement, SubscriptionKind, TopicOp,
 };
 
 impl World {
@@ -102,12 +102,11 @@ fn run(
                 let back = rng.roll(world.got.len().min(12) as u64) as usize;
                 let (consumer, position, ..) = world.got[world.got.len() - 1 - back];
                 match rng.roll(4) {
-                    0 => world.send(Event::Nack {
+                    0 => world.send_from(
                         consumer,
-                        position,
-                        delay_ns: Some(rng.roll(1_000)),
-                    }),
-                    _ => world.send(Event::Ack { consumer, position }),
+                        Settlement::nack(&[position], Some(rng.roll(1_000))),
+                    ),
+                    _ => world.send_from(consumer, Settlement::Ack(position)),
                 }
             }
             _ => {}

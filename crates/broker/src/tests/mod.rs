@@ -6,7 +6,8 @@ use pelton_storage::Position;
 use proptest::prelude::*;
 
 use crate::{
-    ConsumerId, ConsumerOp, Event, NamedOp, Outcome, Request, RequestError, SubscriptionKind,
+    ConsumerId, ConsumerOp, Event, NamedOp, Outcome, Request, RequestError, Settlement,
+    SubscriptionKind,
 };
 
 mod admin;
@@ -266,16 +267,8 @@ fn cumulative_ack_covers_earlier_entries_and_never_regresses() {
     world.publish(10, 3);
     world.flow(c, 1000);
     let (second, fifth) = (world.got[1].1, world.got[4].1);
-    world.send(Event::AckCumulative {
-        consumer: c,
-        position: fifth,
-        still: &[],
-    });
-    world.send(Event::AckCumulative {
-        consumer: c,
-        position: second,
-        still: &[],
-    });
+    world.send_from(c, Settlement::AckCumulative(fifth));
+    world.send_from(c, Settlement::AckCumulative(second));
     world.settle();
     let stats = world.stats();
     assert_eq!((stats.backlog_messages, stats.unacked_messages), (15, 15));

@@ -7,8 +7,8 @@ use super::retention::{keeps, limits};
 use super::world::World;
 use crate::{
     Acks, BacklogPolicy, ConsumerId, EntryFormat, Event, InitialPosition, LastPosition,
-    OpenProducer, Options, Policy, Publish, Reply, Request, RequestError, SeekTo, SkipTo,
-    SubscriptionKind, SubscriptionOp, Why,
+    OpenProducer, Options, Policy, Publish, Reply, Request, RequestError, SeekTo, Settlement,
+    SkipTo, SubscriptionKind, SubscriptionOp, Why,
 };
 
 /// Enough for several pages.
@@ -258,11 +258,7 @@ fn a_trim_that_a_missing_page_held_back_does_not_follow_a_seek() {
     let consumer = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.disk.fails_reads = true;
     let (position, still) = (at(1_499), &[][..]);
-    world.send(Event::AckCumulative {
-        consumer,
-        position,
-        still,
-    });
+    world.send_from(consumer, Settlement::ack_through(position, still.to_vec()));
     world.close(consumer);
     let first = ENTRIES - world.stored();
     assert!(first < 1_500);

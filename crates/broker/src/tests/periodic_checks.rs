@@ -7,8 +7,8 @@ use super::engine_rate::carry_news;
 use super::explain::{settle_all, whys};
 use super::world::World;
 use crate::{
-    CapScope, ConsumerId, ConsumerOp, Event, Faults, Options, Policy, Request, SubscriptionKind,
-    Why,
+    CapScope, ConsumerId, ConsumerOp, Event, Faults, Options, Policy, Request, Settlement,
+    SubscriptionKind, Why,
 };
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -85,11 +85,7 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
     world.flow(consumer, 100);
     for (at, still) in [(1, 0b00), (2, 0b10), (3, 0b10)] {
         let (position, still) = (world.got[at].1, &[still]);
-        world.send(Event::AckBatch {
-            consumer,
-            position,
-            still,
-        });
+        world.send_from(consumer, Settlement::ack_part(position, still.to_vec()));
     }
     world
         .ask(Request::Consumer(consumer, ConsumerOp::FlushAcks))

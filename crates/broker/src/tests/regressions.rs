@@ -8,8 +8,8 @@ use pelton_storage::{
 use super::world::World;
 use crate::{
     Broker, Effect, Event, Handled, InitialPosition, MetaDone, MetaOp, Now, Options, Policy, Reply,
-    Request, RequestError, RequestId, ShardOp, Subscribe, SubscriptionKind, SubscriptionOp,
-    TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
+    Request, RequestError, RequestId, Settlement, ShardOp, Subscribe, SubscriptionKind,
+    SubscriptionOp, TOPIC_PREFIX, TopicId, TopicOp, TopicRecord,
 };
 
 /// Creates a broker whose disk never responds and whose metadata writes the test completes.
@@ -126,11 +126,7 @@ fn a_run_of_acks_whose_start_is_trimmed_acks_the_rest() {
     world.ack(c, first);
     world.settle();
     let (consumer, entries) = (c, 4);
-    world.send(Event::AckRun {
-        consumer,
-        first,
-        entries,
-    });
+    world.send_from(consumer, Settlement::AckRun(first, entries));
     assert_eq!(world.stats().backlog_entries, 4);
 }
 
@@ -145,7 +141,7 @@ fn redeliver_all_from_a_standby_does_not_rewind_the_active() {
     }
     let active = world.got[0].0;
     let consumer = ids.into_iter().find(|&id| id != active).unwrap();
-    world.send(Event::NackAll { consumer });
+    world.send_from(consumer, Settlement::NackAll);
     world.settle();
     assert_eq!(world.got.len(), 3, "each came once: {:?}", world.got);
 }
@@ -207,11 +203,7 @@ fn exclusive_consumer_replays_shared_nacks_immediately_in_order() {
     world.publish(3, 1);
     world.flow(shared, 10);
     let first = world.got[0].1;
-    world.send(Event::Nack {
-        consumer: shared,
-        position: first,
-        delay_ns: Some(60_000_000_000),
-    });
+    world.send_from(shared, Settlement::nack(&[first], Some(60_000_000_000)));
     world.close(shared);
     world.got.clear();
     world.config.kind = SubscriptionKind::Exclusive;

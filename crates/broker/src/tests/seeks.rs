@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use super::world::World;
 use crate::{
-    ConsumerId, Event, InitialPosition, LastPosition, Policy, Reply, Request, RequestError, SeekTo,
-    SubscriptionKind, SubscriptionOp,
+    ConsumerId, InitialPosition, LastPosition, Policy, Reply, Request, RequestError, SeekTo,
+    Settlement, SubscriptionKind, SubscriptionOp,
 };
 
 const EARLIEST: SeekTo = SeekTo::Start(InitialPosition::Earliest);
@@ -56,11 +56,7 @@ fn backward_seek_redelivers_from_the_target() {
     assert!(world.got.is_empty(), "the permits of before are gone");
     world.ack(old, late);
     world.nack(old, late);
-    world.send(Event::AckCumulative {
-        consumer: old,
-        position: late,
-        still: &[],
-    });
+    world.send_from(old, Settlement::AckCumulative(late));
     world.settle();
     let stats = world.stats();
     assert_eq!(
@@ -86,11 +82,7 @@ fn forward_seek_skips_unacked_and_replay_entries() {
     world.flow(a, 12);
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     world.nack(a, positions[0]);
-    world.send(Event::Nack {
-        consumer: a,
-        position: positions[1],
-        delay_ns: Some(1_000_000),
-    });
+    world.send_from(a, Settlement::nack(&[positions[1]], Some(1_000_000)));
     world.settle();
     assert_eq!(world.stats().replay_entries, 1);
     let last = Position {
@@ -260,22 +252,13 @@ fn seek_flow_race() {
     world.settle();
     let _rung = world.granters.get_mut(&old).map(|g| g.grant(100)).unwrap();
     world.disk.holds_syncs = true;
-    world.send(Event::AckCumulative {
-        consumer: old,
-        position: queued,
-        still: &[],
-    });
+    world.send_from(old, Settlement::AckCumulative(queued));
     world.begin(seek(at_entry(target), &world));
     world.settle();
     assert!(world.stats().seeking && world.replies.is_empty());
     let new = world.resets[0].1;
-    let cumulative = |consumer| Event::AckCumulative {
-        consumer,
-        position: queued,
-        still: &[],
-    };
-    world.send(cumulative(old));
-    world.send(cumulative(new));
+    world.send_from(old, Settlement::AckCumulative(queued));
+    world.send_from(new, Settlement::AckCumulative(queued));
     assert_eq!(world.flow(new, 100), 0, "nothing while it is under way");
     let other = world.try_attach(1, SubscriptionKind::Exclusive);
     assert!(matches!(other, Err(RequestError::ConsumerBusy { .. })));
@@ -283,7 +266,7 @@ fn seek_flow_race() {
     world.settle();
     assert!(matches!(world.replies.pop(), Some(Ok(Reply::Done))));
     assert_eq!(entries(&mut world), (100..200).collect::<Vec<_>>());
-    world.send(cumulative(old));
+    world.send_from(old, Settlement::AckCumulative(queued));
     world.settle();
     assert_eq!(world.stats().backlog_messages, 900);
 

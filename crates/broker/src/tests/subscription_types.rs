@@ -6,7 +6,7 @@ use pelton_storage::Position;
 use proptest::prelude::*;
 
 use super::world::World;
-use crate::{Backoff, ConsumerId, Event, KeyShared, Policy, RequestError, SubscriptionKind};
+use crate::{Backoff, ConsumerId, KeyShared, Policy, RequestError, Settlement, SubscriptionKind};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
@@ -65,7 +65,7 @@ fn redeliver_all_of_1000_rounds_keeps_the_pending_set() {
         world.publish(10, 1);
         world.flow(c, 10);
         for round in 1..=1_000 {
-            world.send(Event::NackAll { consumer: c });
+            world.send_from(c, Settlement::NackAll);
             assert_eq!(world.flow(c, 10), 10, "round {round}");
             assert_eq!(world.stats().unacked_messages, 10);
         }
@@ -213,7 +213,7 @@ fn ack_blocked_never_cleared() {
     let third = entry(&world, 2);
     world.nack(c, third);
     assert_eq!(world.settle(), 0);
-    world.send(Event::NackAll { consumer: c });
+    world.send_from(c, Settlement::NackAll);
     assert_eq!(world.settle(), 2);
     assert_eq!(world.policy(Policy::default()), 6);
 }
@@ -268,11 +268,7 @@ fn ack_partial_redeliver_permits() {
     world.flow(c, 1_000);
     let e = entry(&world, 0);
     let part = |still: &[u64], world: &mut World| {
-        world.send(Event::AckBatch {
-            consumer: c,
-            position: e,
-            still,
-        });
+        world.send_from(c, Settlement::ack_part(e, still.to_vec()));
         world.settle();
     };
     part(&[!0b11, u64::MAX], &mut world);
@@ -309,11 +305,7 @@ fn ack_set_words() {
         (&[u64::MAX; 9][..], 63),
         (&[!1; 3][..], 63),
     ] {
-        world.send(Event::AckBatch {
-            consumer: c,
-            position: e,
-            still,
-        });
+        world.send_from(c, Settlement::ack_part(e, still.to_vec()));
         world.settle();
         let stats = world.stats();
         assert_eq!(
@@ -321,11 +313,7 @@ fn ack_set_words() {
             (left, left)
         );
     }
-    world.send(Event::AckBatch {
-        consumer: c,
-        position: e,
-        still: &[],
-    });
+    world.send_from(c, Settlement::ack_part(e, []));
     world.settle();
     assert_eq!(world.stats().backlog_messages, 0);
 }
@@ -338,11 +326,7 @@ fn a_cumulative_ack_inside_a_batch_leaves_the_rest_of_it() {
     world.flow(c, 1_000);
     let (e1, e2) = (entry(&world, 0), entry(&world, 1));
     let cumulative = |position, still: &[u64], world: &mut World| {
-        world.send(Event::AckCumulative {
-            consumer: c,
-            position,
-            still,
-        });
+        world.send_from(c, Settlement::ack_through(position, still.to_vec()));
         world.settle();
     };
     cumulative(e2, &[0x3F0], &mut world);
@@ -370,17 +354,9 @@ fn whole_batch_is_redelivered_without_batch_index_acks() {
     world.publish(1, 12);
     world.flow(c, 100);
     let e = entry(&world, 0);
-    world.send(Event::AckBatch {
-        consumer: c,
-        position: e,
-        still: &[0xFE0],
-    });
+    world.send_from(c, Settlement::ack_part(e, [0xFE0]));
     assert_eq!(world.stats().unacked_messages, 12);
-    world.send(Event::AckBatch {
-        consumer: c,
-        position: e,
-        still: &[0],
-    });
+    world.send_from(c, Settlement::ack_part(e, [0]));
     assert_eq!(world.stats().unacked_messages, 0);
 }
 
@@ -413,11 +389,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     world.flow(c, 100);
     let (e1, e2) = (entry(&world, 0), entry(&world, 1));
     for (position, delay_ns) in [(e1, 5_000), (e2, 3_000)] {
-        world.send(Event::Nack {
-            consumer: c,
-            position,
-            delay_ns: Some(delay_ns),
-        });
+        world.send_from(c, Settlement::nack(&[position], Some(delay_ns)));
     }
     world.got.clear();
     let start = world.now.mono_ns;
@@ -429,11 +401,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     assert_eq!(entries(&mut world), [1]);
     assert_eq!(world.pass_ns(2_000), 1);
     // An ack cancels the delayed redelivery.
-    world.send(Event::Nack {
-        consumer: c,
-        position: e1,
-        delay_ns: Some(5_000),
-    });
+    world.send_from(c, Settlement::nack(&[e1], Some(5_000)));
     world.ack(c, e1);
     assert_eq!(world.pass_ns(10_000), 0);
     assert_eq!(world.stats().backlog_messages, 1);
@@ -459,15 +427,9 @@ fn release_does_not_increment_the_redelivery_count() {
     world.publish(1, 1);
     world.flow(c, 1);
     let e = entry(&world, 0);
-    world.send(Event::Release {
-        consumer: d,
-        position: e,
-    });
+    world.send_from(d, Settlement::Release(e));
     assert_eq!(world.flow(d, 1), 0, "it is not the sender's");
-    world.send(Event::Release {
-        consumer: c,
-        position: e,
-    });
+    world.send_from(c, Settlement::Release(e));
     world.settle();
     assert_eq!(world.got[1], (d, e, 1, 0));
 }

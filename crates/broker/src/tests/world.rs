@@ -10,8 +10,8 @@ use super::disk::FakeDisk;
 use crate::{
     Broker, ConsumerId, ConsumerOp, Effect, Event, Handled, InitialPosition, KeyShared, Letter,
     LimitMessage, Now, OpenProducer, Options, Policy, ProducerId, Publish, Receipts, Reply,
-    Request, RequestError, RequestId, ShardOp, Subscribe, SubscriptionKind, SubscriptionOp,
-    SubscriptionStats, TopicId, TopicOp, Why,
+    Request, RequestError, RequestId, Settlement, ShardOp, Subscribe, SubscriptionKind,
+    SubscriptionOp, SubscriptionStats, TopicId, TopicOp, Why,
 };
 
 /// How the harness forwards dead letters to their topic in the same broker.
@@ -185,6 +185,13 @@ impl World {
 
     pub(super) fn send(&mut self, event: Event<'_>) {
         assert_eq!(self.broker.handle(event, self.now), Handled::Taken);
+    }
+
+    pub(super) fn send_from(&mut self, consumer: ConsumerId, how: Settlement) {
+        self.send(Event::Settle {
+            consumer,
+            how: &how,
+        });
     }
 
     pub(super) fn ask(&mut self, request: Request) -> Result<Reply, RequestError> {
@@ -389,15 +396,11 @@ impl World {
     }
 
     pub(super) fn ack(&mut self, consumer: ConsumerId, position: Position) {
-        self.send(Event::Ack { consumer, position });
+        self.send_from(consumer, Settlement::Ack(position));
     }
 
     pub(super) fn nack(&mut self, consumer: ConsumerId, position: Position) {
-        self.send(Event::Nack {
-            consumer,
-            position,
-            delay_ns: None,
-        });
+        self.send_from(consumer, Settlement::Nack(position));
     }
 
     pub(super) fn ack_all(&mut self) {

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
-    AckCoalescer, AckPart, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
-    EntryBuf, Lender, NackChunks,
+    AckCoalescer, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data, EntryBuf,
+    Lender, Settlement,
 };
 use crate::shards::Shards;
 
@@ -102,7 +102,7 @@ impl Acker {
     #[inline]
     pub(super) fn ack(&self, position: Position) {
         let consumer = self.id;
-        self.push_ack(Data::Ack { consumer, position });
+        self.push_ack(Data::new(consumer, Settlement::Ack(position)));
     }
 
     /// Acknowledges `count` consecutive entries that this consumer has received, of which the first
@@ -136,22 +136,17 @@ impl Acker {
 
     /// Acknowledges the messages of a batch whose bit in `unacked` is clear.
     pub(super) fn ack_part(&self, position: Position, unacked: Box<[u64]>, cumulative: bool) {
-        self.push(Data::AckPart(Box::new(AckPart {
-            consumer: self.id,
-            position,
-            still: unacked,
-            cumulative,
-        })));
+        let how = match cumulative {
+            true => Settlement::ack_through(position, unacked),
+            false => Settlement::ack_part(position, unacked),
+        };
+        self.push(Data::new(self.id, how));
     }
 
     /// Acknowledges one message of a batch.
     #[inline]
     pub(super) fn ack_message(&self, position: Position, index: u32) {
-        self.push_ack(Data::AckMessage {
-            consumer: self.id,
-            position,
-            index,
-        });
+        self.push_ack(Data::new(self.id, Settlement::AckMessage(position, index)));
     }
 
     /// Nacks an entry, or the chunks of a message. `is_alone` means that the application holds no
@@ -160,36 +155,22 @@ impl Acker {
         let consumer = self.id;
         if self.rewinds.is_enabled() {
             let position = entries[0];
-            self.push_ack(Data::NackForRewind { consumer, position });
+            self.push_ack(Data::new(consumer, Settlement::NackForRewind(position)));
             if is_alone && !self.rewinds.has_kept() {
                 return self.rewind(false);
             }
             self.rewinds.defer();
             return self.signal.notify();
         }
-        self.push(match (entries, delay_ms) {
-            (&[position], None) => Data::Nack { consumer, position },
-            (&[position], Some(delay_ms)) => Data::NackLater {
-                consumer,
-                position,
-                delay_ms,
-            },
-            _ => Data::NackChunks(Box::new(NackChunks {
-                consumer,
-                chunks: entries.into(),
-                delay_ms,
-            })),
-        });
+        let delay_ns = delay_ms.map(|ms| u64::from(ms) * 1_000_000);
+        self.push(Data::new(consumer, Settlement::nack(entries, delay_ns)));
     }
 
     /// Asks for a rewind. The consumer receives nothing until the answer.
     pub(super) fn rewind(&self, is_forced: bool) {
         let consumer = self.id;
         self.rewinds.count_request();
-        self.push(Data::Rewind {
-            consumer,
-            is_forced,
-        });
+        self.push(Data::new(consumer, Settlement::Rewind { is_forced }));
     }
 
     /// Releases an entry, or the chunks of a message. The broker returns all chunks with any one, so
@@ -201,7 +182,7 @@ impl Acker {
         }
         let consumer = self.id;
         if let Some(&position) = entries.last() {
-            self.push(Data::Release { consumer, position });
+            self.push(Data::new(consumer, Settlement::Release(position)));
         }
     }
 
@@ -209,7 +190,7 @@ impl Acker {
     pub(super) fn reject(&self, entries: &[Position]) {
         let consumer = self.id;
         for &position in entries {
-            self.push(Data::Reject { consumer, position });
+            self.push(Data::new(consumer, Settlement::Reject(position)));
         }
     }
 

@@ -9,7 +9,7 @@ use pelton_codec::{DecodeError, Decoded, Decoder, Stored};
 use super::delivery::Storage;
 use super::{Consumer, Delivery, Next, count_received};
 use crate::error::RecvError;
-use crate::port::{AckSet, Data, EntryMeta};
+use crate::port::{AckSet, Data, EntryMeta, Settlement};
 use crate::{Clock, Position};
 
 /// The number of chunked messages whose entries are remembered.
@@ -227,7 +227,7 @@ impl Consumer {
         let (consumer, mut bounds) = (acker.id(), self.converter.chunks_before(position));
         let Some(&first) = bounds.first() else {
             return match unacked {
-                [] => acker.push_ack(Data::AckCumulative { consumer, position }),
+                [] => acker.push_ack(Data::new(consumer, Settlement::AckCumulative(position))),
                 _ => acker.ack_part(position, unacked.into(), true),
             };
         };
@@ -235,7 +235,7 @@ impl Consumer {
         bounds.push(position);
         for &bounds in bounds.array_windows() {
             let bounds = Box::new(bounds);
-            acker.push_ack(Data::AckBetween { consumer, bounds });
+            acker.push_ack(Data::new(consumer, Settlement::AckBetween(bounds)));
         }
         acker.ack_part(position, unacked.into(), false);
     }

@@ -8,7 +8,7 @@ use super::window::Window;
 use super::{Consumer, Delivery, Entry, Next, PREFETCH_ENTRIES, count_received};
 use crate::Verdict;
 use crate::error::RecvError;
-use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf, Lender};
+use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf, Lender, Settlement};
 use crate::shards::Shards;
 
 impl Consumer {
@@ -194,7 +194,9 @@ impl Verdicts<'_> {
         );
         let is_alone = self.acker.loans() == 0;
         match verdict {
-            Verdict::Reject => self.acker.push(Data::Reject { consumer, position }),
+            Verdict::Reject => self
+                .acker
+                .push(Data::new(consumer, Settlement::Reject(position))),
             _ => self.acker.nack(&[position], None, is_alone),
         }
         self.unsent += 1;

@@ -35,7 +35,9 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run};
+use crate::port::{
+    AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
+};
 use crate::shards::Shards;
 use crate::wait::Waiter;
 use crate::{Position, SeekTo};
@@ -340,7 +342,7 @@ impl Consumer {
             return self.acker.rewind(true);
         }
         let consumer = self.acker.id();
-        self.acker.push(Data::NackAll { consumer });
+        self.acker.push(Data::new(consumer, Settlement::NackAll));
     }
 
     /// Returns `true` if this is the active consumer of a Failover subscription.

@@ -4,7 +4,7 @@ use std::mem;
 
 use pelton_broker::flow::{Grant, Granter};
 use pelton_broker::storage::Position;
-use pelton_broker::{Broker, ConsumerId, Event, Now, Run};
+use pelton_broker::{Broker, ConsumerId, Event, Now, Run, Settlement};
 use pelton_sys::Clock;
 
 use crate::port::{Forwards, Handler, HandlerDelivery, Verdict};
@@ -109,51 +109,30 @@ impl Verdicts {
             broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
         }
         for &(first, entries) in &self.acked {
-            let _ = match entries {
-                1 => broker.handle(
-                    Event::Ack {
-                        consumer,
-                        position: first,
-                    },
-                    now,
-                ),
-                _ => broker.handle(
-                    Event::AckRun {
-                        consumer,
-                        first,
-                        entries,
-                    },
-                    now,
-                ),
-            };
+            match entries {
+                1 => settle(broker, consumer, &Settlement::Ack(first), now),
+                _ => settle(broker, consumer, &Settlement::AckRun(first, entries), now),
+            }
         }
         self.acked.clear();
         if self.is_empty() {
             return Ok(());
         }
         for position in self.rejected.drain(..) {
-            let _ = broker.handle(Event::Reject { consumer, position }, now);
+            settle(broker, consumer, &Settlement::Reject(position), now);
         }
         if mem::take(&mut self.rewinds) {
-            let event = match self.nacked[..] {
+            let rewind = match self.nacked[..] {
                 // Earlier entries may be acked already, and only wait for their forwards.
-                [position] => Event::RewindFrom { consumer, position },
+                [position] => Settlement::RewindFrom(position),
                 // The chunks of other messages may lie between these.
-                _ => Event::Rewind {
-                    consumer,
-                    is_forced: true,
-                },
+                _ => Settlement::Rewind { is_forced: true },
             };
             self.nacked.clear();
-            let _ = broker.handle(event, now);
+            settle(broker, consumer, &rewind, now);
         }
         for position in self.nacked.drain(..) {
-            let event = Event::Nack {
-                consumer,
-                position,
-                delay_ns: None,
-            };
-            let _ = broker.handle(event, now);
+            settle(broker, consumer, &Settlement::Nack(position), now);
         }
         if mem::take(&mut self.granted) {
             let _ = broker.handle(Event::Granted { consumer }, now);
@@ -163,6 +142,11 @@ impl Verdicts {
         }
         Ok(())
     }
+}
+
+#[inline(always)]
+fn settle(broker: &mut Broker, consumer: ConsumerId, how: &Settlement, now: Now) {
+    let _ = broker.handle(Event::Settle { consumer, how }, now);
 }
 
 impl HandlerPort {

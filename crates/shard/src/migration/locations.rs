@@ -190,7 +190,7 @@ impl Unsettled {
 #[inline]
 fn address_of_item(item: &Redirected) -> Address<'_> {
     match item {
-        Redirected::Data(data) => Address::Consumer(data.consumer()),
+        Redirected::Data(data) => Address::Consumer(data.consumer),
         Redirected::Control(item) => item.control.address(),
         Redirected::DeadLetter { letter, .. } => Address::Named(&letter.topic),
     }
@@ -302,7 +302,7 @@ impl TopicLocations {
 mod tests {
     use pelton_broker::ConsumerId;
 
-    use crate::port::Data;
+    use crate::port::{Data, Settlement};
 
     use super::*;
 
@@ -352,9 +352,7 @@ mod tests {
         let mut locations = Locations::new(1);
         locations.record_arrival(TopicId(9), TopicId(0), "t", [], vec![4]);
         assert_eq!(locations.of_consumer(4), Location::Settling);
-        let nack = |serial| Data::NackAll {
-            consumer: ConsumerId { slot: 4, serial },
-        };
+        let nack = |serial| Data::new(ConsumerId { slot: 4, serial }, Settlement::NackAll);
         locations.defer(Redirected::Data(nack(1)));
         locations.defer(Redirected::Data(nack(2)));
         let deferred = locations.settle(TopicId(9), Location::Local);

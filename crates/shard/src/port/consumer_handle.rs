@@ -9,7 +9,7 @@ use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
 use pelton_rings::{Receiver, spsc};
 
 use super::lease_holder::LeaseHolder;
-use super::{Arrival, ConsumerSignal, Data, Ports, Route, ShardHandle};
+use super::{Arrival, ConsumerSignal, Data, Ports, Route, Settlement, ShardHandle};
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]
@@ -311,12 +311,8 @@ impl AckCoalescer {
     #[must_use]
     pub fn flush(&mut self, consumer: ConsumerId) -> Option<Data> {
         Some(match self.run.take()? {
-            (position, 1) => Data::Ack { consumer, position },
-            (first, entries) => Data::AckRun {
-                consumer,
-                first,
-                entries,
-            },
+            (position, 1) => Data::new(consumer, Settlement::Ack(position)),
+            (first, entries) => Data::new(consumer, Settlement::AckRun(first, entries)),
         })
     }
 }

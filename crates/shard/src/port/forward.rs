@@ -10,7 +10,7 @@ use pelton_broker::storage::Position;
 use pelton_broker::{ConsumerId, ProducerId};
 use slab::Slab;
 
-use super::{BODY_KEPT_MAX, Data, ForwardError, ForwardTo};
+use super::{BODY_KEPT_MAX, Data, ForwardError, ForwardTo, Settlement};
 
 /// Limit on forwards in flight to one shard, which bounds the queues there.
 const FORWARDS_MAX: usize = 4_096;
@@ -184,8 +184,8 @@ impl Forwards {
             let (consumer, refused) = (done.consumer, done.refused);
             let entries = done.earlier.into_iter().chain([done.position]);
             entries.map(move |position| match refused {
-                true => Data::Nack { consumer, position },
-                false => Data::Ack { consumer, position },
+                true => Data::new(consumer, Settlement::Nack(position)),
+                false => Data::new(consumer, Settlement::Ack(position)),
             })
         })
     }
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(forwards.on_reply(1, a).next(), None);
         assert_eq!(
             forwards.on_reply(1, b).next(),
-            Some(Data::Nack { consumer, position })
+            Some(Data::new(consumer, Settlement::Nack(position)))
         );
         assert_eq!(forwards.in_flight, [0, 0]);
     }

@@ -12,9 +12,9 @@ use std::sync::{Arc, OnceLock};
 
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
-use pelton_broker::storage::{LeaseReader, Position};
+use pelton_broker::storage::LeaseReader;
 use pelton_broker::{
-    Address, BrokerStats, ConsumerId, HotTopic, Paged, Reply, Request, RequestError, Run,
+    Address, BrokerStats, ConsumerId, Event, HotTopic, Paged, Reply, Request, RequestError, Run,
 };
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
@@ -55,6 +55,8 @@ mod wall_clock;
 
 use memory::{Borrower, Budget, ClientMemory, Line, MemoryStats};
 use overflow::{Overflow, overflow};
+
+pub use pelton_broker::Settlement;
 
 pub use backup::{BackupStep, Overwritten};
 pub use call::{CallError, CallReply, ShardCall, TopicReport};
@@ -273,146 +275,30 @@ impl fmt::Debug for Ports {
 
 /// An item of the data lane that is not a publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Data {
-    /// Acknowledges an entry.
-    Ack {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Acknowledges consecutive entries of one ledger.
-    AckRun {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The first entry.
-        first: Position,
-        /// The number of entries, at least 1.
-        entries: u32,
-    },
-    /// Acknowledges all entries up to and including this one (Exclusive and Failover only).
-    AckCumulative {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The last entry to acknowledge.
-        position: Position,
-    },
-    /// Acknowledges part of a batch. Boxed because it is rare.
-    AckPart(Box<AckPart>),
-    /// Redelivers an entry after the delay set by the topic's policy.
-    Nack {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Redelivers an entry after an explicit delay.
-    NackLater {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-        /// The delay, measured from when the shard receives this item.
-        delay_ms: u32,
-    },
-    /// Redelivers an entry without increasing its redelivery count.
-    Release {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Sends an entry to the dead-letter topic, if there is one.
-    Reject {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// Acknowledges the entries strictly between two others (Exclusive and Failover only).
-    AckBetween {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The earlier entry and the later one.
-        bounds: Box<[Position; 2]>,
-    },
-    /// Acknowledges one message of a batch.
-    AckMessage {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-        /// The message's index in the batch.
-        index: u32,
-    },
-    /// Redelivers the chunks of a message together.
-    NackChunks(Box<NackChunks>),
-    /// See [`pelton_broker::Event::NackForRewind`].
-    NackForRewind {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The entry.
-        position: Position,
-    },
-    /// See [`pelton_broker::Event::Rewind`].
-    Rewind {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// Whether to rewind without a nack.
-        is_forced: bool,
-    },
-    /// Redelivers all of the consumer's unacknowledged entries.
-    NackAll {
-        /// The consumer.
-        consumer: ConsumerId,
-    },
+pub struct Data {
+    /// The sender.
+    pub consumer: ConsumerId,
+    /// Its ack or nack.
+    pub how: Settlement,
 }
+
+const _: () = assert!(size_of::<Data>() <= 32);
 
 impl Data {
-    /// Returns the consumer that sent this item.
-    #[inline]
-    pub(crate) fn consumer(&self) -> ConsumerId {
-        match self {
-            Data::Ack { consumer, .. }
-            | Data::AckRun { consumer, .. }
-            | Data::AckCumulative { consumer, .. }
-            | Data::AckBetween { consumer, .. }
-            | Data::AckMessage { consumer, .. }
-            | Data::Nack { consumer, .. }
-            | Data::NackLater { consumer, .. }
-            | Data::Release { consumer, .. }
-            | Data::Reject { consumer, .. }
-            | Data::NackForRewind { consumer, .. }
-            | Data::Rewind { consumer, .. }
-            | Data::NackAll { consumer } => *consumer,
-            Data::AckPart(part) => part.consumer,
-            Data::NackChunks(nack) => nack.consumer,
+    /// Creates an item.
+    #[inline(always)]
+    #[must_use]
+    pub fn new(consumer: ConsumerId, how: Settlement) -> Data {
+        Data { consumer, how }
+    }
+
+    #[inline(always)]
+    pub(crate) fn event(&self) -> Event<'_> {
+        Event::Settle {
+            consumer: self.consumer,
+            how: &self.how,
         }
     }
-}
-
-/// See [`Data::AckPart`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AckPart {
-    /// The consumer.
-    pub consumer: ConsumerId,
-    /// The entry.
-    pub position: Position,
-    /// A bitmap of the messages that remain unacknowledged.
-    pub still: Box<[u64]>,
-    /// Whether all earlier entries are acknowledged too (Exclusive and Failover only).
-    pub cumulative: bool,
-}
-
-/// See [`Data::NackChunks`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NackChunks {
-    /// The consumer.
-    pub consumer: ConsumerId,
-    /// The entries.
-    pub chunks: Box<[Position]>,
-    /// As in [`Data::NackLater`], or `None` for the usual backoff.
-    pub delay_ms: Option<u32>,
 }
 
 /// The statistics of one shard.
@@ -576,7 +462,8 @@ impl ShardHandle {
     }
 
     /// Pushes as many items as fit and returns their number. The rest remain in `items`.
-    pub fn data_batch(&self, items: &mut impl ExactSizeIterator<Item = Data>) -> usize {
+    #[cfg(test)]
+    pub(crate) fn data_batch(&self, items: &mut impl ExactSizeIterator<Item = Data>) -> usize {
         let mut pushed = 0;
         while items.len() > 0 && self.shared.overflow.data.is_empty() {
             let (count, wake) = self.shared.inbox.push_data_batch(items);

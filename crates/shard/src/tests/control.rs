@@ -15,14 +15,14 @@ use crate::event_loop::inbox::{Inbox, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
-use crate::port::{Control, Data, Shared, Stamped, reply};
+use crate::port::{Control, Data, Settlement, Shared, Stamped, reply};
 use crate::{LONG_TURN_NS, open};
 
 fn ack(entry: u64) -> Data {
-    Data::Ack {
-        consumer: ConsumerId { slot: 0, serial: 1 },
-        position: Position { ledger: 1, entry },
-    }
+    Data::new(
+        ConsumerId { slot: 0, serial: 1 },
+        Settlement::Ack(Position { ledger: 1, entry }),
+    )
 }
 
 fn control() -> Stamped {

@@ -14,7 +14,7 @@ use super::harness::{
 };
 use crate::{
     CloseReason, ConsumerSignal, Data, EngineOptions, Handler, HandlerDelivery, Ports,
-    RECEIPTS_PER_PAGE, ReceiptState, Verdict, open, open_driven,
+    RECEIPTS_PER_PAGE, ReceiptState, Settlement, Verdict, open, open_driven,
 };
 
 #[test]
@@ -196,10 +196,7 @@ fn nacked_entry_is_redelivered_with_its_count() {
     let mut consumer = TestConsumer::open_named(handle, topic, "sub", kind, 10);
     producer.send(b"again").unwrap();
     let received = consumer.recv().unwrap();
-    consumer.push(Data::Nack {
-        consumer: consumer.id,
-        position: received.position,
-    });
+    consumer.push(Data::new(consumer.id, Settlement::Nack(received.position)));
     let again = consumer.recv().unwrap();
     assert_eq!((again.position, again.redeliveries), (received.position, 1));
 }

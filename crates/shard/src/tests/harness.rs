@@ -16,7 +16,7 @@ use pelton_rings::{Receiver, SlotSender, slots, spsc};
 use crate::{
     Arrival, ConsumerSignal, Data, EngineOptions, Handler, HandlerDelivery, Idle, Ports,
     ProducerSignal, ProducerState, Publish, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
-    ReceiptState, Runtime, ShardHandle, Verdict,
+    ReceiptState, Runtime, Settlement, ShardHandle, Verdict,
 };
 
 /// Long enough for any test; only a hang reaches it.
@@ -320,10 +320,7 @@ impl TestConsumer {
 
     /// Acks and grants one message again.
     pub(super) fn ack(&mut self, received: &Received) {
-        self.push(Data::Ack {
-            consumer: self.id,
-            position: received.position,
-        });
+        self.push(Data::new(self.id, Settlement::Ack(received.position)));
         self.grant(1);
     }
 

@@ -11,7 +11,7 @@ use super::harness::{
     open_stalled_handler, options, spawn, stats,
 };
 use crate::port::ProducerSignal;
-use crate::{Data, EngineOptions, Idle, Runtime, ShardHandle, Verdict, open};
+use crate::{Data, EngineOptions, Idle, Runtime, Settlement, ShardHandle, Verdict, open};
 
 /// Observes a shard's thread through procfs.
 struct ShardThread<'a> {
@@ -171,10 +171,7 @@ fn single_item_in_either_lane_wakes_the_shard() {
                 "control" => counted.push(stats(handle).metrics.counters),
                 "entry" => assert!(is_stored(producer.send(b"x").unwrap().wait())),
                 _ => {
-                    consumer.push(Data::Nack {
-                        consumer: consumer.id,
-                        position: received.position,
-                    });
+                    consumer.push(Data::new(consumer.id, Settlement::Nack(received.position)));
                     received = consumer.recv().unwrap();
                 }
             }

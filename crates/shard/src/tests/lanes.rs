@@ -16,7 +16,8 @@ use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
 use crate::port::{
-    Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, ShardHandle, Shared,
+    Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, Settlement,
+    ShardHandle, Shared,
 };
 
 /// The inbox of shard 0 and its senders.
@@ -115,10 +116,7 @@ enum Next {
 
 fn ack(entry: u64) -> Data {
     let consumer = ConsumerId { slot: 0, serial: 1 };
-    Data::Ack {
-        consumer,
-        position: Position { ledger: 1, entry },
-    }
+    Data::new(consumer, Settlement::Ack(Position { ledger: 1, entry }))
 }
 
 #[test]
@@ -280,7 +278,10 @@ fn data_sources_are_served_round_robin_in_order() {
         let (source, number) = match item {
             None => break,
             Some(Next::Entry) => published.unwrap(),
-            Some(Next::Data(Data::Ack { position, .. })) => (2, position.entry),
+            Some(Next::Data(Data {
+                how: Settlement::Ack(position),
+                ..
+            })) => (2, position.entry),
             Some(Next::Shard(Item::Peer {
                 from: 1,
                 data: PeerMessage::Forward(forwarded),

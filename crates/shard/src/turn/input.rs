@@ -7,7 +7,7 @@ use crate::backend::BackendDone;
 use crate::event_loop::inbox::{Input, Item};
 use crate::mesh::message::{PeerMessage, Redirected};
 use crate::migration::locations::Location;
-use crate::port::{Data, FailureKind, TurnWork};
+use crate::port::{FailureKind, Settlement, TurnWork};
 use crate::turn::Shard;
 
 /// Inbox items per turn. Bounds how long completions and newly ready sources wait.
@@ -177,8 +177,8 @@ impl Shard {
                         published.offer(broker, producer, entry, now)
                     }
                     Input::Data(data) => {
-                        match migrations.locations().of_consumer(data.consumer().slot) {
-                            Location::Local => broker.handle(to_event(&data), now),
+                        match migrations.locations().of_consumer(data.consumer.slot) {
+                            Location::Local => broker.handle(data.event(), now),
                             location => {
                                 migrations.redirect(Redirected::Data(data), location, outbox);
                                 Handled::Taken
@@ -233,7 +233,7 @@ impl Shard {
             PeerMessage::ForwardReply(reply) => {
                 for data in self.outbox.forwards().on_reply(from, reply) {
                     // A redelivery would be refused again, and the shutdown would never finish.
-                    if self.shutdown.is_none() || !matches!(data, Data::Nack { .. }) {
+                    if self.shutdown.is_none() || !matches!(data.how, Settlement::Nack(_)) {
                         self.on_redirected(Redirected::Data(data), now);
                     }
                 }
@@ -263,7 +263,7 @@ impl Shard {
         }
         match item {
             Redirected::Data(data) => {
-                let _ = self.broker.handle(to_event(&data), now);
+                let _ = self.broker.handle(data.event(), now);
             }
             Redirected::Control(item) => {
                 // A producer's entries moved with its ring, so its close must still wait for them.
@@ -278,87 +278,5 @@ impl Shard {
                 hop,
             } => self.receive_letter(origin, token, letter, hop, now),
         }
-    }
-}
-
-fn to_event(data: &Data) -> Event<'_> {
-    match *data {
-        Data::Ack { consumer, position } => Event::Ack { consumer, position },
-        Data::AckRun {
-            consumer,
-            first,
-            entries,
-        } => Event::AckRun {
-            consumer,
-            first,
-            entries,
-        },
-        Data::AckCumulative { consumer, position } => Event::AckCumulative {
-            consumer,
-            position,
-            still: &[],
-        },
-        Data::AckBetween {
-            consumer,
-            ref bounds,
-        } => Event::AckBetween {
-            consumer,
-            after: bounds[0],
-            before: bounds[1],
-        },
-        Data::AckMessage {
-            consumer,
-            position,
-            index,
-        } => Event::AckMessage {
-            consumer,
-            position,
-            index,
-        },
-        Data::AckPart(ref part) => {
-            let (consumer, position, still) = (part.consumer, part.position, &*part.still);
-            match part.cumulative {
-                true => Event::AckCumulative {
-                    consumer,
-                    position,
-                    still,
-                },
-                false => Event::AckBatch {
-                    consumer,
-                    position,
-                    still,
-                },
-            }
-        }
-        Data::Nack { consumer, position } => Event::Nack {
-            consumer,
-            position,
-            delay_ns: None,
-        },
-        Data::NackChunks(ref nack) => Event::NackChunks {
-            consumer: nack.consumer,
-            chunks: &nack.chunks,
-            delay_ns: nack.delay_ms.map(|ms| u64::from(ms) * 1_000_000),
-        },
-        Data::NackLater {
-            consumer,
-            position,
-            delay_ms,
-        } => Event::Nack {
-            consumer,
-            position,
-            delay_ns: Some(u64::from(delay_ms) * 1_000_000),
-        },
-        Data::Release { consumer, position } => Event::Release { consumer, position },
-        Data::Reject { consumer, position } => Event::Reject { consumer, position },
-        Data::NackForRewind { consumer, position } => Event::NackForRewind { consumer, position },
-        Data::Rewind {
-            consumer,
-            is_forced,
-        } => Event::Rewind {
-            consumer,
-            is_forced,
-        },
-        Data::NackAll { consumer } => Event::NackAll { consumer },
     }
 }

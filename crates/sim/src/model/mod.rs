@@ -18,11 +18,11 @@ pub(crate) mod subscription;
 use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Position};
-use pelton_broker::{InitialPosition, Policy, Reply, RequestError, SeekTo, TopicId};
+use pelton_broker::{InitialPosition, Policy, Reply, RequestError, SeekTo, Settlement, TopicId};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::Consumer;
-use crate::driver::{Command, DeliveredEntry, Delivery};
+use crate::driver::{DeliveredEntry, Delivery};
 use crate::model::cursor::{count, full_ack_set, intersect};
 use crate::model::non_persistent::check_delivery;
 use crate::model::rate_limit::TokenBucket;
@@ -374,7 +374,7 @@ impl Oracle {
         &mut self,
         at: usize,
         consumer: &Consumer,
-        command: &Command,
+        command: &Settlement,
         now_ns: u64,
     ) {
         if !consumer.attached {
@@ -385,15 +385,23 @@ impl Oracle {
         let Some(life) = self.topics[consumer.topic].life.as_mut() else {
             return;
         };
+        let one = |at| life.resolve(at).into_iter().collect();
         let named: Vec<usize> = match *command {
-            Command::AckRun(first, count) => life.run(first, count),
-            Command::Ack(at)
-            | Command::AckBatch(at, _)
-            | Command::AckCumulative(at, _)
-            | Command::Nack(at, _)
-            | Command::Release(at)
-            | Command::Reject(at) => life.resolve(at).into_iter().collect(),
-            Command::NackAll => Vec::new(),
+            Settlement::AckRun(first, count) => life.run(first, count),
+            Settlement::Ack(at)
+            | Settlement::AckCumulative(at)
+            | Settlement::Release(at)
+            | Settlement::Reject(at) => one(at),
+            Settlement::AckPart(ref part) => one(part.position),
+            Settlement::NackAll => Vec::new(),
+            _ => match command.as_nack() {
+                Some((&[at], _)) => one(at),
+                _ => unreachable!("no step sends {command:?}"),
+            },
+        };
+        let (still, is_cumulative) = match command {
+            Settlement::AckPart(part) => (part.still.to_vec(), part.cumulative),
+            _ => (Vec::new(), matches!(command, Settlement::AckCumulative(_))),
         };
         let Incarnation { subs, entries, .. } = life;
         let Some(sub) = subs.iter_mut().find(|sub| sub.name == consumer.sub) else {
@@ -404,30 +412,32 @@ impl Oracle {
         }
         let last = named.last().copied();
         match (command, last) {
-            (Command::Ack(_) | Command::AckRun(..), _) => {
+            (Settlement::Ack(_) | Settlement::AckRun(..), _) => {
                 for index in named {
                     sub.ack(index, entries[index].messages, ack);
                 }
             }
-            (Command::AckBatch(_, still), Some(index)) => {
-                sub.ack_part(index, entries[index].messages, ack, still);
+            (Settlement::AckPart(_), Some(index)) if !is_cumulative => {
+                sub.ack_part(index, entries[index].messages, ack, &still);
             }
             // Cumulative acks apply only to Exclusive and Failover subscriptions.
-            (Command::AckCumulative(_, still), Some(last)) if sub.kind.is_single() => {
+            (_, Some(last)) if is_cumulative && sub.kind.is_single() => {
                 let whole = still.iter().all(|&word| word == 0);
                 let through = last + usize::from(whole);
                 for (index, entry) in entries[..through].iter().enumerate() {
                     sub.ack(index, entry.messages, ack);
                 }
-                sub.ack_part(last, entries[last].messages, ack, still);
+                sub.ack_part(last, entries[last].messages, ack, &still);
             }
-            (&Command::Nack(_, delay_ns), Some(index)) => sub.nack((at, index), delay_ns, now_ns),
-            (Command::Release(_), Some(index))
+            (_, Some(index)) if let Some((_, delay_ns)) = command.as_nack() => {
+                sub.nack((at, index), delay_ns, now_ns)
+            }
+            (Settlement::Release(_), Some(index))
                 if sub.states.get(&index) == Some(&State::Held(at)) =>
             {
                 sub.states.insert(index, State::Replay);
             }
-            (Command::NackAll, _) => {
+            (Settlement::NackAll, _) => {
                 for index in sub.held_by(at) {
                     sub.nack((at, index), None, now_ns);
                 }

@@ -9,12 +9,12 @@ use std::cell::Cell;
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
     ConsumerOp, InitialPosition, KeyShared, Outcome, ProducerId, Publish, Receipts, Reply, Request,
-    SubscriptionKind,
+    Settlement, SubscriptionKind,
 };
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions, producer_request};
-use crate::driver::{Command, Delivery, Output};
+use crate::driver::{Delivery, Output};
 use crate::scenario::Totals;
 use crate::scenario::shards::Shards;
 use crate::steps::{End, Step, run_steps};
@@ -135,10 +135,10 @@ impl World {
             }
             Step::Grant { messages, .. } => self.grant(u32::from(messages)),
             Step::Ack { pick, .. } | Step::AckRun { pick, .. } | Step::AckBatch { pick, .. } => {
-                self.send(pick, &Command::Ack)
+                self.send(pick, &Settlement::Ack)
             }
-            Step::Release { pick, .. } => self.send(pick, &Command::Release),
-            Step::Nack { pick, .. } => self.send(pick, &|at| Command::Nack(at, None)),
+            Step::Release { pick, .. } => self.send(pick, &Settlement::Release),
+            Step::Nack { pick, .. } => self.send(pick, &Settlement::Nack),
             Step::FlushAcks { .. } => self.flush(),
             Step::Crash { end, rng } => self.crash(end, u64::from(rng)),
             _ => {
@@ -213,7 +213,7 @@ impl World {
     }
 
     /// Acks or nacks one of the consumer's unacked entries.
-    fn send(&mut self, pick: u8, command: &dyn Fn(Position) -> Command) -> Check {
+    fn send(&mut self, pick: u8, command: &dyn Fn(Position) -> Settlement) -> Check {
         let entries = self.entries.iter().enumerate();
         let held: Vec<_> = entries
             .filter_map(|(number, entry)| Some((number, entry.held?)))
@@ -226,7 +226,7 @@ impl World {
         let command = command(position);
         let entry = &mut self.entries[number];
         entry.held = None;
-        entry.is_acked = matches!(command, Command::Ack(_));
+        entry.is_acked = matches!(command, Settlement::Ack(_));
         let now = self.shards.now;
         self.shards.owner(TOPIC).send(id, &command, now);
         self.pump()

@@ -11,7 +11,7 @@ pub enum ConsumerOp {
     FlushAcks,
     /// Returns the consumer's statistics, including its earlier acks.
     Stats,
-    /// Like [`crate::Event::NackAll`], and returns the consumer's statistics, which separate
+    /// Like [`crate::Settlement::NackAll`], and returns the consumer's statistics, which separate
     /// earlier deliveries from later ones.
     NackAll,
 }

@@ -31,7 +31,7 @@ pub enum SeekTo {
     Part {
         /// The entry.
         position: Position,
-        /// A bit set of the messages to deliver, as in [`crate::Event::AckBatch`].
+        /// A bit set of the messages to deliver, as in [`crate::AckPart::still`].
         still: Box<[u64]>,
     },
 }

@@ -87,6 +87,6 @@ pub struct Acks {
     pub consumer: ConsumerId,
     /// Whether the acks are cumulative.
     pub cumulative: bool,
-    /// Each entry with its unacked messages, as in [`crate::Event::AckBatch`].
+    /// Each entry with its unacked messages, as in [`crate::AckPart::still`].
     pub entries: Vec<(Position, Box<[u64]>)>,
 }

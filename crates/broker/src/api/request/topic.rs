@@ -41,7 +41,7 @@ pub enum TopicOp {
     },
     /// Removes messages from the compacted view. Replies once that is as durable as the topic.
     Compact {
-        /// Each entry with the messages that stay, as in [`crate::Event::AckBatch`].
+        /// Each entry with the messages that stay, as in [`crate::AckPart::still`].
         entries: Vec<(Position, Box<[u64]>)>,
         /// If true, those stay too that a subscription which reads the view still needs: its consumer
         /// may hold the values that they delete.

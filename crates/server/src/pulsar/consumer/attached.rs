@@ -9,7 +9,7 @@ use pelton_shard::broker::{
     AckSet, ConsumerId, ConsumerOp, ConsumerStats, InitialPosition, Reply, Request, Run,
     SubscriptionKind,
 };
-use pelton_shard::{AckCoalescer, AckPart, ConsumerHandle, Data, Popped, ShardCall, log};
+use pelton_shard::{AckCoalescer, ConsumerHandle, Data, Popped, Settlement, ShardCall, log};
 use pelton_wire::Values;
 use pelton_wire::commands::{
     Ack, AckType, ConsumerStatsResponse, Message, RedeliverUnacknowledgedMessages,
@@ -229,15 +229,11 @@ impl Consumer {
                 continue;
             }
             send(run.flush(consumer));
-            send(Some(match still.is_empty() {
-                true => Data::AckCumulative { consumer, position },
-                false => Data::AckPart(Box::new(AckPart {
-                    consumer,
-                    position,
-                    still,
-                    cumulative,
-                })),
-            }));
+            let how = match cumulative {
+                true => Settlement::ack_through(position, still),
+                false => Settlement::ack_part(position, still),
+            };
+            send(Some(Data::new(consumer, how)));
         }
         send(run.flush(consumer));
         overflowed
@@ -249,12 +245,12 @@ impl Consumer {
         let (consumer, ids) = (self.id(), command.message_ids);
         self.epoch.raise(command.consumer_epoch);
         if self.subscription.kind.is_single() || ids.into_iter().next().is_none() {
-            return self.send(Data::NackAll { consumer });
+            return self.send(Data::new(consumer, Settlement::NackAll));
         }
         let mut overflowed = false;
         for id in ids {
             let position = position(&id);
-            overflowed |= self.send(Data::Nack { consumer, position });
+            overflowed |= self.send(Data::new(consumer, Settlement::Nack(position)));
         }
         overflowed
     }

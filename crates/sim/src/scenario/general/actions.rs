@@ -2,13 +2,12 @@
 
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
-use pelton_broker::{ConsumerOp, InitialPosition, NamedOp, Publish, Request, SeekTo};
+use pelton_broker::{ConsumerOp, InitialPosition, NamedOp, Publish, Request, SeekTo, Settlement};
 use pelton_fakes::Rng;
 
 use crate::check::{Check, ensure};
 use crate::client::options::{delay_ns, policy, subscribe_options};
 use crate::client::{AckSet, Owed, Producer, producer_name, producer_request};
-use crate::driver::Command;
 use crate::model::dedup::numbered;
 use crate::model::key_shared::KEYS;
 use crate::model::request::Operation;
@@ -77,17 +76,19 @@ impl World {
                 Some(consumer) => self.flush_acks(consumer),
                 None => Ok(()),
             },
-            Step::Ack { consumer, pick } => self.send_for_entry(consumer, pick, Command::Ack),
+            Step::Ack { consumer, pick } => self.send_for_entry(consumer, pick, Settlement::Ack),
             Step::AckRun {
                 consumer,
                 pick,
                 entries,
-            } => self.send_for_entry(consumer, pick, |at| Command::AckRun(at, u32::from(entries))),
+            } => self.send_for_entry(consumer, pick, |at| {
+                Settlement::AckRun(at, u32::from(entries))
+            }),
             Step::AckBatch {
                 consumer,
                 pick,
                 seed,
-            } => self.send_for_entry(consumer, pick, |at| Command::AckBatch(at, still(seed))),
+            } => self.send_for_entry(consumer, pick, |at| Settlement::ack_part(at, still(seed))),
             Step::AckCumulative {
                 consumer,
                 pick,
@@ -98,7 +99,7 @@ impl World {
                 } else {
                     Vec::new()
                 };
-                self.send_for_entry(consumer, pick, |at| Command::AckCumulative(at, still))
+                self.send_for_entry(consumer, pick, |at| Settlement::ack_through(at, still))
             }
             Step::InvalidAck {
                 consumer,
@@ -112,17 +113,17 @@ impl World {
                 delay,
             } => {
                 for offset in 0..entries {
-                    let nack = |at| Command::Nack(at, delay_ns(delay));
+                    let nack = |at| Settlement::nack(&[at], delay_ns(delay));
                     self.send_for_entry(consumer, pick.wrapping_add(offset), nack)?;
                 }
                 Ok(())
             }
             Step::NackAll { consumer } => match self.consumer(consumer) {
-                Some(consumer) => self.send(consumer, &Command::NackAll),
+                Some(consumer) => self.send(consumer, &Settlement::NackAll),
                 None => Ok(()),
             },
             Step::Release { consumer, pick } => {
-                self.send_for_entry(consumer, pick, Command::Release)
+                self.send_for_entry(consumer, pick, Settlement::Release)
             }
             Step::Seek {
                 topic,
@@ -380,7 +381,7 @@ impl World {
     pub(crate) fn ack(&mut self, consumer: usize, index: usize) -> Check {
         let topic = self.consumers[consumer].topic;
         match self.oracle.life(topic).position(index) {
-            Some(position) => self.send(consumer, &Command::Ack(position)),
+            Some(position) => self.send(consumer, &Settlement::Ack(position)),
             None => Ok(()),
         }
     }
@@ -390,7 +391,7 @@ impl World {
         &mut self,
         consumer: u8,
         pick: u8,
-        command: impl FnOnce(Position) -> Command,
+        command: impl FnOnce(Position) -> Settlement,
     ) -> Check {
         let Some(consumer) = self.consumer(consumer) else {
             return Ok(());
@@ -445,22 +446,22 @@ impl World {
             if let Some((ended, at)) = self.consumers[consumer].ended.zip(any) {
                 self.shards[shard]
                     .core
-                    .send(ended, &Command::Ack(at), self.now);
+                    .send(ended, &Settlement::Ack(at), self.now);
             }
             return self.pump(shard);
         }
         let command = match kind % 9 {
             // Any entry of the topic, even one held by another consumer.
-            0 => any.map(Command::Ack),
-            1 => any.map(|at| Command::Nack(at, None)),
-            2 => last(topic).map(|at| Command::Ack(beyond(at))),
-            3 => last(topic).map(|at| Command::AckCumulative(beyond(at), Vec::new())),
-            4 => Some(Command::Ack(nowhere)),
-            5 => Some(Command::AckRun(nowhere, u32::MAX)),
+            0 => any.map(Settlement::Ack),
+            1 => any.map(Settlement::Nack),
+            2 => last(topic).map(|at| Settlement::Ack(beyond(at))),
+            3 => last(topic).map(|at| Settlement::AckCumulative(beyond(at))),
+            4 => Some(Settlement::Ack(nowhere)),
+            5 => Some(Settlement::AckRun(nowhere, u32::MAX)),
             6 => nth(&others, pick, |_| true)
                 .and_then(last)
-                .map(Command::Ack),
-            _ => any.map(|at| Command::AckRun(at, 1 + 3 * u32::from(pick))),
+                .map(Settlement::Ack),
+            _ => any.map(|at| Settlement::AckRun(at, 1 + 3 * u32::from(pick))),
         };
         match command {
             Some(command) => self.send(consumer, &command),
@@ -468,7 +469,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, consumer: usize, command: &Command) -> Check {
+    fn send(&mut self, consumer: usize, command: &Settlement) -> Check {
         let of = &self.consumers[consumer];
         let (Some(id), shard) = (of.id, self.oracle.topics[of.topic].shard) else {
             return Ok(());
@@ -477,8 +478,8 @@ impl World {
             .apply_command(consumer, of, command, self.now.mono_ns);
         // Half of the acks take each of the two routes that a handle has.
         let is_counted = match *command {
-            Command::Ack(at) if at.entry % 2 == 0 => of.count_acks(at, 1),
-            Command::AckRun(at, entries) if at.entry % 2 == 0 => of.count_acks(at, entries),
+            Settlement::Ack(at) if at.entry % 2 == 0 => of.count_acks(at, 1),
+            Settlement::AckRun(at, entries) if at.entry % 2 == 0 => of.count_acks(at, entries),
             _ => false,
         };
         let core = &mut self.shards[shard].core;

@@ -11,14 +11,14 @@ use std::cell::Cell;
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
     ConsumerOp, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Reply, Request,
-    SkipTo, SubscriptionKind, SubscriptionOp, TopicStats,
+    Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats,
 };
 use pelton_fakes::{Disk, Rng};
 
 use self::model::{Due, Entry, READER, SUBS};
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions, producer_request};
-use crate::driver::{Command, Driver, Output};
+use crate::driver::{Driver, Output};
 use crate::scenario::Totals;
 use crate::scenario::shards::{ROUNDS_MAX, SHARDS, Shards};
 use crate::steps::{End, Step, run_steps};
@@ -208,7 +208,7 @@ impl World {
                 if let Some(number) = one_of(&batches, pick) {
                     self.topics[topic].entries[number].is_partly_acked[at] = true;
                     self.send(sub, number, |position| {
-                        Command::AckBatch(position, vec![!1])
+                        Settlement::ack_part(position, vec![!1])
                     });
                 }
             }
@@ -217,15 +217,13 @@ impl World {
                     self.topics[topic].entries[..=last]
                         .iter_mut()
                         .for_each(|it| it.ack(at));
-                    self.send(sub, last, |position| {
-                        Command::AckCumulative(position, Vec::new())
-                    });
+                    self.send(sub, last, Settlement::AckCumulative);
                 }
             }
             Step::Release { pick, .. } => {
                 if let Some(number) = one_of(&held, pick) {
                     self.topics[topic].entries[number].give_back(at);
-                    self.send(sub, number, Command::Release);
+                    self.send(sub, number, Settlement::Release);
                 }
             }
             Step::FlushAcks { .. } if at != READER => {
@@ -366,12 +364,12 @@ impl World {
         if self.topics[sub.0].consumers[sub.1].is_some() {
             for number in numbers {
                 self.topics[sub.0].entries[number].ack(sub.1);
-                self.send(sub, number, Command::Ack);
+                self.send(sub, number, Settlement::Ack);
             }
         }
     }
 
-    fn send(&mut self, (topic, at): Sub, number: usize, command: impl Fn(Position) -> Command) {
+    fn send(&mut self, (topic, at): Sub, number: usize, command: impl Fn(Position) -> Settlement) {
         let (now, state) = (self.shards.now, &self.topics[topic]);
         let consumer = state.consumers[at].as_ref().and_then(|it| it.id);
         if let Some((id, position)) = consumer.zip(state.entries[number].position) {

@@ -12,13 +12,13 @@ use pelton_broker::flow::{DispatchRate, Granter};
 use pelton_broker::storage::{Appender, Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{
     ConsumerOp, Event, InitialPosition, KeyShared, Now, Outcome, Policy, Publish, Reply, Request,
-    SkipTo, SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
+    Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
 };
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{SubscribeOptions, producer_request};
-use crate::driver::{Command, Driver, Output};
+use crate::driver::{Driver, Output};
 use crate::scenario::Totals;
 use crate::steps::{Step, run_steps};
 use clients::{Arrival, Consumer, Producer};
@@ -426,16 +426,16 @@ impl World {
         let sub = self.model.sub(consumer.sub);
         let is_single = sub.kind.is_single();
         let command = match step {
-            Step::AckCumulative { .. } if is_single => Command::AckCumulative(position, Vec::new()),
-            Step::Nack { .. } => Command::Nack(position, None),
-            Step::Release { .. } if !is_single => Command::Release(position),
-            Step::NackAll { .. } => Command::NackAll,
-            _ => Command::Ack(position),
+            Step::AckCumulative { .. } if is_single => Settlement::AckCumulative(position),
+            Step::Nack { .. } => Settlement::Nack(position),
+            Step::Release { .. } if !is_single => Settlement::Release(position),
+            Step::NackAll { .. } => Settlement::NackAll,
+            _ => Settlement::Ack(position),
         };
         match command {
-            Command::Ack(_) => sub.states[ordinal] = State::Acked,
-            Command::AckCumulative(..) => sub.states[..=ordinal].fill(State::Acked),
-            Command::Nack(..) | Command::Release(_) if !is_single => {
+            Settlement::Ack(_) => sub.states[ordinal] = State::Acked,
+            Settlement::AckCumulative(_) => sub.states[..=ordinal].fill(State::Acked),
+            Settlement::Nack(_) | Settlement::Release(_) if !is_single => {
                 sub.states[ordinal] = State::Returned;
             }
             _ => sub.return_all(at),

@@ -11,14 +11,14 @@ use std::collections::VecDeque;
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
     Backoff, ConsumerOp, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now,
-    Outcome, Policy, ProducerId, Publish, Reply, Request, RequestError, ShardOp, SubscriptionKind,
-    TopicId, TopicOp,
+    Outcome, Policy, ProducerId, Publish, Reply, Request, RequestError, Settlement, ShardOp,
+    SubscriptionKind, TopicId, TopicOp,
 };
 use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions, producer_request};
-use crate::driver::{Command, Driver, Output};
+use crate::driver::{Driver, Output};
 use crate::scenario::Totals;
 use crate::steps::{End, Step, run_steps};
 use rules::TimingModel;
@@ -164,11 +164,11 @@ impl World {
             Step::Subscribe { who, .. } => self.attach(usize::from(who) % CONSUMERS),
             Step::CloseConsumer { consumer } => self.detach(usize::from(consumer) % CONSUMERS),
             Step::Grant { consumer, messages } => self.grant(consumer, u32::from(messages)),
-            Step::Ack { consumer, pick } => self.send(consumer, pick, &Command::Ack),
-            Step::Release { consumer, pick } => self.send(consumer, pick, &Command::Release),
+            Step::Ack { consumer, pick } => self.send(consumer, pick, &Settlement::Ack),
+            Step::Release { consumer, pick } => self.send(consumer, pick, &Settlement::Release),
             Step::InvalidAck { consumer, pick, .. }
             | Step::AckCumulative { consumer, pick, .. } => {
-                self.send(consumer, pick, &Command::Reject)
+                self.send(consumer, pick, &Settlement::Reject)
             }
             Step::Nack {
                 consumer,
@@ -177,7 +177,7 @@ impl World {
                 ..
             } => {
                 let delay_ns = Some(u64::from(delay) * 1_000_000).filter(|_| delay > 200);
-                self.send(consumer, pick, &|at| Command::Nack(at, delay_ns))
+                self.send(consumer, pick, &|at| Settlement::nack(&[at], delay_ns))
             }
             Step::MetaFault { .. } => {
                 self.refused += 1;
@@ -286,7 +286,7 @@ impl World {
     }
 
     /// Acks or nacks one of the consumer's unacked entries.
-    fn send(&mut self, consumer: u8, pick: u8, command: &dyn Fn(Position) -> Command) -> Check {
+    fn send(&mut self, consumer: u8, pick: u8, command: &dyn Fn(Position) -> Settlement) -> Check {
         let at = usize::from(consumer) % CONSUMERS;
         let Some(id) = self.consumers[at].as_ref().and_then(|consumer| consumer.id) else {
             return Ok(());
@@ -467,7 +467,7 @@ impl World {
             self.settle()?;
             for at in 0..CONSUMERS as u8 {
                 while self.rules.held(usize::from(at), 0).is_some() {
-                    self.send(at, 0, &Command::Ack)?;
+                    self.send(at, 0, &Settlement::Ack)?;
                 }
             }
             self.settle()?;

@@ -3,11 +3,13 @@
 //! The broker may remove an expired entry at any time, so the checks allow either state.
 
 use pelton_broker::storage::Position;
-use pelton_broker::{DeadlineAction, Letter, Now, Policy, Properties, SubscriptionStats};
+use pelton_broker::{
+    DeadlineAction, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
+};
 
 use crate::check::{Check, ensure};
 use crate::client::Consumer;
-use crate::driver::{Command, Delivery};
+use crate::driver::Delivery;
 
 /// Maximum delay between an entry's expiry and its sweep, including one turn.
 const SWEEP_MS: u64 = 1_100;
@@ -122,7 +124,7 @@ impl TimingModel {
         Some((number, entry.position))
     }
 
-    pub(super) fn apply_command(&mut self, number: usize, command: &Command, now: Now) {
+    pub(super) fn apply_command(&mut self, number: usize, command: &Settlement, now: Now) {
         let max = self
             .policy
             .dead_letter
@@ -131,15 +133,15 @@ impl TimingModel {
         let backoff = self.policy.redelivery_backoff;
         let entry = &mut self.entries[number];
         match *command {
-            Command::Ack(_) => entry.state = State::Done,
-            Command::Reject(_) if self.policy.dead_letter.is_some() => {
+            Settlement::Ack(_) => entry.state = State::Done,
+            Settlement::Reject(_) if self.policy.dead_letter.is_some() => {
                 entry.state = State::Dead("rejected");
             }
-            Command::Reject(_) => entry.state = State::Done,
-            Command::Nack(..) if max > 0 && entry.nacks >= max => {
+            Settlement::Reject(_) => entry.state = State::Done,
+            _ if command.as_nack().is_some() && max > 0 && entry.nacks >= max => {
                 entry.state = State::Dead("max_redeliveries");
             }
-            Command::Nack(_, delay_ns) => {
+            _ if let Some((_, delay_ns)) = command.as_nack() => {
                 self.came_back(number);
                 let entry = &mut self.entries[number];
                 if entry.state == State::Free {

@@ -1,0 +1,168 @@
+//! Every kind of ack and nack.
+
+use std::slice;
+
+use pelton_storage::Position;
+
+const NS_PER_MS: u64 = 1_000_000;
+
+/// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
+/// so that a lane item stays small.
+///
+/// An ack need not come from the consumer that holds the entry. Everything else must.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Settlement {
+    /// Acks an entry.
+    Ack(Position),
+    /// Acks this many consecutive entries of one ledger, at least 1.
+    AckRun(Position, u32),
+    /// Acks the message of a batch that has this index.
+    AckMessage(Position, u32),
+    /// Acks some messages of a batch.
+    AckPart(Box<AckPart>),
+    /// Acks everything up to and including an entry. Exclusive and Failover only.
+    AckCumulative(Position),
+    /// Like [`Settlement::AckCumulative`], for the entries strictly between two others.
+    AckBetween(Box<[Position; 2]>),
+    /// Redelivers an entry after the policy's backoff, and raises its redelivery count. An Exclusive or
+    /// Failover subscription is rewound to its first unacked entry instead.
+    Nack(Position),
+    /// Like [`Settlement::Nack`], after this many milliseconds from when the shard receives it.
+    NackLater(Position, u32),
+    /// Like [`Settlement::Nack`], for any entries and delay. Separate nacks for the chunks of a message
+    /// could each rewind the subscription.
+    NackMany(Box<NackMany>),
+    /// Nacks everything that the consumer holds.
+    NackAll,
+    /// Redelivers an entry without raising its redelivery count.
+    Release(Position),
+    /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
+    Reject(Position),
+    /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
+    NackForRewind(Position),
+    /// Rewinds the subscription, if a [`Settlement::NackForRewind`] has asked for that or `is_forced` is
+    /// set. The consumer gets an [answer](pelton_flow::Account::answer_rewind) in either case.
+    Rewind {
+        /// Whether to rewind without a nack.
+        is_forced: bool,
+    },
+    /// Like a forced [`Settlement::Rewind`], except that the consumer keeps the entries before this one.
+    RewindFrom(Position),
+}
+
+/// See [`Settlement::AckPart`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AckPart {
+    /// The entry.
+    pub position: Position,
+    /// A bit set of the messages that remain unacked. Missing words are 0.
+    pub still: Box<[u64]>,
+    /// Whether all earlier entries are acked too. Exclusive and Failover only.
+    pub cumulative: bool,
+}
+
+/// See [`Settlement::NackMany`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NackMany {
+    /// The entries.
+    pub entries: Box<[Position]>,
+    /// The redelivery delay, or `None` for the policy's backoff.
+    pub delay_ns: Option<u64>,
+}
+
+impl Settlement {
+    /// Acks the messages of a batch that are not in the bit set `still`.
+    #[must_use]
+    pub fn ack_part(position: Position, still: impl Into<Box<[u64]>>) -> Settlement {
+        Settlement::AckPart(Box::new(AckPart {
+            position,
+            still: still.into(),
+            cumulative: false,
+        }))
+    }
+
+    /// Like [`Settlement::ack_part`], and acks all earlier entries.
+    #[must_use]
+    pub fn ack_through(position: Position, still: impl Into<Box<[u64]>>) -> Settlement {
+        let still = still.into();
+        if still.is_empty() {
+            return Settlement::AckCumulative(position);
+        }
+        Settlement::AckPart(Box::new(AckPart {
+            position,
+            still,
+            cumulative: true,
+        }))
+    }
+
+    /// Nacks entries together. Does not allocate for one entry with a delay in whole milliseconds.
+    #[must_use]
+    pub fn nack(entries: &[Position], delay_ns: Option<u64>) -> Settlement {
+        let whole = delay_ns.filter(|ns| ns.is_multiple_of(NS_PER_MS));
+        let delay_ms = whole.and_then(|ns| u32::try_from(ns / NS_PER_MS).ok());
+        match (entries, delay_ms) {
+            (&[position], _) if delay_ns.is_none() => Settlement::Nack(position),
+            (&[position], Some(ms)) => Settlement::NackLater(position, ms),
+            _ => Settlement::NackMany(Box::new(NackMany {
+                entries: entries.into(),
+                delay_ns,
+            })),
+        }
+    }
+
+    /// Returns the arguments of [`Settlement::nack`], if this is one of its results.
+    #[must_use]
+    pub fn as_nack(&self) -> Option<(&[Position], Option<u64>)> {
+        match self {
+            Self::Nack(position) => Some((slice::from_ref(position), None)),
+            Self::NackLater(position, ms) => {
+                Some((slice::from_ref(position), Some(u64::from(*ms) * NS_PER_MS)))
+            }
+            Self::NackMany(nack) => Some((&nack.entries, nack.delay_ns)),
+            _ => None,
+        }
+    }
+
+    /// Returns the end of what is acked, or `None` if entries are returned instead.
+    #[inline(always)]
+    pub(crate) fn last_acked(&self) -> Option<Position> {
+        match *self {
+            Self::Ack(last) | Self::AckMessage(last, _) | Self::AckCumulative(last) => Some(last),
+            Self::AckRun(first, entries) => Some(first.last_of(entries.into())),
+            Self::AckPart(ref part) => Some(part.position),
+            Self::AckBetween(ref bounds) => Some(bounds[1]),
+            Self::Nack(_)
+            | Self::NackLater(..)
+            | Self::NackMany(_)
+            | Self::NackAll
+            | Self::Release(_)
+            | Self::Reject(_)
+            | Self::NackForRewind(_)
+            | Self::Rewind { .. }
+            | Self::RewindFrom(_) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_nack_keeps_its_entries_and_its_delay() {
+        let entries = [3, 4].map(|entry| Position { ledger: 1, entry });
+        let longest = u64::from(u32::MAX) * NS_PER_MS;
+        for delay_ns in [0, 5, NS_PER_MS, longest, longest + NS_PER_MS]
+            .map(Some)
+            .into_iter()
+            .chain([None])
+        {
+            for entries in [&entries[..1], &entries] {
+                let nack = Settlement::nack(entries, delay_ns);
+                assert_eq!(nack.as_nack(), Some((entries, delay_ns)));
+            }
+        }
+        let later = Settlement::NackLater(entries[0], 7);
+        assert_eq!(Settlement::nack(&entries[..1], Some(7_000_000)), later);
+    }
+}

@@ -1,13 +1,15 @@
 //! Metadata changes apply once stored. Meanwhile, other requests for the topic are queued.
 
+use std::collections::BTreeSet;
+
 use pelton_storage::Durability;
 
 use super::explain::settle_all;
 use super::world::World;
 use crate::{
-    ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome, Policy,
-    ProducerAccess, Refusal, Reply, Request, RequestError, Subscribe, SubscriptionKind,
-    SubscriptionOp, TopicOp,
+    BacklogQuota, ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome,
+    Policy, ProducerAccess, Refusal, Reply, Request, RequestError, Settings, Subscribe,
+    SubscriptionKind, SubscriptionOp, TopicOp,
 };
 
 fn delete() -> Request {
@@ -400,4 +402,30 @@ fn seek_before_the_start_survives_later_checkpoints() {
         world = World::reopen(world.disk, Durability::Synced);
         assert_eq!(backlog_of_latest(&world), 5 + life * 200);
     }
+}
+
+#[test]
+fn settings_are_written_only_if_the_record_changes() {
+    let mut world = World::with(Durability::Synced);
+    world.disk.holds_meta = true;
+    let topic = world.topic;
+    let apply = |settings: &Settings| {
+        let settings = Box::new(settings.clone());
+        let unpin = BTreeSet::new();
+        Request::Topic(topic, TopicOp::ApplySettings { settings, unpin })
+    };
+    let mut settings = Settings {
+        age_quota: Some(BacklogQuota::default()),
+        ..Settings::default()
+    };
+    world.begin(apply(&settings));
+    assert_eq!(answers(&mut world), ["done"]);
+    assert_eq!(*world.broker.topics()[topic].settings(), settings);
+
+    settings.message_ttl_seconds = 5;
+    world.begin(apply(&settings));
+    assert!(answers(&mut world).is_empty());
+    world.disk.end_meta(true);
+    assert_eq!(answers(&mut world), ["done"]);
+    assert_eq!(*world.broker.topics()[topic].settings(), settings);
 }

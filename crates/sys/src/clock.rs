@@ -34,6 +34,9 @@ enum Source {
 
 struct Origin {
     clock: quanta::Clock,
+    /// Nanoseconds per 2^32 ticks if `clock` reads the time stamp counter, and otherwise 0. A call of
+    /// `clock` is inlined only with LTO, and takes twice the instructions.
+    tick_scale: u64,
     started: Instant,
     /// Added to the counter, wrapping, to give nanoseconds since `started`.
     offset_ns: AtomicU64,
@@ -41,7 +44,10 @@ struct Origin {
 
 impl Origin {
     fn new(clock: quanta::Clock) -> Origin {
+        let (before, raw, after) = (ticks(), clock.raw(), ticks());
+        let is_counter = before != 0 && (before..=after).contains(&raw);
         let origin = Origin {
+            tick_scale: u64::from(is_counter) * clock.delta_as_nanos(0, 1 << 32),
             clock,
             started: Instant::now(),
             offset_ns: AtomicU64::new(0),
@@ -50,12 +56,20 @@ impl Origin {
         origin
     }
 
-    #[inline]
+    #[inline(always)]
     fn counter_ns(&self) -> u64 {
+        match self.tick_scale {
+            0 => self.portable_counter_ns(),
+            scale => (u128::from(ticks()).wrapping_mul(scale.into()) >> 32) as u64,
+        }
+    }
+
+    #[inline(never)]
+    fn portable_counter_ns(&self) -> u64 {
         self.clock.delta_as_nanos(0, self.clock.raw())
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(&self, last_ns: u64) -> u64 {
         let read = self
             .counter_ns()
@@ -82,6 +96,16 @@ impl Origin {
             .store(before.wrapping_sub(counter), Ordering::Relaxed);
         before
     }
+}
+
+/// Returns the time stamp counter, or 0 on an architecture without one.
+#[inline(always)]
+fn ticks() -> u64 {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: every x86-64 processor has the instruction, which accesses no memory.
+    return unsafe { std::arch::x86_64::_rdtsc() };
+    #[cfg(not(target_arch = "x86_64"))]
+    0
 }
 
 /// Controls a clock created by [`Clock::manual`].
@@ -123,7 +147,7 @@ impl Clock {
     }
 
     /// Returns the time in nanoseconds. Never decreases while one thread uses the handle.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn now_ns(&self) -> u64 {
         let last = self.last_ns.load(Ordering::Relaxed);

@@ -82,16 +82,32 @@ impl AckCounter {
     /// Adds `entries` ordinals from `first` on.
     #[inline(always)]
     pub(crate) fn add(&self, first: u64, entries: u32) -> Counted {
+        let (word, entries) = (self.first.load(Ordering::Relaxed), u64::from(entries));
+        let count = word & COUNT_MAX;
+        if word >> END_SHIFT == first && count != 0 && count + entries <= COUNT_MAX {
+            let new = word.wrapping_add(entries << END_SHIFT | entries);
+            // The orderings are those of `extend`.
+            let extended =
+                (self.first).compare_exchange_weak(word, new, Ordering::AcqRel, Ordering::Relaxed);
+            if extended.is_ok() {
+                return Counted::Quiet;
+            }
+        }
+        self.add_anywhere(first, entries)
+    }
+
+    #[inline(never)]
+    fn add_anywhere(&self, first: u64, entries: u64) -> Counted {
         if first > END_MAX - COUNT_MAX {
             return Counted::Refused;
         }
-        match extend(&self.first, first, entries.into()) {
-            Counted::Refused => self.add_extra(first, entries.into()),
+        match extend(&self.first, first, entries) {
+            Counted::Refused => self.add_extra(first, entries),
             counted => counted,
         }
     }
 
-    #[inline(never)]
+    #[inline(always)]
     fn add_extra(&self, first: u64, entries: u64) -> Counted {
         if !self.has_extras.load(Ordering::Relaxed) {
             self.has_extras.store(true, Ordering::Relaxed);

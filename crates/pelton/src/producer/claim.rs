@@ -96,8 +96,8 @@ impl<'a> Claim<'a> {
         let (producer, attributes) = (self.producer, EntryAttributes::single(key, 0));
         frame_in_place(producer.handle.next_slot().body.resize(bytes), key);
         if producer.handle.can_append()
-            && let Some(position) =
-                (producer.handle).append_next_slot(attributes.key_hash, &producer.clock)
+            && let Some(outline) = attributes.outline(producer.handle.next_slot().body.as_slice())
+            && let Some(position) = producer.handle.append_next_slot(&outline, &producer.clock)
         {
             return Receipt::stored(position);
         }

@@ -123,13 +123,15 @@ impl Producer {
             return Ok(receipt);
         }
         // If the call wrote the result itself, the path above would have to pass through memory too.
-        let receipt = self.send_payload(payload)?;
+        let receipt = self.queue_payload(payload)?;
         Ok(receipt)
     }
 
     #[inline(never)]
-    fn send_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
-        self.send_message(Message::new(payload))
+    fn queue_payload(&mut self, payload: &[u8]) -> Result<Receipt, SendError> {
+        let message = Message::new(payload);
+        self.check_message(&message)?;
+        self.queue(&message)
     }
 
     /// Like [`Producer::send`], for a [`Message`] with a key or delivery options.
@@ -139,16 +141,22 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
-        loop {
-            if let Some(receipt) = self.append(&message) {
+        match self.append(&message) {
+            Some(receipt) => Ok(receipt),
+            None => self.queue(&message),
+        }
+    }
+
+    /// Sends a checked message that the tail has not taken.
+    #[inline(always)]
+    fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
+        while !message.has_extras() && self.drain_queue() {
+            if let Some(receipt) = self.append_again(*message) {
                 return Ok(receipt);
-            }
-            if message.has_extras() || !self.drain_queue() {
-                break;
             }
         }
         self.wait_for_room(message.framed_bytes())?;
-        self.push_one(&message);
+        self.push_one(message);
         self.handle.notify();
         Ok(self.receipt())
     }

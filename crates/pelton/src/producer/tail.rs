@@ -45,6 +45,11 @@ impl Producer {
         position.map(Receipt::stored)
     }
 
+    #[cold]
+    pub(super) fn append_again(&mut self, message: Message<'_>) -> Option<Receipt> {
+        self.append(&message)
+    }
+
     #[inline(never)]
     fn append_framed(&mut self, message: &Message<'_>) -> Option<Receipt> {
         if message.framed_bytes() > crate::port::SHARED_BODY_BYTES_MAX {

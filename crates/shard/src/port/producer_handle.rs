@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use pelton_broker::storage::{Position, payload_offset};
+use pelton_broker::storage::Position;
 use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
 
 use super::memory::Borrower;
 use super::slot_memory::SlotMemory;
-use super::tail_sender::TailSender;
+use super::tail_sender::{Appended, TailSender};
 use super::{
     Outline, Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
     ShardHandle,
@@ -148,30 +148,24 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        let (position, notifies) = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
-        if notifies {
-            self.shard().appended(self.id.slot);
-        }
-        position
+        let appended = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
+        self.announce(appended)
     }
 
-    /// Like [`ProducerHandle::append`], for the single message in the [next
-    /// slot](ProducerHandle::next_slot).
-    pub fn append_next_slot(&mut self, key_hash: u32, clock: &Clock) -> Option<Position> {
+    /// Like [`ProducerHandle::append`], for the body in the [next slot](ProducerHandle::next_slot).
+    pub fn append_next_slot(&mut self, outline: &Outline, clock: &Clock) -> Option<Position> {
         let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();
-        let outline = Outline {
-            bytes: body.len(),
-            payload_offset: payload_offset(body),
-            messages: 1,
-            key_hash,
-            intended_ns: 0,
-        };
         let fill = |to: &mut [u8]| to.copy_from_slice(body);
-        let (position, notifies) = self.tail.as_mut()?.append(&outline, self.sent, clock, fill);
-        if notifies {
+        let appended = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
+        self.announce(appended)
+    }
+
+    #[inline(always)]
+    fn announce(&self, appended: Appended) -> Option<Position> {
+        if appended.notifies {
             self.shard().appended(self.id.slot);
         }
-        position
+        appended.position
     }
 
     /// Returns the number of entries that the shard has not taken from the ring.

@@ -159,8 +159,9 @@ impl Body {
         buffer
     }
 
+    /// Returns the bytes.
     #[inline(always)]
-    pub(super) fn as_slice(&self) -> &[u8] {
+    pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
             Storage::Heap(buffer, _) => buffer,

@@ -23,6 +23,14 @@ pub struct Outline {
     pub intended_ns: u64,
 }
 
+/// The result of an attempt to append.
+pub(super) struct Appended {
+    /// `None` if the tail did not take the entry.
+    pub(super) position: Option<Position>,
+    /// Whether the shard has to be told.
+    pub(super) notifies: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct TailSender {
     appender: Appender,
@@ -55,8 +63,7 @@ impl TailSender {
         self.appender.tail().is_open()
     }
 
-    /// Appends an entry after `pushed` others have gone through the ring. Returns its position if the
-    /// tail took it, and whether to tell the shard.
+    /// Appends an entry after `pushed` others have gone through the ring.
     #[inline(always)]
     pub(super) fn append(
         &mut self,
@@ -64,7 +71,7 @@ impl TailSender {
         pushed: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
-    ) -> (Option<Position>, bool) {
+    ) -> Appended {
         let now_ns = clock.now_ns();
         let wall_ms = self.wall_clock.estimate_ms(now_ns);
         let entry = PlainEntry {
@@ -83,7 +90,8 @@ impl TailSender {
         };
         let position = self.appender.append(&entry, fill);
         self.appended = self.appended.wrapping_add(position.is_some().into());
-        (position, self.appender.wake())
+        let notifies = self.appender.wake();
+        Appended { position, notifies }
     }
 
     /// Records that the next entry goes through the ring.

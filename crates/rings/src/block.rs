@@ -130,7 +130,9 @@ impl<H> Block<H> {
 
     /// Empties the block and replaces its header.
     pub fn reset(&mut self, header: H) {
-        self.cells.fill_with(Cell::default);
+        // Only the cell after the records can hold the seal or sleepers.
+        let records = self.count_records(0) as usize;
+        self.cells[..=records].fill_with(Cell::default);
         (self.header, *self.reserved.get_mut()) = (header, 0);
     }
 
@@ -166,6 +168,26 @@ impl<H> Block<H> {
         words.take_while(|&word| word >= RECORD).map(Shape::of)
     }
 
+    /// Returns the number of records from `index` on.
+    #[inline]
+    pub fn count_records(&self, index: u32) -> u32 {
+        // The records are a prefix, so one cell stands for those of its cache line.
+        let (lines, _) = self.cells[index as usize..].as_chunks::<8>();
+        let full = lines.iter().take_while(|it| it[7].load() >= RECORD).count() as u32 * 8;
+        full + self.shapes_from(index + full).count() as u32
+    }
+
+    /// Returns the sums of the tags and of the body lengths of cells that are known to be records.
+    #[inline]
+    pub fn totals(&self, indexes: Range<u32>) -> (u64, u64) {
+        // One addition sums both: the bodies of a block have fewer than 2^24 bytes.
+        const FIELDS: u64 = 0x7F_FFFF << 24 | 0xFFFF;
+        let cells = &self.cells[indexes.start as usize..indexes.end as usize];
+        let fields = cells.iter().map(|cell| cell.load() >> 16 & FIELDS);
+        let sums = fields.fold(0, u64::wrapping_add);
+        (sums >> 24, sums & 0xFF_FFFF)
+    }
+
     /// Returns the shapes of cells that are known to be records.
     #[inline(always)]
     pub fn shapes(&self, indexes: Range<u32>) -> impl ExactSizeIterator<Item = Shape> + Clone {
@@ -192,10 +214,9 @@ impl<H> Block<H> {
     /// Prefetches the start of a record for reading, if there is one at `index`.
     #[inline(always)]
     pub fn prefetch(&self, index: u32) {
-        if let Some(cell) = self.cells.get(index as usize)
-            && let word @ RECORD.. = cell.load()
-        {
-            let start = self.at(offset_of(word));
+        // An empty cell gives the start of the block, which is harmless and saves a branch.
+        if let Some(cell) = self.cells.get(index as usize) {
+            let start = self.at(offset_of(cell.load()));
             prefetch_for_read(start);
             prefetch_for_read(start.wrapping_add(CACHE_LINE_BYTES));
         }
@@ -228,7 +249,7 @@ impl<H> Block<H> {
 
     /// Loading a cell, unlike trying to fill it, leaves its cache line with the readers.
     fn skip_records(&self, index: u32) -> u32 {
-        index + self.shapes_from(index).count() as u32
+        index + self.count_records(index)
     }
 
     #[inline(always)]

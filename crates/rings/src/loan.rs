@@ -15,6 +15,9 @@ use crate::sync::{Arc, AtomicU64, Ordering};
 /// More loans than a group can ever have.
 const PREPAID: u64 = 1 << 62;
 
+/// A bit that the alignment of [`Shared`] leaves free in its address.
+const UNGROUPED: usize = 1;
+
 /// The value of a [`Lender`].
 #[derive(Debug)]
 struct Shared<O> {
@@ -33,13 +36,12 @@ pub struct Lender<O, T> {
     owns: PhantomData<Arc<T>>,
 }
 
-/// A reference to the value of a [`Lender`], and optionally to an item.
+/// A reference to the value of a [`Lender`], and optionally to an item. It fits in two registers.
 pub struct Loan<O, T> {
-    /// Both pointers come from `Arc::into_raw`. Their references belong to the group if `is_grouped`,
-    /// and otherwise to this loan.
-    shared: NonNull<Shared<O>>,
+    /// Both pointers come from `Arc::into_raw`. Their references belong to this loan if `tagged` has
+    /// the bit [`UNGROUPED`], and otherwise to the group.
+    tagged: NonNull<Shared<O>>,
     item: Option<NonNull<T>>,
-    is_grouped: bool,
     owns: PhantomData<(Arc<O>, Arc<T>)>,
 }
 
@@ -79,20 +81,17 @@ impl<O, T> Lender<O, T> {
         let is_open = self
             .open
             .is_some_and(|it| it.as_ptr().cast_const() == Arc::as_ptr(item));
-        let is_grouped = is_open || self.open_group(item);
-        if is_grouped {
-            let unlent = &self.shared.unlent;
-            unlent.store(
-                unlent.load(Ordering::Relaxed).wrapping_sub(1),
-                Ordering::Relaxed,
-            );
-        } else {
-            std::mem::forget((Arc::clone(&self.shared), Arc::clone(item)));
+        if !is_open && !self.open_group(item) {
+            return self.lend(Some(Arc::clone(item)));
         }
+        let unlent = &self.shared.unlent;
+        unlent.store(
+            unlent.load(Ordering::Relaxed).wrapping_sub(1),
+            Ordering::Relaxed,
+        );
         Loan {
-            shared: NonNull::new(Arc::as_ptr(&self.shared).cast_mut()).expect("never null"),
+            tagged: NonNull::new(Arc::as_ptr(&self.shared).cast_mut()).expect("never null"),
             item: NonNull::new(Arc::as_ptr(item).cast_mut()),
-            is_grouped,
             owns: PhantomData,
         }
     }
@@ -101,9 +100,8 @@ impl<O, T> Lender<O, T> {
     #[inline(always)]
     pub fn lend(&self, item: Option<Arc<T>>) -> Loan<O, T> {
         Loan {
-            shared: into_raw(Arc::clone(&self.shared)),
+            tagged: into_raw(Arc::clone(&self.shared)).map_addr(|it| it | UNGROUPED),
             item: item.map(into_raw),
-            is_grouped: false,
             owns: PhantomData,
         }
     }
@@ -162,9 +160,19 @@ unsafe fn release<O, T>(shared: *const Shared<O>, item: Option<NonNull<T>>) {
 
 impl<O, T> Loan<O, T> {
     #[inline(always)]
+    fn is_grouped(&self) -> bool {
+        self.tagged.addr().get() & UNGROUPED == 0
+    }
+
+    #[inline(always)]
+    fn pointer(&self) -> *const Shared<O> {
+        self.tagged.as_ptr().map_addr(|it| it & !UNGROUPED)
+    }
+
+    #[inline(always)]
     fn shared(&self) -> &Shared<O> {
         // SAFETY: this loan or its group holds a reference.
-        unsafe { self.shared.as_ref() }
+        unsafe { &*self.pointer() }
     }
 
     /// Returns the lender's value.
@@ -186,7 +194,7 @@ impl<O, T> Loan<O, T> {
     #[must_use]
     pub fn loans(&self) -> u64 {
         // SAFETY: the pointer is that of a live `Arc`, and this one is not dropped.
-        let shared = unsafe { Arc::from_raw(self.shared.as_ptr()) };
+        let shared = unsafe { Arc::from_raw(self.pointer()) };
         count_loans(&std::mem::ManuallyDrop::new(shared))
     }
 }
@@ -194,11 +202,11 @@ impl<O, T> Loan<O, T> {
 impl<O, T> Clone for Loan<O, T> {
     #[inline]
     fn clone(&self) -> Loan<O, T> {
-        if self.is_grouped {
+        if self.is_grouped() {
             self.shared().group.fetch_add(1, Ordering::Relaxed);
         } else {
             // SAFETY: this loan holds a reference.
-            unsafe { Arc::increment_strong_count(self.shared.as_ptr()) };
+            unsafe { Arc::increment_strong_count(self.pointer()) };
             if let Some(item) = self.item {
                 // SAFETY: as above.
                 unsafe { Arc::increment_strong_count(item.as_ptr()) };
@@ -213,11 +221,11 @@ impl<O, T> Drop for Loan<O, T> {
     fn drop(&mut self) {
         // SAFETY: this loan or its group holds a reference. Only the counter is borrowed, since
         // another thread may free the value as soon as the count has fallen.
-        let group = unsafe { &(*self.shared.as_ptr()).group };
+        let group = unsafe { &(*self.pointer()).group };
         // AcqRel: all uses of the values happen before the last loan drops them.
-        if !self.is_grouped || group.fetch_sub(1, Ordering::AcqRel) == 1 {
+        if !self.is_grouped() || group.fetch_sub(1, Ordering::AcqRel) == 1 {
             // SAFETY: the references are this loan's, or those of the group that it has ended.
-            unsafe { release(self.shared.as_ptr(), self.item) };
+            unsafe { release(self.pointer(), self.item) };
         }
     }
 }

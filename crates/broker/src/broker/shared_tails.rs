@@ -167,7 +167,9 @@ impl Broker {
         let Some(topic) = self.topics.get_mut(id).filter(|it| it.has_open_tail()) else {
             return;
         };
-        topic.settle_tail(subs, cx);
+        if needs == Needs::Deliveries {
+            topic.settle_tail(subs, cx);
+        }
         if needs == Needs::Closed {
             topic.close_tail(subs, cx);
         } else if needs == Needs::NoLeases || topic.has_untaken(subs, cx) {

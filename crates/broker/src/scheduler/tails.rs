@@ -16,13 +16,12 @@ pub(crate) struct Tails {
     pub(crate) open: BTreeSet<TopicId>,
     /// Topics that were settled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
-    /// Topics for the next sweep, and the memory of the previous list.
+    /// Topics for the next sweep, whose timer is set unless there are none, and the memory of the previous list.
     listed: Vec<TopicId>,
     spare: Vec<TopicId>,
     /// Topics whose next append the shard finds by itself, if it never sleeps.
     pub(crate) polled: Vec<TopicId>,
     pub(crate) may_poll: bool,
-    is_timer_set: bool,
     is_disabled: bool,
 }
 
@@ -53,7 +52,7 @@ impl Tails {
     /// Returns whether the caller has to set the timer.
     pub(super) fn list(&mut self, id: TopicId) -> bool {
         self.listed.push(id);
-        !std::mem::replace(&mut self.is_timer_set, true)
+        self.listed.len() == 1
     }
 
     /// Returns the topics to check. The list keeps its length until [`Tails::end_sweep`].
@@ -69,7 +68,6 @@ impl Tails {
     /// Keeps `listed` for the next sweep. Returns whether the caller has to set the timer.
     pub(super) fn end_sweep(&mut self, listed: Vec<TopicId>) -> bool {
         self.spare = std::mem::replace(&mut self.listed, listed);
-        self.is_timer_set = !self.listed.is_empty();
-        self.is_timer_set
+        !self.listed.is_empty()
     }
 }

@@ -222,6 +222,7 @@ impl SubscribeBuilder {
                 window,
                 current: None,
                 taken: 0,
+                singles_end: 0,
                 converter: Default::default(),
                 batch: Default::default(),
                 key_check: super::KeyCheck::new(builder.kind),

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use super::held::Held;
 use super::received::Tally;
-use super::{Consumer, Delivery, IntoMessages, Next, ReceivedMessage};
+use super::{Consumer, Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
 
 /// The batch that a consumer is in the middle of.
@@ -47,25 +48,18 @@ impl Consumer {
     /// ```
     #[inline(always)]
     pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
-        self.pace();
-        if self.is_next_single() {
-            return Ok(ReceivedMessage::single(self.take_from_run::<true>()));
+        if self.has_single() || self.find_paced_singles() {
+            return Ok(ReceivedMessage::single(self.hold_next(1)));
         }
         self.wait_for_message()?;
-        Ok(self
-            .batch
-            .awaited
-            .take()
-            .expect("the wait has ended with one"))
+        let awaited = self.batch.awaited.take();
+        Ok(awaited.expect("the wait has ended with one"))
     }
 
-    /// Returns whether the next message is a whole entry of the current run.
-    #[inline(always)]
-    fn is_next_single(&mut self) -> bool {
-        self.batch.rest.is_none()
-            && self.next() == Some(Next::Run)
-            && (self.current.as_ref())
-                .is_some_and(|it| it.messages == it.count && it.still.is_none())
+    #[inline(never)]
+    fn find_paced_singles(&mut self) -> bool {
+        self.pace();
+        self.batch.rest.is_none() && self.find_singles()
     }
 
     #[inline(never)]
@@ -139,9 +133,9 @@ impl Consumer {
         loop {
             if let Some(rest) = &mut self.batch.rest {
                 // A seek revokes the rest.
-                let is_valid = |delivery: &Delivery| std::ptr::eq(delivery.acker(), &*self.acker);
+                let is_valid = |held: &Held| std::ptr::eq(held.acker(), &*self.acker);
                 if !self.handle.is_reset_pending()
-                    && rest.delivery().is_some_and(is_valid)
+                    && rest.held().is_some_and(is_valid)
                     && let Some(message) = rest.next()
                 {
                     return Ok(Some(message));
@@ -152,7 +146,7 @@ impl Consumer {
                 return Ok(None);
             };
             if delivery.batch_messages() == 1 {
-                return Ok(Some(ReceivedMessage::single(delivery)));
+                return Ok(Some(ReceivedMessage::single(delivery.into_parts().0)));
             }
             self.batch.rest = Some(IntoMessages::new(delivery, &mut self.batch.tally));
         }

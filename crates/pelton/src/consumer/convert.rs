@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pelton_codec::{DecodeError, Decoded, Decoder, Stored};
 
-use super::delivery::Storage;
+use super::held::Held;
 use super::{Consumer, Delivery, Next, count_received};
 use crate::error::RecvError;
 use crate::port::{AckSet, Data, EntryMeta, Settlement};
@@ -183,14 +183,14 @@ impl Consumer {
         else {
             return None;
         };
-        let messages = converted.entry.meta.messages;
-        let storage = Storage {
+        let held = Held {
             loan: self.acker.lend(None),
             slot: 0,
             ordinal: converted.ordinal,
             converted: Some(converted),
+            redeliveries,
         };
-        let delivery = Delivery::new(storage, messages, redeliveries, part);
+        let delivery = Delivery::new(held, part);
         count_received(&mut self.handle, &mut self.window, delivery.message_count());
         Some(delivery)
     }

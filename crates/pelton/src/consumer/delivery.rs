@@ -1,15 +1,14 @@
-//! A received entry and the ways to settle it.
+//! A received entry.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::acks::Acker;
-use super::convert::Converted;
-use super::entry::{Entry, Meta};
+use super::entry::Entry;
+use super::held::Held;
 use crate::Position;
 use crate::message::Messages;
-use crate::port::{AckSet, EntryBuf, Loan};
+use crate::port::AckSet;
 
 /// An entry received by a consumer: one message, or a whole batch.
 ///
@@ -21,40 +20,32 @@ use crate::port::{AckSet, EntryBuf, Loan};
 /// from disk. Copy the payload if you need it for long.
 #[must_use = "a delivery that is dropped without an ack is redelivered by default"]
 pub struct Delivery {
-    storage: Storage,
-    batch_messages: u32,
-    redeliveries: u32,
-    settled: bool,
+    /// `None` only within a method that consumes the delivery.
+    held: Option<Held>,
     /// The unacknowledged messages of a partly acknowledged batch.
     part: Option<AckSet>,
 }
 
-/// Where a delivery's entry is.
-#[derive(Clone)]
-pub(super) struct Storage {
-    /// The consumer's acker, and the entry's block unless it is converted.
-    pub(super) loan: Loan<Acker, EntryBuf>,
-    pub(super) converted: Option<Arc<Converted>>,
-    pub(super) slot: u32,
-    /// It has no meaning for a chunked message.
-    pub(super) ordinal: u64,
-}
-
 impl Delivery {
     #[inline(always)]
-    pub(super) fn new(
-        storage: Storage,
-        batch_messages: u32,
-        redeliveries: u32,
-        part: Option<AckSet>,
-    ) -> Delivery {
-        Delivery {
-            storage,
-            batch_messages,
-            redeliveries,
-            settled: false,
-            part,
-        }
+    pub(super) fn new(held: Held, part: Option<AckSet>) -> Delivery {
+        let held = Some(held);
+        Delivery { held, part }
+    }
+
+    #[inline(always)]
+    fn held(&self) -> &Held {
+        self.held.as_ref().expect("it has not been consumed")
+    }
+
+    /// Returns the entry and its unacknowledged messages, without settling anything.
+    #[inline(always)]
+    pub(super) fn into_parts(mut self) -> (Held, Option<AckSet>) {
+        let held = self.held.take().expect("it has not been consumed");
+        let part = self.part.take();
+        // It owns nothing now, and a call of the destructor would force it into memory.
+        std::mem::forget(self);
+        (held, part)
     }
 
     /// Acknowledges the entry with **all of its messages**, so that this subscription does not
@@ -64,29 +55,8 @@ impl Delivery {
     /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
     /// briefly if the shard's queue is full, except on a thread that runs a shard.
     #[inline(always)]
-    pub fn ack(mut self) {
-        self.ack_in_place();
-    }
-
-    #[inline(always)]
-    pub(super) fn ack_in_place(&mut self) {
-        self.settled = true;
-        match self.storage.loan.item() {
-            Some(block) => {
-                let (ordinal, slot) = (self.storage.ordinal, self.storage.slot);
-                (self.acker()).ack_received(ordinal, 1, move |_| block.position(slot));
-            }
-            None => self.ack_converted(),
-        }
-    }
-
-    #[inline(never)]
-    fn ack_converted(&self) {
-        let (acker, entry) = (self.acker(), &self.converted().entry);
-        match &*entry.chunks {
-            [] => acker.ack_received(self.storage.ordinal, 1, |_| entry.meta.position),
-            chunks => chunks.iter().for_each(|&chunk| acker.ack(chunk)),
-        }
+    pub fn ack(self) {
+        self.into_parts().0.ack();
     }
 
     /// Negatively acknowledges the entry, so that it is redelivered.
@@ -96,13 +66,8 @@ impl Delivery {
     /// order by rewinding, unless it has a [backoff](crate::SubscribeBuilder::redelivery_backoff):
     /// the next entry received is its first unacknowledged one, and the others follow. Entries that
     /// are acknowledged before the next receive do not return. A nack returns no permits.
-    pub fn nack(mut self) {
-        self.nack_in_place(None);
-    }
-
-    pub(super) fn nack_in_place(&mut self, delay_ms: Option<u32>) {
-        self.settled = true;
-        self.with_positions(|it| self.acker().nack(it, delay_ms, self.is_alone()));
+    pub fn nack(self) {
+        self.into_parts().0.nack(None);
     }
 
     /// Acknowledges the message at [batch index](Messages::index) `index`.
@@ -110,7 +75,7 @@ impl Delivery {
     /// The entry is acknowledged once all of its messages are. A redelivery contains only the
     /// remaining ones. An index that is out of range or already acknowledged is ignored.
     pub fn ack_message(&mut self, index: u32) {
-        let batch_messages = self.batch_messages;
+        let batch_messages = self.batch_messages();
         let part = self
             .part
             .get_or_insert_with(|| AckSet::full(batch_messages));
@@ -120,8 +85,7 @@ impl Delivery {
         if part.left() > 0 {
             return self.acker().ack_message(self.position(), index);
         }
-        self.settled = true;
-        self.with_positions(|all| all.iter().for_each(|&it| self.acker().ack(it)));
+        self.held().ack_by_position();
     }
 
     /// Like [`Delivery::nack`], but redelivers after `delay` instead of the delay in the topic's
@@ -129,30 +93,24 @@ impl Delivery {
     ///
     /// The delay is rounded up to milliseconds and capped at about 49 days. A subscription that
     /// rewinds ignores it.
-    pub fn nack_after(mut self, delay: Duration) {
-        self.nack_in_place(Some(delay_ms(delay)));
+    pub fn nack_after(self, delay: Duration) {
+        self.into_parts().0.nack(Some(delay_ms(delay)));
     }
 
     /// Returns the entry for redelivery without incrementing its [`Entry::redelivery_count`].
     ///
     /// On a subscription that [rewinds](Delivery::nack), it comes next if the program holds no other
     /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
-    pub fn release(mut self) {
-        self.settled = true;
-        self.with_positions(|it| self.acker().release(it, self.is_alone()));
+    pub fn release(self) {
+        self.into_parts().0.release();
     }
 
     /// Sends the entry to the [dead-letter topic](crate#dead-letters).
     ///
     /// Without a dead-letter policy, the entry is dropped and counted in
     /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).
-    pub fn reject(mut self) {
-        self.reject_in_place();
-    }
-
-    pub(super) fn reject_in_place(&mut self) {
-        self.settled = true;
-        self.with_positions(|it| self.acker().reject(it));
+    pub fn reject(self) {
+        self.into_parts().0.reject();
     }
 
     /// Frees the delivery but leaves the entry unacknowledged, regardless of
@@ -160,30 +118,15 @@ impl Delivery {
     ///
     /// The consumer holds the entry until it closes or calls
     /// [`ack_position`](crate::Consumer::ack_position).
-    pub fn keep(mut self) {
-        self.settled = true;
-        self.acker().rewinds.record_kept();
+    pub fn keep(self) {
+        self.into_parts().0.acker().rewinds.record_kept();
     }
 
     /// Borrows the entry.
     #[must_use]
     #[inline(always)]
     pub fn entry(&self) -> Entry<'_> {
-        let meta = match self.storage.loan.item() {
-            Some(block) => Meta::InBlock(block, self.storage.slot),
-            None => {
-                let entry = &self.converted().entry;
-                Meta::Own(&entry.meta, &entry.annotations)
-            }
-        };
-        let unacked = self.part.as_ref().map(AckSet::words);
-        Entry::new(
-            self.body(),
-            meta,
-            self.batch_messages,
-            self.redeliveries,
-            unacked,
-        )
+        self.held().entry(self.part.as_ref().map(AckSet::words))
     }
 
     /// See [`Entry::position`].
@@ -196,7 +139,7 @@ impl Delivery {
     /// [`Delivery::position`] only for a chunked message, which has the position of its last chunk.
     #[must_use]
     pub fn start_position(&self) -> Position {
-        self.with_positions(|it| it[0])
+        self.held().start_position()
     }
 
     /// See [`Entry::message_count`].
@@ -209,7 +152,7 @@ impl Delivery {
     #[must_use]
     #[inline]
     pub fn batch_messages(&self) -> u32 {
-        self.batch_messages
+        self.held().batch_messages()
     }
 
     /// See [`Entry::messages`].
@@ -264,67 +207,12 @@ impl Delivery {
     /// See [`Entry::redelivery_count`].
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
-        self.redeliveries
+        self.held().redeliveries
     }
 
     #[inline(always)]
     pub(super) fn acker(&self) -> &Acker {
-        self.storage.loan.value()
-    }
-
-    #[inline(always)]
-    pub(super) fn body(&self) -> &[u8] {
-        match self.storage.loan.item() {
-            Some(block) => block.body(self.storage.slot),
-            None => &self.converted().entry.body,
-        }
-    }
-
-    #[inline(always)]
-    fn converted(&self) -> &Converted {
-        let converted = self.storage.converted.as_ref();
-        converted.expect("an entry without a block is converted")
-    }
-
-    /// Returns whether the application holds no other delivery of the consumer.
-    fn is_alone(&self) -> bool {
-        self.storage.loan.loans() <= 1
-    }
-
-    /// Calls `f` with the entries of the log that it stands for: several for a chunked message.
-    fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
-        match &self.storage.converted {
-            Some(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
-            _ => f(&[self.position()]),
-        }
-    }
-
-    #[inline(never)]
-    fn on_dropped(&self) {
-        self.with_positions(|it| self.acker().dropped(it, self.is_alone()));
-    }
-
-    /// Returns its set of unacknowledged messages, and makes it do nothing when it is dropped.
-    pub(super) fn take_part(&mut self) -> Option<AckSet> {
-        self.settled = true;
-        self.part.take()
-    }
-
-    /// Returns another handle to the entry, which does nothing when it is dropped.
-    #[inline]
-    pub(super) fn share(&self) -> Delivery {
-        Delivery {
-            storage: self.storage.clone(),
-            batch_messages: self.batch_messages,
-            redeliveries: self.redeliveries,
-            settled: true,
-            part: None,
-        }
-    }
-
-    /// Has the [`OnDrop`](crate::OnDrop) action applied when it is dropped.
-    pub(super) fn unsettle(&mut self) {
-        self.settled = false;
+        self.held().acker()
     }
 }
 
@@ -334,10 +222,10 @@ pub(super) fn delay_ms(delay: Duration) -> u32 {
 }
 
 impl Drop for Delivery {
-    #[inline(always)]
     fn drop(&mut self) {
-        if !self.settled {
-            self.on_dropped();
+        let is_acked = self.part.as_ref().is_some_and(|it| it.left() == 0);
+        if let Some(held) = self.held.take().filter(|_| !is_acked) {
+            held.abandon();
         }
     }
 }

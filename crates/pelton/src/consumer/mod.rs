@@ -8,6 +8,7 @@ mod delivery;
 mod each;
 mod entry;
 mod handler;
+mod held;
 mod key_check;
 mod pacer;
 pub(crate) mod position;
@@ -86,6 +87,9 @@ pub struct Consumer {
     current: Option<Run>,
     /// The number of entries taken from `current`.
     taken: u32,
+    /// The entries of `current` from `taken` to this index are known to be whole messages in the
+    /// library's format, which nothing precedes.
+    singles_end: u32,
     converter: Converter,
     batch: OpenBatch,
     key_check: KeyCheck,

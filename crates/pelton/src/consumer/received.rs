@@ -8,6 +8,7 @@ use std::time::Duration;
 use pelton_codec::native::Frame;
 
 use super::delivery::delay_ms;
+use super::held::Held;
 use super::{Delivery, Entry};
 use crate::Position;
 use crate::message::Message;
@@ -25,14 +26,19 @@ use crate::port::AckSet;
 /// If they differ, a nack takes precedence over a drop, and a drop over a reject, so no message is
 /// discarded because another was rejected.
 #[must_use = "a message that is dropped without an ack is redelivered by default"]
-pub struct ReceivedMessage {
-    delivery: Delivery,
-    /// Present if the entry has other messages, until this one is settled. `delivery` then does
-    /// nothing when it is dropped.
+pub struct ReceivedMessage(
+    /// `None` only within a method that consumes the message.
+    Option<Unsettled>,
+);
+
+/// Like [`Held`], it has no padding.
+struct Unsettled {
+    held: Held,
+    /// Present if the entry has other messages.
     tally: Option<Arc<Tally>>,
     index: u32,
     /// Where its frame starts in the body.
-    offset: usize,
+    offset: u32,
 }
 
 /// How a message was settled, in rising precedence. A nack with a delay is `NACK_AFTER` plus
@@ -63,33 +69,49 @@ impl Tally {
     }
 }
 
-fn apply(outcome: Outcome, delivery: &mut Delivery) {
-    match outcome {
-        ACK => delivery.ack_in_place(),
-        REJECT => delivery.reject_in_place(),
-        DROP => delivery.unsettle(),
-        NACK => delivery.nack_in_place(None),
-        _ => delivery.nack_in_place(Some((outcome - NACK_AFTER) as u32)),
+/// Settles `messages` of an entry, and the entry itself if they are its last.
+fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
+    // Acking a whole batch is not redundant: a policy can turn off the acks of its messages.
+    match tally.map_or(Some(outcome), |it| it.record(outcome, messages)) {
+        None => {}
+        Some(ACK) => held.ack(),
+        Some(REJECT) => held.reject(),
+        Some(DROP) => held.abandon(),
+        Some(NACK) => held.nack(None),
+        Some(outcome) => held.nack(Some((outcome - NACK_AFTER) as u32)),
     }
+}
+
+#[inline(never)]
+fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
+    // Before it is counted, so that it precedes a nack by another thread.
+    held.acker().ack_message(held.position(), index);
+    settle(held, Some(&tally), ACK, 1);
 }
 
 impl ReceivedMessage {
     /// Wraps an entry of one message.
     #[inline(always)]
-    pub(super) fn single(delivery: Delivery) -> ReceivedMessage {
-        ReceivedMessage {
-            delivery,
+    pub(super) fn single(held: Held) -> ReceivedMessage {
+        ReceivedMessage(Some(Unsettled {
+            held,
             tally: None,
             index: 0,
             offset: 0,
-        }
+        }))
+    }
+
+    #[inline(always)]
+    fn unsettled(&self) -> &Unsettled {
+        self.0.as_ref().expect("it has not been consumed")
     }
 
     /// Returns the message: its payload, key, properties and event time.
     #[must_use]
     #[inline(always)]
     pub fn message(&self) -> Message<'_> {
-        Message::first_of(&self.delivery.body()[self.offset..])
+        let Unsettled { held, offset, .. } = self.unsettled();
+        Message::first_of(&held.body()[*offset as usize..])
     }
 
     /// Returns the application's data. It starts at a multiple of 8 bytes if the library has sent the
@@ -124,13 +146,13 @@ impl ReceivedMessage {
     /// See [`Delivery::start_position`].
     #[must_use]
     pub fn start_position(&self) -> Position {
-        self.delivery.start_position()
+        self.unsettled().held.start_position()
     }
 
     /// Returns the message's zero-based index in its entry.
     #[must_use]
     pub fn index(&self) -> u32 {
-        self.index
+        self.unsettled().index
     }
 
     /// See [`Entry::redelivery_count`].
@@ -143,15 +165,21 @@ impl ReceivedMessage {
     #[must_use]
     #[inline]
     pub fn entry(&self) -> Entry<'_> {
-        self.delivery.entry()
+        self.unsettled().held.entry(None)
     }
 
     /// Acknowledges this message. See [`Delivery::ack`].
     #[inline(always)]
     pub fn ack(mut self) {
-        match self.tally {
-            None => self.delivery.ack_in_place(),
-            Some(_) => self.settle(ACK),
+        let unsettled = self.0.take();
+        // It owns nothing now, and a call of the destructor would force it into memory.
+        std::mem::forget(self);
+        let Unsettled {
+            held, tally, index, ..
+        } = unsettled.expect("it has not been consumed");
+        match tally {
+            None => held.ack(),
+            Some(tally) => ack_in_batch(held, tally, index),
         }
     }
 
@@ -171,31 +199,16 @@ impl ReceivedMessage {
         self.settle(REJECT);
     }
 
-    #[inline(never)]
     fn settle(&mut self, outcome: Outcome) {
-        let delivery = &mut self.delivery;
-        let Some(tally) = self.tally.take() else {
-            return apply(outcome, delivery);
-        };
-        if outcome == ACK {
-            // Before it is counted, so that it precedes a nack by another thread.
-            delivery
-                .acker()
-                .ack_message(delivery.position(), self.index);
-        }
-        // Acking the whole entry is not redundant: a policy can turn off the acks above.
-        if let Some(outcome) = tally.record(outcome, 1) {
-            apply(outcome, delivery);
+        if let Some(Unsettled { held, tally, .. }) = self.0.take() {
+            settle(held, tally.as_deref(), outcome, 1);
         }
     }
 }
 
 impl Drop for ReceivedMessage {
-    #[inline(always)]
     fn drop(&mut self) {
-        if self.tally.is_some() {
-            self.settle(DROP);
-        }
+        self.settle(DROP);
     }
 }
 
@@ -203,7 +216,7 @@ impl fmt::Debug for ReceivedMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ReceivedMessage")
             .field("position", &self.position())
-            .field("index", &self.index)
+            .field("index", &self.index())
             .field("bytes", &self.payload().len())
             .finish()
     }
@@ -217,7 +230,7 @@ impl fmt::Debug for ReceivedMessage {
 #[must_use = "messages that are dropped without an ack are redelivered by default"]
 pub struct IntoMessages {
     /// `None` once `left` is 0.
-    delivery: Option<Delivery>,
+    held: Option<Held>,
     tally: Option<Arc<Tally>>,
     /// The messages to yield; `None` yields all.
     wanted: Option<AckSet>,
@@ -230,11 +243,11 @@ pub struct IntoMessages {
 impl IntoMessages {
     /// Uses `spare` for a batch if nothing else refers to it, and otherwise replaces it.
     #[inline]
-    pub(super) fn new(mut delivery: Delivery, spare: &mut Option<Arc<Tally>>) -> IntoMessages {
-        let (mut wanted, mut tally, mut left) = (None, None, delivery.message_count());
-        if delivery.batch_messages() > 1 {
-            wanted = delivery.take_part();
-            left = (wanted.as_ref()).map_or(delivery.batch_messages(), AckSet::left);
+    pub(super) fn new(delivery: Delivery, spare: &mut Option<Arc<Tally>>) -> IntoMessages {
+        let left = delivery.message_count();
+        let (held, wanted) = delivery.into_parts();
+        let mut tally = None;
+        if held.batch_messages() > 1 {
             let fresh = Tally {
                 unsettled: left.into(),
                 outcome: ACK.into(),
@@ -246,7 +259,7 @@ impl IntoMessages {
             tally.clone_from(spare);
         }
         IntoMessages {
-            delivery: (left > 0).then_some(delivery),
+            held: (left > 0).then_some(held),
             tally,
             wanted,
             left,
@@ -255,9 +268,9 @@ impl IntoMessages {
         }
     }
 
-    /// Returns the delivery, unless all of its messages have been yielded.
-    pub(super) fn delivery(&self) -> Option<&Delivery> {
-        self.delivery.as_ref()
+    /// Returns the entry, unless all of its messages have been yielded.
+    pub(super) fn held(&self) -> Option<&Held> {
+        self.held.as_ref()
     }
 }
 
@@ -266,10 +279,10 @@ impl Iterator for IntoMessages {
 
     #[inline]
     fn next(&mut self) -> Option<ReceivedMessage> {
-        let delivery = self.delivery.as_ref()?;
+        let held = self.held.as_ref()?;
         let (mut index, mut offset) = (0, 0);
         if self.tally.is_some() {
-            let body = delivery.body();
+            let body = held.body();
             loop {
                 (index, offset) = (self.index, self.offset);
                 let (_, rest) = Frame::split(&body[offset..])?;
@@ -280,16 +293,16 @@ impl Iterator for IntoMessages {
             }
         }
         self.left -= 1;
-        let (delivery, tally) = match self.left {
-            0 => (self.delivery.take()?, self.tally.take()),
-            _ => (delivery.share(), self.tally.clone()),
+        let (held, tally) = match self.left {
+            0 => (self.held.take()?, self.tally.take()),
+            _ => (held.clone(), self.tally.clone()),
         };
-        Some(ReceivedMessage {
-            delivery,
+        Some(ReceivedMessage(Some(Unsettled {
+            held,
             tally,
             index,
-            offset,
-        })
+            offset: offset as u32,
+        })))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -302,11 +315,8 @@ impl std::iter::FusedIterator for IntoMessages {}
 impl Drop for IntoMessages {
     #[inline]
     fn drop(&mut self) {
-        if let Some(tally) = &self.tally
-            && let Some(delivery) = &mut self.delivery
-            && let Some(outcome) = tally.record(DROP, self.left)
-        {
-            apply(outcome, delivery);
+        if let Some(held) = self.held.take() {
+            settle(held, self.tally.as_deref(), DROP, self.left);
         }
     }
 }

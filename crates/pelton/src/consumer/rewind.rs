@@ -98,13 +98,13 @@ impl Consumer {
     }
 
     fn discard(&mut self, next: Next) {
-        let Some(mut delivery) = self.take_next(next) else {
+        let Some(delivery) = self.take_next(next) else {
             return;
         };
         // The application's permits are for messages that it receives.
         if self.window.is_manual() {
             self.handle.grant(delivery.message_count());
         }
-        delivery.take_part();
+        delivery.into_parts();
     }
 }

@@ -1,10 +1,10 @@
 //! Finds a consumer's next entry: in its current run, under its lease or in its ring.
 
 use super::convert::Converter;
-use super::delivery::Storage;
+use super::held::Held;
 use super::window::Window;
 use super::{Consumer, Delivery};
-use crate::port::{AckSet, ConsumerHandle, Encoding, Popped};
+use crate::port::{AckSet, ConsumerHandle, Encoding, Popped, Run};
 use crate::shards::Shards;
 
 /// How many entries ahead a receive starts loading, to hide the transfer from the producer's core.
@@ -33,26 +33,29 @@ impl Consumer {
     #[inline(always)]
     pub(super) fn take_next(&mut self, next: Next) -> Option<Delivery> {
         match next {
-            Next::Run => Some(self.take_from_run::<false>()),
+            Next::Run => Some(self.take_from_run()),
             Next::Converted | Next::Failure => self.take_converted(),
         }
     }
 
-    /// Removes what [`Next::Run`] refers to. `IS_SINGLE` says that each entry of the run is one whole message.
+    /// Removes what [`Next::Run`] refers to.
     #[inline(always)]
-    pub(super) fn take_from_run<const IS_SINGLE: bool>(&mut self) -> Delivery {
+    fn take_from_run(&mut self) -> Delivery {
+        let run = self.current.as_ref().expect("a run is next");
+        let batch_messages = run.block.messages(run.first_slot.wrapping_add(self.taken));
+        // A partly acked entry is a run of its own.
+        let part = (run.still.as_deref()).map(|still| AckSet::of(batch_messages, still));
+        let messages = part.as_ref().map_or(batch_messages, AckSet::left);
+        Delivery::new(self.hold_next(messages), part)
+    }
+
+    /// Removes the next entry of the run, of which the application gets `messages`.
+    #[inline(always)]
+    pub(super) fn hold_next(&mut self, messages: u32) -> Held {
+        count_received(&mut self.handle, &mut self.window, messages);
         let run = self.current.as_ref().expect("a run is next");
         let (slot, redeliveries) = (run.first_slot.wrapping_add(self.taken), run.redeliveries);
-        let batch_messages = if IS_SINGLE {
-            1
-        } else {
-            run.block.messages(slot)
-        };
         run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
-        // A partly acked entry is a run of its own.
-        let still = run.still.as_deref().filter(|_| !IS_SINGLE);
-        let part = still.map(|still| AckSet::of(batch_messages, still));
-        let messages = part.as_ref().map_or(batch_messages, AckSet::left);
         let ordinal = run.first_ordinal.wrapping_add(self.taken.into());
         self.taken = self.taken.wrapping_add(1);
         let loan = if self.taken < run.count || self.handle.has_lease() {
@@ -61,14 +64,38 @@ impl Consumer {
             self.acker.release_item();
             self.acker.lend(self.current.take().map(|it| it.block))
         };
-        count_received(&mut self.handle, &mut self.window, messages);
-        let storage = Storage {
+        Held {
             loan,
             converted: None,
-            slot,
             ordinal,
+            slot,
+            redeliveries,
+        }
+    }
+
+    /// Returns whether the next entry is known to be one whole message.
+    #[inline(always)]
+    pub(super) fn has_single(&self) -> bool {
+        self.taken < self.singles_end
+            && !self.handle.is_reset_pending()
+            && !self.acker.rewinds.is_pending()
+    }
+
+    /// Returns whether the next entry is one whole message, and notes how many like it follow.
+    #[inline(always)]
+    pub(super) fn find_singles(&mut self) -> bool {
+        if self.next() != Some(Next::Run) {
+            return false;
+        }
+        let is_single = |run: &&Run| run.messages == run.count && run.still.is_none();
+        let Some(run) = self.current.as_ref().filter(is_single) else {
+            return false;
         };
-        Delivery::new(storage, batch_messages, redeliveries, part)
+        if self.converter.is_idle() {
+            let slots = run.first_slot + self.taken..run.first_slot + run.count;
+            self.singles_end = self.taken + run.block.count_native(slots);
+        }
+        true
     }
 
     /// Lets go of the block, so that it is not kept while the application is away. A lease keeps it
@@ -87,7 +114,7 @@ impl Consumer {
 
     #[inline(always)]
     fn drop_run(&mut self) {
-        self.current = None;
+        (self.current, self.singles_end) = (None, 0);
         self.acker.release_item();
     }
 
@@ -133,7 +160,7 @@ impl Consumer {
             self.drop_finished_run();
             return false;
         };
-        self.taken = 0;
+        (self.taken, self.singles_end) = (0, 0);
         self.pacer.record_run(entries, is_last);
         true
     }

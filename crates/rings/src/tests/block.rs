@@ -176,3 +176,28 @@ fn threads_agree_on_the_order_and_the_end_of_a_block() {
         });
     }
 }
+
+#[test]
+fn records_are_counted_and_summed_across_cache_lines_and_after_a_reset() {
+    let mut block = Arc::new(Block::new(4_096, ()));
+    for records in [41, 8, 0, 63] {
+        let mut writer = BlockWriter::new(Arc::clone(&block));
+        let shape = |n: u32| Shape {
+            head: 7,
+            body: n as u16 % 50,
+            tag: (1 << 23) - 1 - n,
+        };
+        for n in 0..records {
+            assert_eq!(writer.append(shape(n), |_, _| ()).unwrap().sleepers, 0);
+        }
+        for from in 0..=records {
+            assert_eq!(block.count_records(from), records - from);
+            let tags = (from..records).map(|n| u64::from(shape(n).tag));
+            let bodies = (from..records).map(|n| u64::from(shape(n).body));
+            assert_eq!(block.totals(from..records), (tags.sum(), bodies.sum()));
+        }
+        assert!(block.sleep(records, 1));
+        drop(writer);
+        Arc::get_mut(&mut block).unwrap().reset(());
+    }
+}

@@ -167,6 +167,33 @@ impl EntryBuf {
         }
     }
 
+    /// Returns how many of the entries in `slots` precede the first that is not [`Encoding::Native`].
+    #[must_use]
+    #[inline(always)]
+    pub fn count_native(&self, slots: Range<u32>) -> u32 {
+        if self.shared.is_some() {
+            return slots.end - slots.start;
+        }
+        let metas = self.metas[slots.start as usize..slots.end as usize].iter();
+        (metas.take_while(|it| it.encoding == Encoding::Native)).count() as u32
+    }
+
+    /// Returns the sums of the messages and of the bytes of the entries in `slots`.
+    #[must_use]
+    #[inline]
+    pub fn totals(&self, slots: Range<u32>) -> (u64, u64) {
+        if let Some(block) = &self.shared {
+            return block.totals(slots);
+        }
+        let (mut messages, mut bytes) = (0, 0);
+        self.visit_sizes(slots, |size| {
+            messages += u64::from(size.messages);
+            bytes += u64::from(size.bytes);
+            true
+        });
+        (messages, bytes)
+    }
+
     /// Calls `visit` with the size of each entry in `slots`, until it returns `false`.
     #[inline(always)]
     pub fn visit_sizes(&self, slots: Range<u32>, mut visit: impl FnMut(EntrySize) -> bool) {

@@ -42,27 +42,29 @@ impl Log {
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
         cache.settle(&mut self.events);
-        state.refill_tail(now_ns, cache)
+        state.buffers_mut().refill_tail(now_ns, cache)
     }
 
     /// Makes the next append to an open tail [tell the shard](crate::Appender::wake). Returns `false`
     /// if the tail has to be settled first.
     #[must_use]
     pub fn watch_tail(&self, slot: TopicSlot) -> bool {
-        self.topics.get(slot).is_some_and(|it| it.watch_tail())
+        self.topics
+            .get(slot)
+            .is_some_and(|it| it.buffers().watch_tail())
     }
 
     /// Returns whether an open tail has something to settle.
     #[inline]
     #[must_use]
     pub fn has_unsettled_appends(&self, slot: TopicSlot) -> bool {
-        (self.topics.get(slot)).is_some_and(|it| it.has_unsettled_appends())
+        (self.topics.get(slot)).is_some_and(|it| it.buffers().has_unsettled_appends())
     }
 
     /// Returns how much memory an open tail has for its rate.
     #[must_use]
     pub fn tail_size(&self, slot: TopicSlot, now_ns: u64) -> TailSize {
-        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.tail_size(now_ns))
+        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.buffers().tail_size(now_ns))
     }
 
     /// Grants a lease on the entries from the live `ordinal` on. Returns `None` if some of them
@@ -70,6 +72,6 @@ impl Log {
     /// entries that the lease has taken.
     #[must_use]
     pub fn grant_lease(&self, slot: TopicSlot, ordinal: u64) -> Option<LeaseReader> {
-        self.topics.get(slot)?.grant_lease(ordinal)
+        self.topics.get(slot)?.buffers().grant_lease(ordinal)
     }
 }

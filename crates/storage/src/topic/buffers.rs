@@ -30,7 +30,7 @@ struct Frozen {
 /// Buffers are sorted by ordinal and do not overlap. Only durable topics have gaps. `open` is empty
 /// unless there is a `shell`. There is none while a shared tail is open, whose blocks may be empty.
 #[derive(Debug, Default)]
-pub(super) struct Buffers {
+pub(crate) struct Buffers {
     /// Held by value, so that an append touches no atomic.
     open: EntryBuf,
     /// The allocation that `open` moves into when it is frozen.

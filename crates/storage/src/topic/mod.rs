@@ -16,7 +16,6 @@ use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket};
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
-use crate::shared_tail::LeaseReader;
 use crate::topic::buffers::Buffers;
 use crate::topic::cursor::{Cursor, Cursors};
 use crate::topic::dedup::Sequences;
@@ -226,25 +225,13 @@ impl TopicState {
         settled
     }
 
-    pub(crate) fn refill_tail(&mut self, now_ns: u64, cache: &mut Cache) -> bool {
-        self.buffers.refill_tail(now_ns, cache)
-    }
-
-    pub(crate) fn watch_tail(&self) -> bool {
-        self.buffers.watch_tail()
-    }
-
     #[inline]
-    pub(crate) fn has_unsettled_appends(&self) -> bool {
-        self.buffers.has_unsettled_appends()
+    pub(crate) fn buffers(&self) -> &Buffers {
+        &self.buffers
     }
 
-    pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
-        self.buffers.tail_size(now_ns)
-    }
-
-    pub(crate) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
-        self.buffers.grant_lease(ordinal)
+    pub(crate) fn buffers_mut(&mut self) -> &mut Buffers {
+        &mut self.buffers
     }
 
     /// Starts a ledger span at the position `next`.

@@ -129,13 +129,15 @@ pub(crate) struct Taken {
 impl Taken {
     /// Returns the first delivery of entries without properties.
     pub(crate) fn whole(block: &EntryBuf, slots: Range<u32>) -> Taken {
-        let mut taken = Taken::default();
-        block.visit_sizes(slots, |size| {
-            taken.add(size.messages, size.bytes.into());
-            true
-        });
-        taken.messages = taken.whole_messages as u32;
-        taken
+        let count = slots.end - slots.start;
+        let (whole_messages, bytes) = block.totals(slots);
+        Taken {
+            count,
+            messages: whole_messages as u32,
+            whole_messages,
+            bytes,
+            ..Taken::default()
+        }
     }
 
     #[inline(always)]

@@ -143,16 +143,11 @@ impl Buffers {
         let mut has_advanced = false;
         while self.tail.is_some() {
             let (buffer, start) = self.current();
-            let (block, mut end) = (buffer.shared_block(), start);
-            let (mut messages, mut bytes) = (0_u32, 0_u32);
-            for shape in block.shapes_from(start) {
-                // A block has at most 1,024 entries.
-                end = end.wrapping_add(1);
-                messages = messages.wrapping_add(shape.tag);
-                bytes = bytes.wrapping_add(shape.body.into());
-            }
-            settled.messages += u64::from(messages);
-            settled.bytes += u64::from(bytes);
+            let block = buffer.shared_block();
+            let end = start + block.count_records(start);
+            let (messages, bytes) = block.totals(start..end);
+            settled.messages += messages;
+            settled.bytes += bytes;
             let is_sealed = block.find(end) == Found::Seal;
             settled.entries += u64::from(end - start);
             let buf = &mut self.frozen.back_mut().expect("it was just read").buf;
@@ -180,7 +175,7 @@ impl Buffers {
     }
 
     /// Links new spares in place of those that were used. Returns `false` if there is none.
-    pub(in crate::topic) fn refill_tail(&mut self, now_ns: u64, cache: &mut Cache) -> bool {
+    pub(crate) fn refill_tail(&mut self, now_ns: u64, cache: &mut Cache) -> bool {
         let (Some(tail), Some(current)) = (&mut self.tail, self.frozen.back()) else {
             return false;
         };
@@ -212,19 +207,19 @@ impl Buffers {
     }
 
     /// Makes the next append tell the shard. Returns `false` if there is something to settle.
-    pub(in crate::topic) fn watch_tail(&self) -> bool {
+    pub(crate) fn watch_tail(&self) -> bool {
         let (buffer, end) = self.current();
         buffer.shared_block().sleep(end, SHARD)
     }
 
     #[inline]
-    pub(in crate::topic) fn has_unsettled_appends(&self) -> bool {
+    pub(crate) fn has_unsettled_appends(&self) -> bool {
         let (buffer, end) = self.current();
         buffer.shared_block().find(end) != Found::Empty
     }
 
     /// Returns whether the tail has more than the least memory, and whether it should give it up.
-    pub(in crate::topic) fn tail_size(&self, now_ns: u64) -> TailSize {
+    pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
         match &self.tail {
             Some(tail) if tail.spare_bytes > BYTES_MIN || class_bytes(tail.class) > BYTES_MIN => {
                 match now_ns.wrapping_sub(tail.refilled_ns) {
@@ -238,7 +233,7 @@ impl Buffers {
     }
 
     /// Grants a lease on the entries from `ordinal` on, if they are all in the tail.
-    pub(in crate::topic) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
+    pub(crate) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
         let tail = self.tail.as_ref().filter(|it| it.opened_at <= ordinal)?;
         let buf = &self.frozen[self.index_after(ordinal).checked_sub(1)?].buf;
         (tail.shared).grant(buf.entries(), (ordinal - buf.first()) as u32, ordinal)

@@ -1,0 +1,144 @@
+//! An entry that the application holds, and the ways to settle it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::acks::Acker;
+use super::convert::Converted;
+use super::entry::{Entry, Meta};
+use crate::Position;
+use crate::port::{EntryBuf, Loan};
+
+/// The part that a delivery and a message have in common. Dropping it settles nothing.
+///
+/// It is small and has no padding, so that a receive passes it in registers. A copy through memory
+/// has to wait for the stores before it, which took a third of a consumer's time.
+#[derive(Clone)]
+pub(super) struct Held {
+    /// The consumer's acker, and the entry's block unless it is converted.
+    pub(super) loan: Loan<Acker, EntryBuf>,
+    pub(super) converted: Option<Arc<Converted>>,
+    /// It has no meaning for a chunked message.
+    pub(super) ordinal: u64,
+    pub(super) slot: u32,
+    pub(super) redeliveries: u32,
+}
+
+impl Held {
+    #[inline(always)]
+    pub(super) fn acker(&self) -> &Acker {
+        self.loan.value()
+    }
+
+    #[inline(always)]
+    pub(super) fn body(&self) -> &[u8] {
+        match self.loan.item() {
+            Some(block) => block.body(self.slot),
+            None => &self.converted().entry.body,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn batch_messages(&self) -> u32 {
+        match self.loan.item() {
+            Some(block) => block.messages(self.slot),
+            None => self.converted().entry.meta.messages,
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn entry<'a>(&'a self, unacked: Option<&'a [u64]>) -> Entry<'a> {
+        let meta = match self.loan.item() {
+            Some(block) => Meta::InBlock(block, self.slot),
+            None => {
+                let entry = &self.converted().entry;
+                Meta::Own(&entry.meta, &entry.annotations)
+            }
+        };
+        let messages = self.batch_messages();
+        Entry::new(self.body(), meta, messages, self.redeliveries, unacked)
+    }
+
+    pub(super) fn position(&self) -> Position {
+        self.entry(None).position()
+    }
+
+    pub(super) fn start_position(&self) -> Position {
+        self.with_positions(|it| it[0])
+    }
+
+    /// Taking the fields apart keeps their addresses from calls, so they can stay in registers.
+    #[inline(always)]
+    pub(super) fn ack(self) {
+        let Held {
+            loan,
+            converted,
+            ordinal,
+            slot,
+            redeliveries: _,
+        } = self;
+        match converted {
+            Some(converted) => ack_converted(loan.value(), converted),
+            None => {
+                let block = loan.item().expect("an entry is converted or in a block");
+                (loan.value()).ack_received(ordinal, 1, move |_| block.position(slot));
+            }
+        }
+    }
+
+    /// Acks by position, which follows earlier acks of single messages in the same lane.
+    pub(super) fn ack_by_position(&self) {
+        self.with_positions(|all| all.iter().for_each(|&it| self.acker().ack(it)));
+    }
+
+    pub(super) fn nack(self, delay_ms: Option<u32>) {
+        self.with_positions(|it| self.acker().nack(it, delay_ms, self.is_alone()));
+    }
+
+    pub(super) fn release(self) {
+        self.with_positions(|it| self.acker().release(it, self.is_alone()));
+    }
+
+    pub(super) fn reject(self) {
+        self.with_positions(|it| self.acker().reject(it));
+    }
+
+    /// Applies the consumer's [`OnDrop`](crate::OnDrop) action.
+    pub(super) fn abandon(self) {
+        self.with_positions(|it| self.acker().dropped(it, self.is_alone()));
+    }
+
+    #[inline(always)]
+    fn converted(&self) -> &Converted {
+        let converted = self.converted.as_ref();
+        converted.expect("an entry is converted or in a block")
+    }
+
+    /// Returns whether the application holds no other delivery of the consumer.
+    fn is_alone(&self) -> bool {
+        self.loan.loans() <= 1
+    }
+
+    /// Calls `f` with the entries of the log that it stands for: several for a chunked message.
+    fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
+        match &self.converted {
+            Some(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
+            _ => f(&[self.position()]),
+        }
+    }
+}
+
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entry(None).fmt(f)
+    }
+}
+
+#[inline(never)]
+fn ack_converted(acker: &Acker, converted: Arc<Converted>) {
+    let entry = &converted.entry;
+    match &*entry.chunks {
+        [] => acker.ack_received(converted.ordinal, 1, |_| entry.meta.position),
+        chunks => chunks.iter().for_each(|&chunk| acker.ack(chunk)),
+    }
+}

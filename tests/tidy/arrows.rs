@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 21] = [
+const ALLOWED: [(&str, &[&str]); 20] = [
     ("pelton-cli", &["pelton-commands"]),
     (
         "pelton-commands",
@@ -64,7 +64,6 @@ const ALLOWED: [(&str, &[&str]); 21] = [
         "pelton-shard",
         &[
             "pelton-broker",
-            "pelton-fakes",
             "pelton-sys",
             "pelton-rings",
             "pelton-balance",
@@ -72,8 +71,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
             "pelton-wire",
         ],
     ),
-    ("pelton-sim", &["pelton-broker", "pelton-fakes"]),
-    ("pelton-fakes", &["pelton-broker"]),
+    ("pelton-sim", &["pelton-broker"]),
     (
         "pelton-broker",
         &["pelton-storage", "pelton-flow", "pelton-metrics"],

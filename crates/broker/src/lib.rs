@@ -18,6 +18,7 @@
 //! | `context` | the log, clock and output queues that the parts above work with |
 //! | `consumer`, `dead_letter`, `metrics` | permits; the dead-letter outbox; shard counters |
 //! | `scheduler`, `ids` | work lists and timers; typed indices |
+//! | [`fake`] | the in-memory metadata store of simulations and tests |
 //! | `api` | events, requests, policies and statistics |
 //! | [`probes`] | USDT probes, with the feature `usdt` |
 //! | [`keys`] | Key_Shared hash ownership and ordering |
@@ -28,6 +29,7 @@ mod broker;
 mod consumer;
 mod context;
 mod dead_letter;
+pub mod fake;
 mod ids;
 pub mod keys;
 mod metadata;

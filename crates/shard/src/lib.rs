@@ -72,7 +72,7 @@ pub use turn::Work;
 // Re-exported so that the library and the server need not depend on these crates directly.
 pub use pelton_balance as balance;
 pub use pelton_broker as broker;
-pub use pelton_fakes::Fault;
+pub use pelton_broker::fake::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
     Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HostReport, Kv, KvWrite, ManualClock,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pelton_broker::fake::{Disk, Meta};
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::{
     CursorState, DiskDone, Durability, EntryBuf, LeaseReader, Log, Options as LogOptions, Position,
@@ -12,7 +13,6 @@ use pelton_broker::{
     Options, ProducerId, Publish, Receipts, Reply, Request, RequestError, RequestId, Settlement,
     ShardOp, TOPIC_PREFIX, TopicRecord, Why, producer_number,
 };
-use pelton_fakes::{Disk, Meta};
 
 use crate::check::{Check, ensure};
 use crate::client::{AckSet, names};

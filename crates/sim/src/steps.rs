@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 
-use pelton_fakes::{Fault, Rng};
+use pelton_broker::fake::{Fault, Rng};
 
 use crate::check::Check;
 

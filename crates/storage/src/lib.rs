@@ -22,6 +22,7 @@ mod cache;
 mod collect;
 mod entry;
 mod event;
+pub mod fake;
 mod format;
 mod links;
 mod log;

@@ -1,5 +1,5 @@
 //! The environment of a simulated engine: a virtual clock, and disks and metadata with random
-//! faults (`pelton-fakes`), all derived from one seed.
+//! faults (`pelton_broker::fake`), all derived from one seed.
 //!
 //! The event loop, broker and log are the real ones, run by a [`crate::Driver`]. The world outlives
 //! the engine, so after a crash the next engine recovers what is left.
@@ -10,9 +10,9 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use pelton_broker::fake::{Disk, Fault, Meta, Rng};
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, Log, Options as LogOptions, Recovered};
 use pelton_broker::{MetaOp, Now};
-use pelton_fakes::{Disk, Fault, Meta, Rng};
 use pelton_sys::{Clock, Kv, ManualClock};
 
 use crate::SHARDS_MAX;

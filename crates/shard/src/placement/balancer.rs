@@ -438,7 +438,7 @@ fn plan_damped(reports: &[Report], round: Round, policy: &Policy, state: &mut St
 #[cfg(test)]
 mod tests {
     use pelton_balance::UnitLoad;
-    use pelton_fakes::Rng;
+    use pelton_broker::fake::Rng;
 
     use super::*;
 

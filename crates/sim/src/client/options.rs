@@ -1,11 +1,11 @@
 //! Derives subscribe options, policies and nack delays from a step's parameter bytes.
 
+use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::keys::KeyRange;
 use pelton_broker::{
     BacklogPolicy, BacklogQuota, Backoff, KeyShared, Policy, Retention, SubscriptionKind,
 };
-use pelton_fakes::Rng;
 
 use crate::client::SubscribeOptions;
 

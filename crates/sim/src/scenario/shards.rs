@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::Options as LogOptions;
 use pelton_broker::{
     CopyId, CopyStep, DetachedTopic, Now, Reply, Request, RequestError, ShardOp, TopicId,
 };
-use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::driver::{Driver, Output};

@@ -1,9 +1,9 @@
 //! Client steps. Each selects a target and applies one action to both the broker and the model.
 
+use pelton_broker::fake::Rng;
 use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{ConsumerOp, InitialPosition, NamedOp, Publish, Request, SeekTo, Settlement};
-use pelton_fakes::Rng;
 
 use crate::check::{Check, ensure};
 use crate::client::options::{delay_ns, policy, subscribe_options};

@@ -7,9 +7,9 @@ mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::{Durability, Options as LogOptions};
 use pelton_broker::{ConsumerId, InitialPosition, Now, Request};
-use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::options::subscribe_options;

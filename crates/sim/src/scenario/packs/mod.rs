@@ -8,12 +8,12 @@ mod model;
 
 use std::cell::Cell;
 
+use pelton_broker::fake::{Disk, Rng};
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
     ConsumerOp, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Reply, Request,
     Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats,
 };
-use pelton_fakes::{Disk, Rng};
 
 use self::model::{Due, Entry, READER, SUBS};
 use crate::check::{Check, Violation, ensure};

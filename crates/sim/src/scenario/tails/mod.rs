@@ -8,13 +8,13 @@ mod rules;
 
 use std::cell::Cell;
 
+use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::flow::{DispatchRate, Granter};
 use pelton_broker::storage::{Appender, Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{
     ConsumerOp, Event, InitialPosition, KeyShared, Now, Outcome, Policy, Publish, Reply, Request,
     Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicId, TopicOp,
 };
-use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{SubscribeOptions, producer_request};

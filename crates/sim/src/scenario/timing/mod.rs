@@ -8,13 +8,13 @@ mod rules;
 use std::cell::Cell;
 use std::collections::VecDeque;
 
+use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::storage::{Durability, Options as LogOptions, Position};
 use pelton_broker::{
     Backoff, ConsumerOp, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now,
     Outcome, Policy, ProducerId, Publish, Reply, Request, RequestError, Settlement, ShardOp,
     SubscriptionKind, TopicId, TopicOp,
 };
-use pelton_fakes::{Disk, Meta, Rng};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions, producer_request};

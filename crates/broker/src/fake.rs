@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use pelton_broker::{MetaDone, MetaOp};
+use crate::api::{MetaDone, MetaOp};
 
-use crate::rng::Rng;
+pub use pelton_storage::fake::{Disk, Fault, Rng};
 
 /// The store shared by all shards. Each shard has at most one transaction in flight.
 #[derive(Debug, Default)]

@@ -8,11 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use pelton_broker::storage::{
-    DiskDone, DiskError, DiskOp, DiskOpKind, PAGE_BYTES, PageBuf, Repair, SegmentId, SegmentInfo,
-};
-
-use crate::Rng;
+use super::rng::Rng;
+use crate::op::{DiskDone, DiskError, DiskOp, DiskOpKind, SegmentId};
+use crate::page::{PAGE_BYTES, PageBuf};
+use crate::recovery::{Repair, SegmentInfo};
 
 const SECTOR: usize = 512;
 /// The log backs off after three failed reads of a range. Single faults stay below that.

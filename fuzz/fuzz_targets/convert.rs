@@ -11,6 +11,7 @@
 //! - The library's messages survive a round trip, and so does an undamaged compressed payload.
 #![cfg_attr(fuzzing, no_main)]
 
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 #[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
@@ -181,17 +182,8 @@ fn chunks(data: &[u8]) {
     assert!(entries.eq(0..all.len() as u64));
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

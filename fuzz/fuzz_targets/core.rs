@@ -3,6 +3,7 @@
 //! An input is a two-byte seed followed by seven bytes per simulation step.
 #![cfg_attr(fuzzing, no_main)]
 
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 #[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
@@ -13,17 +14,8 @@ fn check(data: &[u8]) {
     }
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

@@ -13,6 +13,7 @@
 
 #[expect(dead_code, reason = "shared with the `recover` target")]
 mod disk;
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 #[expect(dead_code, reason = "this target has no findings to replay")]
 mod inputs;
@@ -307,17 +308,8 @@ fn word(file: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([0, 1, 2, 3].map(|by| file[at + by]))
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

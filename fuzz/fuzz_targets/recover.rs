@@ -12,6 +12,7 @@
 #![cfg_attr(fuzzing, no_main)]
 
 mod disk;
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 mod inputs;
 
@@ -397,17 +398,8 @@ fn recovers_twice(files: Files) -> Option<World> {
     Some(World::over(repaired, second))
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

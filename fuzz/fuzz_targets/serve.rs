@@ -13,6 +13,7 @@
     reason = "the fuzzer is a blocking TCP client"
 )]
 
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 #[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
@@ -360,17 +361,8 @@ fn publish(producer_id: u64, payload: u8, out: &mut Vec<u8>) {
     out.extend_from_slice(&content);
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

@@ -12,6 +12,7 @@
 //! - A batch yields no more messages than its bytes can hold.
 #![cfg_attr(fuzzing, no_main)]
 
+mod entry;
 #[cfg(all(test, not(fuzzing)))]
 #[expect(dead_code, reason = "this target has no regression inputs")]
 mod inputs;
@@ -157,17 +158,8 @@ fn batch(payload: &[u8]) {
     assert!(count <= payload.len() / 6 + 1);
 }
 
-#[cfg(fuzzing)]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
-
-/// Replays the given input files without libFuzzer, for debugging.
-#[cfg(not(fuzzing))]
-fn main() -> std::io::Result<()> {
-    for path in std::env::args_os().skip(1) {
-        check(&std::fs::read(path)?);
-    }
-    Ok(())
-}
+#[cfg(not(any(fuzzing, test)))]
+use entry::main;
 
 #[cfg(all(test, not(fuzzing)))]
 mod tests {

@@ -1,98 +1,36 @@
 //! In-memory segments and packs that can be corrupted.
 
-use std::collections::BTreeMap;
-
+use pelton_storage::fake::Disk;
 use pelton_storage::{
-    DiskDone, DiskError, DiskOp, DiskOpKind, Log, Options, PAGE_BYTES, RecoverError, Recovered,
-    Repair, SegmentId, SegmentInfo,
+    DiskDone, DiskOp, DiskOpKind, Options, PAGE_BYTES, RecoverError, Recovered, Repair, SegmentId,
 };
 
 /// Segment files by id. Writes are durable immediately; the simulator covers loss of unsynced data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Files(BTreeMap<SegmentId, Vec<u8>>);
+#[derive(Debug, Default)]
+pub(crate) struct Files(Disk);
 
 impl Files {
     /// Creates a disk with a single segment.
     pub(crate) fn one(bytes: Vec<u8>) -> Files {
-        Files(BTreeMap::from([(SegmentId(1), bytes)]))
+        let mut disk = Disk::default();
+        disk.insert(SegmentId(1), bytes);
+        Files(disk)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (SegmentId, &mut Vec<u8>)> {
-        self.0.iter_mut().map(|(&id, file)| (id, file))
+        self.0
+            .files
+            .iter_mut()
+            .map(|(&id, file)| (id, &mut file.cached))
     }
 
     pub(crate) fn carry_out(&mut self, op: DiskOp) -> DiskDone {
-        let id = op.id;
-        let done = |bytes, buffer| DiskDone {
-            id,
-            result: Ok(bytes),
-            buffer,
-        };
-        match op.kind {
-            DiskOpKind::Write {
-                segment,
-                offset,
-                buffer,
-            }
-            | DiskOpKind::Commit {
-                segment,
-                offset,
-                buffer,
-            } => {
-                let file = self.0.get_mut(&segment).expect("the segment exists");
-                write(file, offset, buffer.as_slice());
-                done(buffer.len(), Some(buffer))
-            }
-            DiskOpKind::Read {
-                segment,
-                offset,
-                mut buffer,
-                ..
-            } => {
-                let file = self.0.get(&segment).map_or(&[][..], Vec::as_slice);
-                let bytes = read(file, offset, buffer.as_mut_slice());
-                done(bytes, Some(buffer))
-            }
-            DiskOpKind::Create {
-                segment,
-                bytes,
-                header,
-                ..
-            } => {
-                let mut file = vec![0; usize::try_from(bytes).expect("small files")];
-                file[..header.len()].copy_from_slice(header.as_slice());
-                assert!(
-                    self.0.insert(segment, file).is_none(),
-                    "{segment} created twice"
-                );
-                done(0, Some(header))
-            }
-            DiskOpKind::Recycle { from, to, header } => {
-                let mut file = self.0.remove(&from).expect("the segment exists");
-                file[..header.len()].copy_from_slice(header.as_slice());
-                assert!(self.0.insert(to, file).is_none(), "{to} created twice");
-                done(0, Some(header))
-            }
-            DiskOpKind::Store {
-                segment,
-                offset,
-                buffer,
-            } => {
-                write(
-                    self.0.entry(segment).or_default(),
-                    offset,
-                    buffer.as_slice(),
-                );
-                done(buffer.len(), Some(buffer))
-            }
-            DiskOpKind::Link { .. } => unreachable!("there is one log"),
-            DiskOpKind::Prewrite { .. } => done(0, None),
-            DiskOpKind::Unlink { segment } => {
-                self.0.remove(&segment);
-                done(0, None)
-            }
-            DiskOpKind::Sync { .. } | DiskOpKind::DropCache { .. } => done(0, None),
-        }
+        let is_zeroing = matches!(op.kind, DiskOpKind::Prewrite { .. });
+        let done = self.0.execute(op);
+        // The log may zero corrupted bytes, which the disk takes for blocks.
+        assert_eq!(self.0.misuse.take().filter(|_| !is_zeroing), None);
+        self.0.files.values_mut().for_each(|file| file.sync_all());
+        done
     }
 
     /// Applies only the first `pages` pages of a write, as a crash might.
@@ -107,65 +45,34 @@ impl Files {
             offset,
             buffer,
         } = &op.kind
-            && let Some(file) = self.0.get_mut(segment)
+            && let Some(file) = self.0.files.get_mut(segment)
         {
             let bytes = buffer.len().min(pages * PAGE_BYTES);
-            write(file, *offset, &buffer.as_slice()[..bytes]);
+            file.write(*offset as usize, &buffer.as_slice()[..bytes]);
+            file.sync_all();
         }
     }
 
     pub(crate) fn recover(&self, options: &Options) -> Result<Recovered, RecoverError> {
-        let segments: Vec<SegmentInfo> = self
-            .0
-            .iter()
-            .map(|(id, file)| SegmentInfo {
-                id: *id,
-                bytes: file.len() as u64,
-            })
-            .collect();
-        Log::recover(
-            options.clone(),
-            &segments,
-            &mut |segment, offset, buffer| {
-                let file = self.0.get(&segment).ok_or_else(|| DiskError {
-                    errno: 2,
-                    text: format!("open {segment}: not found"),
-                })?;
-                Ok(read(file, offset, buffer))
-            },
-        )
+        self.0.recover(options)
     }
 
     pub(crate) fn repair(&mut self, repairs: &[Repair]) {
-        for repair in repairs {
-            match *repair {
-                Repair::Zero {
-                    segment,
-                    offset,
-                    bytes,
-                } => {
-                    let file = self.0.get_mut(&segment).expect("the segment exists");
-                    let zeros = vec![0; usize::try_from(bytes).expect("small files")];
-                    write(file, offset, &zeros);
-                }
-                Repair::Sync(segment) => assert!(self.0.contains_key(&segment)),
-                Repair::Unlink(segment) => assert!(self.0.remove(&segment).is_some()),
-            }
-        }
+        repairs.iter().for_each(|repair| self.0.repair(repair));
     }
 
     /// Applies one corruption of the kind selected by `code`.
     pub(crate) fn damage(&mut self, [code, segment, place, value]: [u8; 4]) {
-        let count = self.0.len();
-        let Some(id) = self
-            .0
+        let files = &mut self.0.files;
+        let count = files.len();
+        let Some(id) = files
             .keys()
             .nth(usize::from(segment) % count.max(1))
             .copied()
         else {
             return;
         };
-        let file = self.0.get_mut(&id).expect("just seen");
+        let file = &mut files.get_mut(&id).expect("just seen").cached;
         let pages = (file.len() / PAGE_BYTES).max(1);
         let page = usize::from(place) % pages * PAGE_BYTES;
         let rest = file.len().saturating_sub(page);
@@ -192,11 +99,10 @@ impl Files {
             }
             6 => file.truncate(page + usize::from(value) % PAGE_BYTES.min(rest.max(1))),
             _ => {
-                let file = self.0.remove(&id).expect("just seen");
+                let file = files.remove(&id).expect("just seen");
                 // Delete or rename the file.
                 if value % 4 != 0 {
-                    self.0
-                        .insert(SegmentId(id.0.wrapping_add(u64::from(value) / 4)), file);
+                    files.insert(SegmentId(id.0.wrapping_add(u64::from(value) / 4)), file);
                 }
             }
         }
@@ -228,22 +134,6 @@ impl Files {
             }
         }
     }
-}
-
-fn read(file: &[u8], offset: u64, buffer: &mut [u8]) -> usize {
-    let at = usize::try_from(offset)
-        .unwrap_or(usize::MAX)
-        .min(file.len());
-    let bytes = buffer.len().min(file.len() - at);
-    buffer[..bytes].copy_from_slice(&file[at..at + bytes]);
-    bytes
-}
-
-/// Writes at `offset`, extending a truncated file.
-fn write(file: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
-    let at = usize::try_from(offset).expect("small files");
-    file.resize(file.len().max(at + bytes.len()), 0);
-    file[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
 fn set(file: &mut [u8], at: usize, value: u8) {

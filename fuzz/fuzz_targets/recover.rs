@@ -274,7 +274,8 @@ impl World {
 
     fn reopen(&mut self, pages: usize) {
         self.crash(pages);
-        let old = std::mem::replace(self, World::open(self.files.clone()));
+        let files = std::mem::take(&mut self.files);
+        let old = std::mem::replace(self, World::open(files));
         self.next_sequence = old.next_sequence;
         self.now_ns = old.now_ns;
         self.written = old.written;

@@ -62,19 +62,20 @@ impl Meta {
     /// Completes the shard's oldest transaction.
     pub fn complete(&mut self, shard: usize) -> Option<MetaDone> {
         let op = self.queues[shard].pop_front()?;
-        if std::mem::take(&mut self.fail[shard]) {
-            let result = Err("injected metadata failure".to_owned());
-            return Some(MetaDone {
-                token: op.token,
-                result,
-            });
-        }
+        let fails = std::mem::take(&mut self.fail[shard]);
+        Some(self.execute(op, fails))
+    }
+
+    /// Applies or fails a transaction without queueing it.
+    pub(crate) fn execute(&mut self, op: MetaOp, fails: bool) -> MetaDone {
         let token = op.token;
-        self.apply(op);
-        Some(MetaDone {
-            token,
-            result: Ok(()),
-        })
+        let result = if fails {
+            Err("injected metadata failure".to_owned())
+        } else {
+            self.apply(op);
+            Ok(())
+        };
+        MetaDone { token, result }
     }
 
     fn apply(&mut self, op: MetaOp) {

@@ -1,18 +1,16 @@
-//! An in-memory disk and metadata store whose operations can be delayed or failed.
+//! Runs a broker's disk and metadata operations on the fakes, and delays or fails them on request.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use pelton_storage::{
-    DiskDone, DiskError, DiskOp, DiskOpKind, Log, Options as LogOptions, PAGE_BYTES, Recovered,
-    SegmentId, SegmentInfo,
-};
+use pelton_storage::{DiskDone, DiskError, DiskOp, DiskOpKind, Options as LogOptions, Recovered};
 
-use crate::{Effect, Event, MetaDone, MetaOp};
+use crate::fake::{Disk, Meta};
+use crate::{Effect, Event, MetaOp};
 
 #[derive(Debug, Default)]
 pub(super) struct FakeDisk {
-    files: BTreeMap<SegmentId, Vec<u8>>,
-    meta: BTreeMap<String, Vec<u8>>,
+    disk: Disk,
+    meta: Meta,
     /// Syncs and commits stay in flight.
     pub(super) holds_syncs: bool,
     /// Reads stay in flight.
@@ -40,7 +38,7 @@ impl FakeDisk {
     /// Returns the disk as it is after a process crash.
     pub(super) fn reopened(self) -> FakeDisk {
         FakeDisk {
-            files: self.files,
+            disk: self.disk,
             meta: self.meta,
             read_buffers: self.read_buffers,
             packs_early: self.packs_early,
@@ -48,7 +46,7 @@ impl FakeDisk {
         }
     }
 
-    pub(super) fn recover(&self) -> Recovered {
+    pub(super) fn recover(&mut self) -> Recovered {
         let mut options = LogOptions {
             segment_bytes: 256 << 10,
             spares_min: 2,
@@ -62,28 +60,16 @@ impl FakeDisk {
             (options.log_bytes, options.index_bytes) = (0, 0);
             options.publish_time = Some(|body| body.try_into().ok().map(u64::from_le_bytes));
         }
-        let bytes = |file: &Vec<u8>| file.len() as u64;
-        let segments: Vec<_> = self
-            .files
-            .iter()
-            .map(|(&id, file)| SegmentInfo {
-                id,
-                bytes: bytes(file),
-            })
-            .collect();
-        let mut read = |id: SegmentId, offset: u64, into: &mut [u8]| {
-            let file = &self.files[&id];
-            let from = (offset as usize).min(file.len());
-            let count = into.len().min(file.len() - from);
-            into[..count].copy_from_slice(&file[from..from + count]);
-            Ok(count)
-        };
-        Log::recover(options, &segments, &mut read).expect("nothing was damaged")
+        let recovered = self.disk.recover(&options).expect("nothing was damaged");
+        for repair in &recovered.repairs {
+            self.disk.repair(repair);
+        }
+        recovered
     }
 
     /// Corrupts every occurrence of `bytes`.
     pub(super) fn spoil(&mut self, bytes: &[u8]) {
-        for file in self.files.values_mut() {
+        for file in self.disk.files.values_mut().map(|it| &mut it.cached) {
             let places = 0..=file.len() - bytes.len();
             let found: Vec<_> = places.filter(|&at| file[at..].starts_with(bytes)).collect();
             found.into_iter().for_each(|at| file[at] ^= 0xFF);
@@ -91,143 +77,44 @@ impl FakeDisk {
     }
 
     pub(super) fn records(&self) -> Vec<(String, Vec<u8>)> {
-        self.meta
-            .iter()
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect()
+        self.meta.records()
     }
 
     pub(super) fn carry_out(&mut self, effect: Effect) {
         match effect {
-            Effect::Disk(op) => self.disk(op),
-            Effect::Meta(op) if std::mem::take(&mut self.fails_meta) => {
-                let (token, result) = (op.token, Err("a test failed it".to_owned()));
-                self.done.push_back(Event::Meta(MetaDone { token, result }));
-            }
-            Effect::Meta(op) if self.holds_meta => self.held_meta.push_back(op),
+            Effect::Disk(op) => self.execute(op),
+            Effect::Meta(op) if self.holds_meta && !self.fails_meta => self.held_meta.push_back(op),
             Effect::Meta(op) => {
-                let token = op.token;
-                self.store(op);
-                let result = Ok(());
-                self.done.push_back(Event::Meta(MetaDone { token, result }));
+                let done = self.meta.execute(op, std::mem::take(&mut self.fails_meta));
+                self.done.push_back(Event::Meta(done));
             }
             other => panic!("{other:?} is nothing for a disk"),
-        }
-    }
-
-    fn store(&mut self, op: MetaOp) {
-        for (key, value) in op.writes {
-            match value {
-                Some(value) => self.meta.insert(key, value),
-                None => self.meta.remove(&key),
-            };
         }
     }
 
     /// Completes only the oldest held metadata operation.
     pub(super) fn end_meta(&mut self, well: bool) {
         let op = self.held_meta.pop_front().expect("one is held back");
-        let token = op.token;
-        let result = match well {
-            true => {
-                self.store(op);
-                Ok(())
-            }
-            false => Err("a test failed it".to_owned()),
-        };
-        self.done.push_back(Event::Meta(MetaDone { token, result }));
+        let done = self.meta.execute(op, !well);
+        self.done.push_back(Event::Meta(done));
     }
 
     /// Applies the metadata write without reporting completion, as before a crash.
     pub(super) fn store_unheard(&mut self) {
         let op = self.held_meta.pop_front().expect("one is held back");
-        self.store(op);
+        self.meta.execute(op, false);
     }
 
     pub(super) fn metas_held(&self) -> usize {
         self.held_meta.len()
     }
 
-    fn disk(&mut self, op: DiskOp) {
-        let mut done = DiskDone {
-            id: op.id,
-            result: Ok(0),
-            buffer: None,
-        };
+    fn execute(&mut self, op: DiskOp) {
         let reads = matches!(op.kind, DiskOpKind::Read { .. });
         let proves = matches!(op.kind, DiskOpKind::Commit { .. } | DiskOpKind::Sync { .. });
-        match op.kind {
-            DiskOpKind::Write {
-                segment,
-                offset,
-                buffer,
-            }
-            | DiskOpKind::Commit {
-                segment,
-                offset,
-                buffer,
-            } => {
-                let file = self.files.get_mut(&segment).expect("it was made");
-                let from = offset as usize;
-                file[from..from + buffer.len()].copy_from_slice(buffer.as_slice());
-                done.result = Ok(buffer.len());
-                done.buffer = Some(buffer);
-            }
-            DiskOpKind::Read {
-                segment,
-                offset,
-                mut buffer,
-                ..
-            } => {
-                let file = &self.files[&segment];
-                let (from, count) = (offset as usize, buffer.len());
-                buffer
-                    .as_mut_slice()
-                    .copy_from_slice(&file[from..from + count]);
-                done.result = Ok(count);
-                done.buffer = Some(buffer);
-            }
-            DiskOpKind::Create { .. }
-                if self.files_max.is_some_and(|max| self.files.len() >= max) =>
-            {
-                let (errno, text) = (DiskError::ENOSPC, "the disk is full".to_owned());
-                done.result = Err(DiskError { errno, text });
-            }
-            DiskOpKind::Create {
-                segment,
-                bytes,
-                header,
-                ..
-            } => {
-                let mut file = vec![0; bytes as usize];
-                file[..PAGE_BYTES].copy_from_slice(&header.as_slice()[..PAGE_BYTES]);
-                self.files.insert(segment, file);
-                done.buffer = Some(header);
-            }
-            DiskOpKind::Recycle { from, to, header } => {
-                let mut file = self.files.remove(&from).expect("it was made");
-                file[..PAGE_BYTES].copy_from_slice(&header.as_slice()[..PAGE_BYTES]);
-                self.files.insert(to, file);
-                done.buffer = Some(header);
-            }
-            DiskOpKind::Store {
-                segment, buffer, ..
-            } => {
-                self.files
-                    .entry(segment)
-                    .or_default()
-                    .extend(buffer.as_slice());
-                done.result = Ok(buffer.len());
-                done.buffer = Some(buffer);
-            }
-            DiskOpKind::Link { .. } => unreachable!("there is one disk"),
-            DiskOpKind::Unlink { segment } => {
-                self.files.remove(&segment);
-            }
-            DiskOpKind::Sync { .. }
-            | DiskOpKind::Prewrite { .. }
-            | DiskOpKind::DropCache { .. } => {}
-        }
+        self.disk.files_max = self.files_max;
+        let mut done = self.disk.execute(op);
+        assert_eq!(self.disk.misuse, None);
         let bad = self.bad_bytes.zip(done.buffer.as_ref());
         let is_bad = bad.is_some_and(|(bad, read)| read.as_slice().windows(8).any(|it| it == bad));
         if reads && (self.fails_reads || is_bad) {

@@ -7,6 +7,7 @@ use pelton_storage::{Log, Options as LogOptions, Position};
 
 use super::dispatch_rate::{PER_S, SECOND, leave};
 use super::world::World;
+use crate::fake::Rng;
 use crate::{
     Backoff, Broker, ConsumerId, ConsumerOp, Event, Options, Outcome, Policy, ReleaseError,
     Request, Settlement, SubscriptionKind, TopicOp,
@@ -25,19 +26,6 @@ impl World {
         };
         self.broker = Broker::new(Log::in_memory(LogOptions::default()), options);
         self.topic = self.broker.adopt(*carried, self.now);
-    }
-}
-
-/// A seeded random number generator.
-struct Rng(u64);
-
-impl Rng {
-    fn roll(&mut self, sides: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (self.0 >> 33) % sides
     }
 }
 
@@ -74,46 +62,46 @@ fn run(
     let mut next_slot = 0;
     let mut consumers = Vec::new();
     for _ in 0..300 {
-        match rng.roll(8) {
+        match rng.below(8) {
             0 if consumers.len() < 3 => {
                 if let Ok(id) = world.try_attach(next_slot, kind) {
                     consumers.push(id);
                     next_slot += 1;
                 }
             }
-            1 if consumers.len() > 1 && rng.roll(4) == 0 => {
-                let consumer = consumers.remove(rng.roll(consumers.len() as u64) as usize);
+            1 if consumers.len() > 1 && rng.below(4) == 0 => {
+                let consumer = consumers.remove(rng.below(consumers.len() as u64) as usize);
                 world
                     .ask(Request::Consumer(consumer, ConsumerOp::Close))
                     .unwrap();
             }
             2 | 3 => {
-                let (entries, messages) = (rng.roll(5) as usize, 1 + rng.roll(3) as u32);
-                (0..entries).for_each(|_| world.publish_keyed(rng.roll(6) as u32, messages));
+                let (entries, messages) = (rng.below(5) as usize, 1 + rng.below(3) as u32);
+                (0..entries).for_each(|_| world.publish_keyed(rng.below(6) as u32, messages));
             }
             4 if !consumers.is_empty() => {
-                let consumer = consumers[rng.roll(consumers.len() as u64) as usize];
-                let messages = 1 + rng.roll(9) as u32;
+                let consumer = consumers[rng.below(consumers.len() as u64) as usize];
+                let messages = 1 + rng.below(9) as u32;
                 if world.granters.get_mut(&consumer).unwrap().grant(messages) == Grant::Ring {
                     world.send(Event::Granted { consumer });
                 }
             }
             5 | 6 if !world.got.is_empty() => {
-                let back = rng.roll(world.got.len().min(12) as u64) as usize;
+                let back = rng.below(world.got.len().min(12) as u64) as usize;
                 let (consumer, position, ..) = world.got[world.got.len() - 1 - back];
-                match rng.roll(4) {
+                match rng.below(4) {
                     0 => world.send_from(
                         consumer,
-                        Settlement::nack(&[position], Some(rng.roll(1_000))),
+                        Settlement::nack(&[position], Some(rng.below(1_000))),
                     ),
                     _ => world.send_from(consumer, Settlement::Ack(position)),
                 }
             }
             _ => {}
         }
-        world.now.mono_ns += rng.roll(500);
+        world.now.mono_ns += rng.below(500);
         world.settle();
-        if rng.roll(3) == 0 {
+        if rng.below(3) == 0 {
             if carries {
                 world.carry();
             }

@@ -1,8 +1,9 @@
 //! Worked examples of permits, round-robin dispatch, unacked limits and acks.
 
 use super::explain::{kinds, settle_all, whys};
-use super::reads_in_flight::{Rng, cold, numbers};
+use super::reads_in_flight::{cold, numbers};
 use super::world::World;
+use crate::fake::Rng;
 use crate::{ConsumerId, ConsumerOp, Event, Reply, Request, RequestError, SubscriptionKind, Why};
 
 /// Attaches one consumer per (priority level, permits) pair.
@@ -178,8 +179,8 @@ fn twenty_consumers_never_exceed_the_unacked_limit() {
     world.publish(2_000, 1);
     assert_eq!(world.settle(), 200);
     while !world.got.is_empty() {
-        let (c, position, ..) = world.got.swap_remove(rng.below(world.got.len()));
-        match rng.below(3) {
+        let (c, position, ..) = world.got.swap_remove(rng.index(world.got.len()));
+        match rng.index(3) {
             0 => world.nack(c, position),
             _ => world.ack(c, position),
         }

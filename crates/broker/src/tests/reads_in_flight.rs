@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pelton_storage::{Durability, Position};
 
 use super::world::World;
+use crate::fake::Rng;
 use crate::{ConsumerId, SubscriptionKind};
 
 /// Creates an uncached backlog of single messages, keyed by `hash`, with no consumers.
@@ -60,19 +61,6 @@ fn wake_lost_permits_during_send_with_a_replaced_consumer() {
     assert_eq!(numbers(&world), (0..100).collect::<Vec<_>>());
     world.flow(c, 100);
     assert_eq!(numbers(&world), (0..200).collect::<Vec<_>>());
-}
-
-/// Splitmix64.
-pub(super) struct Rng(pub(super) u64);
-
-impl Rng {
-    pub(super) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        ((z ^ (z >> 31)) % bound as u64) as usize
-    }
 }
 
 /// Deliveries as observed by the consumers.
@@ -140,7 +128,7 @@ fn key_join_read_in_flight() {
         let mut seen = Seen::default();
         let c1 = world.attach(0);
         // A consumer joins while some entries are unacked and a read is in flight.
-        world.flow(c1, 5 + rng.below(60) as u32);
+        world.flow(c1, 5 + rng.index(60) as u32);
         seen.look(&mut world, seed);
         world.disk.holds_reads = true;
         world.flow(c1, 2_000);
@@ -151,19 +139,19 @@ fn key_join_read_in_flight() {
         seen.look(&mut world, seed);
         let (mut slot, mut acks) = (2, 0);
         while seen.acked.len() < 1_000 {
-            if rng.below(40) == 0 {
+            if rng.index(40) == 0 {
                 world.disk.holds_reads = true;
             }
-            if acks == 300 + rng.below(100) && here.len() > 1 {
-                let who = here.remove(rng.below(here.len()));
+            if acks == 300 + rng.index(100) && here.len() > 1 {
+                let who = here.remove(rng.index(here.len()));
                 world.close(who);
                 seen.leave(&world, who);
-            } else if rng.below(100) == 0 && here.len() < 5 {
+            } else if rng.index(100) == 0 && here.len() < 5 {
                 here.push(world.attach(slot));
                 world.flow(here[here.len() - 1], 2_000);
                 slot += 1;
             } else if !seen.held.is_empty() {
-                let at = rng.below(seen.held.len());
+                let at = rng.index(seen.held.len());
                 seen.ack_one(&mut world, at);
                 acks += 1;
             } else {

@@ -3,8 +3,8 @@
 use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
-use super::reads_in_flight::Rng;
 use super::world::World;
+use crate::fake::Rng;
 use crate::{
     EntryFormat, Event, InitialPosition, NamedOp, Options, Publish, ReleaseError, Request,
     RequestError, Resource, SubscriptionOp,
@@ -65,10 +65,10 @@ fn backlog_since(world: &mut World, name: &str, ms: u64) -> Result<usize, Reques
 fn seek_by_time_agrees_with_a_linear_search_across_appends_and_trims() {
     for seed in 0..8 {
         let mut rng = Rng(seed);
-        let mut times: Vec<_> = (0..700).map(|n| n + rng.below(90) as u64).collect();
+        let mut times: Vec<_> = (0..700).map(|n| n + rng.below(90)).collect();
         let mut world = restarted(&times);
         for round in 0..60 {
-            let since = rng.below(1_500) as u64;
+            let since = rng.below(1_500);
             let older = times.iter().take_while(|&&ms| ms < since).count();
             assert_eq!(
                 backlog_since(&mut world, "s", since),
@@ -78,9 +78,7 @@ fn seek_by_time_agrees_with_a_linear_search_across_appends_and_trims() {
                 backlog_since(&mut world, "keeper", since).unwrap();
                 times.drain(..older);
             }
-            let more: Vec<_> = (0..30)
-                .map(|_| round * 20 + rng.below(300) as u64)
-                .collect();
+            let more: Vec<_> = (0..30).map(|_| round * 20 + rng.below(300)).collect();
             publish(&mut world, &more);
             times.extend(more);
         }

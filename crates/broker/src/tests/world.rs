@@ -129,7 +129,7 @@ impl World {
     }
 
     pub(super) fn reopen_with(disk: FakeDisk, durability: Durability, options: Options) -> Self {
-        let disk = disk.reopened();
+        let mut disk = disk.reopened();
         let recovered = disk.recover();
         let options = Options {
             durable: true,

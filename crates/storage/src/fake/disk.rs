@@ -5,33 +5,24 @@
 //! sync may discard dirty pages, so that the next one succeeds without writing them (Rebello et
 //! al., USENIX ATC 2020).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::collections::BTreeMap;
 
+use super::file::{File, Page, SECTOR};
 use super::rng::Rng;
+use crate::log::{Log, Recovered};
 use crate::op::{DiskDone, DiskError, DiskOp, DiskOpKind, SegmentId};
+use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageBuf};
-use crate::recovery::{Repair, SegmentInfo};
+use crate::recovery::{RecoverError, Repair, SegmentInfo};
 
-const SECTOR: usize = 512;
 /// The log backs off after three failed reads of a range. Single faults stay below that.
 const READ_FAILURES_MAX: u8 = 2;
-
-#[derive(Clone, Debug, Default)]
-struct File {
-    cached: Vec<u8>,
-    durable: Vec<u8>,
-    /// The contents when the file was last recycled.
-    stale: Vec<u8>,
-    /// Pages that the kernel considers dirty.
-    dirty: BTreeSet<usize>,
-}
 
 #[derive(Debug)]
 struct InFlight {
     op: DiskOp,
     /// For a sync or commit, a snapshot of its pages at submission.
-    pages: Vec<(usize, Vec<u8>)>,
+    pages: Vec<Page>,
 }
 
 /// A disk fault, injected into the next operation that it applies to.
@@ -62,13 +53,20 @@ pub enum Fault {
 /// The disk of one shard.
 #[derive(Debug, Default)]
 pub struct Disk {
-    files: BTreeMap<SegmentId, File>,
+    /// The segments and packs, which a test may corrupt.
+    pub files: BTreeMap<SegmentId, File>,
     in_flight: Vec<InFlight>,
     next: Vec<(Fault, u64)>,
     /// Packs of other disks that a `Link` in flight will find.
     linkable: BTreeMap<SegmentId, File>,
     /// Capacity in segments. Packs use reserved space.
-    files_max: Option<usize>,
+    pub files_max: Option<usize>,
+    /// Reads fail if they touch one of these sectors, each given by its file and number.
+    pub bad_sectors: Vec<(SegmentId, u64)>,
+    /// This many reads in a row are interrupted. Unlike a [`Fault`], they may exhaust the retries.
+    pub interrupts: u32,
+    /// This many reads in a row return half of their bytes.
+    pub short_reads: u32,
     /// Failed reads per range since the last restart.
     failures: BTreeMap<(SegmentId, u64), u8>,
     /// Remaining reads of the current outage.
@@ -88,13 +86,39 @@ pub struct Disk {
 impl Disk {
     /// Adds a file that is already durable.
     pub fn insert(&mut self, id: SegmentId, bytes: Vec<u8>) {
-        let file = File {
-            cached: bytes.clone(),
-            durable: bytes,
-            stale: Vec::new(),
-            dirty: BTreeSet::new(),
-        };
-        self.files.insert(id, file);
+        self.files.insert(id, File::new(bytes));
+    }
+
+    /// Returns a disk with the same files, including their unsynced data, and the same capacity and
+    /// bad sectors. It has no operation in flight and no pending fault.
+    #[must_use]
+    pub fn snapshot(&self) -> Disk {
+        Disk {
+            files: self.files.clone(),
+            files_max: self.files_max,
+            bad_sectors: self.bad_sectors.clone(),
+            ..Disk::default()
+        }
+    }
+
+    /// Recovers a log without applying its repairs.
+    ///
+    /// # Errors
+    /// Fails as [`Log::recover`] does.
+    pub fn recover(&self, options: &Options) -> Result<Recovered, RecoverError> {
+        let mut read = |id, offset, into: &mut [u8]| self.read(id, offset, into);
+        Log::recover(options.clone(), &self.infos(), &mut read)
+    }
+
+    /// Submits an operation and completes it at once.
+    pub fn execute(&mut self, op: DiskOp) -> DiskDone {
+        let done = self.submit(op);
+        done.unwrap_or_else(|| self.complete(self.in_flight.len() - 1))
+    }
+
+    /// Returns the operations in flight, in the order of their indices.
+    pub fn pending(&self) -> impl Iterator<Item = &DiskOpKind> {
+        self.in_flight.iter().map(|it| &it.op.kind)
     }
 
     /// Injects a fault into the next applicable operation. `rng` seeds its details.
@@ -169,12 +193,18 @@ impl Disk {
     /// Reads through the page cache and returns the number of bytes read.
     ///
     /// # Errors
-    /// Fails if the file does not exist.
+    /// Fails if the file does not exist, or at a bad sector.
     pub fn read(&self, id: SegmentId, offset: u64, into: &mut [u8]) -> Result<usize, DiskError> {
         let file = self
             .files
             .get(&id)
             .ok_or_else(|| error(2, "no such file"))?;
+        let sectors =
+            offset / SECTOR as u64..offset.saturating_add(into.len() as u64) / SECTOR as u64;
+        let is_bad = |&(file, at): &(SegmentId, u64)| file == id && sectors.contains(&at);
+        if self.bad_sectors.iter().any(is_bad) {
+            return Err(error(DiskError::EIO, "bad sector"));
+        }
         let from = (offset as usize).min(file.cached.len());
         let len = into.len().min(file.cached.len() - from);
         into[..len].copy_from_slice(&file.cached[from..from + len]);
@@ -203,13 +233,19 @@ impl Disk {
                     .sync_all();
             }
             Repair::Unlink(segment) => {
-                self.files.remove(&segment);
+                self.files.remove(&segment).expect("the segment exists");
             }
         }
     }
 
     /// Submits an operation. Only writes complete immediately.
     pub fn submit(&mut self, op: DiskOp) -> Option<DiskDone> {
+        if let DiskOpKind::Write { offset, buffer, .. } | DiskOpKind::Commit { offset, buffer, .. } =
+            &op.kind
+            && !(*offset as usize | buffer.len()).is_multiple_of(PAGE_BYTES)
+        {
+            self.misuse = Some(format!("a write at {offset} is not of whole pages"));
+        }
         let mut pages = Vec::new();
         match &op.kind {
             DiskOpKind::Write { .. } => return Some(self.write(op)),
@@ -221,15 +257,12 @@ impl Disk {
                 self.one_proof_at_a_time();
                 if let Some(file) = self.files.get_mut(segment) {
                     let first = *offset as usize / PAGE_BYTES;
-                    if file.dirty.first().is_some_and(|&page| page < first) {
+                    if file.dirty().next().is_some_and(|page| page < first) {
                         self.misuse = Some("commit after unsynced data".to_owned());
                     }
                     // From here on, any part of the data may reach the device.
                     file.write(*offset as usize, buffer.as_slice());
-                    let page = |page: usize| (page, file.page(page).to_vec());
-                    pages = (first..first + buffer.len() / PAGE_BYTES)
-                        .map(page)
-                        .collect();
+                    pages = file.copy_pages(first..first + buffer.len() / PAGE_BYTES);
                 } else {
                     self.misuse = Some(format!("commit to missing segment {segment}"));
                 }
@@ -237,8 +270,7 @@ impl Disk {
             DiskOpKind::Sync { segment } => {
                 self.one_proof_at_a_time();
                 if let Some(file) = self.files.get(segment) {
-                    let page = |&page: &usize| (page, file.page(page).to_vec());
-                    pages = file.dirty.iter().map(page).collect();
+                    pages = file.copy_pages(file.dirty());
                 } else {
                     self.misuse = Some(format!("sync of missing segment {segment}"));
                 }
@@ -253,7 +285,7 @@ impl Disk {
     fn one_proof_at_a_time(&mut self) {
         let proves =
             |kind: &DiskOpKind| matches!(kind, DiskOpKind::Sync { .. } | DiskOpKind::Commit { .. });
-        if self.in_flight.iter().any(|other| proves(&other.op.kind)) {
+        if self.pending().any(proves) {
             self.misuse = Some("two syncs or commits in flight".to_owned());
         }
     }
@@ -330,7 +362,7 @@ impl Disk {
                     self.write_failed |= self.files.is_empty();
                     return done(id, Err(error(DiskError::ENOSPC, "no room")), None);
                 }
-                self.files.insert(segment, File::new(bytes, &header));
+                self.add(segment, File::with_header(bytes, header.as_slice()));
                 done(id, Ok(0), Some(header))
             }
             DiskOpKind::Recycle { from, to, header } => {
@@ -352,12 +384,9 @@ impl Disk {
                     return done(id, Err(error(DiskError::EIO, "prewrite failed")), None);
                 }
                 let range = offset as usize..(offset + bytes) as usize;
-                match self.files.get_mut(&segment) {
-                    Some(file) if file.is_unused(range.clone()) => {
-                        file.cached[range.clone()].fill(0);
-                        file.durable[range].fill(0);
-                    }
-                    _ => self.misuse = Some(format!("zeros over blocks of {segment} at {offset}")),
+                let file = self.files.get_mut(&segment);
+                if !file.is_some_and(|it| it.zero_unused(range)) {
+                    self.misuse = Some(format!("zeros over blocks of {segment} at {offset}"));
                 }
                 done(id, Ok(0), None)
             }
@@ -395,6 +424,12 @@ impl Disk {
         }
     }
 
+    fn add(&mut self, id: SegmentId, file: File) {
+        if self.files.insert(id, file).is_some() {
+            self.misuse = Some(format!("{id} created twice"));
+        }
+    }
+
     fn store(&mut self, pack: SegmentId, offset: u64, bytes: &[u8]) {
         let file = self.files.entry(pack).or_default();
         if file.cached.len() as u64 != offset {
@@ -405,11 +440,7 @@ impl Disk {
     }
 
     /// A commit is a write and a sync in one operation, so the faults of both apply.
-    fn end_commit(
-        &mut self,
-        segment: SegmentId,
-        pages: Vec<(usize, Vec<u8>)>,
-    ) -> Result<usize, DiskError> {
+    fn end_commit(&mut self, segment: SegmentId, pages: Vec<Page>) -> Result<usize, DiskError> {
         let fault = self.take_fault(|fault| matches!(fault, Fault::Write | Fault::ShortWrite));
         let (Some((Fault::Write, rng)), Some(file)) = (fault, self.files.get_mut(&segment)) else {
             // The disk driver continues a short commit by itself.
@@ -419,18 +450,13 @@ impl Disk {
         for (page, bytes) in pages {
             let stored = sectors.min(bytes.len() / SECTOR);
             sectors -= stored;
-            file.keep(page, &bytes[..stored * SECTOR]);
-            file.dirty.remove(&page);
+            file.keep_sectors(page, &bytes, (1 << stored) - 1);
         }
         self.write_failed = true;
         Err(error(DiskError::EIO, "write failed"))
     }
 
-    fn end_sync(
-        &mut self,
-        segment: SegmentId,
-        pages: Vec<(usize, Vec<u8>)>,
-    ) -> Result<usize, DiskError> {
+    fn end_sync(&mut self, segment: SegmentId, pages: Vec<Page>) -> Result<usize, DiskError> {
         let fault = self.take_fault(|fault| fault == Fault::Sync);
         let Some(file) = self.files.get_mut(&segment) else {
             return Err(error(2, "no such file"));
@@ -444,10 +470,7 @@ impl Disk {
         // Only some pages reach the device, but the kernel marks all of them clean.
         let mut rng = Rng(rng);
         for (page, bytes) in pages {
-            if rng.one_in(2) {
-                file.keep(page, &bytes);
-            }
-            file.dirty.remove(&page);
+            file.keep_sectors(page, &bytes, if rng.one_in(2) { u64::MAX } else { 0 });
         }
         if rng.one_in(2) {
             file.drop_clean();
@@ -463,6 +486,14 @@ impl Disk {
         buffer: &mut PageBuf,
     ) -> Result<usize, DiskError> {
         let read = self.read(segment, offset, buffer.as_mut_slice())?;
+        if self.interrupts > 0 {
+            self.interrupts -= 1;
+            return Err(error(DiskError::EINTR, "interrupted"));
+        }
+        if self.short_reads > 0 {
+            self.short_reads -= 1;
+            return Ok(shorten(buffer, read / 2));
+        }
         if self.outage > 0 {
             self.outage -= 1;
             self.had_outage = true;
@@ -478,11 +509,7 @@ impl Disk {
         *self.failures.entry((segment, offset)).or_default() += 1;
         match fault {
             Some((Fault::Interrupt, _)) => Err(error(DiskError::EINTR, "interrupted")),
-            Some((Fault::ShortRead, rng)) => {
-                let got = (rng as usize) % (read + 1);
-                buffer.as_mut_slice()[got..].fill(0xEE);
-                Ok(got)
-            }
+            Some((Fault::ShortRead, rng)) => Ok(shorten(buffer, rng as usize % (read + 1))),
             _ => Err(error(DiskError::EIO, "bad sector")),
         }
     }
@@ -496,12 +523,12 @@ impl Disk {
             self.misuse = Some(format!("recycling missing segment {from}"));
             return;
         };
-        file.stale.clone_from(&file.cached);
+        file.recycle();
         if step == 2 {
             file.write(0, header.as_slice());
             file.sync_all();
         }
-        self.files.insert(to, file);
+        self.add(to, file);
     }
 
     /// Simulates a process crash, or a power cut if `power` is set.
@@ -532,13 +559,20 @@ impl Disk {
                 header,
                 ..
             } => {
-                let mut file = File::new(bytes, &header);
+                let mut file = File::with_header(bytes, header.as_slice());
                 match rng.below(4) {
                     0 => return,
-                    1 => file.truncate(rng.below(bytes + 1) as usize),
+                    1 => {
+                        let len = rng.below(bytes + 1) as usize;
+                        file.cached.truncate(len);
+                        // The length can reach the device before the header.
+                        if len % 2 == 1 {
+                            file.cached.fill(0);
+                        }
+                    }
                     2 => {
                         let sectors = rng.below((PAGE_BYTES / SECTOR) as u64 + 1);
-                        file.truncate(sectors as usize * SECTOR);
+                        file.cached.truncate(sectors as usize * SECTOR);
                     }
                     _ => {}
                 }
@@ -568,13 +602,16 @@ impl Disk {
             DiskOpKind::Commit { segment, .. } => {
                 if let Some(file) = self.files.get_mut(&segment) {
                     for (page, bytes) in in_flight.pages {
-                        let torn = rng.below((bytes.len() / SECTOR) as u64 + 1) as usize * SECTOR;
-                        match rng.below(3) {
-                            0 => {}
-                            1 => file.keep(page, &bytes[..torn]),
-                            _ => file.keep(page, &bytes),
-                        }
-                        file.dirty.remove(&page);
+                        // A torn page keeps its first sectors, or any of them.
+                        let torn = rng.draw();
+                        let first = torn % (bytes.len() / SECTOR + 1) as u64;
+                        let sectors = match rng.below(3) {
+                            0 => 0,
+                            1 if torn >> 63 == 0 => (1 << first) - 1,
+                            1 => torn >> 32,
+                            _ => u64::MAX,
+                        };
+                        file.keep_sectors(page, &bytes, sectors);
                     }
                 }
             }
@@ -583,93 +620,10 @@ impl Disk {
     }
 }
 
-impl File {
-    fn new(bytes: u64, header: &PageBuf) -> File {
-        let mut cached = vec![0; bytes as usize];
-        cached[..header.len()].copy_from_slice(header.as_slice());
-        File {
-            durable: cached.clone(),
-            cached,
-            stale: Vec::new(),
-            dirty: BTreeSet::new(),
-        }
-    }
-
-    /// Returns whether `range` holds nothing but zeros and the contents of a previous segment.
-    fn is_unused(&self, mut range: Range<usize>) -> bool {
-        range.all(|at| self.cached[at] == 0 || self.stale.get(at) == Some(&self.cached[at]))
-    }
-
-    fn page(&self, page: usize) -> &[u8] {
-        let end = self.cached.len().min((page + 1) * PAGE_BYTES);
-        &self.cached[page * PAGE_BYTES..end]
-    }
-
-    fn write(&mut self, offset: usize, bytes: &[u8]) {
-        let end = offset + bytes.len();
-        if self.cached.len() < end {
-            self.cached.resize(end, 0);
-        }
-        self.cached[offset..end].copy_from_slice(bytes);
-        self.dirty
-            .extend(offset / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
-    }
-
-    /// Persists a page snapshot and marks the page clean unless it has changed since.
-    fn keep(&mut self, page: usize, bytes: &[u8]) {
-        let at = page * PAGE_BYTES;
-        if self.durable.len() < at + bytes.len() {
-            self.durable.resize(at + bytes.len(), 0);
-        }
-        self.durable[at..at + bytes.len()].copy_from_slice(bytes);
-        if self.page(page) == bytes {
-            self.dirty.remove(&page);
-        }
-    }
-
-    fn sync_all(&mut self) {
-        self.durable.clone_from(&self.cached);
-        self.dirty.clear();
-    }
-
-    fn truncate(&mut self, bytes: usize) {
-        self.cached.truncate(bytes);
-        self.durable.truncate(bytes);
-    }
-
-    /// Evicts clean pages, so that later reads see their durable contents.
-    fn drop_clean(&mut self) {
-        self.durable.resize(self.cached.len(), 0);
-        for page in 0..self.cached.len().div_ceil(PAGE_BYTES) {
-            let end = self.cached.len().min((page + 1) * PAGE_BYTES);
-            let range = page * PAGE_BYTES..end;
-            if !self.dirty.contains(&page) {
-                self.cached[range.clone()].copy_from_slice(&self.durable[range]);
-            }
-        }
-    }
-
-    /// Simulates a power cut, keeping or losing each unsynced sector.
-    fn cut(&mut self, mode: u64, rng: &mut Rng) {
-        for page in std::mem::take(&mut self.dirty) {
-            let end = self.cached.len().min((page + 1) * PAGE_BYTES);
-            let torn = rng.one_in(4);
-            let page_kept = rng.one_in(2);
-            for from in (page * PAGE_BYTES..end).step_by(SECTOR) {
-                let range = from..end.min(from + SECTOR);
-                let kept = match mode {
-                    0 => false,
-                    1 => true,
-                    _ if torn => rng.one_in(2),
-                    _ => page_kept,
-                };
-                if kept {
-                    self.durable[range.clone()].copy_from_slice(&self.cached[range]);
-                }
-            }
-        }
-        self.cached.clone_from(&self.durable);
-    }
+/// Overwrites all but the first `bytes`, so that a reader cannot rely on the rest.
+fn shorten(buffer: &mut PageBuf, bytes: usize) -> usize {
+    buffer.as_mut_slice()[bytes..].fill(0xEE);
+    bytes
 }
 
 fn error(errno: i32, text: &str) -> DiskError {

@@ -4,7 +4,9 @@
 //! an arbitrary subset of unsynced data, and a failed sync may discard dirty pages.
 
 mod disk;
+mod file;
 mod rng;
 
 pub use disk::{Disk, Fault};
+pub use file::{File, SECTOR};
 pub use rng::Rng;

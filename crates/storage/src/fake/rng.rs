@@ -19,6 +19,11 @@ impl Rng {
         self.draw() % n
     }
 
+    /// Returns an index into a slice of `len` elements. `len` must not be 0.
+    pub fn index(&mut self, len: usize) -> usize {
+        self.below(len as u64) as usize
+    }
+
     /// Returns `true` with probability `1 / n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0

@@ -1,7 +1,8 @@
 //! Group commit: the conditions for a receipt, and the order of writes and syncs.
-use super::disk::{Rng, Trace};
 use super::dump::{DumpItem, dump};
+use super::trace::Trace;
 use super::{World, small};
+use crate::fake::{Fault, Rng};
 use crate::{
     AckDelta, DiskOpKind, Durability, LogEvent, Options, Refused, SubKey, Ticket, TopicKey,
 };
@@ -108,14 +109,14 @@ fn blocks_staged_during_a_commit_complete_with_the_next_one() {
     world.publish(slot, b"1");
     let first = world.append(slot, b"2").unwrap();
     world.turn();
-    world.disk.trace.clear();
+    world.trace.clear();
     for _ in 0..100 {
         world.append(slot, &[7; 3000]).unwrap();
     }
     for _ in 0..10 {
         world.turn();
     }
-    assert_eq!(world.disk.trace, [], "one commit in flight");
+    assert_eq!(world.trace, [], "one commit in flight");
     assert_eq!(
         world.log.next_deadline(),
         None,
@@ -126,7 +127,7 @@ fn blocks_staged_during_a_commit_complete_with_the_next_one() {
     assert_eq!(world.log.ready_end(slot), 2);
     world.turn();
     let commits = |world: &World| {
-        let trace = world.disk.trace.iter();
+        let trace = world.trace.iter();
         trace
             .filter_map(|event| match event {
                 Trace::CommitStart(_, _, len) => Some(*len),
@@ -158,21 +159,21 @@ fn with_long_segments() -> World {
     world
 }
 
-fn is_prewrite(op: &super::InFlight) -> bool {
-    matches!(op.op.kind, DiskOpKind::Prewrite { .. })
+fn is_prewrite(op: &DiskOpKind) -> bool {
+    matches!(op, DiskOpKind::Prewrite { .. })
 }
 
 /// Completes every operation except zeroing.
 fn turn_except_zeroing(world: &mut World) {
     world.turn();
-    while let Some(index) = world.in_flight.iter().position(|op| !is_prewrite(op)) {
+    while let Some(index) = world.find_in_flight(|op| !is_prewrite(op)) {
         world.complete(index);
     }
 }
 
 /// Returns the bytes zeroed.
 fn prewritten(world: &World) -> u64 {
-    let trace = world.disk.trace.iter();
+    let trace = world.trace.iter();
     let bytes = trace.map(|event| match event {
         Trace::Prewritten(_, _, bytes) => *bytes,
         _ => 0,
@@ -189,7 +190,7 @@ fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     let slot = world.topic_slot();
     assert_eq!(world.log.ready_end(slot), 1, "receipted");
     assert_eq!(prewritten(&world), 0);
-    assert!(world.in_flight.iter().any(is_prewrite), "they follow");
+    assert!(world.disk.pending().any(is_prewrite), "they follow");
     world.settle();
     assert_eq!(prewritten(&world), 256 << 10);
     assert_eq!(world.log.stats().spares_ready, 2);
@@ -213,7 +214,7 @@ fn a_block_waits_for_at_most_one_chunk_of_zeros() {
             let due = world.log.next_deadline().is_some_and(|at| at <= now_ns);
             assert!(!due, "it waits for zeroing without polling");
             // The fake disk asserts that zeros never overlap a block.
-            let index = world.in_flight.iter().position(is_prewrite);
+            let index = world.find_in_flight(is_prewrite);
             world.complete(index.expect("nothing else to wait for"));
             waits += 1;
         }
@@ -230,28 +231,28 @@ fn a_block_waits_for_at_most_one_chunk_of_zeros() {
 /// Commits `body` once per millisecond until `segments` are sealed, and lets each chunk of zeros
 /// take until after the next commit. Returns how many commits did not land on zeros.
 fn commit_steadily(world: &mut World, body: &[u8], segments: u64) -> usize {
-    let (slot, seen) = (world.topic_slot(), world.disk.trace.len());
+    let (slot, seen) = (world.topic_slot(), world.trace.len());
     let (mut unzeroed, mut sent) = (0, world.log.ready_end(slot));
     while world.log.stats().segments_sealed < segments {
         world.now_ns += 1_000_000;
         world.append(slot, body).unwrap();
         sent += 1;
-        let zeroing = world.in_flight.iter().any(is_prewrite);
+        let zeroing = world.disk.pending().any(is_prewrite);
         for _ in 0..8 {
             world.turn();
-            for op in &world.in_flight {
+            for op in world.disk.pending() {
                 if let DiskOpKind::Commit {
                     segment, offset, ..
-                } = op.op.kind
+                } = *op
                 {
                     let covers = |event: &Trace| {
                         matches!(*event, Trace::Prewritten(id, from, bytes)
                         if id == segment && (from..from + bytes).contains(&offset))
                     };
-                    unzeroed += usize::from(!world.disk.trace[seen..].iter().any(covers));
+                    unzeroed += usize::from(!world.trace[seen..].iter().any(covers));
                 }
             }
-            while let Some(index) = world.in_flight.iter().position(|op| !is_prewrite(op)) {
+            while let Some(index) = world.find_in_flight(|op| !is_prewrite(op)) {
                 world.complete(index);
             }
         }
@@ -268,7 +269,7 @@ fn zeros_stay_just_ahead_of_small_commits_across_segments_and_restarts() {
     let mut world = with_long_segments();
     world.settle();
     for _ in 0..2 {
-        world.disk.trace.clear();
+        world.trace.clear();
         let unzeroed = commit_steadily(&mut world, &[7; 3_000], 2);
         // The chunk at open, and the first 64 KiB of each segment.
         assert!(unzeroed <= 64 + 3 * 16, "{unzeroed} of about 2,000");
@@ -289,10 +290,10 @@ fn chunks_between_and_during_commits(pauses: bool) -> [u32; 2] {
     let (slot, mut chunks) = (world.topic_slot(), [0; 2]);
     let mut turn = |world: &mut World| {
         world.turn();
-        let is_commit = |op: &super::InFlight| matches!(op.op.kind, DiskOpKind::Commit { .. });
-        let zeros = world.in_flight.iter().filter(|op| is_prewrite(op)).count();
-        chunks[usize::from(world.in_flight.iter().any(is_commit))] += zeros as u32;
-        while !world.in_flight.is_empty() {
+        let is_commit = |op: &DiskOpKind| matches!(op, DiskOpKind::Commit { .. });
+        let zeros = world.disk.pending().filter(|op| is_prewrite(op)).count();
+        chunks[usize::from(world.disk.pending().any(is_commit))] += zeros as u32;
+        while world.disk.in_flight() > 0 {
             world.complete(0);
         }
     };
@@ -338,7 +339,7 @@ fn a_buffered_write_waits_for_zeros_in_flight_and_ends_zeroing() {
     assert_eq!(world.log.ready_end(slot), 1);
     world.now_ns += 1_000_000_000;
     world.turn();
-    assert!(!world.in_flight.iter().any(is_prewrite));
+    assert!(!world.disk.pending().any(is_prewrite));
 }
 
 #[test]
@@ -348,13 +349,9 @@ fn a_zeroing_failure_leaves_the_log_usable() {
         turn_except_zeroing(&mut world);
     }
     let slot = world.topic_slot();
-    let index = world.in_flight.iter().position(is_prewrite).unwrap();
-    let id = world.in_flight.remove(index).unwrap().op.id;
-    world.log.on_done(crate::DiskDone {
-        id,
-        result: Err(super::disk::error(crate::DiskError::EIO, "zeros failed")),
-        buffer: None,
-    });
+    let index = world.find_in_flight(is_prewrite).unwrap();
+    world.disk.fault(Fault::Create, 0);
+    world.complete(index);
     world.now_ns += 1_000_000_000;
     world.publish(slot, b"second");
     assert!(world.log.poisoned().is_none());
@@ -369,13 +366,13 @@ fn a_failed_commit_gives_no_receipt_and_poisons_the_log() {
     world.append(slot, b"2").unwrap();
     world.turn();
     world.append(slot, b"3").unwrap();
-    world.disk.fail_sync = true;
+    world.disk.fault(Fault::Sync, 0);
     world.complete_sync();
     assert!(world.log.poisoned().is_some());
     for _ in 0..5 {
         world.turn();
     }
-    assert!(world.in_flight.is_empty(), "nothing more is written");
+    assert!(world.disk.in_flight() == 0, "nothing more is written");
     assert_eq!(world.log.ready_end(slot), 1);
     assert!(world.log.idle());
     let mut rng = Rng(5);
@@ -425,17 +422,16 @@ fn a_large_entry_is_written_in_slices_over_several_turns() {
     world.publish(slot, b"1");
     let body: Vec<u8> = (0..1_000_000u32).map(|at| (at / 7) as u8).collect();
     world.append(slot, &body).unwrap();
-    world.disk.trace.clear();
+    world.trace.clear();
     let mut turns = 0;
     while world.log.ready_end(slot) < 2 {
         world.turn();
-        while !world.in_flight.is_empty() {
+        while world.disk.in_flight() > 0 {
             world.complete(0);
         }
         turns += 1;
     }
     let writes: Vec<usize> = world
-        .disk
         .trace
         .iter()
         .filter_map(|event| {
@@ -550,7 +546,7 @@ fn damage_before_the_shutdown_barrier_is_detected() {
     world.settle();
     assert!(world.log.idle());
     let disk = world.kill();
-    let (world, recovered) = World::open(disk.clone(), small()).unwrap();
+    let (world, recovered) = World::open(disk.snapshot(), small()).unwrap();
     assert!(recovered.report.clean);
     drop(world);
     let mut bad = disk;
@@ -593,15 +589,15 @@ fn opening_a_durable_topic_creates_spares_and_appends_wait_for_the_first() {
     let mut world = World::new(small());
     world.turn();
     assert!(
-        world.in_flight.is_empty(),
+        world.disk.in_flight() == 0,
         "an engine of memory topics creates no files"
     );
     let slot = world.topic(1);
     world.append(slot, b"1").unwrap();
     world.turn();
     let created = |world: &World| {
-        let is_create = |op: &&super::InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
-        world.in_flight.iter().filter(is_create).count()
+        let is_create = |op: &&DiskOpKind| matches!(op, DiskOpKind::Create { .. });
+        world.disk.pending().filter(is_create).count()
     };
     assert_eq!(created(&world), 1);
     for _ in 0..5 {
@@ -640,7 +636,7 @@ fn a_failed_write_keeps_the_receipts_of_a_sync_that_was_in_flight() {
     world.publish(slot, b"1");
     world.append(slot, b"2").unwrap();
     world.turn();
-    world.disk.fail_write = true;
+    world.disk.fault(Fault::Write, 0);
     world.append(other, b"w").unwrap();
     world.turn();
     assert!(world.log.poisoned().is_some());

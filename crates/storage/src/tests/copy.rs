@@ -1,6 +1,6 @@
 //! Copying a durable topic to another log, including across crashes.
-use super::disk::Rng;
 use super::*;
+use crate::fake::Rng;
 use crate::{AckDelta, CursorState, SubKey};
 
 const SUB: SubKey = SubKey(4);
@@ -92,7 +92,7 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
         let ticket = to.log.end_copy(copied, &from.log.copy_state(slot));
         while to.log.done_through(Durability::Synced) < ticket {
             to.turn();
-            if !to.in_flight.is_empty() {
+            if to.disk.in_flight() > 0 {
                 to.complete(0);
             }
         }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 
-use super::disk::{Disk, Rng};
-use super::{World, recover};
+use super::World;
+use crate::fake::{Disk, Fault, Rng};
 use crate::{
     AckDelta, Durability, Hints, NewEntry, Options, Position, Refused, SubKey, Ticket, TopicKey,
     TopicSlot,
@@ -179,7 +179,7 @@ impl Model {
             60..70 => self.trim(),
             70..85 => self.world.turn(),
             85..97 => {
-                let count = self.world.in_flight.len() as u64;
+                let count = self.world.disk.in_flight() as u64;
                 if count > 0 {
                     let index = self.rng.below(count) as usize;
                     self.world.complete(index);
@@ -197,9 +197,12 @@ impl Model {
         self.world.now_ns += 50_000;
         let disk = &mut self.world.disk;
         match self.rng.below(if self.faults { 12 } else { 1000 }) {
-            0 => (disk.fail_sync, self.sync_failed) = (true, true),
-            1 => disk.fail_write = true,
-            2..4 => disk.short_write = Some(self.rng.below(9000) as usize),
+            0 => {
+                disk.fault(Fault::Sync, self.rng.draw());
+                self.sync_failed = true;
+            }
+            1 => disk.fault(Fault::Write, self.rng.draw()),
+            2..4 => disk.fault(Fault::ShortWrite, self.rng.below(9000)),
             4 => disk.files_max = Some(disk.files.len() + self.rng.below(2) as usize),
             5 => {
                 disk.files_max = None;
@@ -265,7 +268,7 @@ impl Model {
         let from = self.rng.below(ready as u64) as usize;
         if self.rng.one_in(3) {
             let words: Vec<u64> = (0..self.rng.below(5))
-                .map(|_| self.rng.next() | self.rng.next())
+                .map(|_| self.rng.draw() | self.rng.draw())
                 .collect();
             let entry = &topic.entries[from];
             let delta = AckDelta::Batch(&[(entry.position, &words)]);
@@ -394,11 +397,7 @@ impl Model {
         let fresh = options(&mut self.rng);
         let world = std::mem::replace(&mut self.world, World::new(fresh.clone()));
         let options = Options { reached, ..fresh };
-        let disk = if power {
-            world.crash(&mut self.rng)
-        } else {
-            kill(world, &mut self.rng)
-        };
+        let disk = world.interrupt(power, &mut self.rng);
         self.log
             .push(format!("reopen power={power} orderly={orderly}"));
         self.check_idempotent(&disk, &options);
@@ -521,16 +520,16 @@ impl Model {
 
     /// Checks that recovery gives the same result after being interrupted at any point.
     fn check_idempotent(&mut self, disk: &Disk, options: &Options) {
-        let first = recover(disk, options).unwrap();
-        let mut again = disk.clone();
+        let first = disk.recover(options).unwrap();
+        let mut again = disk.snapshot();
         for repair in &first.repairs {
-            let second = recover(&again, options).unwrap();
+            let second = again.recover(options).unwrap();
             assert_eq!(second.cursors, first.cursors);
             assert_eq!(second.topics, first.topics);
             assert_eq!(second.report.entries, first.report.entries);
             again.repair(repair);
         }
-        let last = recover(&again, options).unwrap();
+        let last = again.recover(options).unwrap();
         assert_eq!(last.report.entries, first.report.entries);
         assert_eq!(last.cursors, first.cursors);
         assert_eq!(
@@ -538,14 +537,6 @@ impl Model {
             "nothing torn is left after the repairs"
         );
     }
-}
-
-/// Kills the process. Writes stay in the page cache, and file operations stop at any step.
-fn kill(mut world: World, rng: &mut Rng) -> Disk {
-    while let Some(in_flight) = world.in_flight.pop_front() {
-        world.disk.crash_in_flight(in_flight, rng);
-    }
-    world.kill()
 }
 
 fn run(seed: u64, restarts: u32, steps: u32) {

@@ -1,7 +1,7 @@
 //! Hints, properties, sums and seek by time: in memory, stored, and recovered either way.
-use super::disk::Rng;
 use super::dump::{DumpItem, dump};
-use super::{World, recover, small};
+use super::{World, small};
+use crate::fake::Rng;
 use crate::format::VERSION;
 use crate::{
     Durability, Hints, Log, NewEntry, Place, RecoverError, SegmentId, TopicKey, TopicSlot,
@@ -19,15 +19,15 @@ impl Entry {
     fn random(rng: &mut Rng) -> Entry {
         let mut time = || match rng.below(8) {
             0 => 2_000 + rng.below(100),
-            1 => rng.next(),
+            1 => rng.draw(),
             _ => 0,
         };
         let (deliver_at_ms, deadline_ms) = (time(), time());
         let publish_ms = match rng.below(50) {
-            0 => rng.next(),
+            0 => rng.draw(),
             _ => 1_000 + rng.below(50),
         };
-        let key_hash = if rng.one_in(2) { 0 } else { rng.next() as u32 };
+        let key_hash = if rng.one_in(2) { 0 } else { rng.draw() as u32 };
         let properties = if rng.one_in(4) { rng.below(300) } else { 0 };
         Entry {
             hints: Hints {
@@ -36,8 +36,8 @@ impl Entry {
                 deliver_at_ms,
                 deadline_ms,
             },
-            properties: (0..properties).map(|_| rng.next() as u8).collect(),
-            body: (0..rng.below(900)).map(|_| rng.next() as u8).collect(),
+            properties: (0..properties).map(|_| rng.draw() as u8).collect(),
+            body: (0..rng.below(900)).map(|_| rng.draw() as u8).collect(),
             messages: 1 + rng.below(200) as u32,
         }
     }
@@ -194,7 +194,7 @@ fn neighbours_of_an_unreadable_entry_keep_their_properties() {
         .windows(body.len())
         .position(|bytes| bytes == body);
     file.cached[at.unwrap()] ^= 1;
-    file.durable.clone_from(&file.cached);
+    file.sync_all();
     world.log.fetch(slot, 0, 20, 0);
     world.settle();
     assert!(matches!(world.log.locate(slot, 7), Place::Damaged));
@@ -217,7 +217,7 @@ fn a_directory_of_an_older_format_is_refused_by_name_and_number() {
     file[8] = 1;
     let crc = crc_fast::crc32_iscsi(&file[8..64]);
     file[4..8].copy_from_slice(&crc.to_le_bytes());
-    let error = recover(&disk, &small()).unwrap_err();
+    let error = disk.recover(&small()).unwrap_err();
     assert_eq!(
         error,
         RecoverError::Version {

@@ -1,5 +1,5 @@
 //! STORM-ACK-RANGES: the cost of a million ack holes. `--nocapture` prints it.
-use super::{World, recover, small};
+use super::{World, small};
 use crate::{AckDelta, Options, Position, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
@@ -57,7 +57,7 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
     let checkpoint = world.log.stats().cursor_bytes_written - before;
 
     let disk = world.kill();
-    let recovered = recover(&disk, &options).unwrap();
+    let recovered = disk.recover(&options).unwrap();
     let (mut log, cursors) = (recovered.log, recovered.cursors);
     let slot = log.open_topic(crate::TopicKey(1), crate::Durability::Synced);
     log.open_sub(slot, SUB, None);

@@ -2,7 +2,6 @@
 mod commit;
 mod copy;
 mod crash;
-mod disk;
 mod dump;
 mod hints;
 mod holes;
@@ -13,15 +12,15 @@ mod retain;
 mod salvage;
 mod seg;
 mod sequences;
+mod trace;
 
-use std::collections::VecDeque;
-
+use crate::fake::{Disk, Rng};
 use crate::{
     Appended, DiskOpKind, Durability, LogEvent, NewEntry, Options, Place, Position, RecoverError,
     Recovered, Refused, SegmentId, TopicKey, TopicSlot,
 };
 use crate::{Fetch, Log};
-use disk::{Disk, InFlight, Rng};
+use trace::Trace;
 
 /// Small sizes, so that a test sees many segments.
 pub(crate) fn small() -> Options {
@@ -52,7 +51,7 @@ impl crate::Readers for NoReaders {
 pub(crate) struct World {
     pub(crate) disk: Disk,
     pub(crate) log: Log,
-    pub(crate) in_flight: VecDeque<InFlight>,
+    pub(crate) trace: Vec<Trace>,
     pub(crate) now_ns: u64,
     pub(crate) events: Vec<LogEvent>,
     pub(crate) options: Options,
@@ -66,7 +65,7 @@ impl World {
     /// Recovers a log from the disk and applies the repairs.
     pub(crate) fn open(disk: Disk, options: Options) -> Result<(World, Recovered), RecoverError> {
         let mut world_disk = disk;
-        let mut recovered = recover(&world_disk, &options)?;
+        let mut recovered = world_disk.recover(&options)?;
         for repair in &recovered.repairs {
             world_disk.repair(repair);
         }
@@ -74,7 +73,7 @@ impl World {
         let world = World {
             disk: world_disk,
             log,
-            in_flight: VecDeque::new(),
+            trace: Vec::new(),
             now_ns: 1_000_000_000,
             events: Vec::new(),
             options,
@@ -116,13 +115,11 @@ impl World {
                 );
                 writes += 1;
             }
-            match self.disk.submit(op) {
-                Ok(done) => self.log.on_done(done),
-                Err(in_flight) => {
-                    let second = is_sync(&in_flight) && self.in_flight.iter().any(is_sync);
-                    assert!(!second, "two syncs in flight");
-                    self.in_flight.push_back(in_flight);
-                }
+            self.trace.extend(Trace::of_submission(&op.kind));
+            let done = self.disk.submit(op);
+            assert_eq!(self.disk.misuse, None);
+            if let Some(done) = done {
+                self.log.on_done(done);
             }
         }
         assert!(
@@ -135,26 +132,37 @@ impl World {
     }
 
     pub(crate) fn complete(&mut self, index: usize) {
-        if let Some(in_flight) = self.in_flight.remove(index) {
-            let done = self.disk.complete(in_flight);
-            self.log.on_done(done);
-            while let Some(event) = self.log.poll_event() {
-                self.events.push(event);
-            }
+        let Some(trace) = self.disk.pending().nth(index).map(Trace::of_success) else {
+            return;
+        };
+        if let Some(Trace::Unlinked(id)) = trace {
+            assert!(self.disk.files.contains_key(&id) || id.is_pack());
         }
+        let done = self.disk.complete(index);
+        assert_eq!(self.disk.misuse, None);
+        self.trace.extend(trace.filter(|_| done.result.is_ok()));
+        self.log.on_done(done);
+        while let Some(event) = self.log.poll_event() {
+            self.events.push(event);
+        }
+    }
+
+    /// Returns the index of the first operation in flight that `wanted` accepts.
+    pub(crate) fn find_in_flight(&self, wanted: impl Fn(&DiskOpKind) -> bool) -> Option<usize> {
+        self.disk.pending().position(wanted)
     }
 
     /// Executes turns and completions until the log is idle.
     pub(crate) fn settle(&mut self) {
         for _ in 0..100_000 {
             self.turn();
-            if self.in_flight.is_empty() {
+            if self.disk.in_flight() == 0 {
                 let due = self.log.next_deadline().is_some_and(|at| at <= self.now_ns);
                 if !due {
                     return;
                 }
             }
-            while !self.in_flight.is_empty() {
+            while self.disk.in_flight() > 0 {
                 self.complete(0);
             }
         }
@@ -210,29 +218,25 @@ impl World {
     }
 
     /// Simulates a power loss, which keeps or drops unsynced data at random.
-    pub(crate) fn crash(mut self, rng: &mut Rng) -> Disk {
-        while let Some(in_flight) = self.in_flight.pop_front() {
-            self.disk.crash_in_flight(in_flight, rng);
-        }
-        self.disk.crash(rng);
+    pub(crate) fn crash(self, rng: &mut Rng) -> Disk {
+        self.interrupt(true, rng)
+    }
+
+    /// Stops the operations in flight at any step. A full disk stays full.
+    pub(crate) fn interrupt(mut self, power: bool, rng: &mut Rng) -> Disk {
+        let files_max = self.disk.files_max;
+        self.disk.crash(power, rng);
+        self.disk.files_max = files_max;
         self.disk
     }
 
     pub(crate) fn in_flight_syncs(&self) -> usize {
-        self.in_flight.iter().filter(|op| is_sync(op)).count()
+        self.disk.pending().filter(|op| is_sync(op)).count()
     }
 
     pub(crate) fn complete_sync(&mut self) {
-        let index = self
-            .in_flight
-            .iter()
-            .position(is_sync)
-            .expect("a sync in flight");
+        let index = self.find_in_flight(is_sync).expect("a sync in flight");
         self.complete(index);
-    }
-
-    pub(crate) fn clone_disk(&self) -> Disk {
-        self.disk.clone()
     }
 
     pub(crate) fn active_segment(&self) -> SegmentId {
@@ -247,20 +251,11 @@ impl World {
 
     /// Simulates a process crash, which preserves the page cache.
     pub(crate) fn kill(self) -> Disk {
-        self.disk
+        self.disk.snapshot()
     }
 }
 
 /// Returns whether the operation is a sync or a commit.
-pub(crate) fn is_sync(op: &InFlight) -> bool {
-    matches!(
-        op.op.kind,
-        DiskOpKind::Sync { .. } | DiskOpKind::Commit { .. }
-    )
-}
-
-pub(crate) fn recover(disk: &Disk, options: &Options) -> Result<Recovered, RecoverError> {
-    Log::recover(options.clone(), &disk.infos(), &mut |id, offset, into| {
-        disk.read(id, offset, into)
-    })
+pub(crate) fn is_sync(op: &DiskOpKind) -> bool {
+    matches!(op, DiskOpKind::Sync { .. } | DiskOpKind::Commit { .. })
 }

@@ -1,6 +1,6 @@
 //! Partly acked entries as cursor records: committed, checkpointed, recovered, removed.
-use super::disk::Rng;
 use super::{World, small};
+use crate::fake::Rng;
 use crate::{AckDelta, CursorState, Durability, NewEntry, Options, Position, SubKey, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
@@ -118,7 +118,7 @@ fn large_ack_sets_are_checkpointed_in_fragments() {
     let at: Vec<Position> = (0..6).map(|_| batch(&mut world, slot, 100_000)).collect();
     let over = batch(&mut world, slot, 100_065);
     for &at in &at {
-        let words: Vec<u64> = (0..1563).map(|_| rng.next() | 1).collect();
+        let words: Vec<u64> = (0..1563).map(|_| rng.draw() | 1).collect();
         ack(&mut world, slot, at, &words);
     }
     let before = world.log.stats().cursor_bytes_written;
@@ -198,14 +198,14 @@ fn an_incomplete_checkpoint_loses_no_acks() {
     world.log.start_checkpoint();
     let (mut cuts, done) = (0, world.log.stats().checkpoints);
     while world.log.stats().checkpoints == done {
-        let (_, recovered) = World::open(world.clone_disk(), options.clone()).unwrap();
+        let (_, recovered) = World::open(world.disk.snapshot(), options.clone()).unwrap();
         assert_eq!(
             recovered.cursors,
             std::slice::from_ref(&state),
             "cut after {cuts} blocks"
         );
         world.turn();
-        while !world.in_flight.is_empty() {
+        while world.disk.in_flight() > 0 {
             world.complete(0);
         }
         cuts += 1;
@@ -240,9 +240,9 @@ fn a_checkpoint_between_an_ack_and_a_reset_is_consistent() {
     while found.last() != Some(&reset) {
         world.now_ns += 5_000_000;
         world.turn();
-        while !world.in_flight.is_empty() {
+        while world.disk.in_flight() > 0 {
             world.complete(0);
-            let (_, recovered) = World::open(world.clone_disk(), options.clone()).unwrap();
+            let (_, recovered) = World::open(world.disk.snapshot(), options.clone()).unwrap();
             found.extend(recovered.cursors);
         }
     }

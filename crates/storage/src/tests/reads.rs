@@ -1,6 +1,6 @@
 //! Reads: merging, failures and buffer limits.
-use super::disk::SECTOR;
 use super::{World, small};
+use crate::fake::{Fault, SECTOR};
 use crate::{Fetch, LogEvent, Options, Place, SegmentId, TopicSlot};
 
 fn body(number: usize) -> Vec<u8> {
@@ -185,7 +185,9 @@ fn starved_during_appends(fail: bool) -> World {
     for _ in 0..20 {
         world.append(slot, &body(0)).unwrap();
     }
-    world.disk.fail_write = fail;
+    if fail {
+        world.disk.fault(Fault::Write, 0);
+    }
     world.turn();
     if fail {
         world.complete(0);
@@ -246,7 +248,7 @@ fn the_tail_is_evicted_oldest_first_and_read_back() {
 /// Returns whether each read in flight is direct.
 fn reads_in_flight(world: &mut World) -> Vec<bool> {
     world.turn();
-    let direct = world.in_flight.iter().filter_map(|it| match it.op.kind {
+    let direct = world.disk.pending().filter_map(|it| match *it {
         crate::DiskOpKind::Read { direct, .. } => Some(direct),
         _ => None,
     });

@@ -1,6 +1,7 @@
 //! Consumed segments, full disks, cursors and their checkpoints.
-use super::disk::{InFlight, Rng, Trace};
-use super::{World, recover, small};
+use super::trace::Trace;
+use super::{World, small};
+use crate::fake::Rng;
 use crate::{
     AckDelta, DiskOpKind, Durability, LogEvent, Options, Position, RecoverError, Refused,
     SegmentId, SubKey, TopicKey, TopicSlot,
@@ -78,7 +79,7 @@ fn consumed_segments_are_recycled_and_surplus_ones_unlinked() {
         stats.segments_in_use + stats.spares_ready
     );
     // The record that a segment is free is synced before anything happens to its file.
-    let trace = &world.disk.trace;
+    let trace = &world.trace;
     let gone = trace
         .iter()
         .position(|event| matches!(event, Trace::Unlinked(_)))
@@ -96,14 +97,14 @@ fn a_log_with_enough_spares_is_idle_after_a_failed_creation() {
     let mut world = World::new(small());
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);
-    let is_create = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
+    let is_create = |op: &DiskOpKind| matches!(op, DiskOpKind::Create { .. });
     for _ in 0..100 {
         world.publish(slot, &[1; 4000]);
     }
-    while !world.in_flight.iter().any(is_create) {
+    while !world.disk.pending().any(is_create) {
         world.append(slot, &[1; 4000]).unwrap();
         world.turn();
-        while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
+        while let Some(index) = world.find_in_flight(|op| !is_create(op)) {
             world.complete(index);
         }
     }
@@ -118,7 +119,7 @@ fn a_log_with_enough_spares_is_idle_after_a_failed_creation() {
     for _ in 0..20 {
         world.log.commit_soon();
         world.turn();
-        while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
+        while let Some(index) = world.find_in_flight(|op| !is_create(op)) {
             world.complete(index);
         }
     }
@@ -126,7 +127,7 @@ fn a_log_with_enough_spares_is_idle_after_a_failed_creation() {
     world.settle();
     world.now_ns += 2_000_000_000;
     world.turn();
-    assert!(world.in_flight.is_empty());
+    assert!(world.disk.in_flight() == 0);
     assert_eq!(world.log.next_deadline(), None, "it would never sleep");
 }
 
@@ -226,7 +227,7 @@ fn the_disk_stays_full_until_acks_make_room_for_the_refused_entry() {
             fill_with_large_entries(&mut world, slot);
         }
         let live = world.bodies(slot, 0);
-        let (mut world, _) = World::open(world.clone_disk(), world.options).unwrap();
+        let (mut world, _) = World::open(world.disk.snapshot(), world.options).unwrap();
         let slot = world.topic(1);
         assert!(world.bodies(slot, 0).ends_with(&live));
     }
@@ -305,7 +306,7 @@ fn a_full_disk_publishes_again_once_everything_is_acked_at_any_pace() {
                 world.log.trim(slot, ordinal + 1);
                 world.now_ns += pause_ns;
                 world.turn();
-                while !world.in_flight.is_empty() {
+                while world.disk.in_flight() > 0 {
                     world.complete(0);
                 }
             }
@@ -336,14 +337,14 @@ fn a_disk_found_full_only_when_the_segment_is_used_up_still_takes_acks() {
         world.publish(slot, b"the first segment is there");
         world.disk.files_max = Some(files_max);
         // Delay the result of creating the next segment.
-        let is_create = |op: &InFlight| matches!(op.op.kind, DiskOpKind::Create { .. });
+        let is_create = |op: &DiskOpKind| matches!(op, DiskOpKind::Create { .. });
         for _ in 0..(files_max + 1) * 100 {
             if world.append(slot, &[3; 2000]).is_err() {
                 break;
             }
             world.now_ns += 200_000_000;
             world.turn();
-            while let Some(index) = world.in_flight.iter().position(|op| !is_create(op)) {
+            while let Some(index) = world.find_in_flight(|op| !is_create(op)) {
                 world.complete(index);
             }
             if world.log.ready_end(slot) + 50 < world.log.end(slot) {
@@ -402,7 +403,7 @@ fn a_full_disk_commits_waiting_records_together() {
             world.now_ns += 5_000_000;
             ack(&mut world, &mut acked);
             world.turn();
-            while !world.in_flight.is_empty() {
+            while world.disk.in_flight() > 0 {
                 world.complete(0);
             }
         }
@@ -430,7 +431,7 @@ fn a_disk_that_fills_while_data_waits_for_its_segment_still_takes_acks() {
             world.now_ns += rng.below(50_000_000);
             let _ = world.append(slot, &vec![5; 1 + rng.below(9000) as usize]);
             world.turn();
-            while !world.in_flight.is_empty() && rng.one_in(2) {
+            while world.disk.in_flight() > 0 && rng.one_in(2) {
                 world.complete(0);
             }
             let ready = world.log.ready_end(slot);
@@ -483,7 +484,7 @@ fn unacked_after_delete_a_lost_segment_is_named_and_can_be_accepted_as_lost() {
     let missing = RecoverError::Missing {
         segments: vec![SegmentId(2)],
     };
-    assert_eq!(recover(&disk, &small()).err(), Some(missing));
+    assert_eq!(disk.recover(&small()).err(), Some(missing));
     let accept = Options {
         accept_loss: true,
         ..small()
@@ -637,12 +638,12 @@ fn foreign_files_are_rejected_and_unchanged() {
     });
     let slot = other.topic(1);
     other.publish(slot, b"1");
-    let mut mixed = disk.clone();
+    let mut mixed = disk.snapshot();
     mixed
         .files
         .insert(SegmentId(3), other.disk.files[&SegmentId(3)].clone());
     assert!(matches!(
-        recover(&mixed, &small()).err(),
+        mixed.recover(&small()).err(),
         Some(RecoverError::Foreign {
             segment: SegmentId(3),
             found: 78,
@@ -653,7 +654,7 @@ fn foreign_files_are_rejected_and_unchanged() {
     mixed.files.get_mut(&SegmentId(3)).unwrap().cached[..20]
         .copy_from_slice(b"holiday pictures 001");
     assert_eq!(
-        recover(&mixed, &small()).err(),
+        mixed.recover(&small()).err(),
         Some(RecoverError::NotASegment {
             segment: SegmentId(3)
         })

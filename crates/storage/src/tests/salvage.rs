@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::disk::{Disk, Rng, error};
-use super::{World, recover, small};
+use super::{World, small};
+use crate::fake::{Disk, Rng};
 use crate::format::BlockHeader;
 use crate::{
     AckDelta, DiskDone, DiskError, DiskOp, KeptTopic, NewEntry, Options, PAGE_BYTES, Position,
@@ -59,7 +59,7 @@ impl Model {
                 for _ in 0..1 + rng.below(12) {
                     let (topic, index) = (1 + rng.below(TOPICS), entries.len());
                     let mut body = [MARKER, &(index as u32).to_le_bytes()].concat();
-                    body.extend((0..rng.below(1_500)).map(|_| rng.next() as u8));
+                    body.extend((0..rng.below(1_500)).map(|_| rng.draw() as u8));
                     let entry = NewEntry {
                         body: &body,
                         messages: 2,
@@ -248,20 +248,8 @@ fn kept(key: u64) -> KeptTopic {
 fn survey(disk: &Disk, reached: u64) -> Result<Salvage, RecoverError> {
     let known = Vec::from_iter((1..=TOPICS).map(TopicKey));
     Salvage::survey(&disk.infos(), reached, &known, &mut |id, at, into| {
-        read(disk, id, at, into)
+        disk.read(id, at, into)
     })
-}
-
-fn read(disk: &Disk, id: SegmentId, at: u64, into: &mut [u8]) -> Result<usize, DiskError> {
-    let sectors = at / 512..(at + into.len() as u64) / 512;
-    match disk
-        .bad_sectors
-        .iter()
-        .any(|(file, sector)| *file == id && sectors.contains(sector))
-    {
-        true => Err(error(DiskError::EIO, "bad sector")),
-        false => disk.read(id, at, into),
-    }
 }
 
 /// Copies the log to a new disk, which is full after `operations`, and cuts that disk's power.
@@ -271,16 +259,18 @@ fn salvage(
     mut operations: usize,
 ) -> Result<(Salvaged, Disk), DiskError> {
     let (kept, mut new) = (Vec::from_iter((1..=TOPICS).map(kept)), Disk::default());
-    let mut read = |id, at, into: &mut [u8]| read(disk, id, at, into);
+    let mut read = |id, at, into: &mut [u8]| disk.read(id, at, into);
     let mut execute = |op: DiskOp| match operations.checked_sub(1) {
         Some(left) => {
             operations = left;
-            new.submit(op)
-                .unwrap_or_else(|in_flight| new.complete(in_flight))
+            new.execute(op)
         }
         None => DiskDone {
             id: op.id,
-            result: Err(error(DiskError::ENOSPC, "no room")),
+            result: Err(DiskError {
+                errno: DiskError::ENOSPC,
+                text: "no room".to_owned(),
+            }),
             buffer: None,
         },
     };
@@ -298,7 +288,8 @@ fn salvage(
         },
         result
     );
-    new.crash(&mut Rng(result.end));
+    assert_eq!(new.misuse, None);
+    new.crash(true, &mut Rng(result.end));
     Ok((result, new))
 }
 
@@ -329,7 +320,7 @@ fn at_random_places(first_seed: u64, test: impl Fn(&Model, &mut Rng, (SegmentId,
 }
 
 fn changed(model: &Model, id: SegmentId, change: impl FnOnce(&mut Vec<u8>)) -> Disk {
-    let mut disk = model.disk.clone();
+    let mut disk = model.disk.snapshot();
     change(&mut disk.files.get_mut(&id).unwrap().cached);
     disk
 }
@@ -366,7 +357,7 @@ fn garbage_within_an_entry_costs_no_ack() {
         };
         let range = from + at..from + at + MARKER.len() + 4;
         let disk = changed(model, id, |bytes| {
-            bytes[range.clone()].fill_with(|| rng.next() as u8)
+            bytes[range.clone()].fill_with(|| rng.draw() as u8)
         });
         let (result, _) = model.check(&disk, &model.touched(id, &range));
         assert!(result.is_exact && !result.has_lost_records, "{result:?}");
@@ -380,7 +371,7 @@ fn overwritten_or_unreadable_ranges_cost_only_their_entries() {
         let (mut range, kind) = (at..len.min(at + (4 << rng.below(12))), rng.below(3));
         let mut disk = changed(model, id, |bytes| match kind {
             0 => bytes[range.clone()].fill(0),
-            1 => bytes[range.clone()].fill_with(|| rng.next() as u8),
+            1 => bytes[range.clone()].fill_with(|| rng.draw() as u8),
             _ => {}
         });
         if kind == 2 {
@@ -406,7 +397,7 @@ fn a_truncated_or_lost_file_costs_only_its_entries() {
 #[test]
 fn packs_are_kept_when_every_segment_is_lost() {
     let model = Model::new(&mut Rng(5));
-    let (mut disk, mut touched) = (model.disk.clone(), BTreeSet::new());
+    let (mut disk, mut touched) = (model.disk.snapshot(), BTreeSet::new());
     for info in model.disk.infos().iter().filter(|info| !info.id.is_pack()) {
         touched.extend(model.touched(info.id, &(0..1 << 32)));
         disk.files.remove(&info.id);
@@ -431,7 +422,7 @@ fn a_file_that_changes_after_the_survey_or_is_of_another_log_is_an_error() {
     let model = Model::new(&mut Rng(7));
     let kept = Vec::from_iter((1..=TOPICS).map(kept));
     for is_pack in [false, true] {
-        let mut disk = model.disk.clone();
+        let mut disk = model.disk.snapshot();
         let files = disk
             .files
             .iter_mut()
@@ -447,7 +438,7 @@ fn a_file_that_changes_after_the_survey_or_is_of_another_log_is_an_error() {
     });
     let slot = other.topic(1);
     other.publish(slot, b"other");
-    let mut disk = model.disk.clone();
+    let mut disk = model.disk.snapshot();
     disk.files.append(&mut other.disk.files);
     assert!(matches!(
         survey(&disk, 0),
@@ -469,9 +460,9 @@ fn a_flipped_bit_in_the_last_commit_is_told_from_a_torn_write() {
         * PAGE_BYTES
         + 1_024;
     for (bytes, is_flipped) in [(&[6][..], true), (&[0; 512], false)] {
-        let mut disk = world.clone_disk();
+        let mut disk = world.disk.snapshot();
         disk.files.get_mut(&id).unwrap().cached[at..][..bytes.len()].copy_from_slice(bytes);
-        let report = recover(&disk, &options()).unwrap().report;
+        let report = disk.recover(&options()).unwrap().report;
         let found = flipped_tail(&disk.infos(), &report, &mut |id, at, into| {
             disk.read(id, at, into)
         });

@@ -1,9 +1,10 @@
 //! The SEG-* cases, which corrupt segment files.
 mod length;
 
-use super::disk::{Disk, File, Rng, Trace};
 use super::dump::{DumpItem, dump};
-use super::{World, recover, small};
+use super::trace::Trace;
+use super::{World, small};
+use crate::fake::{Disk, Fault, File, Rng};
 use crate::format::entry::ENTRY_HEADER_BYTES;
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, Reader, SECTION_HEADER_BYTES, SegmentHeader, Trailer, pages,
@@ -49,7 +50,7 @@ fn block_of(disk: &Disk, index: usize) -> (usize, usize) {
 fn edit(disk: &mut Disk, at: usize, change: impl Fn(u8) -> u8) {
     let file = disk.files.get_mut(&FIRST).unwrap();
     file.cached[at] = change(file.cached[at]);
-    file.durable = file.cached.clone();
+    file.sync_all();
 }
 
 fn put(disk: &mut Disk, at: usize, value: &[u8]) {
@@ -72,7 +73,7 @@ fn relink(disk: &mut Disk, id: SegmentId) {
         prev = Some(block.seal(&mut bytes[..block.pages as usize * PAGE_BYTES]));
         page += block.pages as usize;
     }
-    file.durable = file.cached.clone();
+    file.sync_all();
 }
 
 fn fix_entry_crc(disk: &mut Disk, at: usize, len: usize) {
@@ -90,12 +91,12 @@ fn open(disk: Disk) -> (World, Vec<Vec<u8>>) {
 
 fn damaged(disk: &Disk) -> (SegmentId, u64, Vec<u64>) {
     let before = disk
-        .clone()
+        .snapshot()
         .files
         .into_values()
         .map(|file| file.cached)
         .collect::<Vec<_>>();
-    let error = recover(disk, &small()).expect_err("damage is an error");
+    let error = disk.recover(&small()).expect_err("damage is an error");
     let after = disk
         .files
         .values()
@@ -121,7 +122,7 @@ fn seg_torn_tail_stale_record_1_a_bad_byte_in_a_receipted_block_is_damage() {
     let disk = world.kill();
     let (block, entry) = block_of(&disk, 2);
     for at in block..entry + ENTRY_HEADER_BYTES + 64 {
-        let mut bad = disk.clone();
+        let mut bad = disk.snapshot();
         edit(&mut bad, at, |byte| byte ^ 0x10);
         let (segment, offset, ledgers) = damaged(&bad);
         assert_eq!((segment, offset), (FIRST, block as u64), "byte {at}");
@@ -182,7 +183,7 @@ fn seg_torn_tail_stale_record_2_both_torn_then_a_new_third_of_any_length() {
         world.append(slot, &new).unwrap();
         world.turn();
         let mut rng = Rng(len as u64);
-        let disk = world.clone_disk();
+        let disk = world.disk.snapshot();
         world.settle();
         let (_, _, bodies) = open_both(world.crash(&mut rng));
         assert_eq!(bodies, [&[1; 64][..], &[2; 64], &new], "receipted");
@@ -196,7 +197,7 @@ fn seg_torn_tail_stale_record_3_an_intact_block_after_a_torn_one_is_discarded() 
     let mut disk = two_in_flight(&[3; 64], &[4; 64]);
     let (third, entry) = block_of(&disk, 2);
     edit(&mut disk, entry + ENTRY_HEADER_BYTES, |byte| !byte);
-    let recovered = recover(&disk, &small()).unwrap();
+    let recovered = disk.recover(&small()).unwrap();
     assert_eq!(recovered.report.torn, Some((FIRST, third as u64)));
     let (mut world, second, bodies) = open_both(disk);
     assert_eq!(
@@ -207,7 +208,7 @@ fn seg_torn_tail_stale_record_3_an_intact_block_after_a_torn_one_is_discarded() 
     world.append(second, &[33; 64]).unwrap();
     world.turn();
     let disk = world.kill();
-    let (_, _, bodies) = open_both(disk.clone());
+    let (_, _, bodies) = open_both(disk.snapshot());
     assert_eq!(bodies, [[1; 64], [2; 64], [33; 64]]);
     // The second epoch's barrier replaced the torn block, so no block of the first can follow it.
     let (_, _, bodies) = open_both(disk);
@@ -236,7 +237,7 @@ fn seg_torn_tail_stale_record_3_the_epoch_rejects_stale_blocks_without_zeroing()
 
 /// Returns the disk with the third block repaired, so that the fourth can be located.
 fn disk_without_third(disk: &Disk) -> Disk {
-    let mut disk = disk.clone();
+    let mut disk = disk.snapshot();
     relink(&mut disk, FIRST);
     disk
 }
@@ -267,12 +268,11 @@ fn seg_torn_tail_stale_record_4_blocks_from_before_recycling_are_ignored() {
         expected.push(body);
         let active = world.active_segment();
         let reused = world
-            .disk
             .trace
             .iter()
             .any(|event| matches!(event, Trace::Recycled(_, to) if *to == active));
         if reused {
-            let disk = world.clone_disk();
+            let disk = world.disk.snapshot();
             let infos = disk.infos();
             let file = &disk.files[&active].cached;
             let stale = (1..15).filter_map(|page| BlockHeader::peek(&file[page * PAGE_BYTES..]));
@@ -300,7 +300,6 @@ fn seg_torn_tail_stale_record_4_blocks_from_before_recycling_are_ignored() {
     }
     assert!(
         world
-            .disk
             .trace
             .iter()
             .filter(|event| is_recycled(event))
@@ -322,19 +321,19 @@ fn seg_torn_tail_stale_record_5_a_file_cut_at_any_byte_gives_the_longest_valid_p
         .collect();
     let size = first_free_page(&disk) * PAGE_BYTES;
     for cut in 0..=size {
-        let mut cut_disk = disk.clone();
+        let mut cut_disk = disk.snapshot();
         let file = cut_disk.files.get_mut(&FIRST).unwrap();
         file.cached.truncate(cut);
-        file.durable.truncate(cut);
+        file.sync_all();
         let expected = ends.iter().filter(|&&end| end <= cut).count();
-        let first = recover(&cut_disk, &small()).unwrap();
+        let first = cut_disk.recover(&small()).unwrap();
         assert_eq!(first.report.entries, expected as u64, "cut at {cut}");
         // Near each boundary and at some other offsets, also append and reopen.
         let near = |&end: &usize| cut.abs_diff(end) < 2 || cut % PAGE_BYTES < 2;
         if ends.iter().any(near) || cut.is_multiple_of(509) {
             for repair in &first.repairs {
                 cut_disk.repair(repair);
-                let again = recover(&cut_disk, &small()).unwrap();
+                let again = cut_disk.recover(&small()).unwrap();
                 assert_eq!(again.report.entries, expected as u64, "cut at {cut}, again");
             }
             let (mut world, found) = open(cut_disk);
@@ -362,22 +361,22 @@ fn seg_torn_tail_stale_record_6_a_footer_from_before_recycling_is_ignored() {
         ..SegmentHeader::decode(&file.cached).unwrap()
     };
     header.encode(&mut file.cached[..PAGE_BYTES]);
-    file.durable = file.cached.clone();
+    file.sync_all();
     assert!(
         Trailer::decode(&file.cached[15 * PAGE_BYTES..]).is_some(),
         "the old trailer is there"
     );
     let mut disk = Disk::default();
     disk.files.insert(SegmentId(9), file);
-    let recovered = recover(&disk, &small()).unwrap();
+    let recovered = disk.recover(&small()).unwrap();
     assert_eq!((recovered.report.entries, recovered.report.spares), (0, 1));
     assert!(recovered.topics.is_empty() && recovered.repairs.is_empty());
     // A sealed segment without its trailer and footer: only whole records.
     let mut disk = world.kill();
-    let count = recover(&disk, &small()).unwrap().report.entries;
+    let count = disk.recover(&small()).unwrap().report.entries;
     let file = disk.files.get_mut(&FIRST).unwrap();
     file.cached[15 * PAGE_BYTES..].fill(0);
-    let recovered = recover(&disk, &small()).unwrap();
+    let recovered = disk.recover(&small()).unwrap();
     assert_eq!(
         recovered.report.entries, count,
         "the segment is read block by block"
@@ -395,13 +394,7 @@ fn seg_zero_region_crc_1_a_segment_of_zeros_is_empty_and_used_again() {
     };
     let mut disk = Disk::default();
     let zeros = vec![0; 8 << 20];
-    disk.files.insert(
-        SegmentId(4),
-        File {
-            cached: zeros.clone(),
-            durable: zeros,
-        },
-    );
+    disk.insert(SegmentId(4), zeros);
     let (mut world, recovered) = World::open(disk, options).unwrap();
     assert_eq!(
         (recovered.report.segments, recovered.report.entries),
@@ -410,11 +403,7 @@ fn seg_zero_region_crc_1_a_segment_of_zeros_is_empty_and_used_again() {
     let slot = world.topic(1);
     world.publish(slot, b"1");
     let used = |event: &&Trace| matches!(event, Trace::Recycled(SegmentId(4), _));
-    assert!(
-        world.disk.trace.iter().find(used).is_some(),
-        "{:?}",
-        world.disk.trace
-    );
+    assert!(world.trace.iter().find(used).is_some(), "{:?}", world.trace);
 }
 
 #[test]
@@ -428,9 +417,9 @@ fn seg_zero_region_crc_2_appends_resume_where_the_zeros_start() {
     let written =
         |event: &&Trace| matches!(event, Trace::CommitStart(FIRST, at, _) if *at == offset);
     assert!(
-        world.disk.trace.iter().find(written).is_some(),
+        world.trace.iter().find(written).is_some(),
         "{:?}",
-        world.disk.trace
+        world.trace
     );
 }
 
@@ -467,7 +456,7 @@ fn seg_zero_region_crc_3_a_zero_checksum_is_valid() {
     let (block, entry) = block_of(&disk, 1);
     let len = ENTRY_HEADER_BYTES + 64;
     let with = |four: [u8; 4]| {
-        let mut disk = disk.clone();
+        let mut disk = disk.snapshot();
         put(&mut disk, entry + ENTRY_HEADER_BYTES, &four);
         fix_entry_crc(&mut disk, entry, len);
         relink(&mut disk, FIRST);
@@ -498,14 +487,8 @@ fn seg_zero_region_crc_4_empty_files_header_only_files_and_a_zeroed_footer() {
     let mut page = vec![0; PAGE_BYTES];
     header.encode(&mut page);
     let mut disk = world.kill();
-    let count = recover(&disk, &small()).unwrap().report.entries;
-    disk.files.insert(
-        SegmentId(40),
-        File {
-            cached: page.clone(),
-            durable: page,
-        },
-    );
+    let count = disk.recover(&small()).unwrap().report.entries;
+    disk.insert(SegmentId(40), page);
     disk.files.insert(SegmentId(41), File::default());
     let last = disk.files.get_mut(&FIRST).unwrap();
     let trailer = Trailer::decode(&last.cached[15 * PAGE_BYTES..]).unwrap();
@@ -514,7 +497,7 @@ fn seg_zero_region_crc_4_empty_files_header_only_files_and_a_zeroed_footer() {
     // damage.
     let whole = last.cached.clone();
     last.cached[15 * PAGE_BYTES..].fill(0);
-    let recovered = recover(&disk, &small()).unwrap();
+    let recovered = disk.recover(&small()).unwrap();
     assert_eq!(recovered.report.entries, count);
     assert_eq!(
         recovered
@@ -544,13 +527,13 @@ fn seg_failed_append_remnant_a_write_that_stops_twice_poisons_and_hides_nothing(
         world.publish(slot, body);
     }
     let eleventh = world.append(slot, &bodies[10]).unwrap();
-    world.disk.short_write = Some(1000);
+    world.disk.fault(Fault::ShortWrite, 1000);
     world.log.flush_turn(world.now_ns);
     let op = world.log.poll_op().unwrap();
     let done = world.disk.submit(op).expect("a write");
     world.log.on_done(done);
     // Continued once, from the page it stopped in; it stops again.
-    world.disk.short_write = Some(1000);
+    world.disk.fault(Fault::ShortWrite, 1000);
     world.settle();
     assert!(world.log.poisoned().is_some());
     assert!(
@@ -589,7 +572,7 @@ fn seg_failed_append_remnant_one_short_write_is_continued() {
         // A `written` topic makes the log write inline.
         world.log.open_topic(TopicKey(2), Durability::Written);
         world.publish(slot, b"1");
-        world.disk.short_write = Some(len);
+        world.disk.fault(Fault::ShortWrite, len);
         world.publish(slot, &[2; 6000]);
         let (_, found) = open(world.kill());
         assert_eq!(found, [&b"1"[..], &[2; 6000]]);
@@ -601,12 +584,11 @@ fn seg_failed_append_remnant_a_failed_sync_is_never_retried() {
     let mut world = published(&[b"1"]);
     let slot = world.topic_slot();
     let appended = world.append(slot, b"2").unwrap();
-    world.disk.fail_sync = true;
+    world.disk.fault(Fault::Sync, 0);
     world.settle();
     assert!(world.log.poisoned().is_some());
     let syncs = |world: &World| {
         world
-            .disk
             .trace
             .iter()
             .filter(|event| matches!(event, Trace::SyncStart(_) | Trace::CommitStart(..)))
@@ -665,7 +647,7 @@ fn check_order_of_segments(inline: bool) {
     let mut made = Vec::new();
     let mut dirty: Vec<SegmentId> = Vec::new();
     let mut rolls = 0;
-    for event in &world.disk.trace {
+    for event in &world.trace {
         match event {
             // The executor syncs file and directory before it reports either.
             Trace::Created(id) | Trace::Recycled(_, id) => made.push(*id),

@@ -1,8 +1,8 @@
 //! The highest sequence of a producer counts if and only if its entry is stored.
 use std::collections::BTreeMap;
 
-use super::disk::Rng;
 use super::{World, small};
+use crate::fake::Rng;
 use crate::{AckDelta, NewEntry, Options, SubKey, Ticket, TopicSlot};
 
 const SUB: SubKey = SubKey(1);
@@ -140,7 +140,7 @@ fn after_a_power_cut_a_sequence_counts_if_and_only_if_its_entry_is_stored() {
                     6 => producers.consume(),
                     7 => producers.world.settle(),
                     8 => producers.world.turn(),
-                    _ if !producers.world.in_flight.is_empty() => producers.world.complete(0),
+                    _ if producers.world.disk.in_flight() > 0 => producers.world.complete(0),
                     _ => {}
                 }
                 producers.note_promised();

@@ -10,7 +10,7 @@ fn seg_length_corrupt_lengths_of_an_entry_and_its_block() {
         .used;
     for len in [u32::MAX, 0x8000_0000, 0, 1, 63, 65, 64 + used] {
         for outer in [false, true] {
-            let mut bad = disk.clone();
+            let mut bad = disk.snapshot();
             put(&mut bad, entry + 4, &len.to_le_bytes());
             if outer {
                 let end = ENTRY_HEADER_BYTES + len.min(200) as usize;
@@ -32,7 +32,7 @@ fn seg_length_corrupt_lengths_of_an_entry_and_its_block() {
             assert_eq!(shown, 1, "entry 1 is readable");
         }
         for at in [12, 16] {
-            let mut bad = disk.clone();
+            let mut bad = disk.snapshot();
             put(&mut bad, block + at, &len.to_le_bytes());
             if len as usize != PAGE_BYTES && (at == 16) != (len == 1) {
                 assert_eq!(
@@ -50,7 +50,7 @@ fn seg_length_corrupt_a_bad_last_block_is_a_torn_tail() {
     let disk = published(&[&[1; 64], &[2; 64]]).kill();
     let (_, entry) = block_of(&disk, 1);
     for len in [u32::MAX, 0x8000_0000, 0, 1, 65] {
-        let mut bad = disk.clone();
+        let mut bad = disk.snapshot();
         put(&mut bad, entry + 4, &len.to_le_bytes());
         assert_eq!(open(bad).1, [[1; 64]]);
     }
@@ -58,7 +58,7 @@ fn seg_length_corrupt_a_bad_last_block_is_a_torn_tail() {
 
 /// Sets a count within the first section of this kind, with all checksums right.
 fn with_count(disk: &Disk, id: SegmentId, kind: u32, at: usize, count: u32) -> Disk {
-    let mut disk = disk.clone();
+    let mut disk = disk.snapshot();
     let bytes = &mut disk.files.get_mut(&id).unwrap().cached;
     let mut page = 1;
     let mut found = None;
@@ -106,7 +106,7 @@ fn seg_length_corrupt_huge_counts_under_right_checksums_are_refused_before_alloc
     ] {
         for count in [0x7FFF_FFF0, u32::MAX, 2] {
             let bad = with_count(&disk, FIRST, kind, at, count);
-            let _ = recover(&bad, &small());
+            let _ = bad.recover(&small());
         }
     }
     // With a bad footer, the segment is scanned instead.

@@ -1,5 +1,5 @@
 //! The integration tests, linked as one binary.
 
-mod cases;
+mod known_failures;
 mod properties;
 mod vectors;

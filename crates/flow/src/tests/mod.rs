@@ -3,7 +3,7 @@
 #[cfg(not(loom))]
 mod bucket;
 #[cfg(not(loom))]
-mod cases;
+mod known_failures;
 #[cfg(not(loom))]
 mod scopes;
 #[cfg(not(loom))]

@@ -3,7 +3,7 @@
 #[cfg(not(loom))]
 mod block;
 #[cfg(not(loom))]
-mod cases;
+mod known_failures;
 #[cfg(not(loom))]
 mod lanes;
 #[cfg(not(loom))]

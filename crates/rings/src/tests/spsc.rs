@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use proptest::prelude::*;
 
-use super::cases::wait_for;
+use super::known_failures::wait_for;
 use crate::spsc::starting_at;
 use crate::{Full, spsc};
 

@@ -2,15 +2,15 @@
 mod commit;
 mod copy;
 mod crash;
+mod disk_space;
 mod dump;
 mod hints;
 mod holes;
 mod memory;
-mod partial;
+mod partial_acks;
 mod reads;
-mod retain;
 mod salvage;
-mod seg;
+mod segment_corruption;
 mod sequences;
 mod trace;
 

@@ -1,7 +1,7 @@
 //! Disk tests, run on io_uring with all flags, on io_uring at step 3 and on the pread pool.
 
-mod cases;
 mod disk;
+mod known_failures;
 mod seccomp;
 #[path = "../../../../tests/skip.rs"]
 mod skip;

@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use pelton_storage::fake::Rng;
+
 /// Runs `check` on each file in `findings/TARGET`. The files are named after the bugs they found.
 pub(crate) fn findings(target: &str, mut check: impl FnMut(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -25,16 +27,8 @@ pub(crate) fn each(count: u64, bytes_max: usize, mut check: impl FnMut(&[u8])) {
 }
 
 fn input(number: u64, bytes_max: usize) -> Vec<u8> {
-    // xorshift64* needs a nonzero seed.
-    let mut state = (number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let mut next = || {
-        state ^= state >> 12;
-        state ^= state << 25;
-        state ^= state >> 27;
-        state.wrapping_mul(0x2545_F491_4F6C_DD1D) >> 33
-    };
-    let length = usize::try_from(next()).expect("31 bits") % (bytes_max + 1);
-    (0..length).map(|_| next().to_le_bytes()[0]).collect()
+    let mut rng = Rng(number);
+    (0..rng.index(bytes_max + 1)).map(|_| rng.byte()).collect()
 }
 
 /// Dropped only if the check panicked.

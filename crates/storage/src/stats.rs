@@ -7,10 +7,6 @@ pub struct LogStats {
     pub blocks_written: u64,
     /// Bytes written, padding included.
     pub bytes_written: u64,
-    /// Bytes of bodies in written blocks.
-    pub body_bytes_written: u64,
-    /// Entries in written blocks.
-    pub entries_written: u64,
     /// Successful syncs and commits.
     pub syncs: u64,
     /// Segments sealed.
@@ -35,8 +31,6 @@ pub struct LogStats {
     pub cursor_bytes_written: u64,
     /// Completed reads.
     pub reads: u64,
-    /// Bytes read.
-    pub bytes_read: u64,
     /// Entries read, including read-ahead and rereads.
     pub entries_read: u64,
     /// Messages in the entries read.
@@ -51,16 +45,12 @@ pub struct LogStats {
     pub reads_in_flight: u64,
     /// Gauge: read buffers in flight or kept.
     pub read_buffers_out: u64,
-    /// Gauge: bytes appended and not yet synced.
-    pub gathered_bytes: u64,
     /// Gauge: memory of durable topics' tails, bytes.
     pub tail_bytes: u64,
     /// Gauge: memory of memory topics' backlog, bytes.
     pub memory_bytes: u64,
     /// Gauge: released memory that deliveries still hold, bytes.
     pub lent_bytes: u64,
-    /// Appends to durable topics refused with `NoMemory`.
-    pub held_appends: u64,
     /// Gauge: 1 while the disk is full.
     pub disk_full: u64,
     /// Gauge: 1 once the log is poisoned.

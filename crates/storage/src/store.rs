@@ -168,7 +168,6 @@ impl Store {
             unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max;
         if is_gathered || self.holds_appends() {
             self.admission.starved = true;
-            self.io.stats.held_appends += 1;
             return Err(Refused::NoMemory);
         }
         if self.allocator.is_full()
@@ -424,7 +423,6 @@ impl Store {
 
     pub(crate) fn stats(&self) -> LogStats {
         let mut stats = LogStats {
-            gathered_bytes: self.writer.unsynced_bytes(),
             reads_in_flight: self.fetcher.in_flight() as u64,
             disk_full: self.admission.disk_full.into(),
             poisoned: self.io.ops.is_poisoned().into(),

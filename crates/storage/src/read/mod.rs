@@ -324,7 +324,6 @@ impl Fetcher {
             return self.retry(request, buffer, topic, io);
         } else {
             io.stats.reads += 1;
-            io.stats.bytes_read += read as u64;
             topic.reads_mut().on_success(plan.first);
             self.account(&request, topic, io, events);
             self.install(slot, buffer, topics, io.now_ns)

@@ -169,7 +169,6 @@ impl PageReader {
                 damage = Some(region.offset);
             }
         }
-        io.stats.bytes_read += buffer.len() as u64;
         topic.reads_mut().on_success(request.wanted);
         events.push_back(LogEvent::Fetched(slot));
         damage

@@ -137,8 +137,6 @@ impl Chain {
         for &freed in batch.freed() {
             io.segments.on_freed(freed, header.seq);
         }
-        io.stats.entries_written += entries;
-        io.stats.body_bytes_written += payload_bytes;
         io.stats.cursor_bytes_written += (part.len() + batch.record_bytes()) as u64;
         PendingBlock {
             seq: header.seq,

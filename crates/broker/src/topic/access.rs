@@ -2,91 +2,17 @@
 
 use std::collections::VecDeque;
 
-use pelton_storage::{Encoding, Log};
+use pelton_storage::Log;
 
 use super::Topic;
-use super::dedup::SequenceScope;
+use super::producer::Producer;
 use super::publish::Producers;
-use super::refusals::Barrier;
 use crate::api::{
-    Effect, Numbered, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks,
-    Refusal, RequestError, RequestId, Resource, StopOn, TopicId, producer_number,
+    Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, RequestError,
+    RequestId, Resource,
 };
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
-
-/// An attached producer.
-#[derive(Debug)]
-pub(crate) struct Producer {
-    id: ProducerId,
-    topic: TopicId,
-    /// The hash of its name, stored with each entry.
-    name_hash: u64,
-    scope: SequenceScope,
-    encoding: Encoding,
-    fenced: bool,
-    stop_on: StopOn,
-    /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
-    stopped: bool,
-    barrier: Option<Barrier>,
-}
-
-impl Producer {
-    pub(crate) fn id(&self) -> ProducerId {
-        self.id
-    }
-
-    pub(crate) fn topic(&self) -> TopicId {
-        self.topic
-    }
-
-    pub(super) fn name_hash(&self) -> u64 {
-        self.name_hash
-    }
-
-    pub(super) fn scope(&self) -> SequenceScope {
-        self.scope
-    }
-
-    pub(super) fn record_stored(&mut self, numbered: Numbered) {
-        self.scope.record_stored(numbered);
-    }
-
-    pub(super) fn encoding(&self) -> Encoding {
-        self.encoding
-    }
-
-    pub(super) fn stop_on(&self) -> StopOn {
-        self.stop_on
-    }
-
-    pub(super) fn stopped(&self) -> bool {
-        self.stopped
-    }
-
-    pub(super) fn rebind(&mut self, topic: TopicId) {
-        self.topic = topic;
-    }
-
-    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
-    pub(super) fn admit(&mut self, numbered: Option<Numbered>, now_ns: u64) -> Result<(), Refusal> {
-        if self.fenced {
-            return Err(Refusal::Fenced);
-        }
-        if self.stopped {
-            return Err(Refusal::Closed);
-        }
-        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
-            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
-            self.barrier = None;
-        }
-        Ok(())
-    }
-
-    pub(super) fn raise_barrier(&mut self, barrier: Barrier) {
-        self.barrier.get_or_insert(barrier);
-    }
-}
 
 /// The producers of one topic. The counts match the flags of its [`Producer`]s.
 #[derive(Debug, Default)]
@@ -224,13 +150,13 @@ impl Topic {
         if access == ProducerAccess::ExclusiveWithFencing {
             for producer in producers
                 .iter_mut()
-                .filter(|it| it.topic == self.info.id && !it.fenced)
+                .filter(|it| it.topic() == self.info.id && !it.is_fenced())
             {
-                producer.fenced = true;
+                producer.fence();
                 self.access.attached -= 1;
                 self.access.fenced += 1;
                 cx.effects.push_back(Effect::Fenced {
-                    producer: producer.id,
+                    producer: producer.id(),
                 });
             }
             self.update_gate();
@@ -253,18 +179,8 @@ impl Topic {
             slot: request.slot,
             serial,
         };
-        let name_hash = producer_number(&request.name);
-        let producer = Producer {
-            id,
-            topic: self.info.id,
-            name_hash,
-            scope: SequenceScope::new(&request.name, id),
-            encoding: request.encoding,
-            fenced: false,
-            stop_on: request.stop_on,
-            stopped: false,
-            barrier: None,
-        };
+        let producer = Producer::new(id, self.info.id, request);
+        let name_hash = producer.name_hash();
         producers.insert(producer, self.info.id);
         self.access.attached += 1;
         let last_sequence = |key| log.last_sequence(self.info.slot, key);
@@ -278,7 +194,7 @@ impl Topic {
 
     /// Refuses all further entries of a producer.
     pub(super) fn stop_producer(&mut self, producer: &mut Producer) {
-        if !std::mem::replace(&mut producer.stopped, true) {
+        if producer.stop() {
             self.access.stopped += 1;
             self.update_gate();
         }
@@ -287,14 +203,14 @@ impl Topic {
     /// Returns true if this leaves the topic free.
     pub(crate) fn detach_producer(&mut self, producer: &Producer) -> bool {
         let access = &mut self.access;
-        access.stopped -= u32::from(producer.stopped);
-        if producer.fenced {
+        access.stopped -= u32::from(producer.stopped());
+        if producer.is_fenced() {
             access.fenced -= 1;
         } else {
             access.attached -= 1;
             access.exclusive &= access.attached > 0;
         }
         self.update_gate();
-        !producer.fenced && self.access.attached == 0
+        !producer.is_fenced() && self.access.attached == 0
     }
 }

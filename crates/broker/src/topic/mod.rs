@@ -9,6 +9,7 @@ mod expiry;
 mod export;
 mod load;
 mod packed;
+mod producer;
 mod publish;
 mod quota;
 mod receipts;
@@ -41,8 +42,9 @@ use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
 use crate::subscription::{Start, SubInfo, Subscription, Subscriptions, TopicInfo};
 
-pub(crate) use access::{Admit, Producer};
+pub(crate) use access::Admit;
 pub use load::{HotTopic, TopicLoad};
+pub(crate) use producer::Producer;
 pub(crate) use publish::Producers;
 pub(crate) use table::Topics;
 

@@ -3,8 +3,8 @@
 use pelton_storage::{Durability, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
-use super::access::Producer;
 use super::dedup::Duplicates;
+use super::producer::Producer;
 use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
 use super::table::Topics;

@@ -8,7 +8,7 @@ use pelton_shard::text::{self, REDACTED};
 use serde::{Serialize, Serializer};
 
 use super::AdminArgs;
-use super::serve::segment_bytes;
+use super::values::segment_bytes;
 use crate::outcome::CliError;
 
 #[derive(Clone, Debug, clap::Args, Serialize)]

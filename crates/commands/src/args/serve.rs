@@ -8,7 +8,7 @@ use pelton_server::{ClusterName, ListenerUrl, MetricsDetail, url_host as host};
 use serde::Serialize;
 
 use super::cluster::ClusterFlags;
-use super::values::{at_least_1, partitions, positive_bytes, size, whole_seconds};
+use super::values::{at_least_1, partitions, positive_bytes, segment_bytes, size, whole_seconds};
 use super::{Cpus, Disk, Durability, Idle, Shards};
 use crate::logging::{LogFormat, LogLevel};
 
@@ -284,13 +284,6 @@ fn stall_ms(text: &str) -> Result<u64, String> {
         .or_else(with_unit)
         .filter(|ms| (1..=86_400_000).contains(ms));
     ms.ok_or_else(|| "expected a time from 1ms to a day".into())
-}
-
-pub(super) fn segment_bytes(text: &str) -> Result<u32, String> {
-    match size::<u32>(text) {
-        Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
-        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB), e.g. 64MiB".into()),
-    }
 }
 
 /// The upper bound fits both a default segment and a protocol frame.

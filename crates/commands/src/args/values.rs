@@ -87,3 +87,10 @@ impl Topic {
         TopicName::parse(&self.0).expect("it was parsed before")
     }
 }
+
+pub(super) fn segment_bytes(text: &str) -> Result<u32, String> {
+    match size::<u32>(text) {
+        Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),
+        _ => Err("expected a multiple of 4096 below 4294967296 (4 GiB), e.g. 64MiB".into()),
+    }
+}

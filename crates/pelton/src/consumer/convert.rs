@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use pelton_codec::{DecodeError, Decoded, Decoder, Stored};
+use pelton_codec::{DecodeError, Decoder, Stored};
 
+use super::converted::Converted;
 use super::held::Held;
 use super::{Consumer, Delivery, Next, count_received};
 use crate::error::RecvError;
@@ -29,14 +30,6 @@ pub(super) struct Converter {
 enum Ready {
     Entry(Arc<Converted>, u32, Option<AckSet>),
     Failure(Position, DecodeError),
-}
-
-/// A decoded entry, which its delivery holds in place of a block of the log.
-#[derive(Debug)]
-pub(super) struct Converted {
-    pub(super) entry: Decoded,
-    /// The ordinal of an entry that is not chunked.
-    pub(super) ordinal: u64,
 }
 
 impl Converter {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::acks::Acker;
-use super::convert::Converted;
+use super::converted::Converted;
 use super::entry::{Entry, Meta};
 use crate::Position;
 use crate::port::{EntryBuf, Loan};

@@ -4,6 +4,7 @@ mod acks;
 mod builder;
 mod by_message;
 mod convert;
+mod converted;
 mod delivery;
 mod each;
 mod entry;

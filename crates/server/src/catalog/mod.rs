@@ -24,6 +24,7 @@ mod properties;
 mod quotas;
 mod replicated;
 mod rights;
+mod schema_keys;
 mod schemas;
 mod shards;
 mod skip;

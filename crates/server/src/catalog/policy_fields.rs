@@ -14,13 +14,13 @@ use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::inactivity::{
     INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
 };
-use super::producers::{MAX_PRODUCERS_POLICY, normalize_max_producers};
 use super::quotas::{QUOTA_MAP, QUOTA_POLICY};
 use super::throttle::{PUBLISH_RATE_POLICY, PublishRate};
 use crate::error::Refusal;
 use crate::topic::{TopicPath, check_subscription_name};
 
 pub(super) const DEAD_LETTER_POLICY: &str = "deadLetter";
+pub(super) const MAX_PRODUCERS_POLICY: &str = "maxProducersPerTopic";
 
 /// The one entry that sets two fields of [`Settings`], and their JSON names.
 const DELAYED_DELIVERY: &str = "delayedDelivery";
@@ -239,6 +239,14 @@ fn qualify_dead_letter_topic(dead_letter: &mut DeadLetter, namespace: &str) -> R
         *topic = path.name;
     }
     Ok(())
+}
+
+/// Clients read the limit as a 32-bit integer.
+fn normalize_max_producers(value: Value) -> Result<Value, String> {
+    match value.as_u64().map(i32::try_from) {
+        Some(Ok(_)) => Ok(value),
+        _ => Err(format!("expected 0 (no limit) to {}", i32::MAX)),
+    }
 }
 
 #[cfg(test)]

@@ -6,14 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
 
 use pelton_wire::ServerError;
-use serde_json::Value;
 
 use super::policies::Policies;
+use super::policy_fields::MAX_PRODUCERS_POLICY;
 use super::throttle::{PUBLISH_RATE_POLICY, PublishRate, Reservation, Throttle};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
-
-pub(super) const MAX_PRODUCERS_POLICY: &str = "maxProducersPerTopic";
 
 /// How often a waiting producer checks whether the rate has changed.
 const RECHECK_NS: u64 = 100_000_000;
@@ -142,14 +140,6 @@ impl TopicLimits {
                 slot.get_or_init(|| Arc::clone(&self.throttle));
             }
         }
-    }
-}
-
-/// Clients read the limit as a 32-bit integer.
-pub(super) fn normalize_max_producers(value: Value) -> Result<Value, String> {
-    match value.as_u64().map(i32::try_from) {
-        Some(Ok(_)) => Ok(value),
-        _ => Err(format!("expected 0 (no limit) to {}", i32::MAX)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::io;
 
 use pelton_shard::{KvWrite, Table, wait_for};
 
-use super::schemas;
+use super::schema_keys;
 use crate::member::Member;
 
 /// Every node needs the permissions on a topic, to authorize its lookups.
@@ -20,8 +20,8 @@ const SHARED_TOPIC_TABLE: &str = "permissions";
 #[must_use]
 pub fn topic_of_record(key: &str) -> Option<&str> {
     let (table, name) = key.split_once('/')?;
-    let name = schemas::topic_of_key(name)
-        .filter(|_| table == schemas::TABLE)
+    let name = schema_keys::topic_of_key(name)
+        .filter(|_| table == schema_keys::TABLE)
         .unwrap_or(name);
     (table != SHARED_TOPIC_TABLE && name.contains("://")).then_some(name)
 }

@@ -12,11 +12,10 @@ use serde_json::Value;
 
 use super::Worker;
 use super::evolution::{Definition, STRATEGY_POLICY, Strategy};
+use super::schema_keys::{TABLE, key, topic_of_key};
 use super::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
-
-pub(super) const TABLE: &str = "schema";
 
 /// A schema and its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -239,15 +238,6 @@ impl Worker {
             false => self.schemas.check(path, &schema, strategy).map(drop),
         }
     }
-}
-
-/// Keys sort by topic, then by version.
-fn key(topic: &str, version: usize) -> String {
-    format!("{topic}\n{version:08}")
-}
-
-pub(super) fn topic_of_key(key: &str) -> Option<&str> {
-    key.rsplit_once('\n').map(|(topic, _version)| topic)
 }
 
 #[cfg(test)]

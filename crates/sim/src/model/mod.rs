@@ -8,6 +8,7 @@ pub(crate) mod dedup;
 mod failover;
 pub(crate) mod key_shared;
 pub(crate) mod non_persistent;
+pub(crate) mod non_persistent_state;
 mod rate_limit;
 pub(crate) mod recovery;
 pub(crate) mod request;

@@ -1,7 +1,7 @@
 //! Model of non-persistent topics. By the end of a turn, each entry is either delivered to a ready
 //! consumer or counted as dropped.
 
-use pelton_broker::{SubscriptionKind, SubscriptionStats};
+use pelton_broker::SubscriptionKind;
 
 use crate::check::{Check, ensure};
 use crate::client::Consumer;
@@ -9,47 +9,6 @@ use crate::driver::Delivery;
 use crate::model::failover::Election;
 use crate::model::subscription::Subscription;
 use crate::model::{Entry, Incarnation};
-
-/// Progress of a subscription on a non-persistent topic.
-#[derive(Debug)]
-pub(crate) struct NonPersistentState {
-    /// The first entry published after the subscription was created.
-    pub(crate) from: usize,
-    /// One past the last delivered entry.
-    next: usize,
-    /// Dropped messages, as last reported.
-    dropped: u64,
-    dropped_before: u64,
-}
-
-impl NonPersistentState {
-    pub(crate) fn new(from: usize) -> NonPersistentState {
-        NonPersistentState {
-            from,
-            next: from,
-            dropped: 0,
-            dropped_before: 0,
-        }
-    }
-
-    /// Starts a turn.
-    pub(crate) fn tick(&mut self) {
-        self.dropped_before = self.dropped;
-    }
-
-    /// Returns the expected statistics, which never show a backlog.
-    pub(crate) fn counts(&mut self, reported: &SubscriptionStats) -> SubscriptionStats {
-        self.dropped = reported.dropped_messages;
-        SubscriptionStats {
-            unacked_messages: 0,
-            replay_entries: 0,
-            acked_messages: 0,
-            seeking: false,
-            jumped_messages: 0,
-            ..reported.clone()
-        }
-    }
-}
 
 /// Checks that entries are delivered at most once, in order, to an eligible consumer with permits.
 pub(crate) fn check_delivery(

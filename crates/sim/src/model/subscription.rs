@@ -10,7 +10,7 @@ use crate::client::{AckSet, Consumer, SubscribeOptions};
 use crate::model::cursor::{Cursor, count, full_ack_set, intersect};
 use crate::model::failover::Election;
 use crate::model::key_shared::{KEYS, Keys, look_ahead};
-use crate::model::non_persistent::NonPersistentState;
+use crate::model::non_persistent_state::NonPersistentState;
 use crate::model::rate_limit::TokenBucket;
 use crate::model::{Entry, RECOVERED_ACK};
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 use flate2::read::MultiGzDecoder;
 
 pub use record::InputFormat;
-pub use times::TimeUnit;
+pub use record::TimeUnit;
 
 use crate::error::LoadError;
 use crate::text;

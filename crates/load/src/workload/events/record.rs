@@ -2,12 +2,37 @@
 
 use std::ops::Range;
 
-use super::times::TimeUnit;
-
 /// A cause and a remedy.
 pub(super) type InputError = (String, &'static str);
 
 pub(super) const FIX_LINE: &str = "correct or remove that line";
+
+/// The unit of numeric times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeUnit {
+    /// Seconds.
+    Seconds,
+    /// Milliseconds.
+    Millis,
+    /// Microseconds.
+    Micros,
+    /// Nanoseconds.
+    Nanos,
+}
+
+impl TimeUnit {
+    /// All units with their symbols.
+    pub const ALL: [(TimeUnit, &str); 4] = [
+        (TimeUnit::Seconds, "s"),
+        (TimeUnit::Millis, "ms"),
+        (TimeUnit::Micros, "us"),
+        (TimeUnit::Nanos, "ns"),
+    ];
+
+    pub(super) fn per_second(self) -> i128 {
+        1_000_i128.pow(self as u32)
+    }
+}
 
 /// How to read a file of events. What is unset is detected.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::ops::Range;
 use jiff::civil::DateTime;
 use jiff::{Timestamp, tz::TimeZone};
 
-use super::record::{FIX_LINE, InputError};
+use super::record::{FIX_LINE, InputError, TimeUnit};
 
 /// Unix seconds from 1973 to 2286. A number that is in this range in one unit is in no other.
 const PLAUSIBLE_S: Range<i128> = 100_000_000..10_000_000_000;
@@ -14,33 +14,6 @@ const PLAUSIBLE_S: Range<i128> = 100_000_000..10_000_000_000;
 const COMPACT_DATES: Range<i128> = 190_001_010_000..210_001_010_000;
 
 const BILLION: i128 = 1_000_000_000;
-
-/// The unit of numeric times.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimeUnit {
-    /// Seconds.
-    Seconds,
-    /// Milliseconds.
-    Millis,
-    /// Microseconds.
-    Micros,
-    /// Nanoseconds.
-    Nanos,
-}
-
-impl TimeUnit {
-    /// All units with their symbols.
-    pub const ALL: [(TimeUnit, &str); 4] = [
-        (TimeUnit::Seconds, "s"),
-        (TimeUnit::Millis, "ms"),
-        (TimeUnit::Micros, "us"),
-        (TimeUnit::Nanos, "ns"),
-    ];
-
-    fn per_second(self) -> i128 {
-        1_000_i128.pow(self as u32)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {

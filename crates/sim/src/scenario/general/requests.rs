@@ -11,7 +11,7 @@ use pelton_broker::{InitialPosition, Policy, Request, SeekTo, SubscriptionKind, 
 use crate::check::{Check, ensure};
 use crate::client::SubscribeOptions;
 use crate::model::Incarnation;
-use crate::model::non_persistent::NonPersistentState;
+use crate::model::non_persistent_state::NonPersistentState;
 use crate::model::request::{Operation, QueuedRequest};
 use crate::model::subscription::{Seek, Subscription};
 use crate::scenario::general::World;

@@ -1,0 +1,107 @@
+//! The state of one attached producer.
+
+use pelton_storage::Encoding;
+
+use super::dedup::SequenceScope;
+use super::refusals::Barrier;
+use crate::api::{Numbered, OpenProducer, ProducerId, Refusal, StopOn, TopicId, producer_number};
+
+/// An attached producer.
+#[derive(Debug)]
+pub(crate) struct Producer {
+    id: ProducerId,
+    topic: TopicId,
+    /// The hash of its name, stored with each entry.
+    name_hash: u64,
+    scope: SequenceScope,
+    encoding: Encoding,
+    fenced: bool,
+    stop_on: StopOn,
+    /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
+    stopped: bool,
+    barrier: Option<Barrier>,
+}
+
+impl Producer {
+    pub(super) fn new(id: ProducerId, topic: TopicId, request: &OpenProducer) -> Self {
+        Self {
+            id,
+            topic,
+            name_hash: producer_number(&request.name),
+            scope: SequenceScope::new(&request.name, id),
+            encoding: request.encoding,
+            fenced: false,
+            stop_on: request.stop_on,
+            stopped: false,
+            barrier: None,
+        }
+    }
+
+    pub(crate) fn id(&self) -> ProducerId {
+        self.id
+    }
+
+    pub(crate) fn topic(&self) -> TopicId {
+        self.topic
+    }
+
+    pub(super) fn name_hash(&self) -> u64 {
+        self.name_hash
+    }
+
+    pub(super) fn scope(&self) -> SequenceScope {
+        self.scope
+    }
+
+    pub(super) fn record_stored(&mut self, numbered: Numbered) {
+        self.scope.record_stored(numbered);
+    }
+
+    pub(super) fn encoding(&self) -> Encoding {
+        self.encoding
+    }
+
+    pub(super) fn stop_on(&self) -> StopOn {
+        self.stop_on
+    }
+
+    pub(super) fn stopped(&self) -> bool {
+        self.stopped
+    }
+
+    /// Refuses all further entries. Returns `false` if it had stopped already.
+    pub(super) fn stop(&mut self) -> bool {
+        !std::mem::replace(&mut self.stopped, true)
+    }
+
+    pub(super) fn is_fenced(&self) -> bool {
+        self.fenced
+    }
+
+    pub(super) fn fence(&mut self) {
+        self.fenced = true;
+    }
+
+    pub(super) fn rebind(&mut self, topic: TopicId) {
+        self.topic = topic;
+    }
+
+    /// Checks that it may publish an entry. `numbered` is `None` without deduplication.
+    pub(super) fn admit(&mut self, numbered: Option<Numbered>, now_ns: u64) -> Result<(), Refusal> {
+        if self.fenced {
+            return Err(Refusal::Fenced);
+        }
+        if self.stopped {
+            return Err(Refusal::Closed);
+        }
+        if let Some((barrier, numbered)) = self.barrier.zip(numbered) {
+            barrier.blocks(numbered, now_ns).map_or(Ok(()), Err)?;
+            self.barrier = None;
+        }
+        Ok(())
+    }
+
+    pub(super) fn raise_barrier(&mut self, barrier: Barrier) {
+        self.barrier.get_or_insert(barrier);
+    }
+}

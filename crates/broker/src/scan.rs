@@ -250,7 +250,7 @@ impl Scan {
         let (slot, index) = (topic.info().slot, topic.time_index());
         let ordinal = self.next.max(log.first(slot));
         // Packs have their own bounds.
-        let indexed_from = log.first(slot).max(log.tail_start(slot));
+        let indexed_from = log.first(slot).max(log.unpacked_start(slot));
         index.trim(indexed_from);
         self.next = match ordinal < indexed_from {
             true => log.skip_produced_before(slot, ordinal, since_ms),
@@ -310,7 +310,7 @@ fn read_failed(topic: &Topic, ordinal: u64, log: &Log) -> RequestError {
 /// Returns an entry whose index page the request needs and that is not loaded.
 fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Log) -> Option<u64> {
     let slot = topic.info().slot;
-    if log.tail_start(slot) <= log.first(slot) {
+    if log.unpacked_start(slot) <= log.first(slot) {
         return None;
     }
     let missing = |ordinal| {

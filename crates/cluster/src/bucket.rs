@@ -14,7 +14,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time;
 
 use crate::error::{Error, Result};
-use crate::nats::{Nats, REPLICAS, RETRY_DELAY, check_stream, patiently, write_failure};
+use crate::nats::{
+    Nats, REPLICAS, RETRY_DELAY, check_stream, retry_during_election, write_failure,
+};
 use crate::task::boxed;
 
 /// The silence after which the leader is asked whether a change was missed.
@@ -37,7 +39,7 @@ impl Bucket {
         apply: impl FnMut(&str, &[u8], u64) + Send + 'static,
     ) -> Result<Bucket> {
         let changes = format!("{name}.changes.");
-        let store = patiently(|| open_store(nats, name, &changes)).await?;
+        let store = retry_during_election(|| open_store(nats, name, &changes)).await?;
         let republished = nats.client.subscribe(format!("{changes}>")).await;
         let republished = republished.map_err(|it| Error::nats("subscribe", it))?;
         let (applied, follows) = watch::channel(0);
@@ -54,7 +56,7 @@ impl Bucket {
             applied: follows,
             refreshes,
         };
-        patiently(|| bucket.refresh()).await?;
+        retry_during_election(|| bucket.refresh()).await?;
         Ok(bucket)
     }
 

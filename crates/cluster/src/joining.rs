@@ -6,7 +6,7 @@ use tokio::time;
 use crate::bucket::Bucket;
 use crate::error::{Error, Result};
 use crate::log::FORMAT;
-use crate::nats::patiently;
+use crate::nats::retry_during_election;
 use crate::objects::Objects;
 use crate::options::{Options, SHARDS_DEFAULT};
 use crate::view::{DEAD_AFTER, NodeId, SETTINGS_KEY, Settings, View, to_json};
@@ -70,7 +70,7 @@ impl Joining<'_> {
             .put(MARKER, self.options.name.clone().into())
             .await?;
         // The record can be this node's even after a conflict, if an earlier attempt has arrived.
-        patiently(|| self.leases.update(SETTINGS_KEY, to_json(&new), 0)).await?;
+        retry_during_election(|| self.leases.update(SETTINGS_KEY, to_json(&new), 0)).await?;
         let stored = self
             .settings()
             .ok_or_else(|| Error::nats("read the cluster's settings", "they are not valid"))?;

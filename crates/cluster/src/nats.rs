@@ -221,7 +221,7 @@ pub(crate) fn attempt_context(client: &Client) -> Context {
 }
 
 /// Repeats a step that NATS has failed, for as long as an election can take.
-pub(crate) async fn patiently<T, F: Future<Output = Result<T>>>(
+pub(crate) async fn retry_during_election<T, F: Future<Output = Result<T>>>(
     mut attempt: impl FnMut() -> F,
 ) -> Result<T> {
     let deadline = Instant::now() + 3 * SETUP_TIMEOUT;

@@ -11,7 +11,7 @@ use tokio::time::{self, Instant};
 
 use crate::calls;
 use crate::error::{Error, Result};
-use crate::nats::patiently;
+use crate::nats::retry_during_election;
 use crate::options::is_disabled;
 use crate::session::Session;
 use crate::view::{Lease, Phase};
@@ -51,7 +51,7 @@ pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) 
     let opened = tokio::select! {
         biased;
         reason = tenure.wait_for_end(None) => reason.map(|()| None),
-        volume = patiently(|| tenure.session.open_volume(shard, &lease)) => volume.map(Some),
+        volume = retry_during_election(|| tenure.session.open_volume(shard, &lease)) => volume.map(Some),
     };
     let (result, reached) = match opened {
         Ok(Some(volume)) => (tenure.run(&volume, began).await, volume.sequence()),
@@ -83,7 +83,7 @@ pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) 
         time::sleep(FAILURE_DELAY).await;
     }
     let release = |lease: &mut Lease| {
-        (lease.owner, lease.endpoints) = (lease.heir.take(), None);
+        (lease.owner, lease.endpoints) = (lease.successor.take(), None);
         (lease.reached, lease.failure) = (lease.reached.max(reached), failure.clone());
     };
     tenure.edit_lease(release).await;
@@ -159,7 +159,7 @@ impl Tenure {
     async fn wait_for_end(&self, volume: Option<&ReplicatedVolume>) -> Result<()> {
         let mut phase = self.session.phase.subscribe();
         tokio::select! {
-            result = self.renew_until(volume, |lease| lease.heir.is_some()) => result,
+            result = self.renew_until(volume, |lease| lease.successor.is_some()) => result,
             _ = async { phase.wait_for(|it| *it != Phase::Serving).await.is_ok() } => Ok(()),
         }
     }

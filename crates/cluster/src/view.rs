@@ -63,7 +63,8 @@ pub(crate) struct Lease {
     /// Set while the owner serves the shard.
     pub(crate) endpoints: Option<Endpoints>,
     /// The node that the owner should hand the shard to.
-    pub(crate) heir: Option<NodeId>,
+    #[serde(rename = "heir")]
+    pub(crate) successor: Option<NodeId>,
     /// A sequence that was acknowledged. A log that ends before it has lost its tail.
     pub(crate) reached: u64,
     /// The node on which the shard last failed, and why.

@@ -54,27 +54,27 @@ fn family(name: &str) -> (&str, bool) {
 /// Each of those spellings stays a topic of its own, and any other means the longest of them. If
 /// that holds for one partition it holds for all, so two partitioned topics never share one.
 #[derive(Debug, Default)]
-pub(crate) struct Twins {
+pub(crate) struct AmbiguousNames {
     /// The prefixes in use, by family: for plain topics, and for partitions.
     prefixes: [BTreeMap<Box<str>, Vec<Box<str>>>; 2],
 }
 
-impl Twins {
-    /// Finds the twins among the names of all stored topics.
-    pub(crate) fn among<'a>(stored: impl IntoIterator<Item = &'a str>) -> Twins {
+impl AmbiguousNames {
+    /// Finds the ambiguous ones among the names of all stored topics.
+    pub(crate) fn among<'a>(stored: impl IntoIterator<Item = &'a str>) -> AmbiguousNames {
         let mut stored = Vec::from_iter(stored.into_iter().map(|name| (short(name), name)));
         stored.sort_unstable();
-        let mut twins = Twins::default();
+        let mut ambiguous = AmbiguousNames::default();
         let groups = stored.chunk_by(|a, b| a.0 == b.0);
         for &(_, name) in groups.filter(|group| group.len() > 1).flatten() {
             let (family, is_partition) = family(name);
-            let prefixes = twins.prefixes[usize::from(is_partition)].entry(family.into());
+            let prefixes = ambiguous.prefixes[usize::from(is_partition)].entry(family.into());
             let prefixes = prefixes.or_default();
             prefixes.push(prefix(name).into());
             prefixes.sort_unstable_by_key(|it| it.len());
             prefixes.dedup();
         }
-        twins
+        ambiguous
     }
 
     /// Returns a string that is equal for two names if and only if they mean the same topic.
@@ -115,11 +115,11 @@ mod tests {
 
     #[test]
     fn only_persistent_pulsar_names_have_aliases() {
-        let twins = Twins::default();
-        assert_eq!(twins.aliases("t"), [FULL, "public/default/t"]);
-        assert_eq!(twins.aliases(FULL), ["public/default/t", "t"]);
-        assert_eq!(twins.aliases("a/b/t"), ["persistent://a/b/t"]);
-        assert_eq!(twins.aliases("persistent://a/b/t"), ["a/b/t"]);
+        let ambiguous = AmbiguousNames::default();
+        assert_eq!(ambiguous.aliases("t"), [FULL, "public/default/t"]);
+        assert_eq!(ambiguous.aliases(FULL), ["public/default/t", "t"]);
+        assert_eq!(ambiguous.aliases("a/b/t"), ["persistent://a/b/t"]);
+        assert_eq!(ambiguous.aliases("persistent://a/b/t"), ["a/b/t"]);
         for alone in [
             "non-persistent://public/default/t",
             "a/b",
@@ -127,28 +127,29 @@ mod tests {
             "a b/c/d",
             "",
         ] {
-            assert_eq!((twins.aliases(alone), short(alone)), (vec![], alone));
+            assert_eq!((ambiguous.aliases(alone), short(alone)), (vec![], alone));
         }
-        assert_eq!(twins.full_name("t").as_deref(), Some(FULL));
-        assert_eq!(twins.full_name("a/b"), None);
+        assert_eq!(ambiguous.full_name("t").as_deref(), Some(FULL));
+        assert_eq!(ambiguous.full_name("a/b"), None);
     }
 
     #[test]
     fn twins_stay_apart_with_all_their_partitions() {
         let full = |suffix| format!("{FULL}{suffix}");
         let first = full("p-partition-0");
-        let twins = Twins::among(["t", FULL, "tp-partition-0", &first, "u", "public/default/u"]);
-        assert!(twins.aliases("t").is_empty());
-        assert_eq!(twins.aliases(FULL), ["public/default/t"]);
-        assert_eq!(twins.full_name("t"), None);
-        assert!(twins.aliases("tp-partition-17").is_empty());
+        let ambiguous =
+            AmbiguousNames::among(["t", FULL, "tp-partition-0", &first, "u", "public/default/u"]);
+        assert!(ambiguous.aliases("t").is_empty());
+        assert_eq!(ambiguous.aliases(FULL), ["public/default/t"]);
+        assert_eq!(ambiguous.full_name("t"), None);
+        assert!(ambiguous.aliases("tp-partition-17").is_empty());
         // Clients reach the longest spelling.
         assert_eq!(
-            twins.key("persistent://public/default/u"),
+            ambiguous.key("persistent://public/default/u"),
             "public/default/u"
         );
         for other in ["p", "-partition-0", "1"] {
-            assert_eq!(twins.key(&full(other)), format!("t{other}"));
+            assert_eq!(ambiguous.key(&full(other)), format!("t{other}"));
         }
     }
 }

@@ -39,7 +39,7 @@ use pelton_sys::{Clock, nanos};
 use crate::backend::simulated::World;
 use crate::backend::{Backend, high_water};
 use crate::endpoint::consumers::Consumers;
-use crate::endpoint::leases::Leases;
+use crate::endpoint::reservations::Reservations;
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::frontend::{FrontendHost, FrontendPanicked};
 use crate::event_loop::idle::Parker;
@@ -65,7 +65,7 @@ pub(crate) struct Shard {
     inbox: Inbox,
     broker: Broker,
     consumers: Consumers,
-    leases: Leases,
+    reservations: Reservations,
     requests: Requests,
     backend: Backend,
     outbox: Outbox,
@@ -117,7 +117,7 @@ impl Shard {
                 links.producer_slots,
             ),
             consumers: Consumers::new(links.consumer_slots),
-            leases: Leases::new(&links.shared),
+            reservations: Reservations::new(&links.shared),
             requests: Requests::default(),
             // Only the engine of a server reads the publish times of clients.
             frontend: FrontendHost::new(broker.entry_format().publish_time.is_some()),
@@ -151,7 +151,7 @@ impl Shard {
         }
     }
 
-    /// Runs one turn. Blocks only in a cluster, while the shard has no lease.
+    /// Runs one turn. Blocks only in a cluster, while the shard has no ownership lease.
     pub(crate) fn turn(&mut self) -> Work {
         let now = self.begin_turn();
         let credit = self.inbox.credit();
@@ -170,8 +170,8 @@ impl Shard {
         self.commit(now, &mut work);
         self.flush_effects(now, &mut work);
         self.notify_handles();
-        if self.leases.has_waiters() {
-            self.leases.call_waiters(now.mono_ns);
+        if self.reservations.has_waiters() {
+            self.reservations.call_waiters(now.mono_ns);
         }
         self.end_stage();
 

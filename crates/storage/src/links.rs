@@ -12,7 +12,7 @@ use crate::segment::packs::PackFile;
 use crate::segment::slot::SegmentSlot;
 use crate::write::Writer;
 
-/// Packs are pinned and unlisted until their links exist.
+/// Packs are referenced and unlisted until their links exist.
 #[derive(Debug, Default)]
 pub(crate) struct Links {
     in_flight: Vec<(OpId, (TopicSlot, Vec<SegmentSlot>))>,

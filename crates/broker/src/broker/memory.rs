@@ -58,10 +58,10 @@ impl Broker {
         let in_memory = self.topics.iter().filter(|it| !it.is_stored());
         let topic = in_memory.max_by_key(|it| self.cx.log.memory_bytes_of(it.info().slot));
         let subs = topic.into_iter().flat_map(|it| it.subs_in(&self.subs));
-        let pinning = subs.filter_map(|sub| Some((sub.pinned_from()?, &sub.info().name)));
+        let keeping = subs.filter_map(|sub| Some((sub.kept_from()?, &sub.info().name)));
         (
             topic.map(|it| it.info().name.to_string()),
-            pinning.min().map(|(_, name)| name.to_string()),
+            keeping.min().map(|(_, name)| name.to_string()),
         )
     }
 }

@@ -55,7 +55,7 @@ struct HashState {
     /// Entries blocked by the current drain.
     refused: u32,
     /// The owner does not change while this is positive.
-    pins: u32,
+    bindings: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,24 +217,24 @@ impl KeyOrder {
     }
 
     fn reassign(&mut self, at: usize, owner: Option<u32>) {
-        let HashState { hash, pins, .. } = self.states[at];
-        if pins == 0 {
+        let HashState { hash, bindings, .. } = self.states[at];
+        if bindings == 0 {
             self.unlist_all(hash);
             self.states[at].owner = owner;
             self.list_all(hash);
         }
     }
 
-    /// Keeps a hash with its owner until [`Self::unpin`], which must follow if that owner leaves.
+    /// Keeps a hash with its owner until [`Self::unbind`], which must follow if that owner leaves.
     /// A consumer with a part of a chunked message could otherwise never drain the hash.
-    pub(crate) fn pin(&mut self, hash: u16) {
+    pub(crate) fn bind(&mut self, hash: u16) {
         let at = self.find_or_add(hash);
-        self.states[at].pins += 1;
+        self.states[at].bindings += 1;
     }
 
-    pub(crate) fn unpin(&mut self, hash: u16) {
-        let at = self.find(hash).expect("a pinned hash has a state");
-        self.states[at].pins -= 1;
+    pub(crate) fn unbind(&mut self, hash: u16) {
+        let at = self.find(hash).expect("a bound hash has a state");
+        self.states[at].bindings -= 1;
         self.reassign(at, self.owners.owner(hash));
         self.drop_if_idle(hash);
     }
@@ -471,7 +471,7 @@ impl KeyOrder {
 
     fn drop_if_idle(&mut self, hash: u16) {
         let state = self.state(hash);
-        if state.pending == 0 && state.waiting == 0 && state.pins == 0 {
+        if state.pending == 0 && state.waiting == 0 && state.bindings == 0 {
             self.free
                 .push(std::mem::take(&mut self.index[usize::from(hash)]));
         }

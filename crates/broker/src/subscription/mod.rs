@@ -248,10 +248,10 @@ impl Subscription {
         self.wakeup.is_scheduled()
     }
 
-    /// Returns the first ordinal that must not be trimmed. A non-durable subscription pins entries
+    /// Returns the first ordinal that must not be trimmed. A non-durable subscription keeps entries
     /// only for a scheduled pass.
     #[inline]
-    pub(crate) fn pinned_from(&self) -> Option<u64> {
+    pub(crate) fn kept_from(&self) -> Option<u64> {
         let lowest = self.floor().min(self.seeks.lowest_target());
         (self.info.durable || self.is_scheduled()).then_some(lowest)
     }

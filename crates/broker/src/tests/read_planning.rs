@@ -79,8 +79,11 @@ fn keys_of_a_consumer_without_permits_are_not_read() {
 fn draining_keys_are_not_read() {
     let (mut world, c) = large(KeyShared, 8, |n, entry| entry.key_hash = 1 + n % 2);
     world.flow(c, 1);
-    let heir = world.attach(1);
-    assert_eq!((world.flow(heir, 100), entries_read(&world)), (4, 1 + 4));
+    let successor = world.attach(1);
+    assert_eq!(
+        (world.flow(successor, 100), entries_read(&world)),
+        (4, 1 + 4)
+    );
 }
 
 #[test]

@@ -327,7 +327,7 @@ impl Topic {
     pub(crate) fn initial_ordinal(&self, initial: InitialPosition, log: &Log) -> u64 {
         let start = Start::resolve(log, self.info.slot, &initial.into()).ordinal();
         match initial {
-            InitialPosition::Earliest => start.max(self.retained.tail_end()),
+            InitialPosition::Earliest => start.max(self.retained.recently_acked_end()),
             _ => start,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
 //! Topics share segments, and an entry that outlives its segment has to be copied. Tails are
-//! therefore limited to the log's recent segments, and together pin at most one sealed segment.
+//! therefore limited to the log's recent segments, and together keep at most one sealed segment.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ pub(super) struct Retained {
     /// True if the next trim ignores retention because memory is short.
     reclaim: bool,
     /// Entries before this ordinal exist only as the acked tail.
-    tail_end: u64,
+    recently_acked_end: u64,
     /// The topic's messages up to this count had a subscription or retention, or were counted as
     /// discarded.
     accounted: u64,
@@ -34,8 +34,8 @@ pub(super) struct Retained {
 }
 
 impl Retained {
-    pub(super) fn tail_end(&self) -> u64 {
-        self.tail_end
+    pub(super) fn recently_acked_end(&self) -> u64 {
+        self.recently_acked_end
     }
 }
 
@@ -74,7 +74,7 @@ impl Trimmer {
         let (mut lowest, mut has_readers) = (ready, false);
         for sub in topic.subs_in(subs) {
             has_readers |= !sub.info().durable;
-            lowest = lowest.min(sub.pinned_from().unwrap_or(ready));
+            lowest = lowest.min(sub.kept_from().unwrap_or(ready));
         }
         if let Some(retention) = self.retention_of(topic, subs) {
             lowest = self.first_retained(topic, lowest, &retention, cx);
@@ -120,7 +120,7 @@ impl Trimmer {
         let mut kept = cx.log.first(topic.info.slot);
         if !topic.policy.retention.keeps() {
             // Without a retention policy, `keep_tail` manages the acked tail.
-            kept = kept.max(topic.retained.tail_end.min(acked_to));
+            kept = kept.max(topic.retained.recently_acked_end.min(acked_to));
         }
         let mut bytes = match bytes_max {
             u64::MAX => 0,
@@ -164,7 +164,7 @@ impl Trimmer {
     /// `end`.
     #[inline(never)]
     fn keep_tail(&mut self, topic: &mut Topic, end: u64, cx: &Ctx) -> u64 {
-        topic.retained.tail_end = end;
+        topic.retained.recently_acked_end = end;
         if !topic.info.durability.is_stored() || topic.policy.retention.keeps() {
             return end;
         }

@@ -31,7 +31,7 @@ pub(crate) fn assign(view: &View, shards: u32) -> Vec<Change> {
         let (lease, revision) = view.lease(shard);
         match lease.owner.as_ref().filter(|it| !view.is_dead(it)) {
             Some(owner) => {
-                let next = lease.heir.as_ref().unwrap_or(owner);
+                let next = lease.successor.as_ref().unwrap_or(owner);
                 loads
                     .get_mut(next)
                     .into_iter()
@@ -62,7 +62,7 @@ pub(crate) fn assign(view: &View, shards: u32) -> Vec<Change> {
         };
         *load += weight(view, *shard);
         lease.reached = lease.reached.max(view.activity(*shard).sequence);
-        (lease.owner, lease.endpoints, lease.heir) = (Some(owner.clone()), None, None);
+        (lease.owner, lease.endpoints, lease.successor) = (Some(owner.clone()), None, None);
         true
     });
     orphans
@@ -136,7 +136,7 @@ impl Balancer {
             self.state
                 .forbid(UnitId(shard.into()), self.round + 1 + policy.grace_rounds);
             let (mut lease, revision) = view.lease(shard);
-            lease.heir = Some(self.nodes[to].clone());
+            lease.successor = Some(self.nodes[to].clone());
             Change {
                 shard,
                 lease,
@@ -162,7 +162,7 @@ impl Balancer {
                 .nodes
                 .iter()
                 .position(|id| lease.owner.as_ref() == Some(id));
-            match owner.filter(|_| lease.endpoints.is_some() && lease.heir.is_none()) {
+            match owner.filter(|_| lease.endpoints.is_some() && lease.successor.is_none()) {
                 Some(index) => {
                     let (unit, load) = (UnitId(shard.into()), points * weight(view, shard));
                     reports[index].score += load;

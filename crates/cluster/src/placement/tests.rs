@@ -11,7 +11,7 @@ fn carry_out(view: &mut View, changes: Vec<Change>) -> Vec<usize> {
         shard, mut lease, ..
     } in changes
     {
-        lease.owner = lease.heir.take().or(lease.owner);
+        lease.owner = lease.successor.take().or(lease.owner);
         lease.endpoints = Some(Default::default());
         view.set_lease(shard, lease);
     }
@@ -124,9 +124,9 @@ fn a_coordinator_that_was_replaced_takes_its_share_in_one_round() {
     }
     assert!(!replaced.is_coordinator());
     balancer.observe(&replaced);
-    let mut heirs = ["b", "c"].into_iter().cycle();
+    let mut successors = ["b", "c"].into_iter().cycle();
     for shard in Vec::from_iter(view.owned()) {
-        let owner = heirs.next().map(String::from);
+        let owner = successors.next().map(String::from);
         view.set_lease(
             shard,
             Lease {

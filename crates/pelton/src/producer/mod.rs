@@ -248,7 +248,7 @@ impl Producer {
                 pushed.0.handle.publish();
             }
             let handle = &mut pushed.0.handle;
-            room = handle.has_room() && (!handle.has_leased() || handle.poll_memory(None));
+            room = handle.has_room() && (!handle.has_reserved() || handle.poll_memory(None));
         }
         let queued = pushed.1;
         drop(pushed);

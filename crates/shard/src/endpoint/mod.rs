@@ -2,9 +2,9 @@
 
 pub(crate) mod consumers;
 pub(crate) mod handler;
-pub(crate) mod leases;
 pub(crate) mod polled;
 pub(crate) mod producer_port;
 pub(crate) mod producers;
 mod receipts;
+pub(crate) mod reservations;
 pub(crate) mod slots;

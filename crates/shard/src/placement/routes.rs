@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use pelton_broker::{Request, RequestError};
 
 use super::taken::TakenNames;
-use crate::names::Twins;
+use crate::names::AmbiguousNames;
 use crate::port::ShardHandle;
 
 /// Looks up topic owners from any thread. Cheap to clone.
@@ -28,7 +28,7 @@ impl Router {
     /// Returns the name by which Pulsar clients reach a topic, or `None` if they cannot.
     #[must_use]
     pub fn full_name(&self, topic: &str) -> Option<String> {
-        self.0.twins.full_name(topic)
+        self.0.ambiguous.full_name(topic)
     }
 
     /// Returns how many times a detached topic has been attached to a shard, over all topics.
@@ -40,7 +40,7 @@ impl Router {
     /// Like [`Router::moves`], for one topic.
     #[must_use]
     pub fn moves_of(&self, topic: &str) -> u64 {
-        let key = self.0.twins.key(topic);
+        let key = self.0.ambiguous.key(topic);
         let moved = self.0.moved.get(&key, hash(&key));
         moved.map_or(0, |moved| moved.moves.load(Ordering::Acquire))
     }
@@ -83,11 +83,11 @@ impl Owners {
 }
 
 /// The routing table. A topic's owner is given by its latest move, else by the metadata at startup,
-/// else by the hash of its name. All three use [`Twins::key`] in place of the name.
+/// else by the hash of its name. All three use [`AmbiguousNames::key`] in place of the name.
 #[derive(Debug)]
 pub(crate) struct Routes {
     shards: u32,
-    twins: Twins,
+    ambiguous: AmbiguousNames,
     initial: BTreeMap<Box<str>, u32>,
     moved: MovedTopics,
     taken: TakenNames,
@@ -98,14 +98,14 @@ pub(crate) struct Routes {
 
 impl Routes {
     pub(crate) fn new(shards: u32, initial: BTreeMap<Box<str>, u32>) -> Routes {
-        let twins = Twins::among(initial.keys().map(|name| &**name));
-        let by_key = |(name, shard): (Box<str>, u32)| (twins.key(&name).into(), shard);
+        let ambiguous = AmbiguousNames::among(initial.keys().map(|name| &**name));
+        let by_key = |(name, shard): (Box<str>, u32)| (ambiguous.key(&name).into(), shard);
         let initial = BTreeMap::from_iter(initial.into_iter().map(by_key));
         Routes {
             shards,
             taken: TakenNames::new(initial.keys().cloned()),
             initial,
-            twins,
+            ambiguous,
             moved: MovedTopics::default(),
             departures: AtomicU64::new(0),
             arrivals: AtomicU64::new(0),
@@ -114,25 +114,25 @@ impl Routes {
 
     /// Returns the other spellings of a topic's name.
     pub(crate) fn aliases(&self, topic: &str) -> Vec<String> {
-        self.twins.aliases(topic)
+        self.ambiguous.aliases(topic)
     }
 
     /// See [`TakenNames::take`].
     pub(crate) fn take_name(&self, topic: &str, request: &Request) -> Result<(), RequestError> {
-        self.taken.take(topic, request, &self.twins)
+        self.taken.take(topic, request, &self.ambiguous)
     }
 
     /// Records that a stored topic is a partition that the library has created.
     pub(crate) fn mark_partition(&self, topic: &str) {
-        self.taken.mark_partition(&self.twins.key(topic));
+        self.taken.mark_partition(&self.ambiguous.key(topic));
     }
 
     pub(crate) fn set_name_taken(&self, topic: &str, is_taken: bool) {
-        self.taken.set(&self.twins.key(topic), is_taken);
+        self.taken.set(&self.ambiguous.key(topic), is_taken);
     }
 
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {
-        let topic = &*self.twins.key(topic);
+        let topic = &*self.ambiguous.key(topic);
         let hash = hash(topic);
         let initial = || self.initial.get(topic).copied();
         self.moved
@@ -147,7 +147,7 @@ impl Routes {
     }
 
     pub(crate) fn record_arrival(&self, topic: &str, shard: u32) {
-        let key = self.twins.key(topic);
+        let key = self.ambiguous.key(topic);
         self.moved.set(&key, hash(&key), shard);
         self.arrivals.fetch_add(1, Ordering::AcqRel);
     }

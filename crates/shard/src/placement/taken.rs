@@ -9,10 +9,10 @@ use std::sync::{MutexGuard, PoisonError};
 
 use pelton_broker::{NamedOp, Request, RequestError, Resource, ShardOp};
 
-use crate::names::Twins;
+use crate::names::AmbiguousNames;
 use crate::port::partition;
 
-/// Whether a topic is a partition that the library has created, by its [key](Twins::key).
+/// Whether a topic is a partition that the library has created, by its [key](AmbiguousNames::key).
 type Names = BTreeMap<Box<str>, bool>;
 
 /// The topics that exist or are being created.
@@ -37,11 +37,12 @@ impl TakenNames {
         &self,
         name: &str,
         request: &Request,
-        twins: &Twins,
+        ambiguous: &AmbiguousNames,
     ) -> Result<(), RequestError> {
         let mut taken = self.lock();
-        let exists = |name: &str| taken.contains_key(&*twins.key(name));
-        let has_partitions = |name| has_partitions(&taken, &twins.key(&partition::name(name, 0)));
+        let exists = |name: &str| taken.contains_key(&*ambiguous.key(name));
+        let has_partitions =
+            |name| has_partitions(&taken, &ambiguous.key(&partition::name(name, 0)));
         let why = match partition::parse(name) {
             _ if has_partitions(name) => "cannot be created: it has partitions; use those",
             Some(_) if matches!(request, Request::Shard(ShardOp::DeadLetter(_))) => {
@@ -62,7 +63,7 @@ impl TakenNames {
                         }
                     )
                 );
-                taken.insert(twins.key(name).into(), is_marked);
+                taken.insert(ambiguous.key(name).into(), is_marked);
                 return Ok(());
             }
         };

@@ -53,7 +53,7 @@ mod user_code;
 mod volume;
 mod wall_clock;
 
-use memory::{Borrower, Budget, ClientMemory, Line, MemoryStats};
+use memory::{Borrower, Budget, ClientMemory, MemoryStats, WaitQueue};
 use overflow::{Overflow, overflow};
 
 pub use pelton_broker::Settlement;
@@ -352,10 +352,10 @@ impl ShardHandle {
         &self.shared.memory
     }
 
-    /// Returns a source of leases for input that belongs to no topic, once the shard has started.
+    /// Returns a source of reservations for input that belongs to no topic, once the shard has started.
     #[must_use]
     pub fn borrower(&self) -> Option<Borrower> {
-        self.shared.common_line.get().cloned().map(Borrower::new)
+        self.shared.common_queue.get().cloned().map(Borrower::new)
     }
 
     /// Charges an untrusted client for a request that touches `objects` objects. Internal requests
@@ -634,7 +634,7 @@ pub(crate) struct Shared {
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) memory: Arc<ClientMemory>,
     /// Set by the shard's thread during startup.
-    pub(crate) common_line: OnceLock<Arc<Line>>,
+    pub(crate) common_queue: OnceLock<Arc<WaitQueue>>,
 }
 
 impl Shared {
@@ -667,7 +667,7 @@ impl Shared {
             stop: StopFlag::default(),
             monitor: Arc::new(Monitor::new(index)),
             memory: ClientMemory::new(budget),
-            common_line: OnceLock::new(),
+            common_queue: OnceLock::new(),
         };
         shared.suspend_heartbeat();
         (Arc::new(shared), lanes)

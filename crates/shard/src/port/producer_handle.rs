@@ -56,12 +56,12 @@ impl UnattachedProducer {
         route: R,
     ) -> ProducerHandle<R, P> {
         let UnattachedProducer { ring, signal } = self;
-        let line = signal
-            .line
+        let queue = signal
+            .wait_queue
             .get()
             .expect("the shard has opened the producer");
         ProducerHandle {
-            memory: SlotMemory::new(Borrower::new(Arc::clone(line))),
+            memory: SlotMemory::new(Borrower::new(Arc::clone(queue))),
             ring,
             signal,
             id,
@@ -240,13 +240,13 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.memory.poll_ready(waker)
     }
 
-    /// Returns whether an entry has taken a lease since [`ProducerHandle::poll_memory`] succeeded.
+    /// Returns whether an entry has reserved memory since [`ProducerHandle::poll_memory`] succeeded.
     #[inline(always)]
-    pub fn has_leased(&self) -> bool {
-        self.memory.has_leased()
+    pub fn has_reserved(&self) -> bool {
+        self.memory.has_reserved()
     }
 
-    /// Returns the source of leases for entries that are not in the ring yet.
+    /// Returns the source of reservations for entries that are not in the ring yet.
     pub fn borrower(&mut self) -> &mut Borrower {
         self.memory.borrower()
     }

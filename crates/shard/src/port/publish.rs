@@ -6,7 +6,7 @@ use pelton_broker::{Chunk, Numbered, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
 use super::ReceiptPage;
-use super::memory::Lease;
+use super::memory::Reservation;
 
 /// The largest buffer that a slot retains.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
@@ -101,10 +101,10 @@ enum Storage {
     Heap(Vec<u8>, Option<Loan>),
 }
 
-/// The lease on a body's buffer, and the buffer that the slot has again afterwards.
+/// The reservation on a body's buffer, and the buffer that the slot has again afterwards.
 #[derive(Debug)]
 struct Loan {
-    lease: Lease,
+    reservation: Reservation,
     own: Vec<u8>,
 }
 
@@ -188,23 +188,23 @@ impl Body {
         }
     }
 
-    /// Uses a leased buffer until [`Body::release`].
-    pub(super) fn lend(&mut self, buffer: Vec<u8>, lease: Lease) {
+    /// Uses a reserved buffer until [`Body::release`].
+    pub(super) fn lend(&mut self, buffer: Vec<u8>, reservation: Reservation) {
         let own = std::mem::take(self.buffer());
-        self.0 = Storage::Heap(buffer, Some(Loan { lease, own }));
+        self.0 = Storage::Heap(buffer, Some(Loan { reservation, own }));
     }
 
-    /// Sets whether a leased buffer counts against the budget. It must not while the application
+    /// Sets whether a reserved buffer counts against the budget. It must not while the application
     /// can abandon it, because others would wait for it forever.
     #[inline]
     pub fn set_counted(&mut self, is_counted: bool) {
         if let Storage::Heap(buffer, Some(loan)) = &mut self.0 {
             let bytes = if is_counted { buffer.capacity() } else { 0 };
-            loan.lease.resize(bytes as u64);
+            loan.reservation.resize(bytes as u64);
         }
     }
 
-    /// Gives up a buffer that is leased, or larger than [`BODY_KEPT_MAX`].
+    /// Gives up a buffer that is reserved, or larger than [`BODY_KEPT_MAX`].
     #[inline(always)]
     pub(crate) fn release(&mut self) {
         if let Storage::Heap(buffer, loan) = &self.0
@@ -216,8 +216,8 @@ impl Body {
 
     #[inline(never)]
     fn release_buffer(&mut self) {
-        if let Storage::Heap(buffer, Some(Loan { lease, own })) = std::mem::take(self).0 {
-            lease.recycle(buffer);
+        if let Storage::Heap(buffer, Some(Loan { reservation, own })) = std::mem::take(self).0 {
+            reservation.recycle(buffer);
             if own.capacity() > 0 {
                 self.0 = Storage::Heap(own, None);
             }

@@ -6,7 +6,7 @@ use std::task::{Wake, Waker};
 
 use pelton_broker::storage::SharedTail;
 
-use super::memory::Line;
+use super::memory::WaitQueue;
 use super::user_code::UserWaker;
 
 /// The state of a producer, set by its shard.
@@ -76,7 +76,7 @@ pub struct ProducerSignal {
     state: AtomicU8,
     pub(crate) home: Home,
     /// The source of the producer's leases, set before it is attached.
-    pub(crate) line: OnceLock<Arc<Line>>,
+    pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
     /// The shared tail of a memory topic, set before the producer is attached.
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.

@@ -6,15 +6,15 @@ use super::memory::{Borrower, Purpose};
 use super::publish::{BODY_KEPT_MAX, Body};
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
-/// Otherwise the entry leases one, and the shard returns it.
+/// Otherwise the entry reserves one, and the shard returns it.
 #[derive(Debug)]
 pub(super) struct SlotMemory {
     borrower: Borrower,
     /// The bytes by which this producer's slots have grown.
     kept_bytes: u64,
-    /// The size of the last entry that needed a lease since [`SlotMemory::poll_ready`].
-    leased_bytes: usize,
-    /// The next lease is granted regardless of the limit.
+    /// The size of the last entry that needed a reservation since [`SlotMemory::poll_ready`].
+    reserved_bytes: usize,
+    /// The next reservation is granted regardless of the limit.
     is_promised: bool,
 }
 
@@ -23,7 +23,7 @@ impl SlotMemory {
         SlotMemory {
             borrower,
             kept_bytes: 0,
-            leased_bytes: 0,
+            reserved_bytes: 0,
             is_promised: false,
         }
     }
@@ -51,30 +51,30 @@ impl SlotMemory {
             *body.buffer() = Vec::with_capacity(capacity);
             return true;
         }
-        self.leased_bytes = bytes;
-        let leased = match is_admitted {
+        self.reserved_bytes = bytes;
+        let reserved = match is_admitted {
             true => Some(self.borrower.buffer(bytes)),
             false => self.borrower.poll_buffer(bytes, Purpose::Queue, waker),
         };
-        leased
-            .map(|(buffer, lease)| body.lend(buffer, lease))
+        reserved
+            .map(|(buffer, reservation)| body.lend(buffer, reservation))
             .is_some()
     }
 
     /// Returns whether there is room for another entry like the last. If so, the next one does not
     /// have to wait, whatever its size.
     pub(super) fn poll_ready(&mut self, waker: Option<&Waker>) -> bool {
-        self.is_promised = self.borrower.poll_room(self.leased_bytes, waker);
+        self.is_promised = self.borrower.poll_room(self.reserved_bytes, waker);
         if self.is_promised {
-            self.leased_bytes = 0;
+            self.reserved_bytes = 0;
         }
         self.is_promised
     }
 
-    /// Returns whether an entry has needed a lease since [`SlotMemory::poll_ready`] succeeded.
+    /// Returns whether an entry has needed a reservation since [`SlotMemory::poll_ready`] succeeded.
     #[inline(always)]
-    pub(super) fn has_leased(&self) -> bool {
-        self.leased_bytes > 0
+    pub(super) fn has_reserved(&self) -> bool {
+        self.reserved_bytes > 0
     }
 }
 

@@ -162,7 +162,9 @@ impl Shard {
                 let slot = match ports {
                     Ports::Producer { ring, signal } => {
                         let topic = self.broker.topic_name(args.topic).unwrap_or_default();
-                        signal.line.get_or_init(|| self.leases.line(topic));
+                        signal
+                            .wait_queue
+                            .get_or_init(|| self.reservations.queue(topic));
                         if args.encoding == Encoding::Native
                             && let Some(tail) = self.broker.share_tail(args.topic)
                         {
@@ -310,7 +312,7 @@ impl Shard {
             },
             Selection::Page { after } => self.broker.explain_page(after, now, shard_reasons),
         };
-        self.leases.explain(&self.broker, &mut page.content);
+        self.reservations.explain(&self.broker, &mut page.content);
         for reason in page.content.iter_mut().flat_map(|one| &mut one.reasons) {
             if let (
                 Some(id),

@@ -93,7 +93,7 @@ impl Shard {
                 recorder.record_spin(now_ns);
             }
             // A shard that spins without end would otherwise never call them.
-            if self.leases.has_waiters() && now_ns >= start_ns + RETRY_NS {
+            if self.reservations.has_waiters() && now_ns >= start_ns + RETRY_NS {
                 return true;
             }
             if now_ns >= until_ns {
@@ -178,7 +178,7 @@ impl Shard {
         max_ns: Option<u64>,
     ) -> Option<u64> {
         let must_retry = self.inbox.producers().any_blocked()
-            || self.leases.has_waiters()
+            || self.reservations.has_waiters()
             || self.consumers.any_spilled()
             || self.outbox.is_backed_up();
         let retry_ns = must_retry.then_some(RETRY_NS);

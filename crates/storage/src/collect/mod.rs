@@ -26,7 +26,7 @@ use crate::options::{Options, PublishTime};
 use crate::page::PageBuf;
 use crate::read::Fetcher;
 use crate::segment::Io;
-use crate::segment::table::{Pinned, SegmentSlot, Segments};
+use crate::segment::table::{LiveSegment, SegmentSlot, Segments};
 use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
@@ -108,7 +108,7 @@ pub(crate) struct Collector {
     window_bytes: usize,
     publish_time: Option<PublishTime>,
     phase: Phase,
-    /// The files being copied, which are pinned.
+    /// The files being copied, each with a reference.
     sources: Vec<SegmentSlot>,
     /// The buffer for packs, between two of them.
     window: PageBuf,
@@ -186,7 +186,7 @@ impl Collector {
     /// Starts a round if a segment is due, after a roll or a change in the disk's free space.
     pub(crate) fn on_roll(&mut self, segments: &Segments, is_disk_full: bool) {
         self.measure(segments);
-        self.is_dirty |= is_disk_full && segments.pinned().next().is_some();
+        self.is_dirty |= is_disk_full && segments.live_segments().next().is_some();
         if matches!(self.phase, Phase::Idle) && self.oldest_due(segments).is_some() {
             self.wake_ns = if self.is_stuck { self.rested_ns } else { 0 };
         }
@@ -290,7 +290,7 @@ impl Collector {
         }
         // On a full disk the log does not roll, so even the newest segment cannot grow old.
         let through = match parts.is_disk_full && self.log_bytes != u64::MAX {
-            true => segments.pinned().min_by_key(|it| it.age),
+            true => segments.live_segments().min_by_key(|it| it.age),
             false => self.oldest_due(segments),
         };
         (self.is_dirty, self.rested_ns) = (false, parts.io.now_ns + REST_NS);
@@ -302,7 +302,7 @@ impl Collector {
 
     fn begin_gather(&mut self, through: Option<SegmentSlot>, parts: &mut Parts<'_>) {
         let (segments, pack_bytes) = (&mut parts.io.segments, (self.log_bytes / 2).min(1 << 30));
-        let swept = segments.pinned().filter(|it| it.has_extents);
+        let swept = segments.live_segments().filter(|it| it.has_extents);
         let (segment, pack_bytes, slack_bytes) = if parts.is_disk_full {
             // A pack has to fit the reserved space, and free more than it takes.
             let bytes_max = |slot| segments.bytes(slot) / 3;
@@ -322,7 +322,7 @@ impl Collector {
             self.sources.extend(segment.map(|it| it.slot));
         }
         if self.sources.is_empty() {
-            let remains = segments.pinned().any(|it| Some(it.slot) == through);
+            let remains = segments.live_segments().any(|it| Some(it.slot) == through);
             self.end_round(!remains, parts);
             // On a full disk, only acks or free space can change the outcome.
             if self.oldest_due(&parts.io.segments).is_none() || parts.is_disk_full {
@@ -350,13 +350,16 @@ impl Collector {
         }
     }
 
-    fn oldest_due(&self, segments: &Segments) -> Option<Pinned> {
-        let is_due = |it: &Pinned| it.has_extents || it.age >= self.log_bytes;
-        segments.pinned().filter(is_due).max_by_key(|it| it.age)
+    fn oldest_due(&self, segments: &Segments) -> Option<LiveSegment> {
+        let is_due = |it: &LiveSegment| it.has_extents || it.age >= self.log_bytes;
+        segments
+            .live_segments()
+            .filter(is_due)
+            .max_by_key(|it| it.age)
     }
 
     fn measure(&mut self, segments: &Segments) {
-        self.lag = segments.pinned().map(|it| it.age).max().unwrap_or(0) / self.log_bytes;
+        self.lag = segments.live_segments().map(|it| it.age).max().unwrap_or(0) / self.log_bytes;
         self.hold_at = self.hold_at.min(self.lag + HURRY_AT).max(HOLD_AT);
     }
 }

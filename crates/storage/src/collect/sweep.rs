@@ -35,7 +35,7 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    /// `through` must stay pinned during the sweep.
+    /// `through` must keep a reference during the sweep.
     pub(super) fn new(through: Option<SegmentSlot>) -> Sweep {
         let walk = Walk::default();
         Sweep { through, walk }

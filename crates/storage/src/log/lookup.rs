@@ -145,7 +145,7 @@ impl Log {
         Some(self.meta(slot, ordinal)?.appended_ns).filter(|&ns| ns > 0)
     }
 
-    /// Returns the entries from [`Log::tail_start`] on that have a delivery time or deadline, for
+    /// Returns the entries from [`Log::unpacked_start`] on that have a delivery time or deadline, for
     /// rebuilding timers. Scans all entries of a memory topic, but only these of a durable one.
     #[must_use]
     pub fn timed(&self, slot: TopicSlot) -> Vec<(u64, Hints)> {

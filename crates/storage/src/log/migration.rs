@@ -126,7 +126,7 @@ impl Log {
     #[must_use]
     pub fn copy_bytes(&self, slot: TopicSlot) -> u64 {
         match self.topics.durability(slot).is_stored() {
-            true => self.bytes_from(slot, self.tail_start(slot)),
+            true => self.bytes_from(slot, self.unpacked_start(slot)),
             false => 0,
         }
     }

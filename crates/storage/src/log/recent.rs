@@ -1,4 +1,4 @@
-//! Finds the entries in the newest segments, where retaining them pins little disk space.
+//! Finds the entries in the newest segments, where retaining them takes little disk space.
 
 use std::ops::Range;
 

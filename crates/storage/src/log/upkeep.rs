@@ -43,7 +43,7 @@ impl Log {
     /// Returns the ordinal from which there are no holes and every record is in memory.
     #[inline(always)]
     #[must_use]
-    pub fn tail_start(&self, slot: TopicSlot) -> u64 {
+    pub fn unpacked_start(&self, slot: TopicSlot) -> u64 {
         self.topics
             .get(slot)
             .map_or(0, |it| it.index().tail().first())
@@ -92,7 +92,7 @@ impl Log {
     /// Returns the last live entry before `ordinal`, which must not be beyond the end.
     #[must_use]
     pub fn live_before(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
-        match ordinal > self.tail_start(slot).max(self.first(slot)) {
+        match ordinal > self.unpacked_start(slot).max(self.first(slot)) {
             true => Some(ordinal - 1),
             false => self.index(slot)?.last_before(ordinal),
         }

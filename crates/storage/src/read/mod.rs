@@ -55,7 +55,7 @@ impl Request {
 
 /// Issues reads and installs their results in the cache.
 ///
-/// Each read in flight holds a read buffer, pins its segment and is listed in its topic's read
+/// Each read in flight holds a read buffer, references its segment and is listed in its topic's read
 /// state.
 #[derive(Debug, Default)]
 pub(crate) struct Fetcher {
@@ -267,7 +267,7 @@ impl Fetcher {
         }
         if let Some(request) = take_op(&mut self.in_flight, OpId(done.id)) {
             self.complete(request, done, topics, io, events);
-            // Only now, because a retry must not pin a pack that was consumed meanwhile.
+            // Only now, because a retry must not reference a pack that was consumed meanwhile.
             io.segments.end_read(request.plan.segment);
         }
     }

@@ -31,7 +31,7 @@ struct Request {
     mismatches: u8,
 }
 
-/// Each read in flight pins its pack and is listed in its topic's read state.
+/// Each read in flight references its pack and is listed in its topic's read state.
 #[derive(Debug, Default)]
 pub(super) struct PageReader {
     in_flight: Vec<(OpId, Request)>,
@@ -114,7 +114,7 @@ impl PageReader {
             topic.reads_mut().end(request.ordinals.clone());
             damage = self.complete(request, done, topic, io, events);
         }
-        // Only now, because a pack without pins and live entries is consumed for good.
+        // Only now, because a pack without references and live entries is consumed for good.
         let id = io.segments.id(pack);
         io.segments.end_read(pack);
         damage.map(|offset| (slot, id, offset))

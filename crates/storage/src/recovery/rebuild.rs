@@ -134,7 +134,7 @@ struct Rebuilder {
 }
 
 impl Rebuilder {
-    /// Adds the packs that the log refers to, and discards the others. Returns the former, pinned.
+    /// Adds the packs that the log refers to, and discards the others. Returns the former, referenced.
     fn add_packs(
         &mut self,
         infos: &[SegmentInfo],

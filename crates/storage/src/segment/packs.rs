@@ -43,7 +43,7 @@ struct Pack {
     file: PackFile,
     live: Live,
     /// Reads and collections that use it.
-    pins: u32,
+    refs: u32,
     /// Checkpoints list it: the file exists, and no block has its `freed` record.
     is_listed: bool,
     /// Cannot be read, or has a damaged index page, so merging it would drop entries that repair can still find.
@@ -61,7 +61,7 @@ impl Pack {
 
 /// All packs of a log.
 ///
-/// A pack is pinned from its insertion. Once it has neither pins nor live entries it is *consumed*,
+/// A pack starts with one reference. Once it has neither references nor live entries it is *consumed*,
 /// which is final. It is unlinked when its `freed` record is synced.
 #[derive(Debug, Default)]
 pub(crate) struct Packs {
@@ -88,14 +88,14 @@ impl Packs {
         self.last_id = self.last_id.max(Some(id));
     }
 
-    /// Adds a pinned pack that is not listed yet.
+    /// Adds a referenced pack that is not listed yet.
     pub(crate) fn insert(&mut self, file: PackFile) -> SegmentSlot {
         self.reserve_id(file.reference.id);
         self.bytes += file.bytes;
         SegmentSlot::pack(self.slab.insert(Pack {
             file,
             live: Live::default(),
-            pins: 1,
+            refs: 1,
             is_listed: false,
             quarantined: false,
         }))
@@ -131,18 +131,18 @@ impl Packs {
         self.check_consumed(slot);
     }
 
-    pub(super) fn pin(&mut self, slot: SegmentSlot) {
-        self.slab[slot.index()].pins += 1;
+    pub(super) fn add_ref(&mut self, slot: SegmentSlot) {
+        self.slab[slot.index()].refs += 1;
     }
 
-    pub(super) fn unpin(&mut self, slot: SegmentSlot) {
-        self.slab[slot.index()].pins -= 1;
+    pub(super) fn remove_ref(&mut self, slot: SegmentSlot) {
+        self.slab[slot.index()].refs -= 1;
         self.check_consumed(slot);
     }
 
     fn check_consumed(&mut self, slot: SegmentSlot) {
         let pack = &self.slab[slot.index()];
-        if pack.pins == 0 && pack.live.entries == 0 {
+        if pack.refs == 0 && pack.live.entries == 0 {
             self.consumed.push(slot);
         }
     }

@@ -64,7 +64,7 @@ impl Segment {
 
 /// A sealed segment with live entries.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct LiveSegment {
     pub(crate) slot: SegmentSlot,
     /// The size of the segments that were sealed after it.
     pub(crate) age: u64,
@@ -170,10 +170,10 @@ impl Segments {
     }
 
     /// Returns the segments that only their live entries keep from being freed.
-    pub(crate) fn pinned(&self) -> impl Iterator<Item = Pinned> {
+    pub(crate) fn live_segments(&self) -> impl Iterator<Item = LiveSegment> {
         let sealed = self.in_state(SegmentState::Sealed);
-        let pinned = sealed.filter(|(_, it)| it.synced && it.live.entries > 0 && !it.is_skipped);
-        pinned.map(|(slot, it)| Pinned {
+        let live = sealed.filter(|(_, it)| it.synced && it.live.entries > 0 && !it.is_skipped);
+        live.map(|(slot, it)| LiveSegment {
             slot,
             age: self.age(slot),
             live_bytes: it.live.bytes,
@@ -308,10 +308,10 @@ impl Segments {
         }
     }
 
-    /// Pins a file for reading. Returns whether it is complete and synced.
+    /// Keeps a file for a read. Returns whether it is complete and synced.
     pub(crate) fn begin_read(&mut self, slot: SegmentSlot) -> bool {
         if slot.is_pack() {
-            self.packs.pin(slot);
+            self.packs.add_ref(slot);
             return true;
         }
         let segment = self.get_mut(slot);
@@ -321,7 +321,7 @@ impl Segments {
 
     pub(crate) fn end_read(&mut self, slot: SegmentSlot) {
         if slot.is_pack() {
-            return self.packs.unpin(slot);
+            return self.packs.remove_ref(slot);
         }
         self.get_mut(slot).reads_in_flight -= 1;
         self.needs_scan = true;

@@ -225,7 +225,7 @@ impl Subscription {
         if cx.dead_letters.is_empty() && self.chunks.is_empty() {
             self.ack(self.floor()..end, cx);
         } else {
-            // A dead letter may pin the floor for a long time, so each entry is visited once.
+            // A dead letter may hold back the floor for a long time, so each entry is visited once.
             let rest = self.cursor.advance_cumulative(end);
             self.ack_except_letters(rest, cx);
         }
@@ -357,7 +357,7 @@ impl Subscription {
 /// entries because every subscription had acked it.
 fn removed_before(position: Position, slot: TopicSlot, log: &Log) -> Option<u64> {
     let next = log.ordinal_after(slot, position);
-    (log.first(slot) < next && next <= log.tail_start(slot)).then(|| next - 1)
+    (log.first(slot) < next && next <= log.unpacked_start(slot)).then(|| next - 1)
 }
 
 /// Returns whether a missing entry is of the ledger of the entry at `last` or of the next. Any

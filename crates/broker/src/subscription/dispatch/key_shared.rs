@@ -35,9 +35,9 @@ impl Subscription {
     pub(in crate::subscription) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let look_ahead = self.look_ahead();
         let ready_end = cx.log.ready_end(self.slot());
-        let tail_start = cx.log.tail_start(self.slot());
+        let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some(next) = self.next_keyed_candidate(ready_end, look_ahead) {
-            if next.ordinal < tail_start && self.with_page(next, cx).is_none() {
+            if next.ordinal < unpacked_start && self.with_page(next, cx).is_none() {
                 return;
             }
             if pass.is_exhausted() {

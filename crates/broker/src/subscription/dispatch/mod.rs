@@ -211,9 +211,9 @@ impl Subscription {
         let entries_per_turn = entries_per_turn(&self.policy);
         let mut chunk_owner = None;
         let ready_end = cx.log.ready_end(self.slot());
-        let tail_start = cx.log.tail_start(self.slot());
+        let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some(mut candidate) = self.next_candidate(ready_end) {
-            if candidate.ordinal < tail_start {
+            if candidate.ordinal < unpacked_start {
                 let Some(paged) = self.with_page(candidate, cx) else {
                     break;
                 };

@@ -1,7 +1,7 @@
 //! A connection's buffer for frames that are incomplete or not yet handled.
 
 use pelton_shard::ShardHandle;
-use pelton_shard::memory::{Borrower, Lease, Purpose};
+use pelton_shard::memory::{Borrower, Purpose, Reservation};
 use pelton_wire::{Command, Split, peek_command, split};
 
 use crate::pulsar::producer::Producers;
@@ -10,10 +10,10 @@ use crate::pulsar::transport::READ_BYTES;
 /// A larger frame is received into a buffer from the memory budget. None before CONNECTED is.
 const UNLEASED_FRAME_BYTES_MAX: usize = 65 << 10;
 
-/// So much of a frame must have arrived before it gets a lease. A declared length costs nothing.
+/// So much of a frame must have arrived before it gets a reservation. A declared length costs nothing.
 const LEASE_FROM_BYTES: usize = 32 << 10;
 
-/// While others wait for a lease, a frame has this long, plus the time that its bytes so far take
+/// While others wait for a reservation, a frame has this long, plus the time that its bytes so far take
 /// at 128 KiB a second.
 const GRACE_NS: u64 = 10_000_000_000;
 const BYTE_NS: u64 = 1_000_000_000 / (128 << 10);
@@ -21,14 +21,14 @@ const BYTE_NS: u64 = 1_000_000_000 / (128 << 10);
 #[derive(Default)]
 pub(super) struct Input {
     bytes: Vec<u8>,
-    /// Present while `bytes` is a leased buffer.
+    /// Present while `bytes` is a reserved buffer.
     loan: Option<Box<Loan>>,
     /// For large frames of no open producer.
     borrower: Option<Borrower>,
 }
 
 struct Loan {
-    lease: Lease,
+    reservation: Reservation,
     /// The buffer to use again afterwards.
     own: Vec<u8>,
     since_ns: u64,
@@ -62,10 +62,10 @@ impl Input {
         };
         self.bytes = loan.own;
         self.bytes.extend_from_slice(&bytes[consumed..]);
-        loan.lease.recycle(bytes);
+        loan.reservation.recycle(bytes);
     }
 
-    /// Returns whether more of the first frame may be read. A large one needs a lease, from the
+    /// Returns whether more of the first frame may be read. A large one needs a reservation, from the
     /// topic that it is for. After `false`, the connection is woken when it should try again.
     #[inline]
     pub(super) fn poll_room(
@@ -76,10 +76,15 @@ impl Input {
     ) -> bool {
         self.bytes.len() < LEASE_FROM_BYTES
             || self.is_leased()
-            || self.poll_lease(producers, shard, now_ns)
+            || self.poll_reservation(producers, shard, now_ns)
     }
 
-    fn poll_lease(&mut self, producers: &mut Producers, shard: &ShardHandle, now_ns: u64) -> bool {
+    fn poll_reservation(
+        &mut self,
+        producers: &mut Producers,
+        shard: &ShardHandle,
+        now_ns: u64,
+    ) -> bool {
         let frame_bytes = match split(&self.bytes, u32::MAX) {
             Ok(Split::Partial { bytes_needed }) if bytes_needed > UNLEASED_FRAME_BYTES_MAX => {
                 bytes_needed
@@ -96,20 +101,20 @@ impl Input {
             self.borrower.get_or_insert_with(new)
         });
         // The read that completes the frame may bring the start of the next.
-        let leased = borrower.poll_buffer(frame_bytes + READ_BYTES, Purpose::Input, Some(&waker));
-        let Some((mut buffer, lease)) = leased else {
+        let reserved = borrower.poll_buffer(frame_bytes + READ_BYTES, Purpose::Input, Some(&waker));
+        let Some((mut buffer, reservation)) = reserved else {
             return false;
         };
         buffer.append(&mut self.bytes);
         self.loan = Some(Box::new(Loan {
-            lease,
+            reservation,
             own: std::mem::replace(&mut self.bytes, buffer),
             since_ns: now_ns,
         }));
         true
     }
 
-    /// Returns `true` if a leased frame arrives too slowly to make others wait for it.
+    /// Returns `true` if a reserved frame arrives too slowly to make others wait for it.
     pub(super) fn is_overdue(&self, now_ns: u64) -> bool {
         let allowed_ns = GRACE_NS + self.bytes.len() as u64 * BYTE_NS;
         let loan = self.loan.as_ref();

@@ -478,7 +478,7 @@ impl Connection {
             (OwnerRequest::Ping, _) => {
                 has_responded && !self.session.detaching().contains(&endpoint)
             }
-            (OwnerRequest::Reconnect, Endpoint::Consumer(key)) => self.consumers.is_pinned(key),
+            (OwnerRequest::Reconnect, Endpoint::Consumer(key)) => self.consumers.cannot_drain(key),
             _ => false,
         }
     }

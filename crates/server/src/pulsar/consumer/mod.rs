@@ -574,7 +574,7 @@ impl Consumers {
     }
 
     /// Returns `true` if the consumer is open and [`Consumers::drain`] has no effect on it.
-    pub(crate) fn is_pinned(&mut self, key: ConsumerKey) -> bool {
+    pub(crate) fn cannot_drain(&mut self, key: ConsumerKey) -> bool {
         self.open
             .get_mut(&key)
             .is_some_and(|it| !it.drain().is_allowed())

@@ -177,7 +177,7 @@ impl Producers {
     /// Handles SEND. Returns `false` if there is no room and the frame must be retried.
     ///
     /// With `expects_acks`, SENDs are buffered up to the byte limit instead, because an ack behind
-    /// them may be what frees room. With `is_admitted`, the frame already has a lease on its memory.
+    /// them may be what frees room. With `is_admitted`, the frame already has a reservation on its memory.
     pub(crate) fn send(
         &mut self,
         send: &Send<'_>,
@@ -210,14 +210,14 @@ impl Producers {
         let (publisher, waker) = (&mut producer.publisher, self.tasks.waker());
         if is_full {
             let (borrower, bytes) = (publisher.borrower(), Overflow::cost(content.len()));
-            let lease = match is_admitted {
-                true => Some(borrower.lease(bytes, Purpose::Input)),
-                false => borrower.poll_lease(bytes, Purpose::Input, Some(waker)),
+            let reservation = match is_admitted {
+                true => Some(borrower.reserve(bytes, Purpose::Input)),
+                false => borrower.poll_reservation(bytes, Purpose::Input, Some(waker)),
             };
-            let Some(lease) = lease else {
+            let Some(reservation) = reservation else {
                 return Ok(false);
             };
-            producer.overflow.add_lease(lease);
+            producer.overflow.add_reservation(reservation);
         } else if !is_admitted && !publisher.poll_memory(content.len(), waker) {
             return Ok(false);
         }

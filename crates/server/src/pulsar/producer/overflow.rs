@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use pelton_shard::memory::Lease;
+use pelton_shard::memory::Reservation;
 
 use super::prepare::{Body, Prepared};
 
@@ -21,7 +21,7 @@ pub(super) struct Overflow {
     /// The SENDs in all blocks, and the sum of their costs.
     len: usize,
     cost: u64,
-    lease: Option<Lease>,
+    reservation: Option<Reservation>,
 }
 
 struct Block {
@@ -42,11 +42,11 @@ impl Overflow {
         self.len == 0
     }
 
-    /// Takes the lease for the next [`Overflow::push`].
-    pub(super) fn add_lease(&mut self, lease: Lease) {
-        match &mut self.lease {
-            Some(held) => held.merge(lease),
-            none => *none = Some(lease),
+    /// Takes the reservation for the next [`Overflow::push`].
+    pub(super) fn add_reservation(&mut self, reservation: Reservation) {
+        match &mut self.reservation {
+            Some(held) => held.merge(reservation),
+            none => *none = Some(reservation),
         }
     }
 
@@ -83,8 +83,8 @@ impl Overflow {
         }
         if self.is_empty() {
             *self = Overflow::default();
-        } else if let Some(lease) = &mut self.lease {
-            lease.resize(self.cost);
+        } else if let Some(reservation) = &mut self.reservation {
+            reservation.resize(self.cost);
         }
         before - self.len
     }

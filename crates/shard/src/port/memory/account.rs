@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use super::client::ClientMemory;
 
-/// The leases of one topic's producers. Topics share the limit as those of the backlog do, so one
+/// The reservations of one topic's producers. Topics share the limit as those of the backlog do, so one
 /// that accepts nothing cannot use up the memory of the others.
 #[derive(Debug)]
 pub(super) struct Account {
@@ -14,7 +14,7 @@ pub(super) struct Account {
     held: AtomicU64,
 }
 
-/// What a lease is for.
+/// What a reservation is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// An entry in a producer's ring.
@@ -23,9 +23,9 @@ pub enum Purpose {
     Input,
 }
 
-/// Bytes that count against an account until the lease is dropped.
+/// Bytes that count against an account until the reservation is dropped.
 #[derive(Debug)]
-pub struct Lease {
+pub struct Reservation {
     account: Arc<Account>,
     bytes: u64,
     purpose: Purpose,
@@ -45,19 +45,23 @@ impl Account {
         self.held.load(SeqCst)
     }
 
-    /// Returns whether a lease of `bytes` fits, if `used` are leased from all accounts.
+    /// Returns whether a reservation of `bytes` fits, if `used` are reserved from all accounts.
     pub(super) fn has_room(&self, used: u64, bytes: u64) -> bool {
         self.memory.queue_limit().has_room(used, self.held(), bytes)
     }
 
-    pub(super) fn try_lease(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Option<Lease> {
+    pub(super) fn try_reserve(
+        self: &Arc<Self>,
+        bytes: u64,
+        purpose: Purpose,
+    ) -> Option<Reservation> {
         // Counted first, so that two producers cannot both pass as a topic that holds nothing.
         let held = self.held.fetch_add(bytes, SeqCst);
         let limit = self.memory.queue_limit();
         let add = |used| limit.has_room(used, held, bytes).then_some(used + bytes);
         if self
             .memory
-            .leased
+            .reserved
             .fetch_update(SeqCst, SeqCst, add)
             .is_err()
         {
@@ -67,26 +71,26 @@ impl Account {
         if purpose == Purpose::Input {
             self.memory.input.fetch_add(bytes, Relaxed);
         }
-        Some(Lease {
+        Some(Reservation {
             account: Arc::clone(self),
             bytes,
             purpose,
         })
     }
 
-    /// Returns a lease regardless of the limit.
-    pub(super) fn lease(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Lease {
-        let mut lease = Lease {
+    /// Returns a reservation regardless of the limit.
+    pub(super) fn reserve(self: &Arc<Self>, bytes: u64, purpose: Purpose) -> Reservation {
+        let mut reservation = Reservation {
             account: Arc::clone(self),
             bytes: 0,
             purpose,
         };
-        lease.resize(bytes);
-        lease
+        reservation.resize(bytes);
+        reservation
     }
 }
 
-impl Lease {
+impl Reservation {
     /// Changes the size regardless of the limit.
     pub fn resize(&mut self, bytes: u64) {
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
@@ -95,32 +99,35 @@ impl Lease {
         }
         let Account { memory, held } = &*self.account;
         held.fetch_add(change, SeqCst);
-        memory.leased.fetch_add(change, SeqCst);
+        memory.reserved.fetch_add(change, SeqCst);
         if self.purpose == Purpose::Input {
             memory.input.fetch_add(change, Relaxed);
         }
     }
 
-    /// Adds the bytes of another lease of the same account and purpose.
-    pub fn merge(&mut self, mut other: Lease) {
+    /// Adds the bytes of another reservation of the same account and purpose.
+    pub fn merge(&mut self, mut other: Reservation) {
         debug_assert!(Arc::ptr_eq(&self.account, &other.account) && self.purpose == other.purpose);
         self.bytes += std::mem::take(&mut other.bytes);
     }
 
-    /// Returns an empty buffer of the lease's size.
+    /// Returns an empty buffer of the reservation's size.
     pub(super) fn buffer(&self) -> Vec<u8> {
         let memory = self.account.memory();
-        let room = memory.budget().queue_bytes.saturating_sub(memory.leased());
+        let room = memory
+            .budget()
+            .queue_bytes
+            .saturating_sub(memory.reserved());
         memory.pool.take(self.bytes as usize, room)
     }
 
-    /// Ends the lease, and keeps its buffer for a later one.
+    /// Ends the reservation, and keeps its buffer for a later one.
     pub fn recycle(self, buffer: Vec<u8>) {
         self.account.memory.pool.put(buffer);
     }
 }
 
-impl Drop for Lease {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.resize(0);
     }

@@ -1,4 +1,4 @@
-//! Waiting for a lease, first come, first served within a topic.
+//! Waiting for a reservation, first come, first served within a topic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -7,7 +7,7 @@ use std::task::Waker;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
-use super::account::{Account, Lease, Purpose};
+use super::account::{Account, Purpose, Reservation};
 use super::client::ClientMemory;
 use super::pool::capacity_for;
 use crate::port::user_code::UserWaker;
@@ -20,7 +20,7 @@ const CALLED: u8 = 2;
 /// The borrower was dropped.
 const GONE: u8 = 3;
 
-/// Creates the [`Line`]s of a shard.
+/// Creates the [`WaitQueue`]s of a shard.
 #[derive(Clone, Debug)]
 pub(crate) struct Lender {
     memory: Arc<ClientMemory>,
@@ -28,9 +28,9 @@ pub(crate) struct Lender {
     shard: Waker,
 }
 
-/// An account and those who wait for it.
+/// An account and the number of borrowers that wait for room in it.
 #[derive(Debug)]
-pub struct Line {
+pub struct WaitQueue {
     topic: Box<str>,
     account: Arc<Account>,
     waiting: AtomicUsize,
@@ -40,13 +40,13 @@ pub struct Line {
 /// The state that a [`Borrower`] shares with the shard.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    line: Arc<Line>,
+    queue: Arc<WaitQueue>,
     state: AtomicU8,
     bytes: AtomicU64,
     waker: UserWaker,
 }
 
-/// Takes leases from one account. After a refusal, its waker is woken when it should try again.
+/// Takes reservations from one account. After a refusal, its waker is woken when it should try again.
 #[derive(Debug)]
 pub struct Borrower(Arc<Waiter>);
 
@@ -62,8 +62,8 @@ impl Lender {
         (lender, receiver)
     }
 
-    pub(crate) fn open_line(&self, topic: &str) -> Arc<Line> {
-        Arc::new(Line {
+    pub(crate) fn open_queue(&self, topic: &str) -> Arc<WaitQueue> {
+        Arc::new(WaitQueue {
             topic: topic.into(),
             account: Account::new(Arc::clone(&self.memory)),
             waiting: AtomicUsize::new(0),
@@ -72,33 +72,33 @@ impl Lender {
     }
 }
 
-impl Line {
+impl WaitQueue {
     pub(crate) fn topic(&self) -> &str {
         &self.topic
     }
 
-    /// Returns the bytes of its leases.
+    /// Returns the bytes of its reservations.
     pub(crate) fn held(&self) -> u64 {
         self.account.held()
     }
 }
 
 impl Waiter {
-    pub(crate) fn line(&self) -> &Line {
-        &self.line
+    pub(crate) fn queue(&self) -> &WaitQueue {
+        &self.queue
     }
 
     /// Wakes the borrower if it has room beside the `promised` bytes, and adds its own to them.
     /// Returns `true` if it has left the queue.
     pub(crate) fn try_call(&self, promised: &mut u64) -> bool {
-        let (account, bytes) = (&self.line.account, self.bytes.load(SeqCst));
+        let (account, bytes) = (&self.queue.account, self.bytes.load(SeqCst));
         if self.state.load(SeqCst) != GONE {
-            if !account.has_room(account.memory().leased() + *promised, bytes) {
+            if !account.has_room(account.memory().reserved() + *promised, bytes) {
                 return false;
             }
             *promised += bytes;
         }
-        self.line.waiting.fetch_sub(1, SeqCst);
+        self.queue.waiting.fetch_sub(1, SeqCst);
         account.memory().waiting.fetch_sub(1, SeqCst);
         self.state.store(CALLED, SeqCst);
         self.waker.wake();
@@ -107,11 +107,11 @@ impl Waiter {
 }
 
 impl Borrower {
-    /// Creates a borrower from the account of `line`.
+    /// Creates a borrower from the account of `queue`.
     #[must_use]
-    pub fn new(line: Arc<Line>) -> Borrower {
+    pub fn new(queue: Arc<WaitQueue>) -> Borrower {
         Borrower(Arc::new(Waiter {
-            line,
+            queue,
             state: AtomicU8::new(IDLE),
             bytes: AtomicU64::new(0),
             waker: UserWaker::default(),
@@ -119,53 +119,53 @@ impl Borrower {
     }
 
     fn account(&self) -> &Arc<Account> {
-        &self.0.line.account
+        &self.0.queue.account
     }
 
     pub(crate) fn memory(&self) -> &ClientMemory {
         self.account().memory()
     }
 
-    /// Returns a lease for memory that the caller allocates.
-    pub fn poll_lease(
+    /// Returns a reservation for memory that the caller allocates.
+    pub fn poll_reservation(
         &mut self,
         bytes: u64,
         purpose: Purpose,
         waker: Option<&Waker>,
-    ) -> Option<Lease> {
-        let lease = self.poll(bytes, waker, |account| account.try_lease(bytes, purpose))?;
+    ) -> Option<Reservation> {
+        let reservation = self.poll(bytes, waker, |account| account.try_reserve(bytes, purpose))?;
         self.0.state.store(IDLE, SeqCst);
-        Some(lease)
+        Some(reservation)
     }
 
-    /// Returns a lease regardless of the limit, for bytes that were admitted under another one.
+    /// Returns a reservation regardless of the limit, for bytes that were admitted under another one.
     #[must_use]
-    pub fn lease(&self, bytes: u64, purpose: Purpose) -> Lease {
-        self.account().lease(bytes, purpose)
+    pub fn reserve(&self, bytes: u64, purpose: Purpose) -> Reservation {
+        self.account().reserve(bytes, purpose)
     }
 
-    /// Returns an empty buffer for `bytes`, which should end with [`Lease::recycle`].
+    /// Returns an empty buffer for `bytes`, which should end with [`Reservation::recycle`].
     pub fn poll_buffer(
         &mut self,
         bytes: usize,
         purpose: Purpose,
         waker: Option<&Waker>,
-    ) -> Option<(Vec<u8>, Lease)> {
-        let lease = self.poll_lease(capacity_for(bytes), purpose, waker)?;
-        Some((lease.buffer(), lease))
+    ) -> Option<(Vec<u8>, Reservation)> {
+        let reservation = self.poll_reservation(capacity_for(bytes), purpose, waker)?;
+        Some((reservation.buffer(), reservation))
     }
 
     /// Like [`Borrower::poll_buffer`], regardless of the limit.
-    pub(crate) fn buffer(&mut self, bytes: usize) -> (Vec<u8>, Lease) {
+    pub(crate) fn buffer(&mut self, bytes: usize) -> (Vec<u8>, Reservation) {
         let _was_not_called = self.0.state.compare_exchange(CALLED, IDLE, SeqCst, SeqCst);
-        let lease = self.lease(capacity_for(bytes), Purpose::Queue);
-        (lease.buffer(), lease)
+        let reservation = self.reserve(capacity_for(bytes), Purpose::Queue);
+        (reservation.buffer(), reservation)
     }
 
     /// Returns whether a buffer for `bytes` is available, without taking it.
     pub(crate) fn poll_room(&mut self, bytes: usize, waker: Option<&Waker>) -> bool {
         let bytes = capacity_for(bytes);
-        let has_room = |it: &Arc<Account>| it.has_room(it.memory().leased(), bytes).then_some(());
+        let has_room = |it: &Arc<Account>| it.has_room(it.memory().reserved(), bytes).then_some(());
         self.poll(bytes, waker, has_room).is_some()
     }
 
@@ -176,24 +176,24 @@ impl Borrower {
         waker: Option<&Waker>,
         attempt: impl FnOnce(&Arc<Account>) -> Option<T>,
     ) -> Option<T> {
-        let (waiter, line) = (&self.0, &self.0.line);
+        let (waiter, queue) = (&self.0, &self.0.queue);
         if let Some(waker) = waker {
             waiter.waker.register(waker);
         }
         let state = waiter.state.load(SeqCst);
-        if (state == CALLED || (state == IDLE && line.waiting.load(SeqCst) == 0))
-            && let Some(result) = attempt(&line.account)
+        if (state == CALLED || (state == IDLE && queue.waiting.load(SeqCst) == 0))
+            && let Some(result) = attempt(&queue.account)
         {
             return Some(result);
         }
         waiter.bytes.store(bytes, SeqCst);
         if state != WAITING {
             waiter.state.store(WAITING, SeqCst);
-            line.waiting.fetch_add(1, SeqCst);
-            line.account.memory().waiting.fetch_add(1, SeqCst);
+            queue.waiting.fetch_add(1, SeqCst);
+            queue.account.memory().waiting.fetch_add(1, SeqCst);
             // A shard that has stopped closes its producers, which ends their waits.
-            let _stopped = line.lender.waiters.send(Arc::clone(waiter));
-            line.lender.shard.wake_by_ref();
+            let _stopped = queue.lender.waiters.send(Arc::clone(waiter));
+            queue.lender.shard.wake_by_ref();
         }
         None
     }

@@ -14,7 +14,7 @@ use super::pool::{BufferPool, capacity_for};
 pub struct Budget {
     /// The sum of all parts, including those not listed here.
     pub limit: u64,
-    /// Leases, and the buffers that are kept for later ones.
+    /// Reservations, and the buffers that are kept for later ones.
     pub queue_bytes: u64,
     /// Buffers that stay in the slots of producers' rings.
     pub slot_bytes: u64,
@@ -53,8 +53,8 @@ impl Budget {
 pub struct ClientMemory {
     budget: Budget,
     queue_limit: SharedLimit,
-    /// The bytes of all leases, and of those for input.
-    pub(super) leased: AtomicU64,
+    /// The bytes of all reservations, and of those for input.
+    pub(super) reserved: AtomicU64,
     pub(super) input: AtomicU64,
     pub(super) slots: AtomicU64,
     output: AtomicU64,
@@ -76,7 +76,7 @@ impl ClientMemory {
                 bytes: open + reserve,
                 reserve,
             },
-            leased: AtomicU64::new(0),
+            reserved: AtomicU64::new(0),
             input: AtomicU64::new(0),
             slots: AtomicU64::new(0),
             output: AtomicU64::new(0),
@@ -92,7 +92,7 @@ impl ClientMemory {
         &self.budget
     }
 
-    /// Returns `true` if a client waits for a lease.
+    /// Returns `true` if a client waits for a reservation.
     #[must_use]
     #[inline(always)]
     pub fn has_waiters(&self) -> bool {
@@ -115,8 +115,8 @@ impl ClientMemory {
         self.withheld.store(count, Relaxed);
     }
 
-    pub(crate) fn leased(&self) -> u64 {
-        self.leased.load(SeqCst)
+    pub(crate) fn reserved(&self) -> u64 {
+        self.reserved.load(SeqCst)
     }
 
     pub(crate) fn queue_limit(&self) -> SharedLimit {
@@ -133,7 +133,7 @@ impl ClientMemory {
         self.slots.fetch_sub(bytes, Relaxed);
     }
 
-    /// Frees the buffers that are kept for later leases.
+    /// Frees the buffers that are kept for later reservations.
     pub(crate) fn clear_pool(&self) {
         self.pool.trim(0);
     }

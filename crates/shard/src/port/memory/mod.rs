@@ -1,6 +1,6 @@
 //! The part of a shard's memory budget that its clients use.
 //!
-//! Entries on their way from a producer to the log take a [`Lease`] from their topic's account.
+//! Entries on their way from a producer to the log take a [`Reservation`] from their topic's account.
 //! A [`Borrower`] that gets none joins a queue, and the shard calls it when its turn has come.
 
 mod account;
@@ -9,8 +9,8 @@ mod client;
 mod pool;
 mod stats;
 
-pub use account::{Lease, Purpose};
-pub use borrower::{Borrower, Line};
+pub use account::{Purpose, Reservation};
+pub use borrower::{Borrower, WaitQueue};
 pub(crate) use borrower::{Lender, Waiter};
 pub use client::{Budget, ClientMemory};
 pub use stats::MemoryStats;

@@ -1,4 +1,4 @@
-//! Buffers that leases have returned, by size class.
+//! Buffers that reservations have returned, by size class.
 //!
 //! They are filled on one thread and emptied on another. Freeing them instead would cost an
 //! allocation per message, and leave the memory in the allocator's arena of each producer's thread.

@@ -48,7 +48,7 @@ impl MemoryStats {
             shard,
             limit: clients.budget().limit,
             producer_slots: clients.slots.load(Relaxed),
-            producer_queues: clients.leased().saturating_sub(socket_input),
+            producer_queues: clients.reserved().saturating_sub(socket_input),
             socket_input,
             socket_output: clients.output().load(Relaxed),
             backlog: log.backlog,

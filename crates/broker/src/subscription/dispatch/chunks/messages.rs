@@ -44,7 +44,7 @@ pub(crate) struct Message {
     /// True while the holder has every chunk.
     is_whole: bool,
     /// The Key_Shared hash that stays with the holder for this message.
-    pub(crate) pinned: Option<u16>,
+    pub(crate) bound_hash: Option<u16>,
     pub(crate) fate: Fate,
 }
 

@@ -152,12 +152,12 @@ impl Chunks {
         if let Selector::KeyShared(order) = selector
             && let Some(message) = self.messages.get_mut(key)
         {
-            let pinned = message.is_incomplete().then(hash);
-            if let Some(hash) = pinned {
-                order.pin(hash);
+            let bound_hash = message.is_incomplete().then(hash);
+            if let Some(hash) = bound_hash {
+                order.bind(hash);
             }
-            if let Some(hash) = std::mem::replace(&mut message.pinned, pinned) {
-                order.unpin(hash);
+            if let Some(hash) = std::mem::replace(&mut message.bound_hash, bound_hash) {
+                order.unbind(hash);
             }
         }
         is_uncapped
@@ -167,10 +167,13 @@ impl Chunks {
     fn release(&mut self, ordinal: u64, selector: &mut Selector) -> Option<Released> {
         let (key, was_uncapped) = self.messages.release(ordinal)?;
         let mut frees_key = false;
-        if let Some(hash) = self.messages.get_mut(key).and_then(|it| it.pinned.take())
+        if let Some(hash) = self
+            .messages
+            .get_mut(key)
+            .and_then(|it| it.bound_hash.take())
             && let Selector::KeyShared(order) = selector
         {
-            order.unpin(hash);
+            order.unbind(hash);
             frees_key = true;
         }
         Some(Released {

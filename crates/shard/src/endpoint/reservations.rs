@@ -1,4 +1,4 @@
-//! The shard's side of the leases that its clients take.
+//! The shard's side of the reservations that its clients take.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
@@ -8,22 +8,22 @@ use crossbeam_channel::Receiver;
 use pelton_broker::{Broker, Explanation, QueueWait};
 
 use crate::port::Shared;
-use crate::port::memory::{ClientMemory, Lender, Line, Waiter};
+use crate::port::memory::{ClientMemory, Lender, WaitQueue, Waiter};
 
-/// The accounts of a shard's topics, and the queue of those who wait for a lease.
+/// The accounts of a shard's topics, and the queue of those who wait for a reservation.
 ///
-/// Leases end on any thread and signal nothing, so the shard polls while someone waits.
+/// Reservations end on any thread and signal nothing, so the shard polls while someone waits.
 #[derive(Debug)]
-pub(crate) struct Leases {
+pub(crate) struct Reservations {
     memory: Arc<ClientMemory>,
     lender: Lender,
-    lines: BTreeMap<Box<str>, Weak<Line>>,
-    /// The size of `lines` at which those without producers are removed.
+    queues: BTreeMap<Box<str>, Weak<WaitQueue>>,
+    /// The size of `queues` at which those without producers are removed.
     sweep_at: usize,
     arrivals: Receiver<Arc<Waiter>>,
     /// Oldest first, with the time of their arrival.
     waiters: VecDeque<(Arc<Waiter>, u64)>,
-    /// Scratch space for the addresses of the lines whose first waiter has no room.
+    /// Scratch space for the addresses of the queues whose first waiter has no room.
     blocked: Vec<usize>,
 }
 
@@ -38,15 +38,15 @@ impl Wake for ShardWaker {
     }
 }
 
-impl Leases {
-    pub(crate) fn new(shared: &Arc<Shared>) -> Leases {
+impl Reservations {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Reservations {
         let waker = Waker::from(Arc::new(ShardWaker(Arc::downgrade(shared))));
         let (lender, arrivals) = Lender::new(Arc::clone(&shared.memory), waker);
-        shared.common_line.get_or_init(|| lender.open_line(""));
-        Leases {
+        shared.common_queue.get_or_init(|| lender.open_queue(""));
+        Reservations {
             memory: Arc::clone(&shared.memory),
             lender,
-            lines: BTreeMap::new(),
+            queues: BTreeMap::new(),
             sweep_at: 0,
             arrivals,
             waiters: VecDeque::new(),
@@ -54,18 +54,18 @@ impl Leases {
         }
     }
 
-    /// Returns the line that the producers of `topic` share.
-    pub(crate) fn line(&mut self, topic: &str) -> Arc<Line> {
-        if let Some(line) = self.lines.get(topic).and_then(Weak::upgrade) {
-            return line;
+    /// Returns the queue that the producers of `topic` share.
+    pub(crate) fn queue(&mut self, topic: &str) -> Arc<WaitQueue> {
+        if let Some(queue) = self.queues.get(topic).and_then(Weak::upgrade) {
+            return queue;
         }
-        if self.lines.len() >= self.sweep_at {
-            self.lines.retain(|_, line| line.strong_count() > 0);
-            self.sweep_at = 2 * self.lines.len();
+        if self.queues.len() >= self.sweep_at {
+            self.queues.retain(|_, queue| queue.strong_count() > 0);
+            self.sweep_at = 2 * self.queues.len();
         }
-        let line = self.lender.open_line(topic);
-        self.lines.insert(topic.into(), Arc::downgrade(&line));
-        line
+        let queue = self.lender.open_queue(topic);
+        self.queues.insert(topic.into(), Arc::downgrade(&queue));
+        queue
     }
 
     #[inline(always)]
@@ -82,13 +82,13 @@ impl Leases {
         let mut promised = 0;
         self.blocked.clear();
         self.waiters.retain(|(waiter, _)| {
-            let line = std::ptr::from_ref(waiter.line()).addr();
-            let Err(index) = self.blocked.binary_search(&line) else {
+            let queue = std::ptr::from_ref(waiter.queue()).addr();
+            let Err(index) = self.blocked.binary_search(&queue) else {
                 return true;
             };
             let stays = !waiter.try_call(&mut promised);
             if stays {
-                self.blocked.insert(index, line);
+                self.blocked.insert(index, queue);
             }
             stays
         });
@@ -98,20 +98,20 @@ impl Leases {
     pub(crate) fn explain(&self, broker: &Broker, explanations: &mut [Explanation]) {
         // In reverse, so that the oldest waiter of a topic remains.
         let waiters = self.waiters.iter().rev();
-        let since: BTreeMap<_, _> = waiters.map(|(it, ns)| (it.line().topic(), *ns)).collect();
-        let lines = self.lines.values().take_while(|_| !since.is_empty());
-        let largest = lines.filter_map(Weak::upgrade).max_by_key(|it| it.held());
+        let since: BTreeMap<_, _> = waiters.map(|(it, ns)| (it.queue().topic(), *ns)).collect();
+        let queues = self.queues.values().take_while(|_| !since.is_empty());
+        let largest = queues.filter_map(Weak::upgrade).max_by_key(|it| it.held());
         broker.explain_sends(explanations, |topic| {
             Some(QueueWait {
                 since_ns: *since.get(topic)?,
-                memory: (self.memory.leased(), self.memory.budget().queue_bytes),
+                memory: (self.memory.reserved(), self.memory.budget().queue_bytes),
                 held_by: largest.as_ref()?.topic(),
             })
         });
     }
 }
 
-impl Drop for Leases {
+impl Drop for Reservations {
     /// A receipt can keep the pool alive long after the shard.
     fn drop(&mut self) {
         self.memory.clear_pool();

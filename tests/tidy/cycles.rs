@@ -1,12 +1,26 @@
-//! Checks that imports between a crate's top-level modules run one way.
+//! Checks that imports run one way: between a crate's top-level modules, and between its files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::lex::{code_only, words};
 use crate::source::without_tests;
 use crate::{expect_none, sources};
 
 const LAYERED: [&str; 5] = ["broker", "storage", "shard", "server", "pelton"];
+
+/// Imports that close a cycle. Do not add to this list.
+const ALLOWED: [(&str, &str); 2] = [
+    // The context owns the compactor, whose jobs call shards through the context's functions.
+    (
+        "crates/server/src/admin/context.rs",
+        "crates/server/src/admin/compaction/mod.rs",
+    ),
+    // A transport passes entries to the inbox, which updates the consumers that use the transport.
+    (
+        "crates/load/src/driver/transport.rs",
+        "crates/load/src/driver/inbox.rs",
+    ),
+];
 
 type Edges = BTreeSet<(String, String)>;
 
@@ -27,6 +41,69 @@ fn top_level_modules_have_no_import_cycle() {
         assert!(edges.len() > 10, "too few imports found in {name}");
         expect_none(&cyclic(edges), &format!("import cycle in {name}:"));
     }
+}
+
+/// A module may import from those that contain it, since it extends their types.
+#[test]
+fn files_have_no_import_cycle() {
+    let sources = sources();
+    let mut modules = BTreeMap::new();
+    let in_crates = sources.iter().filter(|it| it.crate_name().is_some());
+    for source in in_crates.filter(|it| !it.path.contains("/tests")) {
+        if let Some((name, file)) = source.path.split_once("/src/") {
+            let segments = file.trim_end_matches(".rs").split('/');
+            let segments = segments.filter(|it| !["mod", "lib"].contains(it));
+            modules.insert(Vec::from_iter([name].into_iter().chain(segments)), source);
+        }
+    }
+    let mut edges = Edges::new();
+    for (module, source) in &modules {
+        let code = code_only(&source.text);
+        for path in used_paths(without_tests(&code)) {
+            let mut target = module.clone();
+            for segment in path {
+                match segment {
+                    "crate" => target.truncate(1),
+                    "super" => drop(target.pop()),
+                    "self" => {}
+                    _ if modules.contains_key(&[&target[..], &[segment]].concat()) => {
+                        target.push(segment)
+                    }
+                    _ => break,
+                }
+            }
+            if !module.starts_with(&target) {
+                edges.insert((source.path.clone(), modules[&target].path.clone()));
+            }
+        }
+    }
+    assert!(edges.len() > 1_000, "only {} imports found", edges.len());
+    edges.retain(|(from, to)| !ALLOWED.contains(&(from.as_str(), to.as_str())));
+    expect_none(&cyclic(edges), "import cycle:");
+}
+
+/// Returns the segments of every path in the `use` declarations, with groups expanded.
+fn used_paths(code: &str) -> Vec<Vec<&str>> {
+    let mut paths = Vec::new();
+    for (_, end) in
+        words(code).filter(|(word, end)| *word == "use" && code[*end..].starts_with(' '))
+    {
+        let declaration = code[end..].split(';').next().unwrap();
+        let mut groups = vec![Vec::new()];
+        for part in declaration.split_inclusive(['{', '}', ',']) {
+            let prefix = groups.last().unwrap().iter().copied();
+            let path = Vec::from_iter(prefix.chain(words(part).map(|(word, _)| word)));
+            if part.ends_with('{') {
+                groups.push(path);
+            } else if words(part).next().is_some() {
+                paths.push(path);
+            }
+            if part.ends_with('}') {
+                groups.pop();
+            }
+        }
+    }
+    paths
 }
 
 /// Returns the first segment of each `crate::` path, including those in a group.
@@ -63,6 +140,9 @@ fn cyclic(mut edges: Edges) -> Vec<String> {
 fn grouped_imports_and_cycles_are_found() {
     let code = "use crate::{a::{X, Y}, b,\n}; fn f() { crate::c::g(x, y) }";
     assert_eq!(Vec::from_iter(imports(code)), ["a", "b", "c"]);
+    let paths = used_paths(code);
+    let paths = Vec::from_iter(paths.iter().map(|path| path.join("::")));
+    assert_eq!(paths, ["crate::a::X", "crate::a::Y", "crate::b"]);
     let edges = [("a", "b"), ("b", "c"), ("c", "b"), ("c", "d")];
     let edges = edges.map(|(from, to)| (from.to_owned(), to.to_owned()));
     assert_eq!(cyclic(edges.into()), ["b -> c", "c -> b"]);

@@ -120,7 +120,11 @@ impl Broker {
                 return self.producers.publish(producer, entry, topics, subs, cx);
             }
             Event::Appended { slot } => self.on_appended(slot),
-            Event::Settle { consumer, how } => self.settle(consumer, how),
+            Event::Settle { consumer, how } => match *how {
+                // The most frequent kind does without a call and a jump table.
+                Settlement::Ack(position) => subs.ack(consumer, position, cx),
+                _ => self.settle(consumer, how),
+            },
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),
@@ -138,7 +142,7 @@ impl Broker {
         Handled::Taken
     }
 
-    #[cfg_attr(not(debug_assertions), inline(always))]
+    #[inline(never)]
     fn settle(&mut self, consumer: ConsumerId, how: &Settlement) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         match *how {

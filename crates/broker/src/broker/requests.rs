@@ -13,6 +13,7 @@ use crate::scan::STEPS_PER_TURN;
 use crate::topic::{NewSub, Topics};
 
 impl Broker {
+    #[inline(never)]
     pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
         // A scan reads the topic before the request is executed.
         if let Address::Topic(topic) = request.address() {

@@ -62,12 +62,7 @@ impl Subscription {
 
     #[inline(always)]
     pub(in crate::subscription) fn ack(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
-        // Acks usually come in order, and only these parts track single entries.
-        let tracks_entries = self.cursor.has_partial()
-            || !self.redeliveries.is_empty()
-            || !self.chunks.is_empty()
-            || matches!(self.selector, Selector::KeyShared(_));
-        if !tracks_entries
+        if !self.tracks_entries()
             && ordinals.start == self.floor()
             && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
             && let Some((port, entries, messages)) = self.cursor.ack_held(most)
@@ -82,8 +77,26 @@ impl Subscription {
         self.after_acks(cx);
     }
 
+    /// Returns whether a part keeps state for single entries, so that a run cannot be acked at once.
+    #[inline(always)]
+    fn tracks_entries(&self) -> bool {
+        self.cursor.has_partial()
+            || !self.redeliveries.is_empty()
+            || !self.chunks.is_empty()
+            || matches!(self.selector, Selector::KeyShared(_))
+    }
+
     #[inline(never)]
     fn ack_each(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+        // Competing consumers ack runs, but not in the order of the topic.
+        if ordinals.end - ordinals.start > 1
+            && !self.tracks_entries()
+            && let Some((port, entries, messages)) = self.cursor.ack_held_ahead(ordinals.clone())
+        {
+            self.release_held(port, ordinals.start, messages, cx);
+            self.stats.count_acked(messages);
+            ordinals.start += entries;
+        }
         while let Some(ordinal) = ordinals.next() {
             let (before, mut messages) = self.cursor.begin_ack(ordinal);
             match before {

@@ -205,9 +205,14 @@ impl Cursor {
             self.partial.remove(&ordinal);
         }
         self.backlog.on_acked(ordinal);
+        self.journal_acks(ordinal, 1);
+    }
+
+    #[inline(always)]
+    fn journal_acks(&mut self, ordinal: u64, entries: u64) {
         match self.journal.acks.last_mut() {
-            Some((first, count)) if *first + *count == ordinal => *count += 1,
-            _ => self.journal.acks.push((ordinal, 1)),
+            Some((first, count)) if *first + *count == ordinal => *count += entries,
+            _ => self.journal.acks.push((ordinal, entries)),
         }
     }
 
@@ -227,6 +232,16 @@ impl Cursor {
             return None;
         }
         self.window.ack_held(most)
+    }
+
+    /// See [`Window::ack_held_ahead`]. There must be no partial acks.
+    pub(crate) fn ack_held_ahead(&mut self, ordinals: Range<u64>) -> Option<(Port, u64, u64)> {
+        if self.backlog.tracks_acks() {
+            return None;
+        }
+        let first = ordinals.start;
+        let acked = self.window.ack_held_ahead(ordinals);
+        acked.inspect(|&(_, entries, _)| self.journal_acks(first, entries))
     }
 
     /// Records that only the messages in `unacked` remain of a batch.

@@ -269,6 +269,26 @@ impl Window {
         Some((port, entries, messages))
     }
 
+    /// Like [`Window::ack_held`], for the first of `ordinals` that lie after an unacked entry.
+    pub(crate) fn ack_held_ahead(&mut self, ordinals: Range<u64>) -> Option<(Port, u64, u64)> {
+        let Range { start, end } = ordinals;
+        let offset = start
+            .checked_sub(self.base)
+            .filter(|_| start > self.floor)? as usize;
+        let code = self.states.get(offset)? >> STATE_SHIFT;
+        let port = Port(code.checked_sub(HELD)? as u32);
+        let (mut entries, mut messages) = (0_u64, 0_u64);
+        let words = self.states.range_mut(offset..).take((end - start) as usize);
+        for word in words.take_while(|word| **word >> STATE_SHIFT == code) {
+            entries = entries.wrapping_add(1);
+            messages = messages.wrapping_add((*word as u32).into());
+            *word = State::Acked.pack(0);
+        }
+        self.count_acked(start..start + entries);
+        self.spill_behind(start + entries - 1);
+        Some((port, entries, messages))
+    }
+
     /// Removes up to `most` leading entries whose state is `code`. Returns their number and messages.
     #[inline(never)]
     fn pop_run(&mut self, code: u64, most: u64) -> (u64, u64) {
@@ -299,16 +319,23 @@ impl Window {
         if word == acked {
             return word;
         }
-        let Some(offset) = ordinal.checked_sub(self.base) else {
+        if ordinal < self.base {
             self.ack_old(ordinal..ordinal + 1);
             return word;
-        };
+        }
+
         self.put(ordinal, acked);
         self.count_acked(ordinal..ordinal + 1);
-        if offset >= RECENT_MAX {
+        self.spill_behind(ordinal);
+        word
+    }
+
+    /// Shortens the deque if the ack of `ordinal` is far from its start.
+    #[inline(always)]
+    fn spill_behind(&mut self, ordinal: u64) {
+        if ordinal - self.base >= RECENT_MAX {
             self.spill(ordinal - RECENT_MAX / 4 * 3);
         }
-        word
     }
 
     /// Acks entries in any state, in time that does not depend on the number of unread ones.
@@ -497,7 +524,7 @@ mod tests {
         }
 
         #[test]
-        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..5), 1..300)) {
+        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..7), 1..300)) {
             let (mut window, mut model) = (Window::new(0), BTreeMap::new());
             for (ordinal, op) in ops {
                 if op == 0 {
@@ -507,6 +534,22 @@ mod tests {
                     let range = ordinal..(ordinal + ordinal % 11).min(40);
                     model.extend(range.clone().map(|at| (at, State::Acked)));
                     window.ack_range(range);
+                } else if op == 5 {
+                    let range = ordinal..(ordinal + 1 + ordinal % 5).min(40);
+                    let is_held = |at: &u64| model.get(at) == Some(&State::Held(Port(7)));
+                    let held = range.clone().take_while(is_held).count() as u64;
+                    let is_ahead = ordinal > window.floor() && ordinal >= window.base;
+                    let expected = (is_ahead && held > 0).then_some((Port(7), held, held));
+                    prop_assert_eq!(window.ack_held_ahead(range), expected);
+                    let acked = expected.map_or(0, |_| held);
+                    model.extend((ordinal..ordinal + acked).map(|at| (at, State::Acked)));
+                } else if op == 6 {
+                    for at in ordinal..(ordinal + 4).min(40) {
+                        if model.get(&at) != Some(&State::Acked) {
+                            window.set(at, State::Held(Port(7)), 1);
+                            model.insert(at, State::Held(Port(7)));
+                        }
+                    }
                 } else if model.get(&ordinal) != Some(&State::Acked) {
                     let state = [State::Unread, State::Replay, State::Held(Port(7))][op as usize - 1];
                     window.set(ordinal, state, 1);

@@ -59,7 +59,7 @@ impl SubscriptionOp {
             after,
         };
         match self {
-            Self::Create(initial) => changes.looks_up(Lookup::Start {
+            Self::Create(initial) => changes.behind(Fence::Fenced).looks_up(Lookup::Start {
                 initial: *initial,
                 unless_exists: None,
             }),

@@ -133,10 +133,12 @@ impl World {
     /// Acks all delivered entries in order.
     pub(crate) fn ack_all(&mut self) {
         while let Some((consumer, position)) = self.held.pop_front() {
-            self.send(Event::Settle {
+            let event = Event::Settle {
                 consumer,
-                how: &Settlement::Ack(position),
-            });
+                // Prevent constant folding, as if the ack came from the lane.
+                how: &std::hint::black_box(Settlement::Ack(position)),
+            };
+            assert_eq!(self.broker.handle(event, self.now), Handled::Taken);
         }
     }
 

@@ -223,8 +223,10 @@ impl<H> Block<H> {
     }
 
     /// Registers the waiter bit `sleeper` in a cell. Returns `false` if the cell is already filled.
+    /// All earlier cells must be records.
     #[inline]
     pub fn sleep(&self, index: u32, sleeper: u8) -> bool {
+        debug_assert!(index == 0 || self.cells[index as usize - 1].load() >= RECORD);
         self.cells[index as usize].sleep(sleeper)
     }
 

@@ -167,12 +167,19 @@ impl Broker {
         let Some(topic) = self.topics.get_mut(id).filter(|it| it.has_open_tail()) else {
             return;
         };
-        if needs == Needs::Deliveries {
-            topic.settle_tail(subs, cx);
-        }
-        if needs == Needs::Closed {
-            topic.close_tail(subs, cx);
-        } else if needs == Needs::NoLeases || topic.has_untaken(subs, cx) {
+        let revokes = match needs {
+            Needs::Deliveries => {
+                topic.settle_tail(subs, cx);
+                topic.has_untaken(subs, cx)
+            }
+            Needs::Nothing => false,
+            Needs::NoLeases => true,
+            Needs::Closed => {
+                topic.close_tail(subs, cx);
+                false
+            }
+        };
+        if revokes {
             topic.revoke_leases(subs, cx);
             topic.settle_tail(subs, cx);
         }

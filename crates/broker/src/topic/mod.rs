@@ -419,7 +419,6 @@ impl Topic {
             durability: self.info.durability,
             settings: self.settings().clone(),
             pinned: self.pinned.clone(),
-
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
             properties: (self.subs_in(subs))
                 .filter(|sub| !sub.properties().is_empty())

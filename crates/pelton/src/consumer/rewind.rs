@@ -105,6 +105,7 @@ impl Consumer {
         if self.window.is_manual() {
             self.handle.grant(delivery.message_count());
         }
-        delivery.into_parts();
+        // Unlike the delivery, its parts settle nothing when they are dropped.
+        drop(delivery.into_parts());
     }
 }

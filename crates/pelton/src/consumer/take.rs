@@ -76,6 +76,8 @@ impl Consumer {
     /// Returns whether the next entry is known to be one whole message.
     #[inline(always)]
     pub(super) fn has_single(&self) -> bool {
+        // Only an entry from `singles_end` on can open a batch or go to the converter.
+        debug_assert!(self.taken >= self.singles_end || self.converter.is_idle());
         self.taken < self.singles_end
             && !self.handle.is_reset_pending()
             && !self.acker.rewinds.is_pending()

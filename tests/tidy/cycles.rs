@@ -8,20 +8,6 @@ use crate::{expect_none, sources};
 
 const LAYERED: [&str; 5] = ["broker", "storage", "shard", "server", "pelton"];
 
-/// Imports that close a cycle. Do not add to this list.
-const ALLOWED: [(&str, &str); 2] = [
-    // The context owns the compactor, whose jobs call shards through the context's functions.
-    (
-        "crates/server/src/admin/context.rs",
-        "crates/server/src/admin/compaction/mod.rs",
-    ),
-    // A transport passes entries to the inbox, which updates the consumers that use the transport.
-    (
-        "crates/load/src/driver/transport.rs",
-        "crates/load/src/driver/inbox.rs",
-    ),
-];
-
 type Edges = BTreeSet<(String, String)>;
 
 #[test]
@@ -78,7 +64,6 @@ fn files_have_no_import_cycle() {
         }
     }
     assert!(edges.len() > 1_000, "only {} imports found", edges.len());
-    edges.retain(|(from, to)| !ALLOWED.contains(&(from.as_str(), to.as_str())));
     expect_none(&cyclic(edges), "import cycle:");
 }
 

@@ -5,6 +5,7 @@
 
 use pelton_sys::nanos;
 
+use crate::driver::budget::Budget;
 use crate::driver::checks::{Checks, subscription_name};
 use crate::driver::content::Received;
 use crate::driver::measurements::Measurements;
@@ -12,9 +13,6 @@ use crate::driver::transport::{Attachment, EntryId, Settlement, Transport};
 use crate::driver::workers::{Job, Workers};
 use crate::error::LoadError;
 use crate::workload::spec::Workload;
-
-/// The budget of open windows, whose permits are granted again as they are used.
-const UNLIMITED: u64 = u64::MAX;
 
 /// The transport and checks that the consumers use.
 pub(super) struct Context<'a> {
@@ -28,8 +26,7 @@ pub(super) struct Consumers {
     workers: Workers,
     /// The permits that each consumer has used and not granted again.
     used: Vec<u32>,
-    /// The permits that may still be granted, or [`UNLIMITED`].
-    budget: u64,
+    budget: Budget,
     nack: f64,
     random: fastrand::Rng,
     done: Vec<Job>,
@@ -45,7 +42,7 @@ impl Consumers {
             workload: workload.clone(),
             workers: Workers::new(workload.topics * workload.topic_consumers()),
             used: vec![0; workload.all_partitions() * workload.topic_consumers()],
-            budget: 0,
+            budget: Budget::new(workload.window),
             nack: 0.0,
             random: fastrand::Rng::with_seed(!workload.seed),
             done: Vec::new(),
@@ -80,29 +77,12 @@ impl Consumers {
     }
 
     pub(super) fn open_windows(&mut self, cx: &mut Context<'_>) -> Result<(), LoadError> {
-        self.budget = UNLIMITED;
+        self.budget.remove_limit();
         (0..self.used.len()).try_for_each(|consumer| grant(cx, consumer, self.workload.window))
     }
 
-    /// Lets [`Consumers::top_up`] grant `messages` permits in all, while the windows are closed.
-    pub(super) fn allow(&mut self, messages: u64) {
-        self.budget = messages;
-    }
-
-    /// Returns the permits that fill the window of a consumer that has `permits` left, once it is
-    /// less than half full.
-    #[inline]
-    pub(super) fn top_up(&mut self, permits: i64) -> Option<u32> {
-        let window = self.workload.window;
-        let room = u64::try_from(i64::from(window) - permits).unwrap_or(0);
-        let more = room.min(self.budget);
-        if more == 0 || (more <= u64::from(window / 2) && more < self.budget) {
-            return None;
-        }
-        if self.budget != UNLIMITED {
-            self.budget -= more;
-        }
-        Some(u32::try_from(more).expect("at most the window and one batch"))
+    pub(super) fn budget(&mut self) -> &mut Budget {
+        &mut self.budget
     }
 
     /// Makes the consumers work and nack as the workload says.
@@ -163,7 +143,7 @@ impl Consumers {
             }
             let used = &mut self.used[consumer];
             *used = used.saturating_add(received.messages);
-            if self.budget == UNLIMITED && *used >= self.workload.window.div_ceil(2) {
+            if self.budget.is_unlimited() && *used >= self.workload.window.div_ceil(2) {
                 grant(cx, consumer, std::mem::take(used))?;
             }
         }
@@ -223,7 +203,7 @@ impl Consumers {
     fn renew_permits(&mut self, cx: &mut Context<'_>, consumer: usize) -> Result<(), LoadError> {
         cx.checks.revoke_permits(consumer);
         self.used[consumer] = 0;
-        match self.budget == UNLIMITED {
+        match self.budget.is_unlimited() {
             true => grant(cx, consumer, self.workload.window),
             false => Ok(()),
         }

@@ -2,8 +2,8 @@
 
 use pelton::{Clock, Entry};
 
+use crate::driver::budget::Budget;
 use crate::driver::checks::Checks;
-use crate::driver::consumers::Consumers;
 use crate::driver::content::Content;
 use crate::driver::measurements::Measurements;
 use crate::error::LoadError;
@@ -18,7 +18,7 @@ pub(crate) struct Inbox<'a> {
     pub(super) content: &'a Content,
     pub(super) clock: &'a Clock,
     pub(super) checks: &'a mut Checks,
-    pub(super) consumers: &'a mut Consumers,
+    pub(super) budget: &'a mut Budget,
     pub(super) measurements: &'a mut Measurements,
 }
 
@@ -65,7 +65,7 @@ impl Inbox<'_> {
     /// Returns the permits to grant to a consumer that has `permits` left, if any.
     #[inline]
     pub(super) fn top_up(&mut self, consumer: usize, permits: i64) -> Option<u32> {
-        let more = self.consumers.top_up(permits)?;
+        let more = self.budget.top_up(permits)?;
         // Recorded before the engine can use them.
         self.checks.granted(consumer, more);
         Some(more)

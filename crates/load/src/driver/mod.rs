@@ -2,6 +2,7 @@
 //!
 //! Its [`Tuning`] decides whether it calls the target as an application does, or in bursts.
 
+mod budget;
 pub(crate) mod checks;
 mod consumers;
 pub(crate) mod content;
@@ -221,7 +222,7 @@ impl<'e> Driver<'e> {
     /// Receives exactly `messages` messages by granting only that many permits. It needs bulk
     /// tuning and closed windows.
     pub(crate) fn receive_exactly(&mut self, messages: u64) -> Result<(), LoadError> {
-        self.consumers.allow(messages);
+        self.consumers.budget().allow(messages);
         let until = self.measurements.messages + messages;
         self.receive_while(|it| until.saturating_sub(it.measurements.messages))
     }
@@ -307,7 +308,7 @@ impl<'e> Driver<'e> {
             content: &self.content,
             clock: &self.clock,
             checks: &mut self.checks,
-            consumers: &mut self.consumers,
+            budget: self.consumers.budget(),
             measurements: &mut self.measurements,
         };
         let acked = self.transport.poll(&mut inbox, &mut self.arrivals)?;

@@ -8,25 +8,23 @@ use std::time::Duration;
 
 use pelton_shard::broker::{Explanation, FoundTopic, TopicId, TopicStats};
 use pelton_shard::port::ShardTotals;
-use pelton_shard::{Clock, Control, PushError, Retry, ShardCall, ShardHandle, ShardStats};
+use pelton_shard::{Clock, Retry, ShardCall, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
 use tokio::time;
 
+use super::call::{RETRY_DELAY, call};
 use super::collector::{Activity, Collector, Reported, Snapshots};
 use super::compaction::Compactor;
 use super::detail::MetricsDetail;
 use super::measured::{Measured, RATE_NS_MIN};
 use super::request::Request;
-use super::response::{HttpError, Result};
+use super::response::Result;
 use crate::auth::Right;
 use crate::catalog::Catalog;
 use crate::member::Member;
 use crate::registry::{OwnerRequest, Registration};
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
-
-/// The delay before a full control lane or a moving topic is tried again.
-const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// An older snapshot does not show the current load, unless measuring takes a good part of that.
 const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
@@ -398,24 +396,5 @@ impl Context {
             closed.await?;
         }
         Ok(())
-    }
-}
-
-/// Sends a request to a shard and waits for its reply.
-pub(super) async fn call<T>(shard: &ShardHandle, call: impl Into<ShardCall<T>>) -> Result<T> {
-    let (control, reply) = call.into().into_control();
-    push(shard, control).await?;
-    Ok(reply.await?)
-}
-
-/// Pushes to a shard's control lane, waiting while it is full.
-pub(super) async fn push(shard: &ShardHandle, mut control: Control) -> Result<()> {
-    loop {
-        match shard.control(control) {
-            Ok(()) => return Ok(()),
-            Err(PushError::Full(rejected)) => control = rejected,
-            Err(PushError::Closed(_)) => return Err(HttpError::internal("the server is stopping")),
-        }
-        time::sleep(RETRY_DELAY).await;
     }
 }

@@ -5,6 +5,7 @@
 //! a slow HTTP client never delays a shard.
 
 mod access;
+mod call;
 mod collector;
 mod compaction;
 mod context;

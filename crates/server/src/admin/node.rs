@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, watch};
 use tokio::{task, time};
 
-use super::context::{Context, call};
+use super::call::call;
+use super::context::Context;
 use super::detail::MetricsDetail;
 use super::handlers::namespaces;
 use super::hosted::{Hosted, ShardServers};

@@ -10,7 +10,7 @@ use pelton_shard::broker::{DeadlineAction, InitialPosition, Run, Subscribe, Subs
 use pelton_shard::{ConsumerHandle, Popped, ShardCall, UnattachedConsumer};
 use tokio::time;
 
-use super::context::call;
+use super::call::call;
 use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
 

@@ -9,7 +9,8 @@ use pelton_shard::broker::{
 use pelton_shard::{ShardHandle, partition};
 use pelton_wire::Domain;
 
-use super::context::{Context, call};
+use super::call::call;
+use super::context::Context;
 use super::response::{self, HttpError, Result};
 use crate::catalog::Operation;
 use crate::properties::Properties;

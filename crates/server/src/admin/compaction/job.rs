@@ -13,7 +13,7 @@ use tokio::task;
 
 use super::table::KeyTable;
 use super::updates::{Parsed, Parser};
-use crate::admin::context::call;
+use crate::admin::call::call;
 use crate::admin::response::Result;
 use crate::state::Shared;
 

@@ -7,7 +7,7 @@ use pelton_shard::broker::{InitialPosition, SkipTo};
 use serde_json::Value;
 
 use super::{entry, position};
-use crate::admin::context::call;
+use crate::admin::call::call;
 use crate::admin::reader::Reader;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};

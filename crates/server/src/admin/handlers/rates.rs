@@ -4,7 +4,8 @@ use pelton_shard::ShardCall;
 use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::{Request, ShardOp, SubscriptionOp};
 
-use crate::admin::context::{Context, call};
+use crate::admin::call::call;
+use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
 

@@ -5,7 +5,7 @@ use pelton_shard::{Control, MoveTopic, reply};
 use serde_json::{Value, json};
 
 use super::{messages, properties};
-use crate::admin::context::push;
+use crate::admin::call::push;
 use crate::admin::path::Dialect;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;

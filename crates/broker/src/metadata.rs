@@ -38,7 +38,7 @@ pub(crate) enum Change {
         initial: InitialPosition,
     },
     Unsubscribe(SubId),
-    /// Settings, and the pinned fields of their policy.
+    /// Settings, and the overridden fields of their policy.
     Settings(TopicId, Arc<Settings>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),

@@ -44,8 +44,8 @@ pub struct TopicRecord {
     pub settings: StoredSettings,
     /// The fields of the policy that the program has changed, by their JSON names. Absent if there
     /// are none and the name is a full one, and in the records of earlier releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pinned: Option<BTreeSet<String>>,
+    #[serde(rename = "pinned", default, skip_serializing_if = "Option::is_none")]
+    pub overridden: Option<BTreeSet<String>>,
     /// Whether the library created it as part of a partitioned topic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partition: bool,
@@ -103,13 +103,13 @@ impl TopicRecord {
             durability: durability_name(durability).to_owned(),
             policy: None,
             settings: StoredSettings::new(),
-            pinned: None,
+            overridden: None,
             is_partition: false,
             topic_epoch: None,
             terminated: false,
             subscriptions: Vec::new(),
         };
-        record.set_pinned(&BTreeSet::new());
+        record.set_overridden(&BTreeSet::new());
         record
     }
 
@@ -143,16 +143,17 @@ impl TopicRecord {
         self.settings = settings.stored();
     }
 
-    pub(crate) fn set_pinned(&mut self, pinned: &BTreeSet<String>) {
-        self.pinned = (!pinned.is_empty() || self.has_short_name()).then(|| pinned.clone());
+    pub(crate) fn set_overridden(&mut self, overridden: &BTreeSet<String>) {
+        self.overridden =
+            (!overridden.is_empty() || self.has_short_name()).then(|| overridden.clone());
     }
 
-    /// Returns the pinned fields. Earlier releases stored none, but their server could not reach a
+    /// Returns the overridden fields. Earlier releases stored none, but their server could not reach a
     /// topic with a short name. The program has therefore set all of such a policy, and what the
     /// namespace has was meant for other topics and must not delete this one's backlog.
-    pub(crate) fn pinned_fields(&self) -> BTreeSet<String> {
-        if self.pinned.is_some() || !self.has_short_name() {
-            return self.pinned.clone().unwrap_or_default();
+    pub(crate) fn overridden_fields(&self) -> BTreeSet<String> {
+        if self.overridden.is_some() || !self.has_short_name() {
+            return self.overridden.clone().unwrap_or_default();
         }
         let changed =
             (self.policy.iter()).flat_map(|policy| policy.differences(&Policy::default()));

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::pinned::fields;
+use super::overrides::fields;
 use super::{BacklogQuota, Policy};
 
 /// A topic's [`Policy`], and the settings that came after it.

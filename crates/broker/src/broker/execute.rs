@@ -57,8 +57,8 @@ impl Broker {
                     false => self.policy(topic),
                 }
             }
-            TopicOp::ApplySettings { settings, unpin } => {
-                self.apply_settings(id, topic, *settings, &unpin)
+            TopicOp::ApplySettings { settings, revert } => {
+                self.apply_settings(id, topic, *settings, &revert)
             }
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {

@@ -168,9 +168,9 @@ impl Broker {
                 self.create_subscription(topic, &new);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
-            Change::Settings(topic, settings, pinned) => {
+            Change::Settings(topic, settings, overridden) => {
                 if let Some(topic) = topics.get_mut(topic) {
-                    topic.set_settings(settings, pinned, subs, cx);
+                    topic.set_settings(settings, overridden, subs, cx);
                     self.rate_limits.configure(topic, subs, cx);
                 }
             }

@@ -93,9 +93,9 @@ impl Broker {
         let mut settings = current.settings().clone();
         settings.policy = policy;
         self.check_settings(topic, &settings)?;
-        let pinned = current.pinned() | &settings.differences(current.policy());
+        let overridden = current.overridden() | &settings.differences(current.policy());
         let is_stored = current.is_stored();
-        self.change_settings(id, topic, is_stored, settings, pinned)
+        self.change_settings(id, topic, is_stored, settings, overridden)
     }
 
     pub(super) fn apply_settings(
@@ -103,20 +103,20 @@ impl Broker {
         id: RequestId,
         topic: TopicId,
         mut settings: Settings,
-        unpin: &BTreeSet<String>,
+        revert: &BTreeSet<String>,
     ) -> Response {
         self.check_settings(topic, &settings)?;
         let current = &self.topics[topic];
-        let pinned = current.pinned() - unpin;
-        if !pinned.is_empty() {
-            settings.policy = settings.with_fields_of(current.policy(), &pinned);
+        let overridden = current.overridden() - revert;
+        if !overridden.is_empty() {
+            settings.policy = settings.with_fields_of(current.policy(), &overridden);
         }
         // A setting that the record omits is applied at every start, which must not need a write.
-        let keeps_record = pinned == *current.pinned()
+        let keeps_record = overridden == *current.overridden()
             && settings.policy == *current.policy()
             && settings.stored() == current.settings().stored();
         let is_stored = current.is_stored() && !keeps_record;
-        self.change_settings(id, topic, is_stored, settings, pinned)
+        self.change_settings(id, topic, is_stored, settings, overridden)
     }
 
     fn check_settings(&self, topic: TopicId, settings: &Settings) -> Result<(), RequestError> {
@@ -141,13 +141,13 @@ impl Broker {
         topic: TopicId,
         is_stored: bool,
         settings: Settings,
-        pinned: BTreeSet<String>,
+        overridden: BTreeSet<String>,
     ) -> Response {
         let settings = Arc::new(settings);
-        let change = Change::Settings(topic, Arc::clone(&settings), pinned.clone());
+        let change = Change::Settings(topic, Arc::clone(&settings), overridden.clone());
         self.change(id, topic, is_stored, change, |record| {
             record.set_settings(&settings);
-            record.set_pinned(&pinned);
+            record.set_overridden(&overridden);
         })
     }
 

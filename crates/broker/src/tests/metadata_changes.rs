@@ -411,8 +411,8 @@ fn settings_are_written_only_if_the_record_changes() {
     let topic = world.topic;
     let apply = |settings: &Settings| {
         let settings = Box::new(settings.clone());
-        let unpin = BTreeSet::new();
-        Request::Topic(topic, TopicOp::ApplySettings { settings, unpin })
+        let revert = BTreeSet::new();
+        Request::Topic(topic, TopicOp::ApplySettings { settings, revert })
     };
     let mut settings = Settings {
         age_quota: Some(BacklogQuota::default()),

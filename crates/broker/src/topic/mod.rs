@@ -57,7 +57,7 @@ pub(crate) struct Topic {
     /// False while the topic uses the default policy, which is not stored.
     has_own_policy: bool,
     /// The fields of the policy that the program has changed.
-    pinned: BTreeSet<String>,
+    overridden: BTreeSet<String>,
     is_partition: bool,
     subs: Vec<SubId>,
     entries: Appends,
@@ -100,7 +100,7 @@ impl Topic {
             key,
             policy,
             has_own_policy: false,
-            pinned: BTreeSet::new(),
+            overridden: BTreeSet::new(),
             is_partition: false,
             subs: Vec::new(),
             entries: Appends::default(),
@@ -126,8 +126,8 @@ impl Topic {
         &self.policy
     }
 
-    pub(crate) fn pinned(&self) -> &BTreeSet<String> {
-        &self.pinned
+    pub(crate) fn overridden(&self) -> &BTreeSet<String> {
+        &self.overridden
     }
 
     pub(crate) fn set_partition(&mut self, is_partition: bool) {
@@ -194,7 +194,7 @@ impl Topic {
             self.policy = Arc::new(settings);
             self.has_own_policy = true;
         }
-        (self.pinned, self.is_partition) = (record.pinned_fields(), record.is_partition);
+        (self.overridden, self.is_partition) = (record.overridden_fields(), record.is_partition);
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {
@@ -217,14 +217,14 @@ impl Topic {
         if self.has_own_policy {
             record.set_settings(&self.policy);
         }
-        record.set_pinned(&self.pinned);
+        record.set_overridden(&self.overridden);
         record
     }
 
     pub(crate) fn set_settings(
         &mut self,
         settings: Arc<Settings>,
-        pinned: BTreeSet<String>,
+        overridden: BTreeSet<String>,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
@@ -232,7 +232,7 @@ impl Topic {
             self.account_for_messages();
         }
         self.policy = settings;
-        self.pinned = pinned;
+        self.overridden = overridden;
         self.has_own_policy = true;
         self.update_gate();
         for &id in &self.subs {
@@ -418,7 +418,7 @@ impl Topic {
             is_partition: self.is_partition,
             durability: self.info.durability,
             settings: self.settings().clone(),
-            pinned: self.pinned.clone(),
+            overridden: self.overridden.clone(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
             properties: (self.subs_in(subs))
                 .filter(|sub| !sub.properties().is_empty())

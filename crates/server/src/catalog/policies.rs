@@ -4,8 +4,8 @@
 //! its namespace. A change is stored first and then applied to the topics. Everything is applied
 //! again at startup, so a crash between the two steps loses nothing.
 //!
-//! A field that the program has set through the library is pinned in the topic's own record, and
-//! overrides all scopes. Setting or unsetting it on the topic or its parent unpins it.
+//! A field that the program has set through the library is listed in the topic's own record, and
+//! overrides all scopes. Setting or unsetting it on the topic or its parent ends that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -360,17 +360,20 @@ impl Policies {
         for (path, mut found) in self.shards.find(topics)? {
             let topic = found.id;
             views.plan(path, &found, self.compaction_threshold(path).is_some());
-            let unpin =
-                BTreeSet::from_iter(found.pinned.extract_if(.., |key| self.unpins(path, key)));
+            let revert = BTreeSet::from_iter(
+                found
+                    .overridden
+                    .extract_if(.., |key| self.reverts(path, key)),
+            );
             let mut settings = Box::new(self.effective_settings(path, &found)?);
             settings.age_quota = None;
-            if !found.pinned.contains(QUOTA_POLICY)
+            if !found.overridden.contains(QUOTA_POLICY)
                 && let Some(quotas) = self.quotas(&scopes_of(path))?
             {
                 (settings.backlog_quota, settings.age_quota) = quotas.for_engine();
             }
-            if *settings != found.settings || !unpin.is_empty() {
-                let apply = TopicOp::ApplySettings { settings, unpin };
+            if *settings != found.settings || !revert.is_empty() {
+                let apply = TopicOp::ApplySettings { settings, revert };
                 changes.push((path, Request::Topic(topic, apply)));
             }
         }
@@ -378,14 +381,14 @@ impl Policies {
         self.shards.run(changes).and(result)
     }
 
-    /// Returns whether a pending change to the topic or its parent replaces the pinned field `key`.
-    fn unpins(&self, path: &TopicPath, key: &str) -> bool {
+    /// Returns whether a pending change to the topic or its parent replaces the overridden field `key`.
+    fn reverts(&self, path: &TopicPath, key: &str) -> bool {
         let scopes = [&path.name, &path.parent].into_iter();
         let mut changed = scopes.filter_map(|scope| self.pending.get(scope)).flatten();
         changed.any(|name| PolicyField::find(name).is_some_and(|field| field.sets(key)))
     }
 
-    /// Overrides the fields that any of the topic's scopes has ever set, unless they are pinned.
+    /// Sets the fields that any of the topic's scopes has ever set, unless they are overridden.
     fn effective_settings(
         &self,
         path: &TopicPath,
@@ -394,7 +397,7 @@ impl Policies {
         let mut policy = found.settings.clone();
         for field in POLICY_FIELDS
             .iter()
-            .filter(|field| field.name() != QUOTA_POLICY && !field.is_pinned(found))
+            .filter(|field| field.name() != QUOTA_POLICY && !field.is_overridden(found))
         {
             let values = scopes_of(path).map(|scope| self.scopes.get(scope)?.get(field.name()));
             if values.iter().any(Option::is_some) {
@@ -405,7 +408,7 @@ impl Policies {
         }
         // A dead-letter topic that inherits this policy must not dead-letter into itself.
         let is_own = |dead_letter: &mut DeadLetter| dead_letter.topic.as_ref() == Some(&path.name);
-        if !found.pinned.contains(DEAD_LETTER_POLICY)
+        if !found.overridden.contains(DEAD_LETTER_POLICY)
             && policy.dead_letter.take_if(is_own).is_some()
         {
             policy.max_delivery_lag_millis = 0;

@@ -188,8 +188,8 @@ impl PolicyField {
     }
 
     /// Returns whether the program has set this field of a topic through the library.
-    pub(crate) fn is_pinned(&self, topic: &FoundTopic) -> bool {
-        topic.pinned.iter().any(|key| self.sets(key))
+    pub(crate) fn is_overridden(&self, topic: &FoundTopic) -> bool {
+        topic.overridden.iter().any(|key| self.sets(key))
     }
 
     pub(crate) fn get(&self, policy: &Settings) -> Value {

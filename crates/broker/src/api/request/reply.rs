@@ -133,7 +133,7 @@ pub struct FoundTopic {
     /// The topic's policy and other settings.
     pub settings: Settings,
     /// The JSON names of the fields that [`crate::TopicOp::SetPolicy`] has changed.
-    pub pinned: BTreeSet<String>,
+    pub overridden: BTreeSet<String>,
     /// Names of its durable subscriptions.
     pub subscriptions: Vec<String>,
     /// The properties of the subscriptions that have any, by name.

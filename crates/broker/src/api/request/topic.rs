@@ -22,12 +22,12 @@ pub enum TopicOp {
         /// The complete policy.
         policy: Box<Policy>,
     },
-    /// Replaces the settings, except for the [pinned](crate::FoundTopic::pinned) fields of the policy.
+    /// Replaces the settings, except for the [overridden](crate::FoundTopic::overridden) fields of the policy.
     ApplySettings {
         /// The new values.
         settings: Box<Settings>,
-        /// The fields to unpin first.
-        unpin: BTreeSet<String>,
+        /// The fields that are no longer overridden.
+        revert: BTreeSet<String>,
     },
     /// Terminates the topic: publishes are refused, and the backlog is still delivered.
     Terminate,

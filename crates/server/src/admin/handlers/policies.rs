@@ -59,9 +59,9 @@ impl<'a> Scope<'a> {
     }
 
     /// Returns the topic's policy if the program has set `field` through the library.
-    fn pinned(&self, field: &PolicyField) -> Option<&Settings> {
+    fn overridden(&self, field: &PolicyField) -> Option<&Settings> {
         let found = self.found.as_ref()?;
-        field.is_pinned(found).then_some(&found.settings)
+        field.is_overridden(found).then_some(&found.settings)
     }
 
     /// Returns the value set on this scope, or with `?applied=true` the effective value.
@@ -70,7 +70,7 @@ impl<'a> Scope<'a> {
             return Ok(self.quotas(field).await?.get(None).map(|it| json!(it)));
         }
         let is_applied = self.cx.request().flag("applied", false)?;
-        if let Some(policy) = self.pinned(field) {
+        if let Some(policy) = self.overridden(field) {
             return Ok(Some(field.get(policy)).filter(|value| is_applied || !value.is_null()));
         }
         if !is_applied {
@@ -88,7 +88,7 @@ impl<'a> Scope<'a> {
     }
 
     async fn quotas(&self, field: &'static PolicyField) -> Result<Quotas> {
-        if let Some(policy) = self.pinned(field) {
+        if let Some(policy) = self.overridden(field) {
             return Ok(Quotas::untyped(policy.backlog_quota));
         }
         let mut quotas = Quotas::stored(self.stored(&self.name, field).await?)?;

@@ -1,7 +1,7 @@
 //! Compares and merges policies field by field.
 //!
 //! A topic's policy has two writers: the program, and a server that applies what the topic
-//! inherits. A field that the program has changed is *pinned*, and the server leaves it alone.
+//! inherits. A field that the program has changed is *overridden*, and the server leaves it alone.
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,240 @@
+//! The requests and acks of consumers and operators, and the checks of their replies.
+
+use pelton_broker::flow::Granter;
+use pelton_broker::{
+    ConsumerOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement, SkipTo,
+    SubscriptionKind, SubscriptionOp, TopicOp,
+};
+
+use super::clients::Consumer;
+use super::rules::{State, Sub};
+use crate::check::{Check, ensure};
+use crate::client::SubscribeOptions;
+use crate::steps::Step;
+
+use super::{World, violation};
+
+impl World {
+    pub(super) fn attach(&mut self, at: usize, sub: usize, [kind, who, start]: [u8; 3]) -> Check {
+        use SubscriptionKind::{Exclusive, Failover, Shared};
+        let kind = (self.model.subs[sub].as_ref()).map_or_else(
+            || [Shared, Shared, Exclusive, Failover][usize::from(kind % 4)],
+            |it| it.kind,
+        );
+        let is_taken = kind == Exclusive && self.consumers_of(sub).next().is_some();
+        if self.consumers[at].is_some() || is_taken {
+            return Ok(());
+        }
+        let end = self.model.entries.len();
+        let floors = self.model.subs.iter().flatten().map(Sub::floor);
+        let first = floors.min().filter(|_| start < 128).unwrap_or(end);
+        let (granter, mut account) = Granter::pair();
+        let accepts_leases = who % 8 != 7;
+        if accepts_leases {
+            account.accept_leases();
+        }
+        let reply = self.ask(
+            SubscribeOptions {
+                kind,
+                durable: true,
+                name: "c".to_owned(),
+                priority: 0,
+                keys: KeyShared::default(),
+            }
+            .request(
+                self.topic,
+                &sub.to_string(),
+                self.start(first),
+                account,
+                at as u32,
+            ),
+        )?;
+        let Reply::Consumer(id) = reply else {
+            return Err(violation("refused", format!("{reply:?}")));
+        };
+        self.model.subs[sub].get_or_insert_with(|| {
+            let mut sub = Sub {
+                kind,
+                states: vec![State::Unread; end],
+                is_paused: false,
+            };
+            sub.start_at(first);
+            sub
+        });
+        self.consumers[at] = Some(Consumer {
+            id,
+            sub,
+            granter,
+            accepts_leases,
+            refills: who < 160,
+            delivered: 0,
+            ring: Default::default(),
+            lease: None,
+            reached_limit: None,
+            received: Default::default(),
+            sleep: Default::default(),
+            has_granted: false,
+            has_acked: false,
+        });
+        Ok(())
+    }
+
+    pub(super) fn start(&self, first: usize) -> InitialPosition {
+        let position = (self.model.position(first)).filter(|_| first < self.model.entries.len());
+        position.map_or(InitialPosition::Latest, InitialPosition::At)
+    }
+
+    pub(super) fn consumers_of(&self, sub: usize) -> impl Iterator<Item = &Consumer> + Clone {
+        (self.consumers.iter().flatten()).filter(move |it| it.sub == sub)
+    }
+
+    pub(super) fn detach(&mut self, at: usize) -> Check {
+        let Some(&Consumer { id, sub, .. }) = self.consumers[at].as_ref() else {
+            return Ok(());
+        };
+        self.ask(Request::Consumer(id, ConsumerOp::Close))?;
+        self.model.sub(sub).return_all(at);
+        let lease = self.consumers[at].take().and_then(|it| it.lease);
+        let has_ended = lease.is_none_or(|it| it.lease().is_revoked());
+        ensure("lease ended", has_ended, || format!("{id:?} has left"))
+    }
+
+    pub(super) fn unsubscribe(&mut self, sub: usize) -> Check {
+        if self.consumers_of(sub).next().is_none() && self.model.subs[sub].take().is_some() {
+            self.ask(Request::Subscription(
+                self.topic,
+                sub.to_string(),
+                SubscriptionOp::Delete,
+            ))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn grant(&mut self, at: usize, messages: u32) {
+        if let Some(consumer) = &mut self.consumers[at] {
+            consumer.grant(messages);
+        }
+    }
+
+    pub(super) fn receive_all(&mut self, at: usize) -> Check {
+        while self.receive(at, true)? {}
+        Ok(())
+    }
+
+    pub(super) fn receive_if_woken(&mut self, at: usize) -> Check {
+        match &self.consumers[at] {
+            Some(consumer) if !consumer.sleep.is_set() => self.receive_all(at),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends the ack or nack of `step` through the shard's lane.
+    pub(super) fn command(&mut self, at: usize, pick: u8, step: Step) -> Check {
+        let ordinal = match step {
+            // Possibly an entry that the consumer has not taken, or that the shard has not settled.
+            Step::InvalidAck { .. } => {
+                (self.model.entries.len()).checked_sub(1 + usize::from(pick % 8))
+            }
+            _ => self.held(at, pick),
+        };
+        let (Some(ordinal), Some(consumer)) = (ordinal, &self.consumers[at]) else {
+            return Ok(());
+        };
+        let position = self.model.position(ordinal).expect("an entry exists");
+        let sub = self.model.sub(consumer.sub);
+        let is_single = sub.kind.is_single();
+        let command = match step {
+            Step::AckCumulative { .. } if is_single => Settlement::AckCumulative(position),
+            Step::Nack { .. } => Settlement::Nack(position),
+            Step::Release { .. } if !is_single => Settlement::Release(position),
+            Step::NackAll { .. } => Settlement::NackAll,
+            _ => Settlement::Ack(position),
+        };
+        match command {
+            Settlement::Ack(_) => sub.states[ordinal] = State::Acked,
+            Settlement::AckCumulative(_) => sub.states[..=ordinal].fill(State::Acked),
+            Settlement::Nack(_) | Settlement::Release(_) if !is_single => {
+                sub.states[ordinal] = State::Returned;
+            }
+            _ => sub.return_all(at),
+        }
+        self.core.send(consumer.id, &command, self.now);
+        self.pump()
+    }
+
+    /// Seeks or skips to an entry that is not trimmed.
+    pub(super) fn move_cursor(&mut self, sub: usize, pick: usize, seeks: bool) -> Check {
+        let Some(floor) = self.model.subs[sub].as_ref().map(Sub::floor) else {
+            return Ok(());
+        };
+        let (end, name) = (self.model.entries.len(), sub.to_string());
+        let to = floor + pick % (end - floor + 1);
+        if seeks {
+            self.ask(Request::Subscription(
+                self.topic,
+                name,
+                SubscriptionOp::Seek(self.start(to).into()),
+            ))?;
+            self.model.sub(sub).start_at(to);
+            (0..self.consumers.len()).for_each(|at| self.grant(at, pick as u32 % 50));
+        } else if let Some(last) = self.model.position(to).filter(|_| to < end) {
+            self.ask(Request::Subscription(
+                self.topic,
+                name,
+                SubscriptionOp::Skip(SkipTo::Through(last)),
+            ))?;
+            self.model.sub(sub).states[..=to].fill(State::Acked);
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_policy(&mut self, policy: Policy) -> Check {
+        self.ask(Request::Topic(
+            self.topic,
+            TopicOp::SetPolicy(Box::new(policy.clone())),
+        ))?;
+        self.model.policy = policy;
+        self.model.was_rate_limited |= self.model.is_rate_limited();
+        Ok(())
+    }
+
+    pub(super) fn pause(&mut self, sub: usize, paused: bool) -> Check {
+        if self.model.subs[sub].is_some() {
+            self.ask(Request::Subscription(
+                self.topic,
+                sub.to_string(),
+                SubscriptionOp::SetPaused(paused),
+            ))?;
+            self.model.sub(sub).is_paused = paused;
+        }
+        Ok(())
+    }
+
+    /// Statistics include everything that clients have done, and all deliveries that were possible.
+    pub(super) fn check_stats(&mut self) -> Check {
+        self.notify_of_consumers()?;
+        let request = Request::Topic(self.topic, TopicOp::Stats);
+        let Reply::TopicStats { stats, .. } = self.ask(request)? else {
+            return Err(violation("refused", "no statistics".to_owned()));
+        };
+        let permits = |at: usize| self.consumers[at].as_ref().map_or(0, Consumer::permits);
+        self.model.check_stats(&stats, permits)?;
+        // A request runs passes only on an open tail, for handles of the library without rate limits.
+        match self.producers[0].appender.tail().is_open() && !self.model.was_rate_limited {
+            true => self.check_served("caught up", |it| it.accepts_leases),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if entries wait for a subscription whose consumers could all receive and are `idle`.
+    pub(super) fn check_served(&self, rule: &'static str, idle: fn(&Consumer) -> bool) -> Check {
+        let is_owed = |it: &Consumer| {
+            idle(it) && it.permits() > 0 && self.model.owes(it.sub, it.id.slot as usize)
+        };
+        self.consumers.iter().flatten().try_for_each(|one| {
+            ensure(rule, !self.consumers_of(one.sub).all(is_owed), || {
+                format!("entries wait for {:?}", one.id)
+            })
+        })
+    }
+}

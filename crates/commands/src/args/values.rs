@@ -88,6 +88,7 @@ impl Topic {
     }
 }
 
+#[cfg(feature = "server")]
 pub(super) fn segment_bytes(text: &str) -> Result<u32, String> {
     match size::<u32>(text) {
         Some(bytes) if bytes.is_multiple_of(4_096) => Ok(bytes),

@@ -125,18 +125,23 @@ impl Consumer {
             .transpose()
     }
 
+    /// Returns the batch of which messages remain to be received. A seek revokes them.
+    #[inline]
+    pub(super) fn open_batch(&self) -> Option<&Held> {
+        let held = self.batch.rest.as_ref()?.held()?;
+        let is_current = std::ptr::eq(held.acker(), &*self.acker);
+        (is_current && !self.handle.is_reset_pending()).then_some(held)
+    }
+
     #[inline]
     fn next_message(
         &mut self,
         mut receive: impl FnMut(&mut Consumer) -> Result<Option<Delivery>, RecvError>,
     ) -> Result<Option<ReceivedMessage>, RecvError> {
         loop {
-            if let Some(rest) = &mut self.batch.rest {
-                // A seek revokes the rest.
-                let is_valid = |held: &Held| std::ptr::eq(held.acker(), &*self.acker);
-                if !self.handle.is_reset_pending()
-                    && rest.held().is_some_and(is_valid)
-                    && let Some(message) = rest.next()
+            if self.batch.rest.is_some() {
+                if self.open_batch().is_some()
+                    && let Some(message) = self.batch.rest.as_mut().and_then(Iterator::next)
                 {
                     return Ok(Some(message));
                 }

@@ -214,17 +214,23 @@ impl Consumer {
     /// Acknowledges everything through `delivery`, except for its messages in `unacked`.
     ///
     /// The entries of several producers interleave. If `delivery` lies within a chunked message, the
-    /// ack leaves out its chunks, or a crash would lose that message.
+    /// ack leaves out its chunks, or a crash would lose that message. It also leaves out a batch that
+    /// the application has only begun to receive.
     pub(super) fn send_cumulative(&self, delivery: &Delivery, unacked: &[u64]) {
         let (acker, position) = (&self.acker, delivery.position());
         let (consumer, mut bounds) = (acker.id(), self.converter.chunks_before(position));
+        let open = self.open_batch().filter(|it| it.position() < position);
+        bounds.extend(open.map(Held::position));
+        bounds.sort_unstable();
         let Some(&first) = bounds.first() else {
             return match unacked {
                 [] => acker.push_ack(Data::new(consumer, Settlement::AckCumulative(position))),
                 _ => acker.ack_part(position, unacked.into(), true),
             };
         };
-        acker.ack_part(first, [1].into(), true);
+        let batch = open.filter(|it| it.position() == first);
+        let whole = AckSet::full(batch.map_or(1, Held::batch_messages));
+        acker.ack_part(first, whole.words().into(), true);
         bounds.push(position);
         for &bounds in bounds.array_windows() {
             let bounds = Box::new(bounds);

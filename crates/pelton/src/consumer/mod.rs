@@ -290,7 +290,8 @@ impl Consumer {
 
     /// Acknowledges all entries of the subscription up to and including `delivery`.
     ///
-    /// The deliveries covered can then be dropped or acknowledged with no further effect.
+    /// The deliveries covered can then be dropped or acknowledged with no further effect. A batch of
+    /// which [`Consumer::recv_message`] has returned only a part is left out.
     ///
     /// # Errors
     /// Fails unless the subscription is Exclusive or Failover, has neither

@@ -325,7 +325,7 @@ impl Delivery {
     /// Splits the delivery into its unacknowledged messages, each of which is settled on its own.
     ///
     /// [`Consumer::recv_message`](crate::Consumer::recv_message) does this for you. Use it with a
-    /// [`Reader`](crate::Reader) or a [`PartitionedConsumer`](crate::PartitionedConsumer).
+    /// [`Reader`](crate::Reader).
     pub fn into_messages(self) -> IntoMessages {
         IntoMessages::new(self, &mut None)
     }

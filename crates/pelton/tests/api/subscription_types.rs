@@ -171,6 +171,26 @@ fn a_cumulative_batch_ack_is_monotonic_and_refused_where_unsupported() {
 }
 
 #[test]
+fn a_cumulative_ack_leaves_out_a_batch_that_is_partly_received() {
+    for durability in [Memory, Synced] {
+        let mut fixture = Fixture::new(durability);
+        let mut consumer = fixture.join(Exclusive, |it| it);
+        fixture.send("a");
+        fixture.send_batch("bcd");
+        fixture.send("efg");
+        fixture.settle();
+        let first = consumer.try_recv().unwrap().unwrap();
+        consumer.try_recv_message().unwrap().unwrap().ack();
+        let later = fixture.take(&mut consumer);
+        assert_eq!(letters(&later), "efg");
+        consumer.ack_cumulative(&later[1]).unwrap();
+        drop((consumer, first, later));
+        let mut consumer = fixture.join(Exclusive, |it| it);
+        assert_eq!(fixture.read(&mut consumer), "cdg");
+    }
+}
+
+#[test]
 fn nack_after_is_never_early() {
     let mut fixture = Fixture::new(Memory);
     let mut consumer = fixture.join(Shared, |it| it);

@@ -109,7 +109,12 @@ mod tests {
     fn regression_seeds_pass() {
         let general =
             [3_415, 3_568, 3_903, 4_966, 4_991, 47_321].map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 3] = [(run_times, 7_756), (run_moves, 3_601), (run_packs, 623)];
+        let others: [(Run, u64); 4] = [
+            (run_times, 7_756),
+            (run_moves, 3_601),
+            (run_packs, 623),
+            (run_packs, 718),
+        ];
         for (run, seed) in general.into_iter().chain(others) {
             if let Err(failure) = run(seed, STEPS as usize) {
                 panic!("{}", failure.shrink());

@@ -100,10 +100,12 @@ impl Subscription {
         while let Some(ordinal) = ordinals.next() {
             let (before, mut messages) = self.cursor.begin_ack(ordinal);
             match before {
-                State::Acked if ordinals.is_empty() => continue,
                 State::Acked => {
-                    let next = self.cursor.window().find(ordinals.clone(), |_| true);
-                    ordinals.start = next.unwrap_or(ordinals.end);
+                    if !ordinals.is_empty() {
+                        let next = self.cursor.window().find(ordinals.clone(), |_| true);
+                        ordinals.start = next.unwrap_or(ordinals.end);
+                    }
+                    (self.cursor).ack_again(ordinal..ordinals.start, self.slot(), &cx.log);
                     continue;
                 }
                 State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),

@@ -216,6 +216,16 @@ impl Cursor {
         }
     }
 
+    /// Handles an ack of entries that count as acked. Holes do so without a record, and a restart
+    /// can bring their entries back, so their acks have to be written.
+    pub(crate) fn ack_again(&mut self, ordinals: Range<u64>, slot: TopicSlot, log: &Log) {
+        let start = ordinals.start.max(self.window.floor());
+        let mut holes = log.holes(slot, start);
+        if start < ordinals.end && holes.next().is_some_and(|it| it.start < ordinals.end) {
+            self.journal_acks(start, ordinals.end - start);
+        }
+    }
+
     /// Acks unread entries.
     pub(crate) fn ack_unread(&mut self, ordinals: Range<u64>) {
         let count = ordinals.end - ordinals.start;

@@ -10,7 +10,7 @@ use crate::error::LoadError;
 use crate::workload::schedule::{Lag, Schedule};
 use crate::workload::spec::Workload;
 
-/// What a send uses of the driver.
+/// The parts of the driver that a send borrows.
 pub(super) struct Outbox<'a> {
     pub(super) cx: Context<'a>,
     pub(super) content: &'a Content,

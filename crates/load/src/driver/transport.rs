@@ -30,7 +30,7 @@ pub(crate) struct Outgoing<'a> {
     pub(super) timed: usize,
 }
 
-/// What a transport has found, for the driver to handle after the poll.
+/// The results of a poll, which the driver handles afterwards.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     /// The intended times of the timed entries that have their receipts.

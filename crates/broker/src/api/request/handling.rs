@@ -1,4 +1,4 @@
-//! What a request waits for, and what waits for it.
+//! The ordering constraints of requests.
 
 use pelton_storage::Position;
 
@@ -7,7 +7,7 @@ use super::{InitialPosition, SeekTo, SkipTo};
 /// The treatment of a request on its way to execution.
 #[derive(Clone, Copy, Debug)]
 pub struct Handling<'a> {
-    /// What the request must not overtake, although control overtakes data.
+    /// The earlier input that the request must not overtake, although control overtakes data.
     pub fence: Fence,
     /// Whether it decides what becomes of later entries, so that sends must not overtake it.
     pub precedes_sends: bool,

@@ -80,7 +80,7 @@ pub enum Reply {
 pub struct SkipPlan {
     /// The last entry that it would ack, if any.
     pub last: Option<Position>,
-    /// What remains to be planned after `last`: messages are counted in parts.
+    /// The rest of the skip after `last`: messages are counted in parts.
     pub rest: Option<SkipTo>,
 }
 

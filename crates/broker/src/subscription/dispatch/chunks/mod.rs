@@ -41,7 +41,7 @@ pub(crate) struct Chunks {
     rechecks: DueQueue,
 }
 
-/// What the release of a held chunk has changed.
+/// The result of releasing a held chunk.
 struct Released {
     was_uncapped: bool,
     /// Whether its hash may now go to another consumer.

@@ -1,6 +1,7 @@
 //! Running an engine on the caller's thread.
 
 use std::fmt;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +26,16 @@ const DEADLOCK: &str = "the future waits for something that will never happen: t
 /// return `WouldBlock`; pass their async counterparts to [`Driver::run_until`] instead.
 ///
 /// Dropping the driver shuts the engine down, with a timeout of 5 seconds.
+///
+/// # In an event loop
+/// Register the driver's [descriptor](AsFd) for reading with epoll, mio or another poller, edge- or
+/// level-triggered. Whenever it is readable, call [`Driver::run_once`] once or more, and then poll
+/// your consumers, receipts and requests. It covers the disk, timers, and calls on any thread
+/// including this one, so the loop needs no timeout. Do not read from it.
+///
+/// Once the descriptor has been taken, messages of memory topics no longer bypass the shard, so that
+/// each raises an event. The descriptor of a simulated engine is also readable while the engine waits
+/// for its clock, and the `run_once` after an idle one advances that.
 ///
 /// # Examples
 /// ```
@@ -67,7 +78,8 @@ impl Driver {
     /// Runs one turn of the event loop, processing up to 64 items. Never sleeps.
     ///
     /// If [`Work::items`] is 0 and [`Work::more`] is false, the engine is idle until new input or
-    /// [`Work::next_deadline_ns`].
+    /// [`Work::next_deadline_ns`]. While a disk operation is in flight, that is at most 100 µs away.
+    /// [`Driver::park`] and the [descriptor](Driver#in-an-event-loop) wait for the completion itself.
     pub fn run_once(&mut self) -> Work {
         self.inner.run_once()
     }
@@ -96,7 +108,7 @@ impl Driver {
                 return value;
             }
             loop {
-                let work = self.run_once();
+                let work = self.inner.step();
                 if self.waker.woken.load(Ordering::Acquire) {
                     break;
                 }
@@ -120,7 +132,7 @@ impl Driver {
             if left_ns == 0 {
                 return;
             }
-            let work = self.run_once();
+            let work = self.inner.step();
             if work.items == 0 && !work.more {
                 self.inner.park(Duration::from_nanos(left_ns));
             }
@@ -153,6 +165,19 @@ impl Drop for Driver {
             self.shutdown(DROP_DEADLINE);
         }
         self.wait.unregister_driver();
+    }
+}
+
+/// See [In an event loop](Driver#in-an-event-loop).
+impl AsFd for Driver {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.inner.as_fd()
+    }
+}
+
+impl AsRawFd for Driver {
+    fn as_raw_fd(&self) -> RawFd {
+        self.as_fd().as_raw_fd()
     }
 }
 

@@ -21,6 +21,7 @@ mod delays_and_expiry;
 mod driven;
 mod durable;
 mod errors;
+mod event_loop;
 mod explain;
 mod flight_recorder;
 mod handlers;

@@ -307,6 +307,10 @@ impl LocalDisk {
         !self.reaped.is_empty() || self.driver.work_pending()
     }
 
+    pub(super) fn is_busy(&self) -> bool {
+        !self.operations.is_empty()
+    }
+
     /// Submits the backlog and appends finished operations to `done`.
     pub(super) fn reap(
         &mut self,

@@ -17,13 +17,16 @@ use std::time::Duration;
 use pelton_broker::storage::{DiskDone, DiskOp, SegmentId};
 use pelton_broker::{Letter, MetaDone, MetaOp};
 use pelton_metrics::{Counters, ShardMetrics};
-use pelton_sys::{Disk, Kv};
+use pelton_sys::{Clock, Disk, Kv};
 
 use crate::backend::gate::{Gate, Held};
 use crate::backend::local::LocalDisk;
 use crate::backend::replicated::ReplicatedDisk;
 use crate::backend::simulated::World;
 use crate::port::{BackupStep, Overwritten};
+
+/// About the duration of a commit on a fast disk.
+const POLL_NS: u64 = 100_000;
 
 /// The storage device of one shard, and its completions in order.
 #[derive(Debug)]
@@ -204,6 +207,17 @@ impl Backend {
                 Device::Simulated(world) => world.is_due(),
                 Device::Memory => false,
             }
+    }
+
+    /// Returns when a caller that completions do not wake should look for one, if any is awaited.
+    pub(crate) fn poll_deadline_ns(&self, clock: &Clock) -> Option<u64> {
+        let is_busy = match &self.device {
+            Device::Local(disk) => disk.is_busy(),
+            Device::Replicated(disk) => disk.is_busy(),
+            Device::Simulated(world) => return world.turn_ns(None),
+            Device::Memory => false,
+        };
+        is_busy.then(|| clock.now_ns().saturating_add(POLL_NS))
     }
 
     /// Passes this turn's submissions to the kernel.

@@ -116,6 +116,10 @@ impl ReplicatedDisk {
         !self.completions.is_empty()
     }
 
+    pub(super) fn is_busy(&self) -> bool {
+        self.in_flight > 0
+    }
+
     /// Appends finished operations to `done`. Every turn starts here, so a shard whose lease has ended
     /// delivers nothing.
     #[inline(never)]

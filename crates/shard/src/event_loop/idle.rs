@@ -142,6 +142,10 @@ impl Parker {
         self.poller.sockets()
     }
 
+    pub(crate) fn poller(&self) -> &Poller {
+        &self.poller
+    }
+
     /// Returns true if socket events are waiting to be taken.
     pub(crate) fn any_ready(&self) -> bool {
         self.poller.any_ready()

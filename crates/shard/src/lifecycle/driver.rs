@@ -1,8 +1,12 @@
 //! Runs shards on the caller's thread.
 
+use std::cell::Cell;
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-use pelton_sys::nanos;
+use pelton_broker::earlier;
+use pelton_sys::{Poller, nanos};
 
 use crate::backend::simulated::World;
 use crate::event_loop::shutdown::ShardReport;
@@ -26,6 +30,22 @@ pub struct Driver {
     shards: Vec<DrivenShard>,
     /// Set for a simulated engine. Its generator picks the shard that runs next.
     world: Option<World>,
+    /// What the caller's own poller waits for. The shards' pollers are nested in it.
+    descriptor: Poller,
+    watch: Cell<Watch>,
+    /// Whether [`Driver::run_once`] needs only a turn: there is no disk, and nobody has the descriptor.
+    is_plain: Cell<bool>,
+}
+
+/// The state of a driver's descriptor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Watch {
+    /// Nobody has asked for it, so it is not kept up to date.
+    Unused,
+    /// It stays readable until the next [`Driver::run_once`].
+    Readable,
+    /// New work or a deadline makes it readable.
+    Armed { was_idle: bool },
 }
 
 /// One shard of a driver.
@@ -37,21 +57,95 @@ pub(super) struct DrivenShard {
 }
 
 impl Driver {
-    pub(super) fn new(shards: Vec<DrivenShard>, world: Option<World>) -> Driver {
-        Driver { shards, world }
+    pub(super) fn new(
+        shards: Vec<DrivenShard>,
+        world: Option<World>,
+        has_disk: bool,
+    ) -> io::Result<Driver> {
+        let descriptor = Poller::new()?;
+        for shard in shards.iter().flat_map(|it| &it.shard) {
+            descriptor.nest(shard.poller())?;
+        }
+        Ok(Driver {
+            shards,
+            world,
+            descriptor,
+            watch: Cell::new(Watch::Unused),
+            is_plain: Cell::new(!has_disk),
+        })
     }
 
     /// Runs one turn, which never blocks and takes at most 64 lane items. Does nothing after
     /// shutdown.
     ///
     /// Call it until [`Work::items`] is 0 and [`Work::more`] is false. Then wait for input or for
-    /// [`Work::next_deadline_ns`], for example with [`Driver::park`].
+    /// [`Work::next_deadline_ns`], with [`Driver::park`] or the driver's descriptor.
     #[inline]
     pub fn run_once(&mut self) -> Work {
         match &mut self.shards[..] {
-            [shard] => shard.turn(),
-            _ => self.run_one_of_several(),
+            [shard] if self.is_plain.get() => shard.turn(),
+            _ if self.watch.get() == Watch::Unused => self.step(),
+            _ => self.run_watched(),
         }
+    }
+
+    /// Like [`Driver::run_once`], for a loop that waits with [`Driver::park`]. It leaves the
+    /// descriptor readable.
+    pub fn step(&mut self) -> Work {
+        self.interrupt_watch();
+        let [driven] = &mut self.shards[..] else {
+            return self.run_one_of_several();
+        };
+        let mut work = driven.turn();
+        let poll_ns = driven.shard.as_ref().and_then(Shard::poll_deadline);
+        work.next_deadline_ns = earlier(work.next_deadline_ns, poll_ns);
+        work
+    }
+
+    /// Runs a turn, and then leaves the shards as if they were parked. Work that remains raises a new
+    /// event, so an edge-triggered caller may stop after any turn.
+    #[inline(never)]
+    fn run_watched(&mut self) -> Work {
+        const BROKEN: &str = "the driver's own descriptors are open";
+        let watch = self.watch.replace(Watch::Readable);
+        if self.world.is_some() && watch == (Watch::Armed { was_idle: true }) {
+            self.park(Duration::MAX);
+        }
+        for shard in self.running() {
+            shard.disarm();
+            // An entry that bypassed the shard would reach the loop's consumers without an event.
+            shard.disable_tails();
+        }
+        self.descriptor.wait(Some(0)).expect(BROKEN);
+        let work = self.step();
+        // Simulated time passes only in the next call, so that is due at once.
+        let is_due = work.more || (self.world.is_some() && work.next_deadline_ns.is_some());
+        let timeout_ns = match is_due {
+            true => Some(0),
+            false => (self.running())
+                .filter_map(|shard| shard.arm(shard.next_deadline(), None))
+                .min(),
+        };
+        self.descriptor.set_timeout(timeout_ns).expect(BROKEN);
+        let was_idle = work.items == 0 && !work.more;
+        self.watch.set(Watch::Armed { was_idle });
+        work
+    }
+
+    /// Asks for a [`Driver::run_once`], because other calls consume wake-ups and change deadlines.
+    fn interrupt_watch(&self) {
+        if let Watch::Armed { .. } = self.watch.get() {
+            self.make_readable();
+        }
+    }
+
+    fn make_readable(&self) {
+        self.watch.set(Watch::Readable);
+        self.descriptor.notifier().wake();
+    }
+
+    fn running(&mut self) -> impl Iterator<Item = &mut Shard> {
+        self.shards.iter_mut().flat_map(|it| &mut it.shard)
     }
 
     /// Runs the turns that dispatch what producers have appended to shared tails, if a pass waits for
@@ -92,6 +186,7 @@ impl Driver {
     /// Sleeps until there is work or `at_most` has passed; `Duration::MAX` means no limit. Returns
     /// false if the engine is simulated and nothing would ever end the sleep.
     pub fn park(&mut self, at_most: Duration) -> bool {
+        self.interrupt_watch();
         if let (Some(world), 2..) = (&self.world, self.shards.len()) {
             let turns = self.shards.iter_mut().filter_map(DrivenShard::turn_ns);
             let waits = turns.map(|ns| ns.saturating_sub(world.now_ns()));
@@ -136,7 +231,7 @@ impl Driver {
             shard.request_shutdown(wait);
         }
         while !self.is_done() {
-            let work = self.run_once();
+            let work = self.step();
             if work.items == 0 && !work.more {
                 self.park(wait);
             }
@@ -160,8 +255,11 @@ impl DrivenShard {
             return Work::default();
         };
         let before = ON_SHARD_THREAD.replace(true);
-        let work = shard.turn();
+        let mut work = shard.turn();
         ON_SHARD_THREAD.set(before);
+        if let retry_ns @ Some(_) = shard.retry_deadline() {
+            work.next_deadline_ns = earlier(work.next_deadline_ns, retry_ns);
+        }
         shard.shared().suspend_heartbeat();
         if shard.is_stopped() {
             self.finish();
@@ -199,6 +297,17 @@ impl DrivenShard {
 impl Drop for DrivenShard {
     fn drop(&mut self) {
         self.finish();
+    }
+}
+
+/// The descriptor is readable whenever [`Driver::run_once`] is due.
+impl AsFd for Driver {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        if self.watch.get() == Watch::Unused {
+            self.is_plain.set(false);
+            self.make_readable();
+        }
+        self.descriptor.as_fd()
     }
 }
 

@@ -137,6 +137,7 @@ fn drive(options: EngineOptions, world: Option<&World>) -> Result<(Runtime, Driv
         let text = format!("a driven engine has 1 shard, not {}", options.shards);
         return Err(OpenError::Options(text));
     }
+    let has_disk = options.is_durable() || world.is_some();
     let mut plan = Plan::new(options, world)?;
     let (mut shards, mut exits) = (Vec::new(), Vec::new());
     for (index, config) in plan.shard_configs().into_iter().enumerate() {
@@ -148,7 +149,8 @@ fn drive(options: EngineOptions, world: Option<&World>) -> Result<(Runtime, Driv
         shards.push(DrivenShard::new(shard, guard));
         exits.push(watch);
     }
-    let driver = Driver::new(shards, world.cloned());
+    let driver = Driver::new(shards, world.cloned(), has_disk)
+        .map_err(|source| OpenError::Start { shard: 0, source })?;
     Ok((plan.into_runtime(exits, Executor::current_thread()), driver))
 }
 

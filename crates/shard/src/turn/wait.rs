@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use pelton_broker::earlier;
 use pelton_metrics::Counter;
+use pelton_sys::Poller;
 
 use crate::turn::Shard;
 
@@ -43,8 +44,40 @@ impl Shard {
         let shutdown = self.shutdown.as_ref().map(|it| it.request().deadline_ns);
         let frontend = self.frontend.next_deadline_ns();
         let migration = self.migrations.outgoing().next_deadline_ns();
-        let next = earlier(self.broker.next_deadline(), shutdown);
-        earlier(next, earlier(frontend, migration))
+        let next = self.broker.next_deadline();
+        match (shutdown, frontend, migration) {
+            (None, None, None) => next,
+            _ => earlier(earlier(next, shutdown), earlier(frontend, migration)),
+        }
+    }
+
+    /// Returns when to look again at the handles that wait for space, if there are any.
+    #[inline(always)]
+    pub(crate) fn retry_deadline(&self) -> Option<u64> {
+        self.any_awaits_space()
+            .then(|| self.clock.now_ns().saturating_add(RETRY_NS))
+    }
+
+    /// See [`Backend::poll_deadline_ns`](crate::backend::Backend::poll_deadline_ns).
+    pub(crate) fn poll_deadline(&self) -> Option<u64> {
+        self.backend.poll_deadline_ns(&self.clock)
+    }
+
+    #[inline(always)]
+    fn any_awaits_space(&self) -> bool {
+        self.inbox.producers().any_blocked()
+            || self.reservations.has_waiters()
+            || self.consumers.any_spilled()
+    }
+
+    /// Returns the poller that every wake-up reaches.
+    pub(crate) fn poller(&self) -> &Poller {
+        self.parker.poller()
+    }
+
+    /// Makes every delivery pass through a turn from now on.
+    pub(crate) fn disable_tails(&mut self) {
+        self.broker.disable_tails();
     }
 
     /// Waits until there is work or `deadline_ns` has passed.
@@ -109,8 +142,7 @@ impl Shard {
         }
     }
 
-    /// Sleeps until there is work, `deadline_ns` is reached or `max_ns` have passed. It announces
-    /// the sleep before the last check for work, so that no wake-up is lost.
+    /// Sleeps until there is work, `deadline_ns` is reached or `max_ns` have passed.
     ///
     /// Returns false if the engine is simulated and nothing would ever end the sleep.
     pub(crate) fn park(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
@@ -118,15 +150,28 @@ impl Shard {
             return self.advance_simulated_time(deadline_ns, max_ns);
         }
         self.shared.suspend_heartbeat();
-        self.shared.doorbell().announce();
-        self.backend.arm_sleep();
-        let timeout_ns = self.timeout_ns(deadline_ns, max_ns);
-        if timeout_ns != Some(0) && !self.has_work() {
+        let timeout_ns = self.arm(deadline_ns, max_ns);
+        if timeout_ns != Some(0) {
             self.sleep(timeout_ns);
         }
+        self.disarm();
+        true
+    }
+
+    /// Makes all new work notify the poller, until [`Shard::disarm`]. Returns how long the shard may
+    /// sleep. It announces the sleep before the last check for work, so that no wake-up is lost.
+    pub(crate) fn arm(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> Option<u64> {
+        self.shared.doorbell().announce();
+        self.backend.arm_sleep();
+        match self.timeout_ns(deadline_ns, max_ns) {
+            timeout_ns if timeout_ns != Some(0) && !self.has_work() => timeout_ns,
+            _ => Some(0),
+        }
+    }
+
+    pub(crate) fn disarm(&mut self) {
         self.shared.doorbell().disarm();
         self.backend.disarm();
-        true
     }
 
     fn advance_simulated_time(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
@@ -177,10 +222,7 @@ impl Shard {
         deadline_ns: Option<u64>,
         max_ns: Option<u64>,
     ) -> Option<u64> {
-        let must_retry = self.inbox.producers().any_blocked()
-            || self.reservations.has_waiters()
-            || self.consumers.any_spilled()
-            || self.outbox.is_backed_up();
+        let must_retry = self.any_awaits_space() || self.outbox.is_backed_up();
         let retry_ns = must_retry.then_some(RETRY_NS);
         let deadline_ns = deadline_ns.map(|deadline_ns| {
             let now_ns = self.clock.now_ns();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::ptr;
 use std::time::Duration;
 
@@ -88,6 +88,30 @@ impl Poller {
         self.poll.registry().try_clone().map(Sockets::new)
     }
 
+    /// Makes each new event of `inner` notify this poller too.
+    ///
+    /// # Errors
+    /// The error of `epoll_ctl`, such as too many watches.
+    pub fn nest(&self, inner: &Poller) -> io::Result<()> {
+        let source = &mut SourceFd(&inner.poll.as_raw_fd());
+        (self.poll.registry()).register(source, NOTIFIED, Interest::READABLE)
+    }
+
+    /// Makes the poller's descriptor readable after `timeout_ns`, for a caller that waits for it in
+    /// another poller. Replaces the previous timeout.
+    ///
+    /// # Errors
+    /// If a descriptor is invalid.
+    pub fn set_timeout(&mut self, timeout_ns: Option<u64>) -> io::Result<()> {
+        match timeout_ns {
+            Some(0) => self.notifier.wake(),
+            Some(ns) => self.set_timer(ns)?,
+            None if self.timer_armed => self.set_timer(0)?,
+            None => {}
+        }
+        Ok(())
+    }
+
     /// Returns whether socket events are pending.
     #[must_use]
     pub fn any_ready(&self) -> bool {
@@ -115,7 +139,7 @@ impl Poller {
                 None
             }
             other => {
-                if self.timer_armed {
+                if self.timer_armed && other != Some(0) {
                     self.set_timer(0)?;
                 }
                 other.map(|ns| Duration::from_millis(ns / NS_PER_MS))
@@ -170,6 +194,13 @@ impl Poller {
         check(unsafe { libc::timerfd_settime(fd, 0, &raw const spec, ptr::null_mut()) })?;
         self.timer_armed = ns > 0;
         Ok(())
+    }
+}
+
+/// The descriptor is readable while [`Poller::wait`] would return an event.
+impl AsFd for Poller {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.poll.registry().as_fd()
     }
 }
 

@@ -28,6 +28,8 @@ pub(crate) const KEY_MASK: u64 = (1 << KEY_BITS) - 1;
 pub(crate) enum Change {
     NewTopic(Box<TopicRecord>, Durability),
     DeleteTopic(TopicId),
+    /// Commits the deletion of several topics, which their shards then finish.
+    DeleteRecords,
     /// Creates a subscription and attaches its first consumer.
     NewSubscription(SubKey, Box<Subscribe>),
     /// Creates a durable subscription without a consumer.
@@ -81,7 +83,7 @@ pub(crate) struct Metadata {
     next_key: u64,
     last_token: u64,
     in_flight: BTreeMap<u64, Transaction>,
-    /// The waiting requests of each topic with a write in flight.
+    /// The waiting requests of each topic that is held or has a write in flight.
     busy: BTreeMap<String, RequestQueue>,
 }
 
@@ -102,7 +104,7 @@ impl Metadata {
 
     #[inline]
     pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight.is_empty()
+        self.busy.is_empty()
     }
 
     pub(crate) fn is_busy(&self, name: &str) -> bool {
@@ -153,6 +155,11 @@ impl Metadata {
         )
     }
 
+    pub(crate) fn delete_records(&mut self, id: RequestId, names: &[String]) -> Effect {
+        let writes = names.iter().map(|it| (format!("{TOPIC_PREFIX}{it}"), None));
+        self.begin(id, ENGINE_NAME, writes.collect(), Change::DeleteRecords)
+    }
+
     pub(crate) fn put_engine_rate(&mut self, id: RequestId, rate: DispatchRate) -> Effect {
         let value = serde_json::to_vec(&rate).expect("numbers serialize to JSON");
         let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
@@ -167,6 +174,17 @@ impl Metadata {
         self.begin(id, &name, vec![self.next_key_write()], change)
     }
 
+    /// Makes the requests of a topic wait while its record is written, by this shard or another.
+    pub(crate) fn hold(&mut self, name: &str) {
+        let before = self.busy.insert(name.to_owned(), RequestQueue::new());
+        assert!(before.is_none(), "concurrent metadata writes for {name:?}");
+    }
+
+    /// Ends a [hold](Self::hold), and returns the requests that waited.
+    pub(crate) fn release(&mut self, name: &str) -> RequestQueue {
+        self.busy.remove(name).unwrap_or_default()
+    }
+
     fn begin(
         &mut self,
         id: RequestId,
@@ -174,8 +192,7 @@ impl Metadata {
         writes: Vec<(String, Option<Vec<u8>>)>,
         change: Change,
     ) -> Effect {
-        let before = self.busy.insert(name.to_owned(), RequestQueue::new());
-        assert!(before.is_none(), "concurrent metadata writes for {name:?}");
+        self.hold(name);
         self.last_token += 1;
         let (token, name) = (self.last_token, name.to_owned());
         self.in_flight
@@ -186,7 +203,7 @@ impl Metadata {
     /// Removes a completed write and the requests that waited for it.
     pub(crate) fn finish(&mut self, token: u64) -> Option<(Transaction, RequestQueue)> {
         let transaction = self.in_flight.remove(&token)?;
-        let queue = self.busy.remove(&transaction.name).unwrap_or_default();
+        let queue = self.release(&transaction.name);
         Some((transaction, queue))
     }
 

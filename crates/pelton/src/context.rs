@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use pelton_shard::Router;
+
 use crate::error::Failure;
 use crate::link::Link;
 use crate::pending::Pending;
@@ -18,6 +20,7 @@ const SEGMENT_OVERHEAD_BYTES: u64 = 20 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct EngineContext {
     pub(crate) shards: Shards,
+    pub(crate) router: Router,
     pub(crate) clock: Clock,
     /// Empty for an in-memory engine.
     pub(crate) dir: Arc<Path>,

@@ -190,7 +190,7 @@
 //!
 //! # Feature flags
 //!
-//! - `stream`: implements `futures_core::Stream` for [`Consumer`].
+//! - `stream`: implements `futures_core::Stream` for [`Consumer`] and [`PartitionedConsumer`].
 //! - `server`: the module `server`, which serves the engine to Pulsar clients and over HTTP.
 //! - `cluster`: the module `cluster`, which runs two engines as an active/standby pair.
 //! - `usdt`: probes for bpftrace and perf.

@@ -28,6 +28,7 @@ pub use event::*;
 pub use migration::*;
 pub use name::*;
 pub use options::*;
+pub use overrides::InheritedPolicy;
 pub use peer::*;
 pub use policy::*;
 pub use properties::*;

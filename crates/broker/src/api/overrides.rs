@@ -10,6 +10,31 @@ use serde_json::{Map, Value};
 
 use super::Policy;
 
+/// The policy that a new partition gets from the existing ones.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct InheritedPolicy {
+    /// A valid policy.
+    pub policy: Policy,
+    /// The JSON names of its overridden fields.
+    pub overridden: BTreeSet<String>,
+}
+
+impl InheritedPolicy {
+    /// Resets the fields in which `other` differs, unless they are overridden.
+    pub fn keep_shared_with(&mut self, other: &Policy) {
+        if self.policy != *other {
+            let unshared = &self.policy.differences(other) - &self.overridden;
+            self.policy = self.policy.with_fields_of(&Policy::default(), &unshared);
+        }
+    }
+
+    /// Returns `policy` with the overridden fields of this one.
+    #[must_use]
+    pub fn applied_to(&self, policy: &Policy) -> Policy {
+        policy.with_fields_of(&self.policy, &self.overridden)
+    }
+}
+
 impl Policy {
     /// Returns the JSON names of the fields that differ from `other`.
     pub(crate) fn differences(&self, other: &Policy) -> BTreeSet<String> {

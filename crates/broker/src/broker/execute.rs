@@ -33,8 +33,9 @@ impl Broker {
             NamedOp::Create {
                 durability,
                 subscriptions,
+                policy,
                 is_partition,
-            } => self.open_topic(id, name, durability, subscriptions, is_partition),
+            } => self.open_topic(id, name, durability, subscriptions, policy, is_partition),
             NamedOp::Find => match self.topics.named(&name) {
                 Some(topic) => {
                     let found = topic.describe(&self.subs, &self.cx);
@@ -43,6 +44,8 @@ impl Broker {
                 None => Err(RequestError::not_found(Resource::Topic, name)),
             },
             NamedOp::Delete => self.delete_topic(id, name),
+            NamedOp::PrepareDelete => self.prepare_delete(name),
+            NamedOp::FinishDelete { is_committed } => self.finish_delete(id, &name, is_committed),
         }
     }
 
@@ -179,6 +182,11 @@ impl Broker {
                 Reply::Done
             }
             ShardOp::DeadLetter(letter) => return self.receive_letter(id, letter),
+            ShardOp::DeleteRecords(names) => {
+                let write = self.metadata.delete_records(id, &names);
+                cx.effects.push_back(write);
+                return Ok(None);
+            }
             ShardOp::BeginCopy(head) => return self.begin_import(id, head),
             ShardOp::EndCopy(copy, end) => return self.end_import(id, copy, *end),
             ShardOp::Stats => {

@@ -1,6 +1,8 @@
 //! The life of a request: an optional scan, the wait for its topic's metadata write, execution, and
 //! the application of its change.
 
+use std::sync::Arc;
+
 use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
@@ -105,7 +107,7 @@ impl Broker {
     }
 
     /// Executes the requests that waited for a topic, until one starts another write.
-    fn resume(&mut self, name: &str, mut queue: RequestQueue) {
+    pub(super) fn resume(&mut self, name: &str, mut queue: RequestQueue) {
         // A producer that waits for exclusive access arrived before all of them.
         if let Some(topic) = self.topics.named(name) {
             self.admit_waiting_producer(topic.info().id);
@@ -136,6 +138,10 @@ impl Broker {
                         topic,
                         &NewSub::earliest(&stored.name, SubKey(stored.key)),
                     );
+                }
+                if let Some(settings) = record.settings().map(Arc::new) {
+                    let overridden = record.overridden_fields();
+                    self.apply(id, Change::Settings(topic, settings, overridden))?;
                 }
                 return Ok(Some(Reply::Topic(topic)));
             }
@@ -195,7 +201,7 @@ impl Broker {
                 let slot = cx.log.open_copy(key, head.durability, &head.start);
                 return self.commits.link(id, CopyId { slot, key }, &head.name, cx);
             }
-            Change::FinishImport => {}
+            Change::FinishImport | Change::DeleteRecords => {}
             Change::Terminate(topic) => {
                 if let Some(topic) = topics.get_mut(topic) {
                     topic.terminate(&self.producers, subs, cx);

@@ -7,11 +7,11 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId, Resource, Response,
-    Settings, SubscriptionRecord, TopicId, TopicRecord, check_name,
+    InheritedPolicy, Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId,
+    Resource, Response, Settings, SubscriptionRecord, TopicId, TopicRecord, check_name,
 };
 use crate::metadata::Change;
-use crate::topic::Admit;
+use crate::topic::{Admit, Topic};
 
 impl Broker {
     /// Returns whether a topic of exactly this name exists or is being created.
@@ -26,6 +26,7 @@ impl Broker {
         name: String,
         durability: Durability,
         subscriptions: BTreeSet<String>,
+        policy: Option<Box<InheritedPolicy>>,
         is_partition: bool,
     ) -> Response {
         check_name(Resource::Topic, &name)?;
@@ -48,6 +49,10 @@ impl Broker {
         }
         let mut record = self.new_record(&name, durability);
         record.is_partition = is_partition;
+        if let Some(inherited) = policy {
+            record.set_overridden(&inherited.overridden);
+            record.policy = Some(inherited.policy);
+        }
         for name in subscriptions {
             check_name(Resource::Subscription, &name)?;
             let key = SubKey(self.metadata.new_key());
@@ -64,15 +69,19 @@ impl Broker {
         TopicRecord::new(name, key, self.options.shard, durability)
     }
 
-    pub(super) fn delete_topic(&mut self, id: RequestId, name: String) -> Response {
-        let what = Resource::Topic;
+    fn unused_topic(&self, name: &str) -> Result<&Topic, RequestError> {
+        let (what, name) = (Resource::Topic, name.to_owned());
         let Some(topic) = self.topics.named(&name) else {
             return Err(RequestError::NotFound { what, name });
         };
-        let users = topic.users(&self.subs);
-        if users > 0 {
-            return Err(RequestError::InUse { what, name, users });
+        match topic.users(&self.subs) {
+            0 => Ok(topic),
+            users => Err(RequestError::InUse { what, name, users }),
         }
+    }
+
+    pub(super) fn delete_topic(&mut self, id: RequestId, name: String) -> Response {
+        let topic = self.unused_topic(&name)?;
         let change = Change::DeleteTopic(topic.info().id);
         if !topic.is_stored() {
             return self.apply(id, change);
@@ -80,6 +89,28 @@ impl Broker {
         let write = self.metadata.delete_topic(id, &name, change);
         self.cx.effects.push_back(write);
         Ok(None)
+    }
+
+    pub(super) fn prepare_delete(&mut self, name: String) -> Response {
+        let found = self.unused_topic(&name)?.describe(&self.subs, &self.cx);
+        self.metadata.hold(&name);
+        Ok(Some(Reply::Found(Box::new(found))))
+    }
+
+    pub(super) fn finish_delete(
+        &mut self,
+        id: RequestId,
+        name: &str,
+        is_committed: bool,
+    ) -> Response {
+        let response = match self.topics.named(name).filter(|_| is_committed) {
+            Some(topic) => self.apply(id, Change::DeleteTopic(topic.info().id)),
+            None => Ok(Some(Reply::Done)),
+        };
+        let queue = self.metadata.release(name);
+        self.resume(name, queue);
+        self.close_log_if_idle();
+        response
     }
 
     pub(super) fn policy(&self, topic: TopicId) -> Response {

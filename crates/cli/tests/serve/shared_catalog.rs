@@ -286,6 +286,62 @@ fn partitions_that_the_library_deletes_are_gone_for_clients() {
 }
 
 #[test]
+fn partitions_that_the_admin_api_adds_get_the_policy_and_open_consumers() {
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    let topic = engine.topic("t").open_partitioned(1).unwrap();
+    let update = topic.update_policy(|it| it.message_ttl_seconds = 600);
+    update.unwrap();
+    let limit = "maxConsumersPerSubscription";
+    ports.update("POST", &format!("{TOPICS}/t-partition-0/{limit}"), "3");
+    let mut consumer = topic.subscribe("s", |it| it.non_durable()).unwrap();
+    ports.update("POST", &format!("{TOPICS}/t/partitions"), "3");
+
+    let mut client = ports.client();
+    client.produce("t-partition-2", 1, "p").unwrap();
+    client.publish(1, 0, b"m");
+    let (partition, delivery) = consumer.recv_timeout(TIMEOUT).unwrap().unwrap();
+    assert_eq!((partition, delivery.payload()), (2, &b"m"[..]));
+    let new = engine.topic("t-partition-2").open().unwrap();
+    let policy = new.policy().unwrap();
+    assert_eq!(policy.message_ttl_seconds, 600);
+    assert_eq!(policy.max_consumers_per_subscription, 0);
+}
+
+#[test]
+fn the_catalog_forgets_a_partitioned_topic_that_the_library_deletes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut shared = Shared { running: None, dir };
+    let engine = shared.open();
+    shared.running = Some((both_ports().start(&engine).unwrap(), engine));
+    shared.library(|engine| engine.topic("own").open_partitioned(2).unwrap());
+    shared.server(|ports| {
+        for name in ["theirs", "offline"] {
+            ports.update("PUT", &format!("{TOPICS}/{name}/partitions"), "3");
+        }
+        ports.update("POST", &format!("{TOPICS}/theirs/messageTTL"), "5");
+    });
+    shared.library(|engine| {
+        for name in ["own", "theirs"] {
+            engine.delete_topic(name).unwrap();
+        }
+        let again = engine.topic("theirs").open_partitioned(1).unwrap();
+        let policy = again.partitions()[0].policy().unwrap();
+        assert_eq!(policy, Policy::default());
+    });
+    let counts = |ports: &Ports| ["own", "theirs", "offline"].map(|it| partitions_of(ports, it));
+    shared.server(|ports| assert_eq!(counts(ports), [0, 1, 3]));
+
+    shared.running = None;
+    shared.library(|engine| {
+        engine.delete_topic("offline").unwrap();
+        engine.topic("offline").open().unwrap();
+    });
+    shared.server(|ports| assert_eq!(counts(ports), [0, 1, 0]));
+}
+
+#[test]
 fn the_last_side_to_set_a_field_of_a_topic_wins_and_the_others_are_inherited() {
     let retention = Retention {
         retention_time_in_minutes: 5,

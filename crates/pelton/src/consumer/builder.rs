@@ -27,7 +27,7 @@ const WINDOW_MESSAGES: u32 = 1_000;
 
 /// Configures and opens a [`Consumer`] or a handler. Created by
 /// [`Topic::subscribe`](crate::Topic::subscribe).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct SubscribeBuilder {
     topic: Arc<TopicContext>,
@@ -59,6 +59,14 @@ impl SubscribeBuilder {
             priority_level: 0,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
+        }
+    }
+
+    /// Returns a builder with the same options for another topic.
+    pub(crate) fn for_topic(&self, topic: Arc<TopicContext>) -> SubscribeBuilder {
+        SubscribeBuilder {
+            topic,
+            ..self.clone()
         }
     }
 

@@ -86,20 +86,20 @@ impl Converter {
     fn was_reassembled(&self, chunk: Position) -> bool {
         (self.chunked.range(chunk..)).any(|(_, chunks)| chunks.contains(&chunk))
     }
+}
 
+impl Consumer {
     /// Puts back the error that [`Consumer::take_failure`] has returned.
     #[cfg(feature = "stream")]
-    pub(super) fn put_back(&mut self, error: RecvError) {
+    pub(crate) fn put_back(&mut self, error: RecvError) {
         if let RecvError::Undecodable {
             position, cause, ..
         } = error
         {
-            self.ready.push_front(Ready::Failure(position, cause));
+            (self.converter.ready).push_front(Ready::Failure(position, cause));
         }
     }
-}
 
-impl Consumer {
     /// Sends an entry to the [dead-letter topic](crate#dead-letters) by position, typically after
     /// [`RecvError::Undecodable`]. See [`Delivery::reject`].
     ///

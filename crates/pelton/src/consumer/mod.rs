@@ -555,6 +555,6 @@ impl futures_core::Stream for Consumer {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Delivery>> {
         let polled = self.poll_recv(context);
-        polled.map(|result| result.map_err(|error| self.converter.put_back(error)).ok())
+        polled.map(|result| result.map_err(|error| self.put_back(error)).ok())
     }
 }

@@ -3,6 +3,7 @@
 mod backup;
 mod balance;
 mod builder;
+mod deletion;
 mod driver;
 mod listing;
 mod memory;
@@ -24,13 +25,11 @@ use std::time::Duration;
 use pelton_shard::Runtime;
 
 use crate::context::EngineContext;
-use crate::error::{DeleteError, Failure, RateError, StatsError};
-use crate::link::{Link, then_report};
+use crate::error::{RateError, StatsError};
+use crate::link::Link;
 use crate::ownership::Ownership;
 use crate::pending::{Outgoing, Pending, poll_reply};
-use crate::port::{
-    Control, LogOptions, MoveTopic, NamedOp, NoReply, Request, ShardHandle, ShardOp, reply,
-};
+use crate::port::{Control, LogOptions, MoveTopic, NoReply, Request, ShardHandle, ShardOp, reply};
 use crate::shards::Shards;
 use crate::topic::TopicBuilder;
 use crate::wait::{WaitPolicy, default_waiting};
@@ -109,6 +108,7 @@ impl Engine {
                 WaitPolicy::for_new_engine(idle),
                 ownership,
             ),
+            router: runtime.router(),
             clock: runtime.clock(),
             dir: runtime.dir().unwrap_or(Path::new("")).into(),
             log: log.into(),
@@ -133,26 +133,6 @@ impl Engine {
             Durability::Memory
         };
         TopicBuilder::new(name, durability, self.context.clone())
-    }
-
-    /// Deletes a topic with its subscriptions and entries. Blocks until the deletion is durable.
-    ///
-    /// # Errors
-    /// Fails if the topic does not exist or still has producers or consumers.
-    pub fn delete_topic(&self, name: &str) -> Result<(), DeleteError> {
-        let would_block = DeleteError::new("topic", name.to_owned(), Failure::WouldBlock);
-        self.wait_policy()
-            .call(would_block, || self.begin_delete_topic(name))
-    }
-
-    /// The non-blocking form of [`Engine::delete_topic`].
-    pub fn begin_delete_topic(&self, name: &str) -> Pending<Result<(), DeleteError>> {
-        let (shard, name) = (self.owner(name), name.to_owned());
-        let request = Request::Named(name.clone(), NamedOp::Delete);
-        let (link, topic) = (self.context.link.clone(), name.clone());
-        let to_error = |failure| DeleteError::new("topic", name, failure);
-        let deleted = self.context.shards.command(shard, request, to_error);
-        then_report(self.wait_policy(), deleted, move || link.deleted(&topic))
     }
 
     /// Changes the engine-wide [dispatch rate limit](Builder::dispatch_rate). Blocks until the

@@ -326,6 +326,16 @@ pub enum RecvError {
         /// The reason.
         cause: crate::DecodeError,
     },
+    /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
+    /// was added. Every later receive fails too, so that the partition is not overlooked.
+    #[error(
+        "following a new partition failed: {cause}; then close the consumer and subscribe again"
+    )]
+    #[non_exhaustive]
+    NewPartition {
+        /// The reason.
+        cause: Box<crate::SubscribeError>,
+    },
     /// No longer returned: the library reads the entries of Pulsar clients.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in another format",

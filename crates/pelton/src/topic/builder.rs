@@ -3,13 +3,13 @@
 use pelton_shard::broker::FoundTopic;
 
 use super::{PartitionedTopic, Topic};
+use crate::Durability;
 use crate::context::{EngineContext, TopicContext};
 use crate::error::{Failure, TopicError};
 use crate::link::then_report;
 use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
 use crate::port::{Request, ShardCall};
-use crate::{Durability, InitialPosition};
 
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
 #[derive(Debug)]
@@ -59,52 +59,66 @@ impl TopicBuilder {
     /// Opens a topic with the given number of partitions, creating any that are missing.
     ///
     /// The number may grow between calls, which remaps keys to partitions. A new partition is
-    /// created atomically with every durable subscription of the existing ones, at the earliest
-    /// position.
+    /// created atomically with the policy of the existing ones and all their durable subscriptions,
+    /// at the earliest position. [Open consumers follow](PartitionedTopic#added-partitions).
     ///
     /// # Errors
     /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if
     /// the topic exists without partitions. If a partition fails to open, those created before it
     /// remain.
     pub fn open_partitioned(self, partitions: u32) -> Result<PartitionedTopic, TopicError> {
+        let (wait, name) = (self.engine.shards.wait_policy(), self.name.clone());
+        wait.call(TopicError::WouldBlock { name }, || {
+            self.begin_partitioned(partitions)
+        })
+    }
+
+    /// The non-blocking form of [`TopicBuilder::open_partitioned`].
+    pub fn begin_partitioned(
+        self,
+        partitions: u32,
+    ) -> Pending<Result<PartitionedTopic, TopicError>> {
+        let (link, name) = (self.engine.link.clone(), self.name.clone());
+        let wait = self.engine.shards.wait_policy();
+        let opened = Pending::of_future(wait, self.open_partitions(partitions));
+        then_report(wait, opened, move || link.opened(&name))
+    }
+
+    async fn open_partitions(self, count: u32) -> Result<PartitionedTopic, TopicError> {
         let name = self.name.clone();
         // The library stores no partition count, so it probes for a partition past the last one.
-        match partition::check_count(&name, 0, partitions) {
-            Ok(()) if self.find_partition(partitions)?.is_none() => {}
-            Ok(()) | Err(CountError::TooFew) => {
-                let why = format!(
-                    "{partitions} partitions are too few; the count must be positive and cannot shrink"
-                );
-                return Err(TopicError::Refused { name, why });
-            }
-            Err(CountError::InvalidName(error)) => {
-                return Err(TopicError::new(name, Failure::Refused(error)));
-            }
+        let checked = partition::check_count(&name, 0, count);
+        if let Err(CountError::InvalidName(error)) = checked {
+            return Err(TopicError::new(name, Failure::Refused(error)));
         }
-        let existing = (0..partitions).map(|index| self.find_partition(index));
-        let existing = existing.collect::<Result<Vec<_>, _>>()?;
-        let count = existing.iter().take_while(|it| it.is_some()).count();
-        let inherited = Inherited::from_iter(existing.iter().flatten().cloned());
-        let open = |index| {
+        if count == 0 || self.find_partition(count).await?.is_some() {
+            let why = format!(
+                "{count} partitions are too few; the count must be positive and cannot shrink"
+            );
+            return Err(TopicError::Refused { name, why });
+        }
+        let before = self.find_partitions(count).await?;
+        let inherited = Inherited::from_iter(before.iter().flatten().cloned());
+        let mut partitions = Vec::new();
+        for index in 0..count {
             let name = partition::name(&name, index);
-            let request = inherited.create_request(&name, self.durability, true);
-            self.wait(|| self.create(name, request))
-        };
-        let partitions = (0..partitions).map(open).collect::<Result<Vec<_>, _>>()?;
-        // Topics that already had the name of a new partition.
-        let new = partitions.iter().zip(&existing).skip(count);
-        for (topic, _) in new.filter(|(_, found)| found.is_some()) {
-            for subscription in inherited.subscriptions() {
-                let created = topic.create_subscription(subscription, InitialPosition::Earliest);
-                created.map_err(|error| TopicError::Refused {
-                    name: name.clone(),
-                    why: error.to_string(),
-                })?;
-            }
+            partitions.push(self.create_partition(name, &inherited).await?);
         }
-        if let Some(handled) = self.engine.link.opened(&name) {
-            // An error means that the server has stopped.
-            let _ = handled.wait();
+        if let Some(first_new) = before.iter().position(Option::is_none) {
+            let after = self.find_partitions(count).await?;
+            let inherited = Inherited::from_iter(after.iter().flatten().cloned());
+            for index in first_new..after.len() {
+                let was_partition = before[index].as_ref().is_some_and(|it| it.is_partition);
+                if let Some(found) = after[index].as_ref().filter(|_| !was_partition) {
+                    for request in inherited.missing_from(found) {
+                        let topic = &partitions[index].inner;
+                        let name = topic.name.clone();
+                        topic
+                            .command(request, |it| TopicError::new(name, it))
+                            .await?;
+                    }
+                }
+            }
         }
         Ok(PartitionedTopic { partitions })
     }
@@ -126,11 +140,22 @@ impl TopicBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn partition_count(&self) -> Result<u32, TopicError> {
-        let mut count = 0;
-        while self.find_partition(count)?.is_some() {
-            count += 1;
-        }
-        Ok(count)
+        let (wait, name) = (self.engine.shards.wait_policy(), self.name.clone());
+        wait.call(TopicError::WouldBlock { name }, || {
+            self.begin_partition_count()
+        })
+    }
+
+    /// The non-blocking form of [`TopicBuilder::partition_count`].
+    pub fn begin_partition_count(&self) -> Pending<Result<u32, TopicError>> {
+        let topic = TopicBuilder::new(self.name.clone(), self.durability, self.engine.clone());
+        Pending::of_future(self.engine.shards.wait_policy(), async move {
+            let mut count = 0;
+            while topic.find_partition(count).await?.is_some() {
+                count += 1;
+            }
+            Ok(count)
+        })
     }
 
     /// The non-blocking form of [`TopicBuilder::open`].
@@ -157,8 +182,8 @@ impl TopicBuilder {
         }
         if let Some(next) = next.await?.filter(|it| it.is_partition) {
             // It was deleted, and producers still route to it.
-            let request = Inherited::from_iter([next]).create_request(&name, self.durability, true);
-            return self.create(name, request).await;
+            let inherited = Inherited::from_iter([next]);
+            return self.create_partition(name, &inherited).await;
         }
         // A server creates partitions under their full names, and does not mark them.
         if first
@@ -171,19 +196,42 @@ impl TopicBuilder {
         self.create_plain().await
     }
 
-    fn wait<T>(
+    /// Opens or creates the partition `name`, and makes the topic's open consumers attach to it.
+    async fn create_partition(
         &self,
-        begin: impl FnOnce() -> Pending<Result<T, TopicError>>,
-    ) -> Result<T, TopicError> {
-        let name = self.name.clone();
+        name: String,
+        inherited: &Inherited,
+    ) -> Result<Topic, TopicError> {
+        let asked = self.durability;
+        if let Some(first) = inherited.first().filter(|it| it.durability != asked) {
+            let (name, existing) = (first.name.clone(), first.durability);
+            return Err(TopicError::DurabilityMismatch {
+                name,
+                existing,
+                asked,
+            });
+        }
+        let request = inherited.create_request(&name, asked, true);
+        let topic = self.create(name, request).await?;
         self.engine
-            .shards
-            .wait_policy()
-            .call(TopicError::WouldBlock { name }, begin)
+            .router
+            .announce(topic.name(), topic.inner.id, asked);
+        Ok(topic)
     }
 
-    fn find_partition(&self, index: u32) -> Result<Option<Box<FoundTopic>>, TopicError> {
-        self.wait(|| self.find(partition::name(&self.name, index)))
+    async fn find_partitions(
+        &self,
+        count: u32,
+    ) -> Result<Vec<Option<Box<FoundTopic>>>, TopicError> {
+        let mut found = Vec::new();
+        for index in 0..count {
+            found.push(self.find_partition(index).await?);
+        }
+        Ok(found)
+    }
+
+    fn find_partition(&self, index: u32) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {
+        self.find(partition::name(&self.name, index))
     }
 
     fn find(&self, name: String) -> Pending<Result<Option<Box<FoundTopic>>, TopicError>> {

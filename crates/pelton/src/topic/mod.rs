@@ -1,8 +1,10 @@
 //! Topic handles, and operations on topics and subscriptions.
 
 mod builder;
+mod follower;
 mod partitioned;
 mod partitioned_consumer;
+mod partitioned_producer;
 mod policy;
 mod subscriptions;
 
@@ -20,8 +22,9 @@ use crate::producer::{Forwarder, ProducerBuilder};
 use crate::{DispatchRate, Durability, InitialPosition, SeekTo};
 
 pub use builder::TopicBuilder;
-pub use partitioned::{PartitionedProducer, PartitionedTopic};
+pub use partitioned::PartitionedTopic;
 pub use partitioned_consumer::PartitionedConsumer;
+pub use partitioned_producer::PartitionedProducer;
 
 /// A handle to a topic: an ordered log of entries, and its subscriptions.
 ///

@@ -1,18 +1,27 @@
-//! Handles that span all partitions of a topic.
+//! The handle for all partitions of a topic.
 
-use super::{PartitionedConsumer, Topic};
-use crate::Policy;
-use crate::consumer::SubscribeBuilder;
-use crate::error::{PolicyError, ProducerError, ReceiptError, SendError, SubscribeError};
-use crate::message::Message;
-use crate::port::murmur3_32;
-use crate::producer::{Producer, ProducerBuilder, Receipt};
+use std::sync::Arc;
+
+use super::Topic;
+use crate::context::TopicContext;
+use crate::error::{Failure, PolicyError, SubscribeError};
+use crate::pending::Pending;
+use crate::port::{ShardCall, TopicId, block_on, murmur3_32, partition};
+use crate::wait::WaitPolicy;
+use crate::{Durability, InitialPosition, Policy};
 
 /// A topic split into partitions, opened by
 /// [`TopicBuilder::open_partitioned`](crate::TopicBuilder::open_partitioned).
 ///
 /// Each partition is an ordinary [`Topic`] named `<name>-partition-<n>`. Placement on shards,
 /// ordering, permits and limits are all per partition.
+///
+/// # Added partitions
+/// A key's partition depends on their number. So that its messages stay in order,
+/// [`partitions`](Self::partitions), [`partition_of`](Self::partition_of) and the handle's producers
+/// keep the number that it was opened with. Open the topic again to send to new partitions.
+///
+/// Policies, subscriptions and consumers cover all partitions, also those that are added later.
 ///
 /// # Examples
 /// ```
@@ -41,7 +50,13 @@ impl PartitionedTopic {
         &self.partitions
     }
 
-    /// Sets the policy of every partition. Call it again after adding partitions.
+    /// Returns the partition for `key`. This matches the `Murmur3_32Hash` scheme of Pulsar clients.
+    #[must_use]
+    pub fn partition_of(&self, key: &[u8]) -> usize {
+        partition_of(key, self.partitions.len())
+    }
+
+    /// Calls [`Topic::set_policy`] on every partition.
     ///
     /// Limits apply to each partition separately, except for rates with
     /// [`whole_topic`](crate::DispatchRate::whole_topic).
@@ -49,87 +64,141 @@ impl PartitionedTopic {
     /// # Errors
     /// Stops at the first partition that fails. Earlier partitions keep the new policy.
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
-        let set = |topic: &Topic| topic.set_policy(policy);
-        self.partitions.iter().try_for_each(set)
+        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
+        self.wait_policy()
+            .call(would_block, || self.begin_set_policy(policy))
     }
 
-    /// Returns the partition for `key`. This matches the `Murmur3_32Hash` scheme of Pulsar clients.
-    #[must_use]
-    pub fn partition_of(&self, key: &[u8]) -> usize {
-        partition_of(key, self.partitions.len())
+    /// The non-blocking form of [`PartitionedTopic::set_policy`].
+    pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
+        let policy = policy.clone();
+        self.begin_each(move |topic| topic.begin_set_policy(&policy))
     }
 
-    /// Opens a producer on every partition, each configured by `with`. Blocks until all are
-    /// attached.
+    /// Calls [`Topic::update_policy`] on every partition. Each update is atomic, but not all of
+    /// them together.
     ///
     /// # Errors
-    /// Stops at the first partition that fails, and closes the producers already opened.
-    pub fn producer(
+    /// Stops at the first partition that fails. Earlier partitions keep the new policy.
+    pub fn update_policy(&self, update: impl FnMut(&mut Policy)) -> Result<(), PolicyError> {
+        if !self.wait_policy().may_block() {
+            return Err(PolicyError::new(self.first_name(), Failure::WouldBlock));
+        }
+        block_on(self.update_policy_async(update))
+    }
+
+    /// The async form of [`PartitionedTopic::update_policy`].
+    ///
+    /// # Errors
+    /// Same as [`PartitionedTopic::update_policy`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the partitions that it has reached keep the new policy.
+    pub async fn update_policy_async(
         &self,
-        with: impl Fn(ProducerBuilder) -> ProducerBuilder,
-    ) -> Result<PartitionedProducer, ProducerError> {
-        let open = |topic: &Topic| with(topic.producer()).open();
-        let producers = self.partitions.iter().map(open).collect::<Result<_, _>>()?;
-        Ok(PartitionedProducer { producers, last: 0 })
+        mut update: impl FnMut(&mut Policy),
+    ) -> Result<(), PolicyError> {
+        let mut index = 0;
+        while let Some(topic) = self.partition(index).await {
+            topic.update_policy_async(&mut update).await?;
+            index += 1;
+        }
+        Ok(())
     }
 
-    /// Opens a consumer on every partition, each configured by `with`. Blocks until all are
-    /// attached.
+    /// Calls [`Topic::create_subscription`] on every partition.
     ///
     /// # Errors
-    /// Stops at the first partition that fails, and closes the consumers already opened. Their
-    /// subscriptions remain.
-    pub fn subscribe(
+    /// Stops at the first partition that fails. Earlier partitions keep the subscription.
+    pub fn create_subscription(
         &self,
         subscription: &str,
-        with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
-    ) -> Result<PartitionedConsumer, SubscribeError> {
-        let open = |topic: &Topic| with(topic.subscribe(subscription)).open();
-        let consumers = self.partitions.iter().map(open).collect::<Result<_, _>>()?;
-        Ok(PartitionedConsumer::new(
-            consumers,
-            &self.partitions[0].inner,
-        ))
+        initial: InitialPosition,
+    ) -> Result<(), SubscribeError> {
+        self.wait_policy().call(self.would_block(subscription), || {
+            self.begin_create_subscription(subscription, initial)
+        })
     }
-}
 
-fn partition_of(key: &[u8], partitions: usize) -> usize {
-    (murmur3_32(key) & 0x7fff_ffff) as usize % partitions
-}
+    /// The non-blocking form of [`PartitionedTopic::create_subscription`].
+    pub fn begin_create_subscription(
+        &self,
+        subscription: &str,
+        initial: InitialPosition,
+    ) -> Pending<Result<(), SubscribeError>> {
+        let name = subscription.to_owned();
+        self.begin_each(move |topic| topic.begin_create_subscription(&name, initial))
+    }
 
-/// A producer for a [`PartitionedTopic`]. It routes messages by key, or round-robin if they have
-/// none.
-#[derive(Debug)]
-pub struct PartitionedProducer {
-    producers: Vec<Producer>,
-    last: usize,
-}
+    /// Sends a request to one partition after the other, even if the result is dropped.
+    fn begin_each<E: Send + 'static>(
+        &self,
+        begin: impl Fn(&Topic) -> Pending<Result<(), E>> + Send + 'static,
+    ) -> Pending<Result<(), E>> {
+        let all = self.clone();
+        Pending::of_future(self.wait_policy(), async move {
+            let mut index = 0;
+            while let Some(topic) = all.partition(index).await {
+                begin(&topic).await?;
+                index += 1;
+            }
+            Ok(())
+        })
+        .complete_on_drop()
+    }
 
-impl PartitionedProducer {
-    /// Routes and sends a message. The receipt's position is relative to the chosen partition.
+    /// Returns a partition, also one that was added after the handle was opened.
     ///
-    /// # Errors
-    /// Same as [`Producer::send_message`].
-    pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        self.route(message.key).send_message(message)
-    }
-
-    /// Returns the producer for the next entry with `key`, for batches and non-blocking sends.
-    pub fn route(&mut self, key: Option<&[u8]>) -> &mut Producer {
-        let partitions = self.producers.len();
-        if let Some(key) = key {
-            return &mut self.producers[partition_of(key, partitions)];
+    /// A change to all partitions looks for each only after it has changed the previous ones, and
+    /// whoever adds one looks at the others afterwards. So one of them sees what the other did.
+    pub(super) async fn partition(&self, index: u32) -> Option<Topic> {
+        if let Some(topic) = self.partitions.get(index as usize) {
+            return Some(topic.clone());
         }
-        self.last = (self.last + 1) % partitions;
-        &mut self.producers[self.last]
+        let (shards, name) = (self.first().shards(), partition::name(self.name(), index));
+        let shard = shards.owner_of(&name);
+        let found = shards.request(shard, ShardCall::find_topic(name), Result::ok);
+        let found = found.await?;
+        let inner = self.context_of(index, found.id, found.durability);
+        Some(Topic { inner })
     }
 
-    /// Calls [`Producer::flush`] on every partition.
-    ///
-    /// # Errors
-    /// Returns the first error, after flushing all partitions.
-    pub fn flush(&mut self) -> Result<(), ReceiptError> {
-        let all: Vec<_> = self.producers.iter_mut().map(Producer::flush).collect();
-        all.into_iter().collect()
+    pub(super) fn context_of(
+        &self,
+        index: u32,
+        id: TopicId,
+        durability: Durability,
+    ) -> Arc<TopicContext> {
+        let name = partition::name(self.name(), index);
+        TopicContext::new(name, id, durability, self.first().engine.clone())
     }
+
+    pub(super) fn first(&self) -> &TopicContext {
+        &self.partitions[0].inner
+    }
+
+    pub(super) fn first_name(&self) -> String {
+        self.first().name.clone()
+    }
+
+    pub(super) fn name(&self) -> &str {
+        let parsed = partition::parse(&self.first().name);
+        parsed.expect("the name of a partition").0
+    }
+
+    pub(super) fn wait_policy(&self) -> WaitPolicy {
+        self.first().wait_policy()
+    }
+
+    pub(super) fn would_block(&self, subscription: &str) -> SubscribeError {
+        SubscribeError::new(
+            self.first_name(),
+            subscription.to_owned(),
+            Failure::WouldBlock,
+        )
+    }
+}
+
+pub(super) fn partition_of(key: &[u8], partitions: usize) -> usize {
+    (murmur3_32(key) & 0x7fff_ffff) as usize % partitions
 }

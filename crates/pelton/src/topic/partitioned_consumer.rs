@@ -1,40 +1,115 @@
 //! Receiving from all partitions of a topic.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use crate::consumer::{Consumer, Delivery, ReceivedMessage};
-use crate::context::TopicContext;
+use super::follower::Follower;
+use super::partitioned::PartitionedTopic;
+use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder};
 use crate::coop::Coop;
-use crate::error::RecvError;
-use crate::wait::Waiter;
+use crate::error::{AckError, Failure, RecvError, SubscribeError};
+use crate::pending::Pending;
+use crate::wait::{WaitPolicy, Waiter};
 
 /// Returns a partition's next item or the reason there will be none, after registering the waker.
 type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
-/// A consumer that receives round-robin from a [`PartitionedTopic`](crate::PartitionedTopic). Entries are ordered only
-/// within a partition.
+impl PartitionedTopic {
+    /// Opens a consumer on every partition, each configured by `with`. Blocks until all are
+    /// attached.
+    ///
+    /// `with` is called for each of the handle's [partitions](PartitionedTopic::partitions). Those
+    /// that were or will be added get the options of the last.
+    ///
+    /// # Errors
+    /// Stops at the first partition that fails, and closes the consumers already opened. Their
+    /// subscriptions remain.
+    pub fn subscribe(
+        &self,
+        subscription: &str,
+        with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
+    ) -> Result<PartitionedConsumer, SubscribeError> {
+        self.wait_policy().call(self.would_block(subscription), || {
+            self.begin_subscribe(subscription, with)
+        })
+    }
+
+    /// The non-blocking form of [`PartitionedTopic::subscribe`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
+    /// # driver.run_until(async {
+    /// let orders = engine.topic("orders").begin_partitioned(4).await?;
+    /// let mut consumer = orders.begin_subscribe("billing", |builder| builder).await?;
+    /// let mut producer = orders.begin_producer(|builder| builder).await?;
+    ///
+    /// producer.send_message_async("order 1".into()).await?;
+    /// producer.close_async().await?;
+    ///
+    /// let (_partition, message) = consumer.recv_message_async().await?;
+    /// message.ack();
+    /// consumer.close_async().await?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn begin_subscribe(
+        &self,
+        subscription: &str,
+        with: impl Fn(SubscribeBuilder) -> SubscribeBuilder,
+    ) -> Pending<Result<PartitionedConsumer, SubscribeError>> {
+        let builders = self
+            .partitions
+            .iter()
+            .map(|it| with(it.subscribe(subscription)));
+        let (builders, all) = (Vec::from_iter(builders), self.clone());
+        let wait = self.wait_policy();
+        Pending::of_future(wait, async move {
+            let (mut consumers, last) = (Vec::new(), builders.len() - 1);
+            // In order, so that of two exclusive consumers one gets all partitions.
+            while let Some(topic) = all.partition(consumers.len() as u32).await {
+                let options = &builders[consumers.len().min(last)];
+                consumers.push(options.for_topic(topic.inner).begin().await?);
+            }
+            let coop = Coop::new(&all.first().engine.clock);
+            let follower = Follower::start(all, builders[last].clone(), consumers.len() as u32);
+            Ok(PartitionedConsumer {
+                follower: follower.await,
+                consumers,
+                last: 0,
+                wait,
+                waiter: Waiter::new(wait),
+                coop,
+            })
+        })
+    }
+}
+
+/// A consumer that receives round-robin from a [`PartitionedTopic`]. Entries are ordered only within
+/// a partition.
+///
+/// When partitions are added, it receives from those too, starting at their first message.
 #[derive(Debug)]
 pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,
+    follower: Arc<Follower>,
     last: usize,
+    wait: WaitPolicy,
     waiter: Waiter,
     coop: Coop,
 }
 
 impl PartitionedConsumer {
-    pub(super) fn new(consumers: Vec<Consumer>, topic: &TopicContext) -> PartitionedConsumer {
-        PartitionedConsumer {
-            consumers,
-            last: 0,
-            waiter: Waiter::new(topic.shards().wait_policy()),
-            coop: Coop::new(&topic.engine.clock),
-        }
-    }
-
-    /// Returns the consumer of each partition, for grants, cumulative acks, flushes and seeks.
+    /// Returns the consumer of each partition, for grants, cumulative acks and seeks.
+    ///
+    /// The slice grows when partitions are added. With
+    /// [manual permits](SubscribeBuilder::manual_permits), a new one starts with none.
     pub fn partitions(&mut self) -> &mut [Consumer] {
+        // The next receive reports a failure.
+        let _ = self.follower.collect(&mut self.consumers, None);
         &mut self.consumers
     }
 
@@ -43,7 +118,7 @@ impl PartitionedConsumer {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`]. `Closed` and `EndOfTopic` are returned only when every partition
-    /// has ended.
+    /// has ended. Returns [`RecvError::NewPartition`] if it cannot attach to an added partition.
     pub fn recv(&mut self) -> Result<(usize, Delivery), RecvError> {
         self.wait(None, Consumer::take_or_end)
             .expect("a wait without a timeout returns a value")
@@ -127,6 +202,46 @@ impl PartitionedConsumer {
         poll_fn(|context| self.poll(context, Consumer::take_message_or_end)).await
     }
 
+    /// Calls [`Consumer::flush_acks`] on every partition.
+    ///
+    /// # Errors
+    /// Returns the first error. The other partitions are still flushed.
+    pub fn flush_acks(&mut self) -> Result<(), AckError> {
+        let first = &self.consumers[0];
+        let (topic, subscription) = (first.topic().to_owned(), first.subscription().to_owned());
+        let would_block = AckError::new(topic, subscription, Failure::WouldBlock);
+        self.wait.call(would_block, || self.begin_flush_acks())
+    }
+
+    /// The non-blocking form of [`PartitionedConsumer::flush_acks`].
+    pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
+        let flushes = Vec::from_iter(self.consumers.iter_mut().map(Consumer::begin_flush_acks));
+        Pending::of_future(self.wait, async move {
+            let mut result = Ok(());
+            for flush in flushes {
+                let flushed = flush.await;
+                result = result.and(flushed);
+            }
+            result
+        })
+    }
+
+    /// Calls [`Consumer::close`] on every partition. To close the consumer without waiting, drop it.
+    ///
+    /// # Errors
+    /// Same as [`PartitionedConsumer::flush_acks`]. The consumer is closed in either case.
+    pub fn close(mut self) -> Result<(), AckError> {
+        self.flush_acks()
+    }
+
+    /// The async form of [`PartitionedConsumer::close`]. Dropping the future closes the consumer too.
+    ///
+    /// # Errors
+    /// Same as [`PartitionedConsumer::close`].
+    pub async fn close_async(mut self) -> Result<(), AckError> {
+        self.begin_flush_acks().await
+    }
+
     fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -163,6 +278,9 @@ impl PartitionedConsumer {
         waker: Option<&Waker>,
         take: Take<T>,
     ) -> Option<Result<(usize, T), RecvError>> {
+        if let Err(error) = self.follower.collect(&mut self.consumers, waker) {
+            return Some(Err(error));
+        }
         let (mut end, mut all_ended) = (None, true);
         for _ in 0..self.consumers.len() {
             self.last = (self.last + 1) % self.consumers.len();
@@ -173,6 +291,26 @@ impl PartitionedConsumer {
                 None => all_ended = false,
             }
         }
-        end.filter(|_| all_ended)
+        end.filter(|_| all_ended && !self.follower.is_attaching())
+    }
+}
+
+/// Yields deliveries, each with the index of its partition, until a receive fails. Call
+/// [`PartitionedConsumer::try_recv`] afterwards to get the error.
+#[cfg(feature = "stream")]
+impl futures_core::Stream for PartitionedConsumer {
+    type Item = (usize, Delivery);
+
+    fn poll_next(
+        self: std::pin::Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<(usize, Delivery)>> {
+        let this = self.get_mut();
+        let received = ready!(this.poll_recv(context)).map_err(|error| {
+            // The next receive starts at the partition that has failed.
+            this.consumers[this.last].put_back(error);
+            this.last = this.last.checked_sub(1).unwrap_or(this.consumers.len() - 1);
+        });
+        Poll::Ready(received.ok())
     }
 }

@@ -1,8 +1,8 @@
 //! Reading and changing a topic's policy.
 
-use super::{PartitionedTopic, Topic};
 use std::convert::identity;
 
+use super::Topic;
 use crate::Policy;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
@@ -105,17 +105,5 @@ impl Topic {
         let request = Request::Topic(self.inner.id, TopicOp::SetPolicy(Box::new(policy.clone())));
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))
-    }
-}
-
-impl PartitionedTopic {
-    /// Calls [`Topic::update_policy`] on every partition. Each update is atomic, but not all of
-    /// them together.
-    ///
-    /// # Errors
-    /// Stops at the first partition that fails. Earlier partitions keep the new policy.
-    pub fn update_policy(&self, mut update: impl FnMut(&mut Policy)) -> Result<(), PolicyError> {
-        let update = |topic: &Topic| topic.update_policy(&mut update).map(drop);
-        self.partitions().iter().try_for_each(update)
     }
 }

@@ -1,6 +1,6 @@
 //! Creating and listing subscriptions.
 
-use super::{PartitionedTopic, Topic};
+use super::Topic;
 use crate::error::{Failure, LookupError, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{Request, ShardCall, SubscriptionOp};
@@ -75,20 +75,5 @@ impl Topic {
             all.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             Ok(all)
         })
-    }
-}
-
-impl PartitionedTopic {
-    /// Calls [`Topic::create_subscription`] on every partition.
-    ///
-    /// # Errors
-    /// Stops at the first partition that fails. Earlier partitions keep the subscription.
-    pub fn create_subscription(
-        &self,
-        subscription: &str,
-        initial: InitialPosition,
-    ) -> Result<(), SubscribeError> {
-        let create = |topic: &Topic| topic.create_subscription(subscription, initial);
-        self.partitions().iter().try_for_each(create)
     }
 }

@@ -25,6 +25,9 @@ impl Worker {
     }
 
     pub(super) fn on_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        if self.has_lost_partitions(topic)? {
+            return self.remove_records(topic, self.partitions.count(&topic.name), false);
+        }
         let had_partitions = self.partitions.count(&topic.parent) > 0;
         self.count_partitions(&topic.parent)?;
         if self.partitions.count(&topic.name) == 0 {
@@ -37,6 +40,23 @@ impl Worker {
             self.remove_scope(&topic.parent)?;
         }
         self.purge_unused_schemas(topic)
+    }
+
+    /// Returns whether a topic has a partition count, and none of those partitions.
+    fn has_lost_partitions(&self, topic: &TopicPath) -> Result<bool, Refusal> {
+        let partitions = topic.partitions(0..self.partitions.count(&topic.name));
+        Ok(!partitions.is_empty() && self.shards.find(&partitions)?.is_empty())
+    }
+
+    /// Removes the counts of those of `topics` that the library has deleted without a server, and
+    /// created again without partitions.
+    pub(super) fn remove_stale_counts(&mut self, topics: &[TopicPath]) -> Result<(), Refusal> {
+        for topic in topics {
+            if self.has_lost_partitions(topic)? {
+                self.partitions.remove(&self.store, topic)?;
+            }
+        }
+        Ok(())
     }
 
     /// Counts the library's partitions of every one of `topics` that is a partition.
@@ -76,7 +96,7 @@ impl Worker {
 
 /// Clients can create a topic that is only named like a partition. Earlier releases marked no
 /// partitions, but only the library creates topics under a short name.
-pub(super) fn is_library_partition(found: &FoundTopic) -> bool {
+fn is_library_partition(found: &FoundTopic) -> bool {
     found.is_partition || !has_full_name(found)
 }
 

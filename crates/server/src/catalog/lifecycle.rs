@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use super::auto_creation::AutoCreation;
 use super::intents::Intent;
-use super::library::is_library_partition;
 use super::policies::is_dead_letter_target;
 use super::{Worker, unfinished};
 use crate::error::Refusal;
@@ -272,7 +271,8 @@ impl Worker {
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name(Resource::Topic, &it.name).is_ok());
-        self.create_missing(&partitions, &self.inherited(&topic, count)?)
+        self.create_missing(&partitions, &self.inherited(&topic, count)?)?;
+        self.shards.announce(&partitions)
     }
 
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
@@ -343,11 +343,8 @@ impl Worker {
             Intent::Grow { from, to } => {
                 let (new, inherited) = (topic.partitions(from..to), self.inherited(topic, from)?);
                 self.create_missing(&new, &inherited)?;
-                // For topics that already had the name of a new partition.
-                for name in inherited.subscriptions() {
-                    self.shards
-                        .subscribe(&new, name, InitialPosition::Earliest)?;
-                }
+                self.shards.catch_up(&new, &self.inherited(topic, from)?)?;
+                self.shards.announce(&topic.partitions(0..to))?;
                 // Last, because producers may use the new partitions from here on. The library may
                 // have added more since a crash.
                 let to = to.max(self.partitions.count(&topic.name));
@@ -407,7 +404,7 @@ impl Worker {
     }
 
     /// Removes what the catalog knows of a topic that the shards have deleted.
-    fn remove_records(
+    pub(super) fn remove_records(
         &mut self,
         topic: &TopicPath,
         partitions: u32,
@@ -439,11 +436,11 @@ impl Worker {
         Ok(())
     }
 
-    /// The durable subscriptions of any of the first `count` partitions.
+    /// What a new partition gets from the first `count`. The rest of its policy comes from its scopes.
     fn inherited(&self, topic: &TopicPath, count: u32) -> Result<Inherited, Refusal> {
         let partitions = topic.partitions(0..count);
         let found = self.shards.find(&partitions)?;
-        Ok(found.into_iter().map(|(_, found)| found).collect())
+        Ok(Inherited::from_iter(found.into_iter().map(|(_, it)| it)).overridden_only())
     }
 
     fn create_missing(&self, topics: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
@@ -456,7 +453,7 @@ impl Worker {
         let missing = topics.iter().filter(|it| !existing.contains(&it.name));
         self.shards.run(missing.map(|topic| {
             // The library opens all partitions with one durability.
-            let durability = match inherited.first().filter(|it| is_library_partition(it)) {
+            let durability = match inherited.first() {
                 Some(first) => first.durability,
                 None if topic.persistent => self.durability,
                 None => Durability::NonPersistent,

@@ -144,13 +144,14 @@ impl Worker {
         }
         worker.count_all_partitions(&topics).map_err(failed)?;
         worker.retry();
+        let removed = worker.remove_stale_counts(&topics);
         worker.repair_all();
         // On a full disk, the server must still start.
-        if let Err(Refusal { text, .. }) = worker.remove_orphaned_properties() {
+        if let Err(Refusal { text, .. }) = removed.and(worker.remove_orphaned_properties()) {
             log!(
                 WARN,
                 "operation_unfinished",
-                "cannot remove the properties of deleted topics: {text}"
+                "cannot remove the records of deleted topics: {text}"
             );
         }
         worker.update_admission();

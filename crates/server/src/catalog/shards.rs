@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pelton_shard::broker::{
     FoundTopic, InitialPosition, NamedOp, Reply, Request, RequestError, SubscriptionOp, TopicStats,
 };
+use pelton_shard::partition::Inherited;
 use pelton_shard::{
     CallError, CallReply, Clock, Retry, Router, Runtime, ShardCall, ShardHandle, block_on,
 };
@@ -114,6 +115,28 @@ impl Shards {
         let reports = self.run(found.map(|(path, it)| (path, ShardCall::topic_stats(it.id))))?;
         let mut stats = reports.iter().flatten().map(|it| &it.stats);
         Ok(stats.any(|it| it.producers > 0 || it.messages > 0))
+    }
+
+    /// Gives new partitions what they [lack](Inherited::missing_from).
+    pub(super) fn catch_up(&self, new: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
+        let mut requests = Vec::new();
+        for (path, found) in self.find(new)? {
+            requests.extend(
+                inherited
+                    .missing_from(&found)
+                    .into_iter()
+                    .map(|it| (path, it)),
+            );
+        }
+        self.run(requests).map(drop)
+    }
+
+    /// Makes the library's open consumers attach to those of `partitions` that are new to them.
+    pub(super) fn announce(&self, partitions: &[TopicPath]) -> Result<(), Refusal> {
+        for (_, it) in self.find(partitions)? {
+            self.router.announce(&it.name, it.id, it.durability);
+        }
+        Ok(())
     }
 
     /// Creates a durable subscription on each topic that lacks it.

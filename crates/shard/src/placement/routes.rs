@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
-use pelton_broker::{Request, RequestError};
+use pelton_broker::storage::Durability;
+use pelton_broker::{Request, RequestError, TopicId};
 
+use super::followers::Followers;
 use super::taken::TakenNames;
 use crate::names::AmbiguousNames;
 use crate::port::ShardHandle;
+use crate::port::partition::{self, Follower};
 
 /// Looks up topic owners from any thread. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -29,6 +32,34 @@ impl Router {
     #[must_use]
     pub fn full_name(&self, topic: &str) -> Option<String> {
         self.0.ambiguous.full_name(topic)
+    }
+
+    /// Returns the indices of a topic's partitions in order, or none if it exists without them.
+    #[must_use]
+    pub fn partitions_of(&self, topic: &str) -> Vec<u32> {
+        let key = self.0.ambiguous.key(topic);
+        self.0.taken.partitions(&key, &self.first_partition(topic))
+    }
+
+    /// Passes the partitions of `topic` that are [announced](Router::announce) from now on to
+    /// `follower`, until that is dropped.
+    pub fn follow(&self, topic: &str, follower: Weak<dyn Follower>) {
+        self.0.followers.add(&self.first_partition(topic), follower);
+    }
+
+    /// Tells the followers of a topic that it has the partition `name`.
+    pub fn announce(&self, name: &str, id: TopicId, durability: Durability) {
+        if let Some((topic, index)) = partition::parse(name) {
+            for follower in self.0.followers.of(&self.first_partition(topic)) {
+                follower.follow(index, id, durability);
+            }
+        }
+    }
+
+    /// Returns the key of a topic's first partition.
+    fn first_partition(&self, topic: &str) -> String {
+        let name = partition::name(topic, 0);
+        self.0.ambiguous.key(&name).into_owned()
     }
 
     /// Returns how many times a detached topic has been attached to a shard, over all topics.
@@ -91,6 +122,7 @@ pub(crate) struct Routes {
     initial: BTreeMap<Box<str>, u32>,
     moved: MovedTopics,
     taken: TakenNames,
+    followers: Followers,
     /// Topics ever detached from a shard. Equals `arrivals` while none is in transit.
     departures: AtomicU64,
     arrivals: AtomicU64,
@@ -104,6 +136,7 @@ impl Routes {
         Routes {
             shards,
             taken: TakenNames::new(initial.keys().cloned()),
+            followers: Followers::default(),
             initial,
             ambiguous,
             moved: MovedTopics::default(),

@@ -19,7 +19,7 @@ type Names = BTreeMap<Box<str>, bool>;
 #[derive(Debug)]
 #[expect(
     clippy::disallowed_types,
-    reason = "held by a shard for a few lookups when it opens or deletes a topic"
+    reason = "held for a few lookups when a topic is opened or deleted"
 )]
 pub(super) struct TakenNames(std::sync::Mutex<Names>);
 
@@ -71,6 +71,26 @@ impl TakenNames {
         Err(RequestError::NotPossible { what, name, why })
     }
 
+    /// Returns the indices of the partitions of the topic `key`, the `first` of which may be missing:
+    /// all up to the last that the library has created, and those that follow without a gap.
+    pub(super) fn partitions(&self, key: &str, first: &str) -> Vec<u32> {
+        let taken = self.lock();
+        if taken.contains_key(key) {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(named_like_partitions(&taken, first));
+        all.sort_unstable();
+        let last_marked = all.iter().rfind(|(_, is_marked)| *is_marked);
+        let mut last = last_marked.map_or(0, |(index, _)| *index);
+        let is_partition = |&index: &u32| {
+            let follows = index <= last;
+            last = last.max(index.saturating_add(1));
+            follows
+        };
+        let indices = all.iter().map(|(index, _)| *index);
+        indices.take_while(is_partition).collect()
+    }
+
     pub(super) fn set(&self, key: &str, is_taken: bool) {
         if is_taken {
             self.lock().entry(key.into()).or_default();
@@ -88,10 +108,20 @@ impl TakenNames {
 ///
 /// Other topics with such a name do not count: clients of earlier releases could create them.
 fn has_partitions(taken: &Names, first: &str) -> bool {
+    named_like_partitions(taken, first).any(|(index, is_marked)| index == 0 || is_marked)
+}
+
+/// Returns the index and mark of each topic that is named like `first`, with any number.
+fn named_like_partitions<'a>(
+    taken: &'a Names,
+    first: &'a str,
+) -> impl Iterator<Item = (u32, bool)> + 'a {
     let prefix = first.trim_end_matches('0');
     let later = taken.range::<str, _>((Bound::Included(first), Bound::Unbounded));
-    let is_number = |text: &str| text.parse::<u32>().is_ok();
     later
-        .map_while(|(key, &is_marked)| Some((key.strip_prefix(prefix)?, is_marked)))
-        .any(|(suffix, is_marked)| suffix == "0" || (is_marked && is_number(suffix)))
+        .take_while(move |(key, _)| key.starts_with(prefix))
+        .filter_map(move |(key, &is_marked)| {
+            let (_, index) = partition::parse(key)?;
+            (key[prefix.len()..].parse() == Ok(index)).then_some((index, is_marked))
+        })
 }

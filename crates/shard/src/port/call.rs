@@ -84,6 +84,12 @@ impl ShardCall<()> {
         call!(Request::Named(name, NamedOp::Find), Reply::Found(found) => found)
     }
 
+    /// Sends [`NamedOp::PrepareDelete`].
+    #[must_use]
+    pub fn prepare_delete(name: String) -> ShardCall<Box<FoundTopic>> {
+        call!(Request::Named(name, NamedOp::PrepareDelete), Reply::Found(found) => found)
+    }
+
     /// Sends [`Request::open_topic`].
     #[must_use]
     pub fn open_topic(name: String, durability: Durability) -> ShardCall<TopicId> {

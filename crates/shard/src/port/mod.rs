@@ -85,6 +85,7 @@ pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
 pub(crate) use stop::{StopFlag, StopRequest};
 pub use tail_sender::Outline;
+pub use user_code::UserWaker;
 pub(crate) use user_code::catch_panic;
 pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
 pub(crate) use wall_clock::WallClock;

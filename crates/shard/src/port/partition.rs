@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
-use pelton_broker::{FoundTopic, NamedOp, Request, RequestError, Resource, check_name};
+use pelton_broker::{
+    FoundTopic, InheritedPolicy, InitialPosition, NamedOp, Policy, Request, RequestError, Resource,
+    SubscriptionOp, TopicId, TopicOp, check_name,
+};
 
 /// The server's largest partition count. Clients open a producer or consumer for each partition.
 pub const PARTITIONS_MAX: u32 = 1_000;
@@ -44,8 +47,15 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
     check_name(Resource::Topic, &name(topic, count - 1)).map_err(CountError::InvalidName)
 }
 
-/// The state that new partitions copy from existing ones: their durable subscriptions, and the
-/// spelling of their name.
+/// A consumer of all partitions of a topic, which also wants those that are added.
+pub trait Follower: Send + Sync {
+    /// Attaches to a partition, unless it has done so. Partitions are announced in order, by any
+    /// thread, so this must not block.
+    fn follow(&self, index: u32, id: TopicId, durability: Durability);
+}
+
+/// The state that new partitions copy from existing ones: their durable subscriptions, their
+/// policy, and the spelling of their name.
 ///
 /// A topic without subscriptions retains nothing, so a partition created without them would lose
 /// every message published before consumers discover it. The partitions share rate limits and a
@@ -53,6 +63,8 @@ pub fn check_count(topic: &str, existing: u32, count: u32) -> Result<(), CountEr
 #[derive(Debug, Default)]
 pub struct Inherited {
     subscriptions: BTreeSet<String>,
+    /// What the program has set on the first partition, and what all have in common.
+    policy: InheritedPolicy,
     first: Option<Box<FoundTopic>>,
 }
 
@@ -69,8 +81,32 @@ impl Inherited {
         self.first.as_deref()
     }
 
-    /// Returns the request that creates a topic and these subscriptions atomically. `is_partition`
-    /// marks a partition whose count no catalog stores.
+    /// Leaves out the fields of the policy that the program has not set.
+    #[must_use]
+    pub fn overridden_only(mut self) -> Inherited {
+        self.policy.keep_shared_with(&Policy::default());
+        self
+    }
+
+    /// Returns the requests that give a new partition what it lacks: it may have existed as a topic
+    /// of that name, or the others may have changed while it was created.
+    #[must_use]
+    pub fn missing_from(&self, partition: &FoundTopic) -> Vec<Request> {
+        let (id, current) = (partition.id, &partition.settings.policy);
+        let create = || SubscriptionOp::Create(InitialPosition::Earliest);
+        let missing =
+            (self.subscriptions.iter()).filter(|it| !partition.subscriptions.contains(it));
+        let subscribe = |name: &String| Request::Subscription(id, name.clone(), create());
+        let mut requests = Vec::from_iter(missing.map(subscribe));
+        let policy = self.policy.applied_to(current);
+        if policy != *current {
+            requests.push(Request::Topic(id, TopicOp::SetPolicy(Box::new(policy))));
+        }
+        requests
+    }
+
+    /// Returns the request that creates a topic with this state atomically. `is_partition` marks a
+    /// partition whose count no catalog stores.
     #[must_use]
     pub fn create_request(
         &self,
@@ -85,11 +121,13 @@ impl Inherited {
             (Some((parent, _)), Some((_, index))) => name(parent, index),
             _ => topic.to_owned(),
         };
+        let has_policy = self.policy != InheritedPolicy::default();
         Request::Named(
             name,
             NamedOp::Create {
                 durability,
                 subscriptions: self.subscriptions.clone(),
+                policy: has_policy.then(|| Box::new(self.policy.clone())),
                 is_partition,
             },
         )
@@ -103,7 +141,15 @@ impl FromIterator<Box<FoundTopic>> for Inherited {
             inherited
                 .subscriptions
                 .extend(found.subscriptions.iter().cloned());
-            inherited.first.get_or_insert(found);
+            if inherited.first.is_some() {
+                inherited.policy.keep_shared_with(&found.settings.policy);
+            } else {
+                inherited.policy = InheritedPolicy {
+                    policy: found.settings.policy.clone(),
+                    overridden: found.overridden.clone(),
+                };
+                inherited.first = Some(found);
+            }
         }
         inherited
     }

@@ -20,16 +20,16 @@ pub(crate) fn catch_panic<T>(run: impl FnOnce() -> T) -> Option<T> {
 
 /// An [`AtomicWaker`] that catches panics when woken or dropped.
 #[derive(Debug, Default)]
-pub(crate) struct UserWaker(AtomicWaker);
+pub struct UserWaker(AtomicWaker);
 
 impl UserWaker {
     /// See [`AtomicWaker::register`].
-    pub(crate) fn register(&self, waker: &Waker) {
+    pub fn register(&self, waker: &Waker) {
         self.0.register(waker);
     }
 
     /// See [`AtomicWaker::wake`].
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         if let Some(waker) = self.0.take() {
             catch_panic(|| waker.wake());
         }

@@ -11,7 +11,8 @@ pub struct Handling<'a> {
     pub fence: Fence,
     /// Whether it decides what becomes of later entries, so that sends must not overtake it.
     pub precedes_sends: bool,
-    /// Whether it opens a topic, a producer or a consumer, which a shard that is stopping refuses.
+    /// Whether it opens a topic, a producer or a consumer, or prepares a deletion. A shard that is
+    /// stopping refuses those.
     pub opens: bool,
     /// Its effect on the topic's name.
     pub name_change: Option<NameChange>,

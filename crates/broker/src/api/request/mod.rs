@@ -78,6 +78,7 @@ impl Request {
         let create = NamedOp::Create {
             durability,
             subscriptions: BTreeSet::new(),
+            policy: None,
             is_partition: false,
         };
         Request::Named(name, create)

@@ -5,18 +5,21 @@ use std::collections::BTreeSet;
 use pelton_storage::Durability;
 
 use super::{Fence, Handling, NameChange, Needs};
+use crate::api::InheritedPolicy;
 
 /// The operation of a [`crate::Request::Named`].
 #[derive(Clone, Debug)]
 pub enum NamedOp {
     /// Opens a topic, whose name is checked by [`crate::check_name`]. A new one is created together
-    /// with its subscriptions in one metadata write, so neither a publish nor a crash can come
-    /// between them.
+    /// with its subscriptions and policy in one metadata write, so neither a publish nor a crash
+    /// can come between them.
     Create {
         /// Must match the durability of an existing topic.
         durability: Durability,
         /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
         subscriptions: BTreeSet<String>,
+        /// `None` for the default. Ignored if the topic exists.
+        policy: Option<Box<InheritedPolicy>>,
         /// Becomes [`crate::FoundTopic::is_partition`]. Ignored if the topic exists.
         is_partition: bool,
     },
@@ -24,6 +27,15 @@ pub enum NamedOp {
     Find,
     /// Deletes a topic that has neither producers nor consumers, with its subscriptions.
     Delete,
+    /// The first step of deleting several topics at once. Fails like [`NamedOp::Delete`], or replies
+    /// like [`NamedOp::Find`]. The topic's requests and moves then wait as they do for a write of its
+    /// record, until [`NamedOp::FinishDelete`].
+    PrepareDelete,
+    /// Must follow every [`NamedOp::PrepareDelete`] that has succeeded.
+    FinishDelete {
+        /// Whether [`crate::ShardOp::DeleteRecords`] has succeeded. If not, the topic stays.
+        is_committed: bool,
+    },
 }
 
 impl NamedOp {
@@ -36,6 +48,10 @@ impl NamedOp {
             Self::Delete => Handling::changes(Needs::Closed)
                 .changes_name(NameChange::Free)
                 .behind(Fence::Data),
+            Self::PrepareDelete => Self::Delete.handling().opens(),
+            Self::FinishDelete { .. } => {
+                Handling::immediate(Needs::Closed).changes_name(NameChange::Free)
+            }
         }
     }
 }

@@ -19,6 +19,9 @@ pub enum ShardOp {
     /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
     /// topic. The sender finds the topic's shard.
     DeadLetter(Box<Letter>),
+    /// Removes the records of these topics in one write, which commits their deletion. They may
+    /// belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).
+    DeleteRecords(Vec<String>),
     /// Prepares to receive a copy of another shard's durable topic.
     BeginCopy(Box<CopyHead>),
     /// Completes a copy. Replies once the metadata assigns the topic to this shard.
@@ -58,6 +61,7 @@ impl ShardOp {
         match self {
             Self::SetDispatchRate(_) => Handling::changes(Needs::Nothing),
             Self::DeadLetter(_) => Handling::ordered(Needs::Nothing).changes_name(NameChange::Take),
+            Self::DeleteRecords(_) => Handling::ordered(Needs::Nothing),
             Self::SetUnackedLimit { .. }
             | Self::BeginCopy(_)
             | Self::EndCopy(..)

@@ -1,0 +1,142 @@
+//! Attaches an open consumer to the partitions that are added to its topic.
+//!
+//! Whoever adds a partition sends the consumer's request to subscribe, ahead of the requests of its
+//! producers. So even a subscription that retains nothing misses no message.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use super::partitioned::PartitionedTopic;
+use crate::consumer::{Consumer, SubscribeBuilder};
+use crate::error::{RecvError, SubscribeError};
+use crate::pending::Pending;
+use crate::port::{TopicId, UserWaker, partition};
+use crate::{Durability, InitialPosition};
+
+#[derive(Debug)]
+pub(super) struct Follower {
+    topic: PartitionedTopic,
+    options: SubscribeBuilder,
+    /// Whether `state` has anything to collect, so that a receive takes no lock.
+    has_news: AtomicBool,
+    waker: UserWaker,
+    #[expect(
+        clippy::disallowed_types,
+        reason = "locked only while a partition is added"
+    )]
+    state: std::sync::Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The first partition without a consumer, open or opening.
+    next: u32,
+    opening: VecDeque<Pending<Result<Consumer, SubscribeError>>>,
+    failure: Option<SubscribeError>,
+}
+
+impl Follower {
+    /// Follows the partitions from `next` on.
+    pub(super) async fn start(
+        topic: PartitionedTopic,
+        options: SubscribeBuilder,
+        next: u32,
+    ) -> Arc<Follower> {
+        let state = State {
+            next,
+            opening: VecDeque::new(),
+            failure: None,
+        };
+        let follower = Arc::new(Follower {
+            topic,
+            options: options.initial(InitialPosition::Earliest),
+            has_news: AtomicBool::new(false),
+            waker: UserWaker::default(),
+            state: state.into(),
+        });
+        let (topic, weak) = (&follower.topic, Arc::downgrade(&follower));
+        topic.first().engine.router.follow(topic.name(), weak);
+        // Those that were announced before that.
+        let mut index = next;
+        while let Some(added) = topic.partition(index).await {
+            partition::Follower::follow(&*follower, index, added.inner.id, added.durability());
+            index += 1;
+        }
+        follower
+    }
+
+    /// Appends the consumers of new partitions that have opened, after registering `waker`.
+    #[inline]
+    pub(super) fn collect(
+        &self,
+        consumers: &mut Vec<Consumer>,
+        waker: Option<&Waker>,
+    ) -> Result<(), RecvError> {
+        if let Some(waker) = waker {
+            self.waker.register(waker);
+        }
+        match self.has_news.load(Ordering::Acquire) {
+            true => self.collect_news(consumers, waker),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether a consumer remains to be collected.
+    pub(super) fn is_attaching(&self) -> bool {
+        self.has_news.load(Ordering::Acquire)
+    }
+
+    #[cold]
+    fn collect_news(
+        &self,
+        consumers: &mut Vec<Consumer>,
+        waker: Option<&Waker>,
+    ) -> Result<(), RecvError> {
+        let state = &mut *self.lock();
+        while state.failure.is_none()
+            && let Some(pending) = state.opening.front_mut()
+        {
+            let polled = match waker {
+                Some(waker) => Pin::new(pending).poll(&mut Context::from_waker(waker)),
+                None => pending.try_take().map_or(Poll::Pending, Poll::Ready),
+            };
+            match polled {
+                Poll::Pending => return Ok(()),
+                Poll::Ready(Ok(consumer)) => consumers.push(consumer),
+                // The other partitions report it, after their queued entries.
+                Poll::Ready(Err(SubscribeError::EngineClosed { .. })) => state.opening.clear(),
+                Poll::Ready(Err(error)) => state.failure = Some(error),
+            }
+            state.opening.pop_front();
+        }
+        if let Some(cause) = state.failure.clone().map(Box::new) {
+            return Err(RecvError::NewPartition { cause });
+        }
+        self.has_news.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl partition::Follower for Follower {
+    fn follow(&self, index: u32, id: TopicId, durability: Durability) {
+        let mut state = self.lock();
+        if index != state.next {
+            return;
+        }
+        let topic = self.topic.context_of(index, id, durability);
+        state
+            .opening
+            .push_back(self.options.for_topic(topic).begin());
+        state.next += 1;
+        self.has_news.store(true, Ordering::Release);
+        drop(state);
+        self.waker.wake();
+    }
+}

@@ -84,8 +84,12 @@ impl Scans {
 
     /// The scan that `request` must not overtake.
     fn ahead_of(&mut self, request: &Request) -> Option<&mut Scan> {
-        let sought = sought_subscription(request)?;
         let mut scans = self.runnable.iter_mut().chain(&mut self.blocked);
+        if let Request::Subscription(.., SubscriptionOp::CancelSubscribe(token)) = *request {
+            return scans
+                .find(|it| matches!(&it.request, Request::Subscribe(it) if it.token == token));
+        }
+        let sought = sought_subscription(request)?;
         scans.find(|scan| sought_subscription(&scan.request) == Some(sought))
     }
 

@@ -94,12 +94,23 @@ impl TopicContext {
     }
 
     /// Calls [`Shards::request`] on the topic's owner.
+    ///
+    /// If the request attaches ports, dropping the converted value must detach them. That value is
+    /// created and dropped even if the [`Pending`] is dropped first. Its close would come after the
+    /// program's next open, so a cancellation is sent at once as well.
     pub(crate) fn request<R: 'static, T: 'static>(
         &self,
-        call: ShardCall<R>,
+        mut call: ShardCall<R>,
         finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
-        self.shards().request(self.shard(), call, finish)
+        let cancellation = call.cancellation();
+        let pending = self.shards().request(self.shard(), call, finish);
+        let Some(cancellation) = cancellation else {
+            return pending;
+        };
+        let (shards, name) = (self.shards().clone(), self.name.clone());
+        let cancel = move || shards.detach(|| shards.owner_of(&name), cancellation);
+        pending.cancel_on_drop(Box::new(cancel))
     }
 
     /// Calls [`Shards::command`] on the topic's owner.

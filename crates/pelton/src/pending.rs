@@ -20,7 +20,7 @@ use crate::wait::{WaitPolicy, Waiter};
 ///
 /// # Cancel safety
 /// Dropping a `Pending` does not cancel a request that the shard has accepted. If the request opens
-/// a producer, consumer or handler, that handle is closed again.
+/// a producer, consumer or handler, that handle is closed again before any later open.
 #[must_use = "dropping a `Pending` discards its result and closes any handle it opens"]
 pub struct Pending<T> {
     /// `None` once complete.
@@ -28,6 +28,8 @@ pub struct Pending<T> {
     ready: Option<T>,
     /// Takes over an incomplete attempt on drop.
     adopt: Option<fn(Attempt<T>)>,
+    /// Runs after that.
+    cancel: Option<Box<dyn FnOnce() + Send>>,
     wait: WaitPolicy,
 }
 
@@ -44,6 +46,7 @@ impl<T> Pending<T> {
             attempt,
             ready: None,
             adopt: None,
+            cancel: None,
             wait,
         };
         pending.ready = pending.attempt(None);
@@ -75,6 +78,7 @@ impl<T> Pending<T> {
             attempt: None,
             ready: Some(value),
             adopt: None,
+            cancel: None,
             wait: WaitPolicy::DETACHED,
         }
     }
@@ -86,6 +90,15 @@ impl<T> Pending<T> {
     {
         self.adopt = Some(Orphan::adopt);
         self
+    }
+
+    /// Like [`Pending::complete_on_drop`], and then calls `cancel`.
+    pub(crate) fn cancel_on_drop(mut self, cancel: Box<dyn FnOnce() + Send>) -> Pending<T>
+    where
+        T: 'static,
+    {
+        self.cancel = Some(cancel);
+        self.complete_on_drop()
     }
 
     /// Blocks until the result is available.
@@ -152,6 +165,9 @@ impl<T> Drop for Pending<T> {
             && let (Some(adopt), Some(attempt)) = (self.adopt, self.attempt.take())
         {
             adopt(attempt);
+            if let Some(cancel) = self.cancel.take() {
+                cancel();
+            }
         }
     }
 }

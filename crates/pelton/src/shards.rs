@@ -58,9 +58,6 @@ impl Shards {
     }
 
     /// Sends a request, and converts its result with `finish`.
-    ///
-    /// If the request attaches ports, dropping the converted value must detach them. That value is
-    /// then created and dropped even if the [`Pending`] is dropped first.
     pub(crate) fn request<R: 'static, T: 'static>(
         &self,
         shard: &ShardHandle,
@@ -74,12 +71,11 @@ impl Shards {
             Request::Named(_, NamedOp::Find | NamedOp::Create { .. }) | Request::OpenProducer(_)
         );
         let is_refused = self.ownership.is_standby() && !opens;
-        let attaches = call.attaches();
         let ownership = Arc::clone(&self.ownership);
         let (control, reply) = call.into_control();
         let mut outgoing = (!is_refused).then(|| Outgoing::new(shard.clone(), control));
         let mut finish = Some(finish);
-        let pending = Pending::new(self.wait, move |waker| {
+        Pending::new(self.wait, move |waker| {
             let take_reply = || match waker.map(|waker| reply.poll(waker)) {
                 Some(Poll::Ready(result)) => Some(result),
                 Some(Poll::Pending) => None,
@@ -94,12 +90,7 @@ impl Shards {
                 None => Err(Failure::Lost(Loss::NotOwner)),
             };
             finish.take().map(|finish| finish(result))
-        });
-        if attaches {
-            pending.complete_on_drop()
-        } else {
-            pending
-        }
+        })
     }
 
     /// Sends a request whose reply carries no value.
@@ -124,17 +115,30 @@ impl Shards {
         }
     }
 
-    /// Sends a close request without waiting for its reply. A full lane is handled as in
-    /// [`Shards::push`].
+    /// Sends a close request to the topic's `owner` without waiting for its reply. A full lane is
+    /// handled as in [`Shards::push`].
+    ///
+    /// If the topic migrated meanwhile, sends it to the new shard too, so that a later open cannot
+    /// overtake it while it is being forwarded.
     #[expect(clippy::result_large_err, reason = "a full lane returns the item")]
-    pub(crate) fn detach(&self, shard: &ShardHandle, request: Request) {
-        let (control, _reply) = Control::request(request, Ports::None);
-        if let Err(PushError::Full(control)) = shard.control(control) {
-            self.retry(
-                control,
-                |control| shard.control(control),
-                |control| drop(shard.keep_control(control)),
-            );
+    pub(crate) fn detach<'s>(
+        &self,
+        owner: impl Fn() -> &'s ShardHandle,
+        request: impl Fn() -> Request,
+    ) {
+        loop {
+            let shard = owner();
+            let (control, _reply) = Control::request(request(), Ports::None);
+            if let Err(PushError::Full(control)) = shard.control(control) {
+                self.retry(
+                    control,
+                    |control| shard.control(control),
+                    |control| drop(shard.keep_control(control)),
+                );
+            }
+            if owner().index() == shard.index() {
+                return;
+            }
         }
     }
 

@@ -21,6 +21,7 @@
 //! after its deliveries. Most entries of memory topics bypass the shard altogether: producers append
 //! them to a shared tail, and the broker counts them later.
 
+mod after_close;
 mod control;
 mod effects;
 mod input;
@@ -51,7 +52,7 @@ use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
 use crate::observe::Observer;
 use crate::placement::routes::Routes;
-use crate::port::{Lanes, Shared, StopRequest, TurnWork, WallClock};
+use crate::port::{Lanes, Shared, Stamped, StopRequest, TurnWork, WallClock};
 
 /// How long a shutdown waits for disk operations in flight, regardless of its deadline.
 const DISK_GRACE: Duration = Duration::from_secs(1);
@@ -67,6 +68,7 @@ pub(crate) struct Shard {
     consumers: Consumers,
     reservations: Reservations,
     requests: Requests,
+    after_close: Vec<Stamped>,
     backend: Backend,
     outbox: Outbox,
     frontend: FrontendHost,
@@ -119,6 +121,7 @@ impl Shard {
             consumers: Consumers::new(links.consumer_slots),
             reservations: Reservations::new(&links.shared),
             requests: Requests::default(),
+            after_close: Vec::new(),
             // Only the engine of a server reads the publish times of clients.
             frontend: FrontendHost::new(broker.entry_format().publish_time.is_some()),
             observer,
@@ -255,6 +258,8 @@ impl Shard {
     fn advance_migrations(&mut self, now: Now) {
         let (migrations, mut cx) = self.split_migrations(now);
         migrations.advance(&mut cx);
+        self.retry_after_close(now);
+        self.outbox.flush(self.observer.counters());
     }
 
     fn split_migrations(&mut self, now: Now) -> (&mut Migrations, MoveCtx<'_>) {

@@ -65,9 +65,11 @@ impl Broker {
             }
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {
-                self.topics.find_mut(topic)?.cancel_producer(&name, cx);
+                let topic = self.topics.find_mut(topic)?;
+                topic.cancel_waiting(|it| it.name == name, cx);
                 Ok(Some(Reply::Done))
             }
+            TopicOp::CancelOpen(token) => self.cancel_open(topic, token),
             TopicOp::ReadCompacted { from } => {
                 let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
                 let view = self.subs[view].as_view();
@@ -112,6 +114,7 @@ impl Broker {
         let sub = self.find_sub(topic, &name);
         match op {
             SubscriptionOp::Create(initial) => self.ensure_subscription(id, topic, name, initial),
+            SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
             SubscriptionOp::Seek(to) => self.seek(id, sub?, &to),
             SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, &mut self.cx).map(Some),

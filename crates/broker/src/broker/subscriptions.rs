@@ -124,6 +124,15 @@ impl Broker {
         }
     }
 
+    pub(super) fn cancel_subscribe(&mut self, sub: SubId, token: u64) -> Response {
+        let mut consumers = (self.subs[sub].ports().iter()).map(|&port| &self.cx.consumers[port]);
+        let Some(id) = consumers.find(|it| it.token() == token).map(|it| it.id()) else {
+            return Ok(Some(Reply::Done));
+        };
+        self.close_consumer(id);
+        Ok(Some(Reply::ConsumerClosed(id)))
+    }
+
     pub(super) fn unsubscribe(&mut self, id: RequestId, sub: SubId) -> Response {
         let sub = &self.subs[sub];
         let (key, users) = (sub.info().key, sub.ports().len());

@@ -7,8 +7,9 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    InheritedPolicy, Letter, OpenProducer, Policy, ProducerId, Reply, RequestError, RequestId,
-    Resource, Response, Settings, SubscriptionRecord, TopicId, TopicRecord, check_name,
+    InheritedPolicy, Letter, NamedOp, OpenProducer, Policy, ProducerId, Reply, Request,
+    RequestError, RequestId, Resource, Response, Settings, SubscriptionRecord, TopicId, TopicOp,
+    TopicRecord, check_name,
 };
 use crate::metadata::Change;
 use crate::topic::{Admit, Topic};
@@ -236,6 +237,44 @@ impl Broker {
             if topic.detach_producer(&producer) && !self.metadata.is_busy(&topic.info().name) {
                 self.admit_waiting_producer(producer.topic());
             }
+        }
+    }
+
+    pub(super) fn cancel_open(&mut self, topic: TopicId, token: u64) -> Response {
+        let topic = self.topics.find_mut(topic)?;
+        topic.cancel_waiting(|it| it.token == token, &mut self.cx);
+        let Some(id) = self.producers.with_token(token) else {
+            return Ok(Some(Reply::Done));
+        };
+        self.close_producer(id);
+        Ok(Some(Reply::ProducerClosed(id)))
+    }
+
+    /// Returns whether `request` should follow the close of the producer in a port slot. `public_id`
+    /// gives the id by which requests refer to a topic.
+    #[must_use]
+    pub fn follows_close(
+        &self,
+        request: &Request,
+        slot: u32,
+        public_id: impl Fn(TopicId) -> TopicId,
+    ) -> bool {
+        let Some(id) = self.producers.topic_at(slot) else {
+            return false;
+        };
+        let topic = &self.topics[id];
+        match request {
+            Request::OpenProducer(it) => {
+                it.topic == public_id(id) && topic.depends_on_producers(it)
+            }
+            // These must not overtake an open that waits.
+            Request::Topic(it, TopicOp::CancelProducer(_) | TopicOp::CancelOpen(_)) => {
+                *it == public_id(id)
+            }
+            Request::Named(name, NamedOp::Delete | NamedOp::PrepareDelete) => {
+                **name == *topic.info().name
+            }
+            _ => false,
         }
     }
 

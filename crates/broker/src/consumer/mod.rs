@@ -39,6 +39,8 @@ pub(crate) struct Consumer {
     id: ConsumerId,
     /// The serial before any seek.
     first_serial: u32,
+    /// See [`Subscribe::token`].
+    token: u64,
     name: String,
     sub: SubId,
     priority_level: i32,
@@ -77,6 +79,7 @@ impl Consumer {
                 serial,
             },
             first_serial: serial,
+            token: request.token,
             name: request.consumer,
             sub,
             priority_level: request.priority_level,
@@ -101,6 +104,10 @@ impl Consumer {
 
     pub(crate) fn id(&self) -> ConsumerId {
         self.id
+    }
+
+    pub(crate) fn token(&self) -> u64 {
+        self.token
     }
 
     pub(crate) fn name(&self) -> &str {

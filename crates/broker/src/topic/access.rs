@@ -115,17 +115,29 @@ impl Topic {
         }
     }
 
-    /// Refuses the waiting producers with this name.
-    pub(crate) fn cancel_producer(&mut self, name: &str, cx: &mut Ctx) {
+    /// Returns whether the reply to `request` depends on the producers that are attached.
+    pub(crate) fn depends_on_producers(&self, request: &OpenProducer) -> bool {
+        request.access != ProducerAccess::Shared
+            || self.access.exclusive
+            || self.has_waiting_producer()
+            || self.policy.deduplication_enabled
+    }
+
+    /// Refuses the waiting producers that are `selected`.
+    pub(crate) fn cancel_waiting(
+        &mut self,
+        selected: impl Fn(&OpenProducer) -> bool,
+        cx: &mut Ctx,
+    ) {
         self.access.waiting.retain(|(id, request)| {
-            if request.name == name {
-                let why = "was closed while it waited for its topic";
+            if selected(request) {
+                let (name, why) = (&request.name, "was closed while it waited for its topic");
                 cx.respond(
                     *id,
                     Err(RequestError::not_possible(Resource::Producer, name, why)),
                 );
             }
-            request.name != name
+            !selected(request)
         });
     }
 

@@ -11,6 +11,8 @@ use crate::api::{Numbered, OpenProducer, ProducerId, Refusal, StopOn, TopicId, p
 pub(crate) struct Producer {
     id: ProducerId,
     topic: TopicId,
+    /// See [`OpenProducer::token`].
+    token: u64,
     /// The hash of its name, stored with each entry.
     name_hash: u64,
     scope: SequenceScope,
@@ -27,6 +29,7 @@ impl Producer {
         Self {
             id,
             topic,
+            token: request.token,
             name_hash: producer_number(&request.name),
             scope: SequenceScope::new(&request.name, id),
             encoding: request.encoding,
@@ -43,6 +46,10 @@ impl Producer {
 
     pub(crate) fn topic(&self) -> TopicId {
         self.topic
+    }
+
+    pub(super) fn token(&self) -> u64 {
+        self.token
     }
 
     pub(super) fn name_hash(&self) -> u64 {

@@ -91,6 +91,11 @@ impl Producers {
         attached.map(Producer::id)
     }
 
+    pub(crate) fn with_token(&self, token: u64) -> Option<ProducerId> {
+        let mut attached = self.by_port.values();
+        attached.find(|it| it.token() == token).map(Producer::id)
+    }
+
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Producer> {
         self.by_port.values_mut()
     }

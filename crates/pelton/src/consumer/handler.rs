@@ -226,8 +226,8 @@ impl HandlerGuard {
 
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
-        let request = Request::Consumer(self.id, ConsumerOp::Close);
-        self.topic.shards().detach(self.shard(), request);
+        let request = || Request::Consumer(self.id, ConsumerOp::Close);
+        self.topic.shards().detach(|| self.shard(), request);
     }
 }
 

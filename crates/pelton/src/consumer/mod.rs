@@ -516,8 +516,8 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.acker.close();
-        let request = self.handle.close_request();
-        self.topic.shards().detach(self.handle.shard(), request);
+        let request = || self.handle.close_request();
+        self.topic.shards().detach(|| self.handle.shard(), request);
     }
 }
 

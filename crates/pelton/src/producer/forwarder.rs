@@ -101,10 +101,10 @@ impl Forwarder {
 
 impl Drop for Forwarder {
     fn drop(&mut self) {
-        let request = Request::CloseProducer {
+        let request = || Request::CloseProducer {
             producer: self.to.producer,
         };
-        self.topic.shards().detach(self.topic.shard(), request);
+        self.topic.shards().detach(|| self.topic.shard(), request);
     }
 }
 

@@ -44,7 +44,9 @@ const BURST_ENTRIES: usize = 32;
 /// In steady state, sending a plain message does not allocate, and makes a system call only to wake
 /// a parked thread. To publish from several threads, open a producer for each.
 ///
-/// Entries that are still queued when the producer is dropped are published.
+/// Entries that are still queued when the producer is dropped are published. An open that depends on
+/// them (for exclusive access or [`Producer::last_sequence`]) and a deletion of the topic wait for
+/// that, for up to 5 seconds if the topic has no room.
 ///
 /// # Examples
 /// ```
@@ -641,8 +643,8 @@ impl Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        let request = self.handle.close_request();
-        self.topic.shards().detach(self.handle.shard(), request);
+        let request = || self.handle.close_request();
+        self.topic.shards().detach(|| self.handle.shard(), request);
     }
 }
 

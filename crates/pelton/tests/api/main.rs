@@ -44,6 +44,7 @@ mod positions;
 mod producers;
 mod rates;
 mod redelivery;
+mod reopening;
 mod retention;
 mod rewinds;
 mod shared_tail;

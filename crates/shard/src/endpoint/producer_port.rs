@@ -341,6 +341,10 @@ impl ProducerPort {
         self.remaining = Some(self.remaining.map_or(entries, |left| left.min(entries)));
     }
 
+    pub(super) fn is_limited(&self) -> bool {
+        self.remaining.is_some()
+    }
+
     pub(super) fn is_drained(&self) -> bool {
         self.remaining == Some(0) && !self.blocked
     }

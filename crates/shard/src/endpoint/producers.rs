@@ -18,6 +18,8 @@ pub(crate) struct Producers {
     to_notify: Vec<u32>,
     /// Slots whose next entry the broker had no room for.
     blocked: Vec<u32>,
+    /// Slots whose close has had to wait for their entries.
+    closing: Vec<u32>,
     /// Unsent replies to forwards that were refused without reaching the broker.
     refused: Vec<ForwardReply>,
     log_state: Option<(ProducerState, Option<String>)>,
@@ -34,6 +36,7 @@ impl Producers {
             ports: SlotTable::new(slots),
             to_notify: Vec::new(),
             blocked: Vec::new(),
+            closing: Vec::new(),
             refused: Vec::new(),
             log_state: None,
             stopping: false,
@@ -92,6 +95,7 @@ impl Producers {
             return;
         };
         port.close(&mut self.refused);
+        self.closing.retain(|&other| other != id.slot);
         if port.is_finished() {
             self.ports.remove(id.slot);
         }
@@ -113,6 +117,7 @@ impl Producers {
     /// Removes a producer whose topic is moving away.
     pub(crate) fn release(&mut self, slot: u32) -> Option<ProducerPort> {
         self.blocked.retain(|&other| other != slot);
+        self.closing.retain(|&other| other != slot);
         self.deactivate(slot);
         self.ports.release(slot)
     }
@@ -121,6 +126,9 @@ impl Producers {
     pub(crate) fn adopt(&mut self, slot: u32, mut port: ProducerPort, shard: u32) {
         if let Some(signal) = port.signal() {
             signal.home.set(shard);
+        }
+        if port.is_limited() {
+            self.closing.push(slot);
         }
         // Overwrites the state of the previous shard's log.
         port.set_log_state(
@@ -232,10 +240,17 @@ impl Producers {
 
     /// Defers a close request behind the producer's backlog. Returns it if there is none.
     pub(crate) fn defer_close(&mut self, id: ProducerId, item: Stamped) -> Option<Stamped> {
-        match find(&mut self.ports, id) {
+        let item = match find(&mut self.ports, id) {
             Some(port) => port.defer_close(item),
             None => Some(item),
-        }
+        };
+        self.closing.extend(item.is_none().then_some(id.slot));
+        item
+    }
+
+    /// Returns the slots of the producers whose close is deferred.
+    pub(crate) fn closing(&self) -> &[u32] {
+        &self.closing
     }
 
     /// Returns the deferred close request once the entries before it have been popped.

@@ -109,6 +109,10 @@ impl PortChange {
             (PortChange::OpenConsumer { slot }, _) => consumers.cancel_open(slot),
             (PortChange::CloseProducer(id), _) => producers.close(id),
             (PortChange::CloseConsumer(id), _) => consumers.close(id, CloseReason::Asked),
+            (PortChange::None, Ok(Reply::ProducerClosed(id))) => producers.close(*id),
+            (PortChange::None, Ok(Reply::ConsumerClosed(id))) => {
+                consumers.close(*id, CloseReason::Asked)
+            }
             (PortChange::None, _) => {}
         }
     }

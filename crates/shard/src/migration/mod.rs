@@ -81,7 +81,6 @@ impl Migrations {
         }
         self.incoming.advance_imports(cx);
         self.outgoing.advance(cx, &mut self.locations);
-        cx.outbox.flush(cx.observer.counters());
     }
 
     /// Cancels the migrations that can still be cancelled.

@@ -1,6 +1,7 @@
 //! Requests that know the type of their reply.
 
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use pelton_broker::storage::{Durability, Position};
@@ -221,10 +222,27 @@ impl<T> ShardCall<T> {
         &self.request
     }
 
-    /// Returns whether the request attaches a producer or a consumer.
-    #[must_use]
-    pub fn attaches(&self) -> bool {
-        !matches!(self.ports, Ports::None)
+    /// If the request attaches something, gives it a token and returns a maker of the request that
+    /// undoes it.
+    pub fn cancellation(&mut self) -> Option<Box<dyn Fn() -> Request + Send>> {
+        static NEXT_TOKEN: AtomicU64 = AtomicU64::new(1);
+        let new_token = || NEXT_TOKEN.fetch_add(1, Ordering::Relaxed);
+        match &mut self.request {
+            Request::OpenProducer(it) => {
+                it.token = new_token();
+                let (topic, op) = (it.topic, TopicOp::CancelOpen(it.token));
+                Some(Box::new(move || Request::Topic(topic, op.clone())))
+            }
+            Request::Subscribe(it) => {
+                it.token = new_token();
+                let (topic, name) = (it.topic, it.subscription.clone());
+                let op = SubscriptionOp::CancelSubscribe(it.token);
+                Some(Box::new(move || {
+                    Request::Subscription(topic, name.clone(), op.clone())
+                }))
+            }
+            _ => None,
+        }
     }
 
     /// Returns the item for the control lane and its reply, for callers that wait while the lane is

@@ -52,12 +52,21 @@ impl Shard {
             self.outbox.send_control(owner, item);
             return;
         }
+        let Some(item) = self.wait_for_close(item, now) else {
+            return;
+        };
         match item.control {
             Control::Request {
                 request,
                 ports,
                 reply,
-            } => self.on_request(request, ports, reply, now),
+            } => {
+                let closes = matches!(request, Request::CloseProducer { .. });
+                self.on_request(request, ports, reply, now);
+                if closes {
+                    self.retry_after_close(now);
+                }
+            }
             Control::Load { round, reply } => {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());

@@ -120,6 +120,7 @@ impl Shard {
         if published.held > 0 {
             let counters = self.observer.counters();
             counters.add(Counter::HeldNoRoom, published.held.into());
+            self.retry_after_close(now);
         }
     }
 
@@ -255,7 +256,7 @@ impl Shard {
     }
 
     /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.
-    fn on_redirected(&mut self, mut item: Redirected, now: Now) {
+    pub(super) fn on_redirected(&mut self, mut item: Redirected, now: Now) {
         self.respell_item(&mut item);
         let location = self.migrations.locations().of_item(&item);
         if let Location::Remote(_) | Location::Detached = location {

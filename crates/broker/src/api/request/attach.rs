@@ -23,6 +23,8 @@ pub struct OpenProducer {
     pub stop_on: StopOn,
     /// The format of the bodies that it publishes, which is stored with each entry.
     pub encoding: Encoding,
+    /// Identifies the request to its cancellation; 0 if it has none.
+    pub token: u64,
     /// The port slot assigned by the shard.
     pub slot: u32,
 }
@@ -50,6 +52,7 @@ impl OpenProducer {
             topic_epoch: None,
             stop_on: StopOn::Never,
             encoding: Encoding::Native,
+            token: 0,
             slot: 0,
         }
     }
@@ -100,6 +103,8 @@ pub struct Subscribe {
     pub properties: SubscriptionProperties,
     /// The shard's side of its permits.
     pub account: Account,
+    /// Identifies the request to its cancellation; 0 if it has none.
+    pub token: u64,
     /// The port slot assigned by the shard.
     pub slot: u32,
 }
@@ -122,6 +127,7 @@ impl Subscribe {
             read_compacted: false,
             properties: SubscriptionProperties::new(),
             account,
+            token: 0,
             slot: 0,
         }
     }

@@ -34,6 +34,10 @@ pub enum Reply {
     Producer(OpenedProducer),
     /// The consumer is attached.
     Consumer(ConsumerId),
+    /// A cancellation has detached the producer.
+    ProducerClosed(ProducerId),
+    /// A cancellation has detached the consumer.
+    ConsumerClosed(ConsumerId),
     /// The request completed.
     Done,
     /// The end of a topic and a subscription's position. Unknown values are `None`.

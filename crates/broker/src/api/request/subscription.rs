@@ -23,6 +23,8 @@ pub enum SubscriptionOp {
     Create(InitialPosition),
     /// Deletes a subscription that has no consumers.
     Delete,
+    /// Detaches the consumer of the earlier [`crate::Subscribe`] with this token, if it has one.
+    CancelSubscribe(u64),
     /// Moves the cursor, and replies once that is as durable as the topic. Every consumer gets a
     /// [`crate::Effect::Reset`]. Seeks are applied in order.
     Seek(SeekTo),
@@ -63,6 +65,7 @@ impl SubscriptionOp {
                 initial: *initial,
                 unless_exists: None,
             }),
+            Self::CancelSubscribe(_) => changes.behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),
             Self::Seek(to) => changes.behind(Fence::Data).looks_up(Lookup::Seek(to)),
             Self::Skip(to) => changes.looks_up(skip(*to, None)),

@@ -34,6 +34,8 @@ pub enum TopicOp {
     /// Refuses the producers of this name that wait for exclusive access. Attached ones are
     /// unaffected.
     CancelProducer(String),
+    /// Undoes the earlier [`crate::OpenProducer`] with this token, whether it waits or has attached.
+    CancelOpen(u64),
     /// Returns the next few entries of the compacted view, without delivering them.
     ReadCompacted {
         /// From [`crate::Reply::Entries`]; `None` for the start.
@@ -63,7 +65,7 @@ impl TopicOp {
             | Self::ReplacePolicy { .. }
             | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
-            Self::CancelProducer(_) => Handling::ordered(Needs::Closed),
+            Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {
                 Handling::immediate(Needs::Closed).looks_up(Lookup::Compacted(*from))

@@ -112,6 +112,7 @@ impl Opening {
             properties: std::mem::take(&mut self.properties),
             key_shared: std::mem::take(&mut self.key_shared),
             account,
+            token: 0,
             slot: 0,
         }
     }

@@ -151,6 +151,7 @@ counters! {
     RingOverflows = "pelton_io_uring_overflow_total", Count, None, "Completions that did not fit the ring; above 0 is a bug.";
 
     @later
+    Duplicates = "pelton_duplicate_entries_total", Count, None, "Entries that were receipted and not stored again: resends, and repeated outputs of exactly-once stages.";
 }
 
 impl From<Counter> for ShardCounter {

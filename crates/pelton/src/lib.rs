@@ -218,7 +218,8 @@ pub mod server;
 
 pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, IntoMessages, LastPosition, OnDrop,
-    Reader, ReaderBuilder, ReceivedMessage, Recv, SubscribeBuilder, WINDOW_MESSAGES_MAX,
+    Reader, ReaderBuilder, ReceivedMessage, Recv, Stage, StageBuilder, StageDelivery,
+    SubscribeBuilder, WINDOW_MESSAGES_MAX,
 };
 pub use engine::{
     Balance, Builder, Driver, Engine, EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE,
@@ -227,7 +228,7 @@ pub use engine::{
 pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, LookupError, PauseError,
     PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError,
-    StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
+    StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
 };
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
@@ -243,8 +244,9 @@ pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
     DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, MemoryPart,
-    PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo, StorageStats,
-    SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, Why,
+    Obstacle, PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo,
+    StorageStats, SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats,
+    TopicSummary, Waited, Why,
 };
 // The machine baselines of `pelton bench`.
 #[doc(hidden)]

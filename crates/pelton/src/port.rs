@@ -7,16 +7,17 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, ConsumerId, ConsumerOp, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered,
-    OpenProducer, OpenedProducer, Overlap, Refusal, Reply, Request, RequestError, Run, ShardOp,
-    Subscribe, SubscriptionOp, TopicId, TopicOp,
+    OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
+    RequestError, Run, ShardOp, StopOn, Subscribe, SubscriptionOp, TopicId, TopicOp,
+    producer_number,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, BODY_KEPT_MAX, Body, CallError, CloseReason, ConsumerHandle, ConsumerSignal,
-    Control, Data, ForwardError as ShardForwardError, ForwardTo, Handler,
-    HandlerDelivery as ShardDelivery, MoveTopic, NoReply, Outline, Popped, Ports, ProducerHandle,
-    ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
-    ReceiptPages, ReceiptState, ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats,
-    UnattachedConsumer, UnattachedProducer, UserWaker, block_on, on_shard_thread, partition, reply,
+    AckCoalescer, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason, ConsumerHandle,
+    ConsumerSignal, Control, Data, Forwarding, Handle, Handler, HandlerDelivery as ShardDelivery,
+    MoveTopic, NoReply, Outline, Popped, Ports, ProducerHandle, ProducerSignal, ProducerState,
+    PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
+    ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats, UnattachedConsumer,
+    UnattachedProducer, UserWaker, block_on, on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan};
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -9,7 +9,6 @@ mod health;
 mod idle;
 mod inspect;
 mod lanes;
-mod mesh;
 mod open;
 mod repair;
 mod stop;

@@ -24,6 +24,7 @@
 mod after_close;
 mod control;
 mod effects;
+mod handlers;
 mod input;
 mod letters;
 mod names;
@@ -37,9 +38,11 @@ use std::time::Duration;
 use pelton_broker::{Broker, Effect, Now};
 use pelton_sys::{Clock, nanos};
 
+use self::handlers::Handlers;
 use crate::backend::simulated::World;
 use crate::backend::{Backend, high_water};
 use crate::endpoint::consumers::Consumers;
+use crate::endpoint::producers::Stopped;
 use crate::endpoint::reservations::Reservations;
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::frontend::{FrontendHost, FrontendPanicked};
@@ -66,6 +69,7 @@ pub(crate) struct Shard {
     inbox: Inbox,
     broker: Broker,
     consumers: Consumers,
+    handlers: Handlers,
     reservations: Reservations,
     requests: Requests,
     after_close: Vec<Stamped>,
@@ -119,6 +123,7 @@ impl Shard {
                 links.producer_slots,
             ),
             consumers: Consumers::new(links.consumer_slots),
+            handlers: Handlers::default(),
             reservations: Reservations::new(&links.shared),
             requests: Requests::default(),
             after_close: Vec::new(),
@@ -199,7 +204,6 @@ impl Shard {
         if self.parker.end_gap(mono_ns, self.observer.counters()) {
             self.observer.end_idle(mono_ns);
         }
-        self.outbox.forwards().set_now(mono_ns);
         match self.wall_clock.estimate_ms(mono_ns) {
             Some(wall_ms) => Now { mono_ns, wall_ms },
             None => self.run_maintenance(mono_ns),
@@ -285,16 +289,24 @@ impl Shard {
             // Migrations first, so that the publishes they hold back are drained and not refused.
             let (migrations, mut cx) = self.split_migrations(now);
             migrations.stop(&mut cx);
-            self.inbox.stop(request.abort);
+            let stopped = match request.abort {
+                true => Stopped::All,
+                false => Stopped::ExceptForwarders,
+            };
+            self.inbox.stop(stopped, request.abort);
             self.broker.disable_tails();
             // A shutdown does not wait for a backup.
             self.backend
                 .end_backup(now.mono_ns, self.observer.metrics());
         }
-        let drained = || self.inbox.producers().is_drained() && self.migrations.is_settled();
+        let has_forwarded_all = self.drain_handlers();
+        let producers = self.inbox.producers();
+        let drained =
+            || has_forwarded_all && producers.is_drained() && self.migrations.is_settled();
         let shutdown = self.shutdown.get_or_insert_with(|| {
             Shutdown::new(request, now.mono_ns, self.observer.entries_total())
         });
+        shutdown.await_handlers(producers.stopped() != Stopped::All, now.mono_ns);
         shutdown.advance(
             request,
             drained,
@@ -350,7 +362,6 @@ impl Shard {
         };
         let (returned_control, returned_data) = self.inbox.close();
         let refused_entries = self.inbox.producers_mut().refuse_remaining();
-        self.reply_to_refused_forwards();
         self.outbox.flush(self.observer.counters());
         let leaked_operations =
             self.backend

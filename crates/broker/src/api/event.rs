@@ -4,7 +4,7 @@
 //! The permit and ack counters of consumers, and the shared tails of memory topics, are the only other
 //! shared state.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 
 use pelton_flow::Granter;
@@ -137,6 +137,8 @@ pub enum Handled {
     /// There is no room for this publish. Retry it in a later turn, before any later entry of the
     /// same producer.
     Held,
+    /// Like `Held`, for a producer that [waits](super::StopOn::Permanent) for the backlog quota.
+    HeldByQuota,
 }
 
 /// An entry to publish.
@@ -163,6 +165,18 @@ pub struct Publish<'a> {
     pub deadline_ms: u64,
     /// Set if the entry is a chunk of a larger message.
     pub chunk: Option<Chunk>,
+    /// Set if an exactly-once stage has produced the entry.
+    pub output: Option<OutputId>,
+}
+
+/// Identifies an output of an exactly-once stage. It is stored only if its sequence exceeds the
+/// highest one of its stream, whatever the topic's policy and whichever producer sends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OutputId {
+    /// Stored in place of the producer's number.
+    pub stream: NonZeroU64,
+    /// Rises within the stream.
+    pub sequence: u64,
 }
 
 /// One part of a message that is too large for one entry. A Shared subscription delivers all parts

@@ -17,6 +17,7 @@ mod records;
 mod request;
 mod settings;
 mod settlement;
+mod stall;
 mod stats;
 mod waits;
 
@@ -37,5 +38,6 @@ pub use records::*;
 pub use request::*;
 pub use settings::*;
 pub use settlement::*;
+pub use stall::*;
 pub use stats::*;
 pub use waits::*;

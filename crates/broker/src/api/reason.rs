@@ -6,7 +6,7 @@ use pelton_flow::{ScopeKind, Unit};
 use pelton_storage::Position;
 use serde::{Serialize, Serializer};
 
-use super::{ConsumerId, SubscriptionKind};
+use super::{ConsumerId, Obstacle, SubscriptionKind};
 
 /// Why a subscription, or one of its consumers, is stalled.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -307,6 +307,24 @@ pub enum Why {
         /// The subscription of that topic that is furthest behind, for [`MemoryPart::Backlog`].
         held_by_subscription: Option<String>,
     },
+    /// A topic that the consumer forwards to does not take its output.
+    #[non_exhaustive]
+    DestinationBlocked {
+        /// The consumer's name.
+        consumer: String,
+        /// The destination. Empty if the caller may not see it.
+        topic: String,
+        /// Why it takes nothing.
+        cause: Obstacle,
+    },
+    /// A handler has postponed its next entry. Ends when it is woken, or its time is up.
+    #[non_exhaustive]
+    Postponed {
+        /// The handler's name.
+        consumer: String,
+        /// The time until it is called again at the latest.
+        retry_in_ms: u64,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -365,14 +383,16 @@ impl Why {
     /// Removes the names that belong to a topic for which `is_visible` returns false.
     #[doc(hidden)]
     pub fn hide_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
-        if let Why::MemoryFull {
-            held_by_topic,
-            held_by_subscription,
-            ..
-        } = self
-            && held_by_topic.take_if(|topic| !is_visible(topic)).is_some()
-        {
-            *held_by_subscription = None;
+        match self {
+            Why::MemoryFull {
+                held_by_topic,
+                held_by_subscription,
+                ..
+            } if held_by_topic.as_deref().is_some_and(|it| !is_visible(it)) => {
+                (*held_by_topic, *held_by_subscription) = (None, None);
+            }
+            Why::DestinationBlocked { topic, .. } if !is_visible(topic) => topic.clear(),
+            _ => {}
         }
     }
 }
@@ -564,6 +584,22 @@ impl fmt::Display for Why {
                 write!(
                     f,
                     "the shard's last turn took {turn_us} us, and {lane_depth} items wait"
+                )
+            }
+            Why::DestinationBlocked {
+                consumer,
+                topic,
+                cause,
+            } => {
+                write!(f, "consumer {consumer} cannot forward to {topic}: {cause}")
+            }
+            Why::Postponed {
+                consumer,
+                retry_in_ms,
+            } => {
+                write!(
+                    f,
+                    "handler {consumer} has postponed its next entry for up to {retry_in_ms} ms"
                 )
             }
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),

@@ -6,7 +6,7 @@ use pelton_storage::SegmentId;
 use super::Broker;
 use crate::api::{
     BrokerStats, ConsumerId, Delivered, Explanation, Needs, Now, Paged, Reason, Reply, RequestId,
-    Response, TopicId, TopicStats, TopicSummary,
+    Response, Stall, TopicId, TopicStats, TopicSummary,
 };
 use crate::ids::Port;
 use crate::topic::{HotTopic, Topic, TopicLoad};
@@ -156,6 +156,25 @@ impl Broker {
             }
         }
         explanations
+    }
+
+    /// Adds what consumers wait for to `explanations`, in place of the reasons that only follow from
+    /// it.
+    pub fn explain_stalls(
+        &self,
+        explanations: &mut [Explanation],
+        stall_of: impl Fn(ConsumerId) -> Option<Stall>,
+    ) {
+        for explanation in explanations {
+            let topic = self.topics.named(&explanation.topic);
+            let sub = topic.and_then(|it| it.find_sub(&explanation.subscription, &self.subs));
+            for &port in sub.map_or(&[][..], |sub| self.subs[sub].ports()) {
+                let consumer = &self.cx.consumers[port];
+                if let Some(stall) = stall_of(consumer.id()) {
+                    consumer.explain_stall(stall, &mut explanation.reasons, self.cx.now);
+                }
+            }
+        }
     }
 
     /// Queues the reply to a request that the caller has executed itself.

@@ -7,10 +7,11 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    InheritedPolicy, Letter, NamedOp, OpenProducer, Policy, ProducerId, Reply, Request,
+    ConsumerId, InheritedPolicy, Letter, NamedOp, OpenProducer, Policy, ProducerId, Reply, Request,
     RequestError, RequestId, Resource, Response, Settings, SubscriptionRecord, TopicId, TopicOp,
     TopicRecord, check_name,
 };
+use crate::ids::Port;
 use crate::metadata::Change;
 use crate::topic::{Admit, Topic};
 
@@ -248,6 +249,29 @@ impl Broker {
         };
         self.close_producer(id);
         Ok(Some(Reply::ProducerClosed(id)))
+    }
+
+    /// Like [`Broker::follows_close`], for the close of a handler.
+    #[must_use]
+    pub fn follows_handler(
+        &self,
+        request: &Request,
+        handler: ConsumerId,
+        public_id: impl Fn(TopicId) -> TopicId,
+    ) -> bool {
+        let Some(consumer) = self.cx.consumers.get(Port(handler.slot)) else {
+            return false;
+        };
+        let info = self.subs[consumer.sub()].info();
+        let is_its = |topic, name: &str| topic == public_id(info.topic.id) && *name == *info.name;
+        match request {
+            Request::Subscribe(it) => is_its(it.topic, &it.subscription),
+            Request::Subscription(topic, name, _) => is_its(*topic, name),
+            Request::Named(name, NamedOp::Delete | NamedOp::PrepareDelete) => {
+                **name == *info.topic.name
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether `request` should follow the close of the producer in a port slot. `public_id`

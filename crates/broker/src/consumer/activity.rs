@@ -2,7 +2,7 @@
 
 use super::Consumer;
 use super::cap::Cap;
-use crate::api::{CapScope, ConsumerStats, Now, Reason, Timestamps, Wait, Why};
+use crate::api::{CapScope, ConsumerStats, Now, Obstacle, Reason, Stall, Timestamps, Wait, Why};
 
 /// Counters of one attachment. Times are monotonic nanoseconds, with 0 for never.
 #[derive(Clone, Copy, Debug, Default)]
@@ -153,5 +153,35 @@ impl Consumer {
             consumer: Some(self.first_id()),
             ..now.reason(since_ns, why)
         })
+    }
+
+    /// Adds the reason for `stall` to those of its subscription.
+    pub(crate) fn explain_stall(&self, stall: Stall, reasons: &mut Vec<Reason>, now: Now) {
+        let (consumer, id) = (self.name.clone(), Some(self.first_id()));
+        let why = match stall {
+            Stall::Postponed { until_ns } => Why::Postponed {
+                consumer,
+                retry_in_ms: now.ms_until(until_ns),
+            },
+            Stall::Destination { topic, cause } => {
+                let Some(cause) = cause.or(self.unwritable_ns.map(|_| Obstacle::Full)) else {
+                    return;
+                };
+                Why::DestinationBlocked {
+                    consumer,
+                    topic,
+                    cause,
+                }
+            }
+        };
+        reasons.retain(|it| match it.why {
+            Why::CaughtUp { .. } => false,
+            Why::Unwritable { .. } | Why::NoPermits { .. } => it.consumer != id,
+            _ => true,
+        });
+        reasons.push(Reason {
+            consumer: id,
+            ..now.reason(self.unwritable_ns.unwrap_or(self.sent_ns), why)
+        });
     }
 }

@@ -9,7 +9,7 @@ use super::producer::Producer;
 use super::publish::Producers;
 use crate::api::{
     Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, RequestError,
-    RequestId, Resource,
+    RequestId, Resource, StopOn,
 };
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -94,8 +94,11 @@ impl Topic {
         self.check_open()?;
         let topic = self.info.name.to_string();
         match self.check_quota_exactly(subs, cx) {
-            Some(policy) => Err(RequestError::BacklogQuota { topic, policy }),
-            None => self.access.admit(request, topic),
+            // A pipeline must be able to start while one of its stages has to wait.
+            Some(policy) if request.stop_on != StopOn::Permanent => {
+                Err(RequestError::BacklogQuota { topic, policy })
+            }
+            _ => self.access.admit(request, topic),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The publish path: admission checks, deduplication, the append and its receipt.
 
+use pelton_metrics::ShardCounter;
 use pelton_storage::{Durability, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
@@ -10,8 +11,8 @@ use super::refusals::Barrier;
 use super::table::Topics;
 use crate::api::{
     AckSet, BacklogPolicy, Chunk, ChunkAction, Effect, Handled, Letter, MESSAGES_PER_ENTRY_MAX,
-    Numbered, Outcome, ProducerId, Publish, Receipts, RecentChunks, Refusal, RequestError,
-    Resource, StopOn, TopicId,
+    Numbered, Outcome, OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal,
+    RequestError, Resource, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -39,6 +40,7 @@ pub(super) struct Starved {
 /// Why a publish is not appended.
 enum Rejection {
     Held,
+    HeldByQuota,
     Duplicate,
     Refused(Refusal),
 }
@@ -115,7 +117,8 @@ impl Producers {
         };
         let topic = &mut topics[producer.topic()];
         let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
-        if !has_valid_count(entry) || topic.gate.slow_path || is_timed || entry.chunk.is_some() {
+        let is_special = is_timed || entry.chunk.is_some() || entry.output.is_some();
+        if !has_valid_count(entry) || topic.gate.slow_path || is_special {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
         if topic.tail.is_some() {
@@ -159,8 +162,8 @@ impl Producers {
         Handled::Taken
     }
 
-    /// Publishes an entry that is invalid, timed or a chunk, or whose topic has conditions to
-    /// check.
+    /// Publishes an entry that is invalid, timed, a chunk or a stage's output, or whose topic has
+    /// conditions to check.
     #[cold]
     #[inline(never)]
     fn publish_checked(
@@ -179,8 +182,10 @@ impl Producers {
         let chunk = match topic.check_publish(producer, entry, subs, cx) {
             Ok(chunk) => chunk,
             Err(Rejection::Held) => return Handled::Held,
+            Err(Rejection::HeldByQuota) => return Handled::HeldByQuota,
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate) => {
+                cx.metrics.count(ShardCounter::Duplicates);
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
                 receipts.push_duplicate(topic.info.durability, id, entry.sequence, effects);
                 return Handled::Taken;
@@ -200,6 +205,8 @@ impl Producers {
             (new.sequence, new.is_numbered) = (numbered.highest(), true);
         } else if let Some(ChunkAction::Track { producer, sequence }) = chunk {
             (new.producer, new.sequence, new.is_numbered) = (producer, sequence, true);
+        } else if let Some(OutputId { stream, sequence }) = entry.output {
+            (new.producer, new.sequence, new.is_numbered) = (stream.get(), sequence, true);
         }
         let appended = self.append(id, entry.sequence, &new, topic, subs, cx);
         topic.add_backlog(new.payload_bytes(), cx);
@@ -270,6 +277,9 @@ impl Producers {
             }
             // `NoDisk` cannot occur: a durable topic is never opened without a directory.
             Refused::TooLarge | Refused::NoDisk => Refusal::Invalid,
+            Refused::DiskFull if self.by_port[id].stop_on() == StopOn::Permanent => {
+                return Handled::Held;
+            }
             Refused::DiskFull => Refusal::DiskFull,
             Refused::Poisoned => Refusal::Poisoned,
         };
@@ -343,14 +353,15 @@ impl Topic {
         producer
             .admit(numbered, cx.now.mono_ns)
             .map_err(Rejection::Refused)?;
-        let chunk = entry.numbered.and(entry.chunk).map(|chunk| {
-            let last_sequence = |producer| cx.log.last_sequence(self.info.slot, producer);
-            RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body)
-        });
-        if (numbered.is_some() || chunk.is_some()) && self.is_stored() && cx.is_poisoned() {
+        let last_sequence = |producer| cx.log.last_sequence(self.info.slot, producer);
+        let chunk = (entry.numbered.and(entry.chunk))
+            .map(|chunk| RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body));
+        let is_tracked = numbered.is_some() || chunk.is_some() || entry.output.is_some();
+        if is_tracked && self.is_stored() && cx.is_poisoned() {
             return refuse(Refusal::Poisoned);
         }
-        if chunk == Some(ChunkAction::Duplicate) {
+        let is_stored = |id: OutputId| last_sequence(id.stream.get()) >= Some(id.sequence);
+        if chunk == Some(ChunkAction::Duplicate) || entry.output.is_some_and(is_stored) {
             return Err(Rejection::Duplicate);
         }
         match numbered.map(|it| self.duplicates(producer.scope(), it, &cx.log)) {
@@ -372,6 +383,7 @@ impl Topic {
             (Some(BacklogPolicy::ProducerRequestHold), StopOn::Never) => {
                 return Err(Rejection::Held);
             }
+            (Some(_), StopOn::Permanent) => return Err(Rejection::HeldByQuota),
             (Some(_), _) => return refuse(Refusal::BacklogQuota),
         }
         let max_delay_ms = self.policy.delayed_delivery_max_delay_in_millis;
@@ -400,6 +412,7 @@ impl Topic {
             StopOn::Never => false,
             StopOn::Quota => why == Refusal::BacklogQuota,
             StopOn::Refusal => is_transient || deduplicates || entry.chunk.is_some(),
+            StopOn::Permanent => true,
         };
         if stops {
             self.stop_producer(producer);

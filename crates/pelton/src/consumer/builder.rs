@@ -6,6 +6,8 @@ use std::time::Duration;
 use super::Consumer;
 use super::acks::{Acker, OnDrop};
 use super::handler::{HandlerDelivery, HandlerGuard, wrap};
+use super::numbering::Numbering;
+use super::outbox::Outbox;
 use super::pacer::Pacer;
 use super::window::Window;
 use crate::context::TopicContext;
@@ -42,6 +44,7 @@ pub struct SubscribeBuilder {
     priority_level: i32,
     key_shared: KeyShared,
     delays: Delays,
+    is_exactly_once: bool,
 }
 
 impl SubscribeBuilder {
@@ -59,6 +62,7 @@ impl SubscribeBuilder {
             priority_level: 0,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
+            is_exactly_once: false,
         }
     }
 
@@ -271,7 +275,7 @@ impl SubscribeBuilder {
     /// let _guard = topic.subscribe("copy").handler(move |entry| {
     ///     match entry.forward_entry(&mut forwarder) {
     ///         Ok(()) => Verdict::Ack,
-    ///         Err(_) => Verdict::Nack,
+    ///         Err(_) => Verdict::Reject,
     ///     }
     /// })?;
     ///
@@ -297,10 +301,12 @@ impl SubscribeBuilder {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
-        let signal = Arc::new(ConsumerSignal::migratable());
+        let signal = Arc::new(ConsumerSignal::new());
         let (mut granter, account) = Granter::pair();
         let _no_shard_to_notify = granter.grant(self.window);
-        let (handler, error) = wrap(handler, &self.topic, &self.subscription);
+        let numbering = || Numbering::new(&self.topic.name, &self.subscription);
+        let outbox = Outbox::new(Arc::clone(&signal), self.is_exactly_once.then(numbering));
+        let (handler, error) = wrap(handler, &self.topic, &self.subscription, outbox);
         let ports = Ports::Handler {
             handler,
             granter,
@@ -319,7 +325,47 @@ impl SubscribeBuilder {
             && self.topic.durability != Durability::NonPersistent
     }
 
+    /// Makes opening fail unless entries arrive in order, and numbers the outputs of a handler.
+    pub(super) fn for_stage(self) -> SubscribeBuilder {
+        SubscribeBuilder {
+            is_exactly_once: true,
+            auto: true,
+            on_drop: OnDrop::Keep,
+            ..self
+        }
+    }
+
+    pub(super) fn topic(&self) -> &TopicContext {
+        &self.topic
+    }
+
+    /// Returns why an entry could overtake another.
+    fn reordering(&self) -> Option<&'static str> {
+        Some(match self.delays {
+            _ if !self.kind.is_single() => {
+                "a Shared or KeyShared subscription does not; use Exclusive or Failover, and \
+                 partition the topic to work in parallel"
+            }
+            _ if self.topic.durability == Durability::NonPersistent => {
+                "those of a non-persistent topic have no position; use a memory topic"
+            }
+            Delays { delivery: true, .. } => "delayed_delivery lets later ones overtake; remove it",
+            Delays {
+                redelivery: Some(_),
+                ..
+            } => "redelivery_backoff lets later ones overtake; postpone the entry instead",
+            _ => return None,
+        })
+    }
+
     fn check(&self) -> Result<(), SubscribeError> {
+        if let Some(why) = self.reordering().filter(|_| self.is_exactly_once) {
+            return Err(SubscribeError::Unordered {
+                topic: self.topic.name.clone(),
+                subscription: self.subscription.clone(),
+                why,
+            });
+        }
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {
             return Ok(());
         }
@@ -354,7 +400,7 @@ impl SubscribeBuilder {
         })
     }
 
-    fn error(&self, failure: Failure) -> SubscribeError {
+    pub(super) fn error(&self, failure: Failure) -> SubscribeError {
         SubscribeError::new(self.topic.name.clone(), self.subscription.clone(), failure)
     }
 }

@@ -1,29 +1,34 @@
 //! Handlers: consumers that run on the shard's own thread.
 
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
+use std::time::Duration;
 
 use pelton_codec::{Decoded, Decoder, Stored};
 use pelton_shard::log;
 
-use super::entry::Entry;
-use super::entry::Meta;
+use super::entry::{Entry, Meta};
+use super::outbox::{Committed, Outbox};
 use crate::context::TopicContext;
 use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
 use crate::pending::Pending;
 use crate::port::{
-    CloseReason, ConsumerId, ConsumerOp, ConsumerSignal, Encoding, EntryMeta, ForwardTo, Handler,
-    Request, ShardDelivery, ShardHandle,
+    Called, CloseReason, ConsumerId, ConsumerOp, ConsumerSignal, Encoding, Forwarding, Handle,
+    Handler, Request, ShardDelivery, ShardHandle, nanos,
 };
-use crate::producer::{ForwardFn, Forwarder};
-use crate::{Clock, Verdict};
+use crate::producer::Forwarder;
+use crate::{Clock, Position, Verdict};
 
 /// An entry passed to a [handler](crate::SubscribeBuilder::handler). Dereferences to [`Entry`].
 pub struct HandlerDelivery<'a> {
     entry: Entry<'a>,
-    forward: &'a ForwardFn<'a>,
+    outbox: &'a RefCell<Outbox<Input>>,
+    waker: &'a Waker,
+    postponed_ns: Cell<Option<u64>>,
 }
 
 impl HandlerDelivery<'_> {
@@ -31,27 +36,61 @@ impl HandlerDelivery<'_> {
     ///
     /// The key, payload, properties and event time are forwarded; delivery options are ignored.
     ///
-    /// Forwarding is at least once: the current entry is acknowledged after everything forwarded is
-    /// stored, and redelivered if any of it is refused.
+    /// The current entry is acknowledged after everything forwarded is stored. While a destination
+    /// takes nothing, the handler is not called, and [`Engine::explain`](crate::Engine::explain) says
+    /// why. A crash can repeat an output, unless the handler is
+    /// [exactly once](crate::SubscribeBuilder::exactly_once).
     ///
     /// # Errors
-    /// Fails, sending nothing, if the message is too large or the queue to the target shard is
-    /// full. Return [`Verdict::Nack`] to retry later.
+    /// Fails, sending nothing, if the message is too large, or the entry would have more than 2^20
+    /// outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
+    #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
-        to.send(self.forward, &message)
+        self.outbox.borrow_mut().stage_message(to, &message)
     }
 
     /// Like [`HandlerDelivery::forward`], for the whole current entry.
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`].
+    #[inline]
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
-        to.send_body(
-            self.forward,
-            self.body(),
-            self.batch_messages(),
-            self.key_hash(),
-        )
+        self.outbox.borrow_mut().stage_entry(to, &self.entry)
+    }
+
+    /// Returns the verdict "not now": the handler is called for this entry again after `at_most`, or
+    /// sooner, as when its [waker](HandlerDelivery::waker) is woken.
+    ///
+    /// The entry keeps its place on every kind of subscription: the handler gets no other before it.
+    /// It is not a redelivery, and what was forwarded in this call is discarded.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use std::time::Duration;
+    /// use pelton::Verdict;
+    ///
+    /// let (sender, receiver) = std::sync::mpsc::sync_channel(16);
+    /// let _guard = topic.subscribe("export").handler(move |entry| {
+    ///     match sender.try_send(entry.payload().to_vec()) {
+    ///         Ok(()) => Verdict::Ack,
+    ///         Err(_) => entry.postpone(Duration::from_millis(1)),
+    ///     }
+    /// })?;
+    /// # topic.producer().open()?.send("order 1")?;
+    /// # assert_eq!(receiver.recv()?, b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn postpone(&self, at_most: Duration) -> Verdict {
+        self.postponed_ns.set(Some(nanos(at_most)));
+        Verdict::Nack
+    }
+
+    /// Returns the waker that ends a [postponement](HandlerDelivery::postpone), from any thread.
+    #[must_use]
+    pub fn waker(&self) -> &Waker {
+        self.waker
     }
 }
 
@@ -72,50 +111,148 @@ impl fmt::Debug for HandlerDelivery<'_> {
 /// The first entry that a handler could not decode.
 type FirstError = Arc<OnceLock<RecvError>>;
 
+/// An entry whose ack waits for its outputs.
+pub(super) struct Input {
+    position: Position,
+    /// All entries of a chunked message, or else none.
+    chunks: Box<[Position]>,
+}
+
 /// Adapts the user's closure to the shard's interface.
 pub(super) fn wrap(
-    mut handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
+    handler: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static,
     topic: &TopicContext,
     subscription: &str,
+    outbox: Outbox<Input>,
 ) -> (Handler, FirstError) {
     let error = FirstError::default();
-    let mut converter = Converter {
+    let converter = Converter {
         decoder: Decoder::default(),
         clock: topic.engine.clock.clone(),
         topic: topic.name.clone(),
         subscription: subscription.to_owned(),
         error: Arc::clone(&error),
+        postponed: None,
     };
-    let handler = Handler::new(move |delivery: &ShardDelivery<'_>| {
-        let forward = |to: &ForwardTo, body: &[u8], messages: u32, hash: u32| {
-            delivery.forward(to, body, messages, hash)
-        };
-        let (mut meta, mut annotations, mut body) =
-            (delivery.meta(), delivery.properties(), delivery.body());
-        let stored = || Stored {
-            meta: *meta,
-            annotations,
-            body,
-        };
-        let decoded;
-        if meta.encoding != Encoding::Native && !stored().is_native() {
-            let Some(entry) = converter.decode(stored(), delivery) else {
-                return Verdict::Ack;
-            };
-            decoded = entry;
-            (meta, annotations, body) = (&decoded.meta, &decoded.annotations, &decoded.body);
-        } else if converter.decoder.is_waiting() {
-            converter.expire(meta);
+    let adapter = Adapter {
+        handler,
+        converter,
+        outbox: RefCell::new(outbox),
+        has_forwarded: false,
+    };
+    (Handler::of(adapter), error)
+}
+
+struct Adapter<F> {
+    handler: F,
+    converter: Converter,
+    outbox: RefCell<Outbox<Input>>,
+    has_forwarded: bool,
+}
+
+impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
+    fn call(&mut self, delivery: &ShardDelivery<'_>) -> Called {
+        if delivery.is_stopping() && self.has_forwarded {
+            return Called::Postponed(u64::MAX);
         }
+        let (block, slot) = delivery.place();
+        if block.encoding(slot) != Encoding::Native || self.converter.decoder.is_waiting() {
+            return self.call_converted(delivery);
+        }
+        self.call_native(delivery)
+    }
+
+    fn advance(&mut self, waker: &Waker, ack: &mut dyn FnMut(Position)) -> Forwarding {
+        if !self.has_forwarded {
+            return Forwarding::default();
+        }
+        let ack = |input: Input| match input.chunks.is_empty() {
+            true => ack(input.position),
+            false => input.chunks.iter().for_each(|&chunk| ack(chunk)),
+        };
+        self.outbox.get_mut().advance(Some(waker), ack)
+    }
+
+    fn reset(&mut self) {
+        self.converter.postponed = None;
+        self.outbox.get_mut().forget_inputs();
+    }
+}
+
+impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
+    #[inline(always)]
+    fn call_native(&mut self, delivery: &ShardDelivery<'_>) -> Called {
+        let (block, slot) = delivery.place();
         let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
-        let own = Meta::Own(meta, annotations);
-        let entry = Entry::new(body, own, meta.messages, redeliveries, unacked);
-        handler(&HandlerDelivery {
+        let (meta, messages) = (Meta::InBlock(block, slot), block.messages(slot));
+        let entry = Entry::new(block.body(slot), meta, messages, redeliveries, unacked);
+        self.run(entry, &[], delivery)
+    }
+
+    /// Also tells the shard which entries the verdict is for: none, if there is no message yet.
+    #[inline(never)]
+    fn call_converted(&mut self, delivery: &ShardDelivery<'_>) -> Called {
+        let (block, slot) = delivery.place();
+        let stored = Stored {
+            meta: block.meta(slot),
+            annotations: block.properties(slot),
+            body: block.body(slot),
+        };
+        if stored.is_native() {
+            self.converter.expire(&stored);
+            return self.call_native(delivery);
+        }
+        let Some(decoded) = self.converter.decode(stored) else {
+            delivery.settle_instead(Box::default());
+            return Called::Settled(Verdict::Ack);
+        };
+        let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
+        let (meta, body) = (
+            Meta::Own(&decoded.meta, &decoded.annotations),
+            &decoded.body,
+        );
+        let entry = Entry::new(body, meta, decoded.meta.messages, redeliveries, unacked);
+        let called = self.run(entry, &decoded.chunks, delivery);
+        match called {
+            Called::Postponed(_) => self.converter.postponed = Some(decoded),
+            _ if decoded.chunks.is_empty() => {}
+            _ => delivery.settle_instead(decoded.chunks),
+        }
+        called
+    }
+
+    #[inline(always)]
+    fn run(&mut self, entry: Entry<'_>, chunks: &[Position], from: &ShardDelivery<'_>) -> Called {
+        let delivery = HandlerDelivery {
             entry,
-            forward: &forward,
-        })
-    });
-    (handler, error)
+            outbox: &self.outbox,
+            waker: from.waker(),
+            postponed_ns: Cell::new(None),
+        };
+        let called = match ((self.handler)(&delivery), delivery.postponed_ns.get()) {
+            (Verdict::Nack, Some(ns)) => Called::Postponed(ns),
+            (verdict, _) => Called::Settled(verdict),
+        };
+        let outbox = self.outbox.get_mut();
+        if !outbox.has_staged() {
+            return called;
+        }
+        self.has_forwarded = true;
+        if called != Called::Settled(Verdict::Ack) {
+            outbox.discard();
+            return called;
+        }
+        if from.is_stopping() {
+            outbox.discard();
+            return Called::Postponed(u64::MAX);
+        }
+        let (position, chunks) = (from.position(), chunks.into());
+        match outbox.commit(position, Input { position, chunks }) {
+            Committed::Stored(_) => called,
+            Committed::Sent => Called::Sent,
+            Committed::Unsent => Called::Unsent,
+        }
+    }
 }
 
 /// Decodes the entries of Pulsar clients for a handler.
@@ -125,26 +262,23 @@ struct Converter {
     topic: String,
     subscription: String,
     error: FirstError,
+    /// The entry that comes again. Its earlier chunks do not.
+    postponed: Option<Decoded>,
 }
 
 impl Converter {
-    /// Also tells the shard which entries the verdict is for: none if the result is `None`.
-    #[inline(never)]
-    fn decode(&mut self, stored: Stored<'_>, delivery: &ShardDelivery<'_>) -> Option<Decoded> {
-        let mut decoded = self.decoder.decode(stored, self.clock.now_ns());
+    fn decode(&mut self, stored: Stored<'_>) -> Option<Decoded> {
+        let postponed = self.postponed.take();
+        let decoded = postponed.or_else(|| self.decoder.decode(stored, self.clock.now_ns()));
         self.report_failures();
-        match &mut decoded {
-            Some(entry) if entry.chunks.is_empty() => {}
-            Some(entry) => delivery.settle_instead(std::mem::take(&mut entry.chunks)),
-            None => delivery.settle_instead(Box::default()),
-        }
         decoded
     }
 
-    #[cold]
-    fn expire(&mut self, later: &EntryMeta) {
-        self.decoder.expire(later, self.clock.now_ns());
-        self.report_failures();
+    fn expire(&mut self, later: &Stored<'_>) {
+        if self.decoder.is_waiting() {
+            self.decoder.expire(&later.meta, self.clock.now_ns());
+            self.report_failures();
+        }
     }
 
     fn report_failures(&mut self) {
@@ -211,7 +345,8 @@ impl HandlerGuard {
         self.signal.at_end()
     }
 
-    /// Detaches the handler, and redelivers its unacknowledged entries.
+    /// Detaches the handler, and redelivers its unacknowledged entries. What it has forwarded gets up
+    /// to a second to be stored first.
     ///
     /// The result is available once the closure has been dropped. It is `false` if the engine was
     /// already closed.

@@ -11,11 +11,15 @@ mod entry;
 mod handler;
 mod held;
 mod key_check;
+mod numbering;
+mod outbox;
 mod pacer;
 pub(crate) mod position;
 mod reader;
 mod received;
 mod rewind;
+mod stage;
+mod stage_builder;
 mod take;
 mod window;
 
@@ -52,6 +56,8 @@ pub use handler::{HandlerDelivery, HandlerGuard};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use received::{IntoMessages, ReceivedMessage};
+pub use stage::{Stage, StageDelivery};
+pub use stage_builder::StageBuilder;
 
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///

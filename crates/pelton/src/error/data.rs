@@ -478,11 +478,11 @@ pub enum GrantError {
     },
 }
 
-/// An error forwarding from a handler. Nothing was sent.
+/// An error forwarding from a handler or a stage. Nothing was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ForwardError {
-    /// The queue to the target shard is full.
+    /// No longer returned: a stage waits while its destination is full.
     #[error(
         "forwarding to {topic:?} failed: the queue to its shard is full; nack the entry to \
          retry"

@@ -5,6 +5,7 @@ mod data;
 mod engine;
 mod lookup;
 mod request;
+mod stage;
 mod subscription;
 mod topic;
 
@@ -14,5 +15,6 @@ pub use data::{
 pub use engine::{BalanceError, StatsError};
 pub use lookup::LookupError;
 pub(crate) use request::Failure;
+pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};

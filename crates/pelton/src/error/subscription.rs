@@ -33,6 +33,21 @@ request_error! {
             /// The maximum.
             max: u32,
         },
+        /// An [exactly-once stage](crate::SubscribeBuilder::exactly_once) would receive entries out of
+        /// order.
+        #[error(
+            "subscribing {subscription:?} to {topic:?} failed: an exactly-once stage must receive \
+             entries in order, but {why}"
+        )]
+        #[non_exhaustive]
+        Unordered {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The option that prevents it, and a remedy.
+            why: &'static str,
+        },
         /// Another consumer holds an Exclusive subscription, or others use another kind.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: {}",

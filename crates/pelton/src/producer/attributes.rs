@@ -2,7 +2,9 @@
 
 use crate::Clock;
 use crate::message::{Message, key_hash};
-use crate::port::{Numbered, Outline, Overlap, ProducerSignal, PublishExtras, payload_offset};
+use crate::port::{
+    Numbered, Outline, OutputId, Overlap, ProducerSignal, PublishExtras, payload_offset,
+};
 
 #[derive(Default)]
 pub(super) struct EntryAttributes {
@@ -24,6 +26,20 @@ impl EntryAttributes {
             intended_ns,
             extras: None,
             numbered: 0,
+        }
+    }
+
+    /// Returns the attributes of an entry that a handler or a stage forwards.
+    #[inline(always)]
+    pub(super) fn forwarded(messages: u32, key_hash: u32, id: Option<OutputId>) -> EntryAttributes {
+        EntryAttributes {
+            messages,
+            key_hash,
+            extras: id.map(|id| PublishExtras {
+                output: Some(id),
+                ..PublishExtras::default()
+            }),
+            ..EntryAttributes::default()
         }
     }
 

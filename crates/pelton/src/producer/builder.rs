@@ -8,7 +8,7 @@ use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{OpenProducer, ShardCall, UnattachedProducer};
+use crate::port::{OpenProducer, ShardCall, StopOn, UnattachedProducer};
 use crate::wait::Waiter;
 
 /// The maximum value of [`ProducerBuilder::queue`].
@@ -88,6 +88,15 @@ impl ProducerBuilder {
 
     /// The non-blocking form of [`ProducerBuilder::open`].
     pub fn begin(self) -> Pending<Result<Producer, ProducerError>> {
+        self.begin_as(StopOn::Never, |producer| producer)
+    }
+
+    /// Like [`ProducerBuilder::begin`], for a type that wraps the producer.
+    pub(super) fn begin_as<T: 'static>(
+        self,
+        stop_on: StopOn,
+        convert: fn(Producer) -> T,
+    ) -> Pending<Result<T, ProducerError>> {
         let ProducerBuilder {
             topic,
             name,
@@ -104,17 +113,18 @@ impl ProducerBuilder {
         let request = OpenProducer {
             access,
             topic_epoch,
+            stop_on,
             ..OpenProducer::shared(topic.id, name.clone())
         };
         let call = ShardCall::open_producer(request, ports);
-        Arc::clone(&topic).request(call, |result| match result {
+        Arc::clone(&topic).request(call, move |result| match result {
             Ok(opened) => {
                 let mut handle = unattached.attach(opened.id, topic.shards().clone());
                 handle.use_tail(&name, &topic.engine.clock);
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();
                 }
-                Ok(Producer {
+                Ok(convert(Producer {
                     handle,
                     clock: topic.engine.clock.clone(),
                     waiter: Waiter::new(topic.shards().wait_policy()),
@@ -124,7 +134,7 @@ impl ProducerBuilder {
                     opened,
                     topic,
                     name,
-                })
+                }))
             }
             Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
         })

@@ -1,115 +1,227 @@
-//! Publishing from inside a handler.
+//! The producer behind the outputs of a handler or a stage.
+//!
+//! Outputs are sent after the call that made them has returned, and possibly much later. So a
+//! [`Forwarder`] shares its producer with the stage, which borrows it while it sends.
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::{Wake, Waker};
 
+use crossbeam_utils::atomic::AtomicCell;
+
+use super::attributes::EntryAttributes;
+use super::{Producer, ProducerBuilder, Receipt};
 use crate::context::TopicContext;
-use crate::error::{ForwardError, ProducerError};
-use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
+use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{ForwardTo, OpenProducer, Ports, Request, ShardCall, ShardForwardError};
+use crate::port::{Awaited, OutputId, ProducerId, ProducerState, StopOn};
 
-/// Queues a body with its message count and key hash on the handler's shard.
-pub(crate) type ForwardFn<'a> =
-    dyn Fn(&ForwardTo, &[u8], u32, u32) -> Result<(), ShardForwardError> + 'a;
+/// The queue only bridges the way to the shard, and a router may have many forwarders.
+const QUEUE_ENTRIES: usize = 256;
 
-/// A destination that a handler can publish to, on any shard.
+/// A destination that a handler or a [`Stage`](crate::Stage) can publish to, on any shard.
 ///
 /// Open it with [`Topic::forwarder`](crate::Topic::forwarder) and move it into the
-/// [handler](crate::SubscribeBuilder::handler). The destination topic cannot migrate until the
-/// forwarder is dropped.
+/// [handler](crate::SubscribeBuilder::handler). It follows its topic to another shard.
 pub struct Forwarder {
-    to: ForwardTo,
-    topic: Arc<TopicContext>,
-    /// A reusable encoding buffer.
-    body: Vec<u8>,
+    pub(crate) destination: Arc<Destination>,
+    /// Where the stage that used it last has listed it.
+    pub(crate) index_hint: usize,
 }
 
 impl Forwarder {
     pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
-        let call = ShardCall::open_producer(OpenProducer::shared(topic.id, ""), Ports::Forward);
-        Arc::clone(&topic).request(call, |result| match result {
-            Ok(opened) => Ok(Forwarder {
-                to: ForwardTo {
-                    // A topic cannot migrate while it has a forwarder.
-                    shard: topic.shard().index(),
-                    producer: opened.id,
-                },
-                topic,
-                body: Vec::new(),
-            }),
-            Err(failure) => Err(ProducerError::new(topic.name.clone(), failure)),
+        let builder = ProducerBuilder::new(topic).queue(QUEUE_ENTRIES);
+        builder.begin_as(StopOn::Permanent, |producer| Forwarder {
+            destination: Arc::new(Destination::new(producer)),
+            index_hint: 0,
         })
     }
 
     /// Returns the topic's name.
     #[must_use]
     pub fn topic(&self) -> &str {
-        &self.topic.name
-    }
-
-    pub(crate) fn send(
-        &mut self,
-        forward: &ForwardFn<'_>,
-        message: &Message<'_>,
-    ) -> Result<(), ForwardError> {
-        let bytes = message.framed_bytes();
-        if bytes > self.topic.entry_limit.bytes
-            || message.key.is_some_and(|key| key.len() > KEY_BYTES_MAX)
-        {
-            return Err(self.too_large(bytes));
-        }
-        self.body.clear();
-        frame(&mut self.body, message);
-        self.send_body(forward, &self.body, 1, message.key.map_or(0, key_hash))
-    }
-
-    pub(crate) fn send_body(
-        &self,
-        forward: &ForwardFn<'_>,
-        body: &[u8],
-        messages: u32,
-        key_hash: u32,
-    ) -> Result<(), ForwardError> {
-        // A decompressed or reassembled entry can exceed the limit.
-        if body.len() > self.topic.entry_limit.bytes {
-            return Err(self.too_large(body.len()));
-        }
-        forward(&self.to, body, messages, key_hash).map_err(|error| self.refused(error))
-    }
-
-    #[cold]
-    fn too_large(&self, bytes: usize) -> ForwardError {
-        ForwardError::TooLarge {
-            topic: self.topic.name.clone(),
-            bytes,
-            max: self.topic.entry_limit.bytes,
-        }
-    }
-
-    fn refused(&self, error: ShardForwardError) -> ForwardError {
-        let topic = self.topic.name.clone();
-        match error {
-            ShardForwardError::Full(_) => ForwardError::Full { topic },
-            error => ForwardError::Refused {
-                topic,
-                why: error.to_string(),
-            },
-        }
-    }
-}
-
-impl Drop for Forwarder {
-    fn drop(&mut self) {
-        let request = || Request::CloseProducer {
-            producer: self.to.producer,
-        };
-        self.topic.shards().detach(|| self.topic.shard(), request);
+        &self.destination.topic.name
     }
 }
 
 impl fmt::Debug for Forwarder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Forwarder").field(&self.topic.name).finish()
+        f.debug_tuple("Forwarder").field(&self.topic()).finish()
+    }
+}
+
+/// A forwarder's producer. It is closed once neither the forwarder nor an output refers to it.
+pub(crate) struct Destination {
+    pub(crate) topic: Arc<TopicContext>,
+    pub(crate) id: ProducerId,
+    pub(crate) awaited: Arc<Awaited>,
+    /// Empty while a stage sends.
+    port: AtomicCell<Option<Box<Port>>>,
+}
+
+struct Port {
+    producer: Producer,
+    /// The stages that have waited for room. There are several only if they share the forwarder.
+    waiters: Vec<Waker>,
+}
+
+impl Destination {
+    fn new(producer: Producer) -> Destination {
+        Destination {
+            topic: Arc::clone(&producer.topic),
+            id: producer.opened.id,
+            awaited: Arc::new(Awaited {
+                topic: producer.topic.name.clone(),
+                producer: Arc::clone(producer.handle.signal()),
+            }),
+            port: AtomicCell::new(Some(Box::new(Port {
+                producer,
+                waiters: Vec::new(),
+            }))),
+        }
+    }
+}
+
+/// An entry to forward.
+pub(crate) struct Output<'a> {
+    pub(crate) body: &'a [u8],
+    pub(crate) messages: u32,
+    pub(crate) key_hash: u32,
+    pub(crate) id: Option<OutputId>,
+}
+
+/// The result of offering an output.
+pub(crate) enum Offered {
+    Stored,
+    Queued(Receipt),
+    /// It was not taken. The waker is woken when it may be.
+    Full,
+    /// The destination takes nothing any more.
+    Failed,
+}
+
+/// A stage's access to a destination.
+pub(crate) struct Sender {
+    pub(crate) destination: Arc<Destination>,
+    /// Kept from the first output to [`Sender::release`], so that a run takes it only once.
+    port: Option<Box<Port>>,
+}
+
+impl Sender {
+    pub(crate) fn new(destination: &Arc<Destination>) -> Sender {
+        Sender {
+            destination: Arc::clone(destination),
+            port: None,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn offer(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
+        if self.port.is_none() {
+            self.port = self.destination.port.take();
+        }
+        let Some(port) = &mut self.port else {
+            // Another stage has it for the length of a run.
+            waker.inspect(|it| it.wake_by_ref());
+            return Offered::Full;
+        };
+        match (port.producer.forward(output, None), waker) {
+            (Offered::Full, Some(waker)) => port.forward_or_wait(output, waker),
+            (Offered::Full, None) => Offered::Full,
+            (offered, _) => {
+                if port.waiters.len() > 1 {
+                    port.wake_waiters();
+                }
+                offered
+            }
+        }
+    }
+
+    pub(crate) fn release(&mut self) {
+        if self.port.is_some() {
+            self.destination.port.store(self.port.take());
+        }
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Port {
+    /// The producer wakes only its last waker, so that one must stand for all waiters.
+    #[inline(never)]
+    fn forward_or_wait(&mut self, output: &Output<'_>, waker: &Waker) -> Offered {
+        if !self.waiters.iter().any(|it| it.will_wake(waker)) {
+            self.waiters.push(waker.clone());
+        }
+        if self.waiters.len() == 1 {
+            return self.producer.forward(output, Some(waker));
+        }
+        let all = Waker::from(Arc::new(Waiters(self.waiters.clone())));
+        self.producer.forward(output, Some(&all))
+    }
+
+    /// Shortens the list of waiters, which also has stages that have moved or closed. Those that still
+    /// wait join it again.
+    #[cold]
+    fn wake_waiters(&mut self) {
+        self.waiters.drain(..).for_each(Waker::wake);
+    }
+}
+
+struct Waiters(Vec<Waker>);
+
+impl Wake for Waiters {
+    fn wake(self: Arc<Self>) {
+        self.0.iter().for_each(Waker::wake_by_ref);
+    }
+}
+
+impl Producer {
+    /// Sends an output if there is room, after registering `waker`.
+    #[inline(always)]
+    fn forward(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
+        if let Some(waker) = waker {
+            self.handle.signal().wait_for_space(waker);
+        }
+        let attributes = EntryAttributes::forwarded(output.messages, output.key_hash, output.id);
+        if let Some(outline) = attributes.outline(output.body) {
+            let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
+            if self.handle.can_append() && self.handle.append(&outline, &self.clock, fill).is_some()
+            {
+                return Offered::Stored;
+            }
+            // A stream that kept its queue filled would never return to the tail.
+            if !self.poll_drained(None) {
+                return Offered::Full;
+            }
+        }
+        self.queue_output(output.body, &attributes, waker)
+    }
+
+    #[inline(never)]
+    fn queue_output(
+        &mut self,
+        body: &[u8],
+        attributes: &EntryAttributes,
+        waker: Option<&Waker>,
+    ) -> Offered {
+        match self.handle.signal().state() {
+            ProducerState::Open if !self.handle.is_closed() => {}
+            ProducerState::DiskFull | ProducerState::NoSegment => return Offered::Full,
+            _ => return Offered::Failed,
+        }
+        if !self.handle.has_room() || !self.handle.reserve(body.len(), waker) {
+            return Offered::Full;
+        }
+        self.push(attributes, |_, slot| {
+            slot.resize(body.len()).copy_from_slice(body);
+        });
+        self.handle.notify();
+        Offered::Queued(self.receipt())
     }
 }

@@ -29,8 +29,8 @@ use crate::wait::Waiter;
 
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
-pub(crate) use forwarder::ForwardFn;
 pub use forwarder::Forwarder;
+pub(crate) use forwarder::{Destination, Offered, Output, Sender};
 pub use receipt::Receipt;
 
 /// Entries after which a long burst lets the shard start on them.

@@ -82,7 +82,10 @@ impl Receipt {
             .transpose()
     }
 
-    fn poll_result(&self, waker: Option<&Waker>) -> Option<Result<Position, ReceiptError>> {
+    pub(crate) fn poll_result(
+        &self,
+        waker: Option<&Waker>,
+    ) -> Option<Result<Position, ReceiptError>> {
         let (page, index) = match &self.0 {
             Outcome::Stored(position) => return Some(Ok(*position)),
             Outcome::Paged { page, index, .. } => (page, *index),

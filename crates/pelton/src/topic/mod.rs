@@ -74,7 +74,7 @@ impl Topic {
         ReaderBuilder::new(Arc::clone(&self.inner), start)
     }
 
-    /// Opens a [`Forwarder`], through which a handler can publish to this topic.
+    /// Opens a [`Forwarder`], through which a handler or a stage can publish to this topic.
     ///
     /// This call blocks, so make it before attaching the handler.
     ///

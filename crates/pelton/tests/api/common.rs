@@ -97,6 +97,18 @@ pub(crate) fn some_turns(engine: &Engine) {
     }
 }
 
+/// Runs a simulation for `PELTON_SIM_SEEDS` seeds, or only for `PELTON_SIM_SEED`.
+pub(crate) fn check_seeds(run: fn(u64)) {
+    let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
+    let seeds = match number("PELTON_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("PELTON_SIM_SEEDS").unwrap_or(10),
+    };
+    let failed = seeds.filter(|&seed| std::panic::catch_unwind(|| run(seed)).is_err());
+    let failed: Vec<u64> = failed.take(20).collect();
+    assert!(failed.is_empty(), "PELTON_SIM_SEED: {failed:?}");
+}
+
 /// A waker that counts its calls.
 #[derive(Default)]
 pub(crate) struct Wakes(AtomicUsize);

@@ -249,13 +249,6 @@ fn concurrent_and_invalid_migrations_are_refused() {
     for to in [here, there] {
         assert!(matches!(refused("u", to), MoveError::NotFound { .. }));
     }
-    let forwarder = topic.forwarder().unwrap();
-    assert!(matches!(
-        refused("t", there),
-        MoveError::HandlesStay { handles: 1, .. }
-    ));
-    drop(forwarder);
-    some_turns(&engine);
     let both = [0, 1].map(|_| engine.begin_move_topic("t", there, "test"));
     let [first, second] = both.map(|pending| pending.wait().unwrap());
     assert_eq!(first.unwrap().to, there);

@@ -4,7 +4,6 @@
 //! `PELTON_SIM_SEEDS=N` runs N seeds, and `PELTON_SIM_SEED=N` replays one.
 
 use std::collections::VecDeque;
-use std::panic::catch_unwind;
 use std::time::Duration;
 
 use pelton::{
@@ -13,7 +12,7 @@ use pelton::{
     SubscriptionKind, Topic, Verdict,
 };
 
-use crate::common::LONG;
+use crate::common::{LONG, check_seeds};
 
 const SHARDS: u64 = 3;
 const RESTARTS: u32 = 3;
@@ -30,14 +29,7 @@ const REJECT_EVERY: usize = 16;
 
 #[test]
 fn random_migrations_preserve_delivery_guarantees() {
-    let number = |name| std::env::var(name).ok().map(|it| it.parse().unwrap());
-    let seeds = match number("PELTON_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("PELTON_SIM_SEEDS").unwrap_or(10),
-    };
-    let failed = seeds.filter(|&seed| catch_unwind(|| run(seed)).is_err());
-    let failed: Vec<u64> = failed.take(20).collect();
-    assert!(failed.is_empty(), "PELTON_SIM_SEED: {failed:?}");
+    check_seeds(run);
 }
 
 fn run(seed: u64) {

@@ -290,7 +290,7 @@ fn a_topic_that_waits_for_the_disk_of_its_new_owner_is_explained() {
 
 #[test]
 fn forwards_to_a_third_shard_stay_ordered_across_moves() {
-    for (stall, moves) in [(50 * MS, true), (3_000 * MS, false)] {
+    for stall in [50 * MS, 3_000 * MS] {
         let mut migration = Migration::new(Durability::Memory);
         let (engine, driver) = (&migration.engine, &mut migration.driver);
         let mut topics = (0..).map(|i| {
@@ -315,7 +315,7 @@ fn forwards_to_a_third_shard_stay_ordered_across_moves() {
         (40..80).for_each(|number| drop(migration.send(number)));
         migration.driver.run_for(stall);
         assert_eq!(migration.receive(), Vec::from_iter(0..80));
-        assert_eq!(within(&mut migration.driver, moving).is_ok(), moves);
+        within(&mut migration.driver, moving).unwrap();
     }
 }
 

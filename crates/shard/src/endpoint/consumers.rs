@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use pelton_broker::flow::Granter;
 use pelton_broker::storage::{LARGE_BYTES, LeaseReader};
-use pelton_broker::{ConsumerId, Event, Run};
+use pelton_broker::{ConsumerId, Event, Run, Stall};
 use pelton_rings::{Full, Sender};
-use pelton_sys::Clock;
 
-use crate::endpoint::handler::{HandlerPort, Verdicts};
+use crate::endpoint::handler::HandlerPort;
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{Arrival, CloseReason, ConsumerSignal, Forwards, Ports, RUNS_WAITING_FEW};
+use crate::port::{Arrival, CloseReason, ConsumerSignal, Ports, RUNS_WAITING_FEW};
 
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
@@ -40,8 +39,6 @@ pub(crate) struct Consumers {
     to_notify: Vec<u32>,
     /// Slots with spilled deliveries.
     spilled: Vec<u32>,
-    /// Shared by all handlers, and empty between runs.
-    verdicts: Verdicts,
 }
 
 /// The shard's side of one consumer.
@@ -77,7 +74,6 @@ impl Consumers {
             ports: SlotTable::new(slots),
             to_notify: Vec::new(),
             spilled: Vec::new(),
-            verdicts: Verdicts::default(),
         }
     }
 
@@ -134,18 +130,11 @@ impl Consumers {
 
     /// Removes a consumer that the broker has detached or is about to detach.
     pub(crate) fn close(&mut self, id: ConsumerId, reason: CloseReason) {
-        if self.ports.get(id.slot).is_some_and(|port| port.has_had(id))
+        if self.is_attached(id)
             && let Some(port) = self.ports.remove(id.slot)
         {
             port.signal.close(reason);
         }
-    }
-
-    /// Returns true if the consumer can move with its topic.
-    pub(crate) fn is_movable(&self, slot: u32) -> bool {
-        self.ports
-            .get(slot)
-            .is_some_and(|port| port.signal.home.follows())
     }
 
     /// Removes a consumer whose topic is moving away. Only valid between turns.
@@ -227,24 +216,20 @@ impl Consumers {
         self.ports.get(slot)?.id
     }
 
-    /// Delivers a run. A handler's [verdicts](Consumers::verdicts) must be applied before the next.
+    /// Delivers a run. Returns true if the consumer is a handler, which must then be served.
     #[inline]
-    pub(crate) fn deliver(
-        &mut self,
-        consumer: ConsumerId,
-        run: Run,
-        forwards: &mut Forwards,
-        clock: &Clock,
-    ) {
+    pub(crate) fn deliver(&mut self, consumer: ConsumerId, run: Run) -> bool {
         let Some(port) = find(&mut self.ports, consumer) else {
-            return;
+            return false;
         };
         if let Sink::Handler(handler) = &mut port.sink {
-            return handler.deliver(clock, consumer, &run, forwards, &mut self.verdicts);
+            handler.push(run);
+            return true;
         }
         port.has_large |= run.block.capacity() > LARGE_BYTES;
         let (spilled, to_notify) = (&mut self.spilled, &mut self.to_notify);
         port.push(Arrival::Run(run), consumer.slot, spilled, to_notify);
+        false
     }
 
     /// Passes a read lease to a handle, after the runs that were delivered to it.
@@ -256,8 +241,33 @@ impl Consumers {
     }
 
     #[inline(always)]
-    pub(crate) fn verdicts(&mut self) -> &mut Verdicts {
-        &mut self.verdicts
+    pub(crate) fn handler(&mut self, slot: u32) -> Option<&mut HandlerPort> {
+        match &mut self.ports.get_mut(slot)?.sink {
+            Sink::Handler(handler) => Some(handler),
+            Sink::Ring { .. } => None,
+        }
+    }
+
+    /// Returns whether `id` is that of an attached consumer, now or before a seek.
+    pub(crate) fn is_attached(&self, id: ConsumerId) -> bool {
+        self.ports.get(id.slot).is_some_and(|port| port.has_had(id))
+    }
+
+    /// Returns whether a handler waits for a shard to store or refuse an output.
+    pub(crate) fn any_forwarding(&self) -> bool {
+        let mut ports = self.ports.values();
+        ports.any(|port| matches!(&port.sink, Sink::Handler(it) if it.is_forwarding()))
+    }
+
+    /// Returns what a consumer waits for, outside its subscription.
+    pub(crate) fn stall(&self, slot: u32) -> Option<Stall> {
+        let port = self.ports.get(slot)?;
+        let postponed = match &port.sink {
+            Sink::Handler(handler) => handler.postponed_until_ns(),
+            Sink::Ring { .. } => None,
+        };
+        let postponed = postponed.map(|until_ns| Stall::Postponed { until_ns });
+        postponed.or_else(|| port.signal.stall())
     }
 
     /// Moves spilled deliveries into their rings. Handles do not signal free space, so this polls.
@@ -383,6 +393,7 @@ impl ConsumerPort {
     fn queued_runs(&mut self) -> usize {
         match &mut self.sink {
             Sink::Ring { ring, spilled, .. } => ring.capacity() - ring.free() + spilled.len(),
+            Sink::Handler(handler) if handler.is_waiting() => usize::MAX,
             Sink::Handler(_) => 0,
         }
     }

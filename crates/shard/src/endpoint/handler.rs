@@ -1,152 +1,70 @@
-//! Consumers that run on the shard's thread.
+//! The shard's side of a handler.
+//!
+//! A handler that cannot take an entry keeps its place: the runs that it has been given wait here,
+//! as those of a handle do in its ring, and it is dispatched no more.
 
+use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
+use std::task::{Wake, Waker};
 
+use pelton_broker::Run;
 use pelton_broker::flow::{Grant, Granter};
-use pelton_broker::storage::Position;
-use pelton_broker::{Broker, ConsumerId, Event, Now, Run, Settlement};
 use pelton_sys::Clock;
 
-use crate::port::{Forwards, Handler, HandlerDelivery, Verdict};
+use crate::endpoint::verdicts::Verdicts;
+use crate::port::{Called, Forwarding, Handler, HandlerDelivery, Shared, Verdict};
 
 /// Two clock reads cost as much as a short handler, so only one in this many runs is timed.
 const TIME_EVERY: u32 = 16;
 /// Runs at least this long are all timed.
 const LONG_RUN_NS: u64 = 5_000;
+/// How long a close waits for the outputs that have been sent.
+const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
 #[derive(Debug)]
-pub(super) struct HandlerPort {
+pub(crate) struct HandlerPort {
     handler: Handler,
     granter: Granter,
     /// The initial grant, in messages.
     window: u32,
     /// Whether a nack rewinds the subscription, so that the entries after it come again.
     rewinds: bool,
+    /// The first may be partly handled, but still has the messages of all its entries.
+    runs: VecDeque<Run>,
+    forwarding: Forwarding,
+    postponed_until_ns: Option<u64>,
+    closing: Option<Closing>,
+    waker: Waker,
+    /// The time of the shard's timer for this handler.
+    timer_ns: Option<u64>,
     /// Runs since the last timed one.
     untimed: u32,
     /// The current sampling interval, in runs.
     time_every: u32,
 }
 
-/// A handler's results for one run, buffered until they are applied to the broker.
-#[derive(Debug, Default)]
-pub(crate) struct Verdicts {
-    /// The handler that has run, and on how many entries.
-    pending: Option<(ConsumerId, u32)>,
-    /// Runs of acked entries, as the first one and their number.
-    acked: Vec<(Position, u32)>,
-    nacked: Vec<Position>,
-    rejected: Vec<Position>,
-    /// A nack has ended the run early.
-    rewinds: bool,
-    /// The dispatcher was waiting for the permits that the handler returned.
-    granted: bool,
-    panicked: bool,
-    /// Estimated handler time since the last timed run; 0 if this run was not timed.
-    took_ns: u64,
-}
-
-/// The handler panicked and must be detached.
+/// A close that waits, so that entries whose outputs get stored are acked and not handled again.
 #[derive(Debug)]
-pub(crate) struct HandlerPanicked;
-
-impl Verdicts {
-    #[inline(always)]
-    pub(crate) fn is_pending(&self) -> bool {
-        self.pending.is_some()
-    }
-
-    /// Returns the handler that has run and its number of entries. [`Verdicts::apply`] must follow.
-    pub(crate) fn take_pending(&mut self) -> Option<(ConsumerId, u32)> {
-        self.pending.take()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.acked.is_empty()
-            && self.nacked.is_empty()
-            && self.rejected.is_empty()
-            && !self.rewinds
-            && !self.granted
-            && !self.panicked
-    }
-
-    #[inline(always)]
-    fn record(
-        &mut self,
-        verdict: Verdict,
-        consumer: ConsumerId,
-        entries: &[Position],
-        forwards: &mut Forwards,
-    ) {
-        let list = match verdict {
-            Verdict::Ack if forwards.commit(consumer, entries) => return,
-            Verdict::Ack => return entries.iter().for_each(|&it| self.ack(it)),
-            Verdict::Nack => &mut self.nacked,
-            Verdict::Reject => &mut self.rejected,
-        };
-        forwards.rollback();
-        list.extend_from_slice(entries);
-    }
-
-    #[inline(always)]
-    fn ack(&mut self, position: Position) {
-        match self.acked.last_mut() {
-            Some((first, entries)) if position.is_behind(*first, (*entries).into()) => {
-                *entries += 1;
-            }
-            _ => self.acked.push((position, 1)),
-        }
-    }
-
-    /// Passes the verdicts to the broker and clears them.
-    pub(crate) fn apply(
-        &mut self,
-        consumer: ConsumerId,
-        broker: &mut Broker,
-        now: Now,
-    ) -> Result<(), HandlerPanicked> {
-        if self.took_ns > 0 {
-            broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
-        }
-        for &(first, entries) in &self.acked {
-            match entries {
-                1 => settle(broker, consumer, &Settlement::Ack(first), now),
-                _ => settle(broker, consumer, &Settlement::AckRun(first, entries), now),
-            }
-        }
-        self.acked.clear();
-        if self.is_empty() {
-            return Ok(());
-        }
-        for position in self.rejected.drain(..) {
-            settle(broker, consumer, &Settlement::Reject(position), now);
-        }
-        if mem::take(&mut self.rewinds) {
-            let rewind = match self.nacked[..] {
-                // Earlier entries may be acked already, and only wait for their forwards.
-                [position] => Settlement::RewindFrom(position),
-                // The chunks of other messages may lie between these.
-                _ => Settlement::Rewind { is_forced: true },
-            };
-            self.nacked.clear();
-            settle(broker, consumer, &rewind, now);
-        }
-        for position in self.nacked.drain(..) {
-            settle(broker, consumer, &Settlement::Nack(position), now);
-        }
-        if mem::take(&mut self.granted) {
-            let _ = broker.handle(Event::Granted { consumer }, now);
-        }
-        if mem::take(&mut self.panicked) {
-            return Err(HandlerPanicked);
-        }
-        Ok(())
-    }
+struct Closing {
+    deadline_ns: u64,
+    is_due: bool,
 }
 
-#[inline(always)]
-fn settle(broker: &mut Broker, consumer: ConsumerId, how: &Settlement, now: Now) {
-    let _ = broker.handle(Event::Settle { consumer, how }, now);
+/// Resumes a handler, as a grant does a consumer.
+struct HandlerWaker {
+    shard: Arc<Shared>,
+    slot: u32,
+}
+
+impl Wake for HandlerWaker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.shard.granted(self.slot);
+    }
 }
 
 impl HandlerPort {
@@ -157,62 +75,170 @@ impl HandlerPort {
             handler,
             granter,
             rewinds,
+            runs: VecDeque::new(),
+            forwarding: Forwarding::default(),
+            postponed_until_ns: None,
+            closing: None,
+            waker: Waker::noop().clone(),
+            timer_ns: None,
             untimed: 0,
             time_every: 1,
         }
     }
 
+    /// Makes `shard` the one that runs the handler.
+    pub(crate) fn bind(&mut self, shard: &Arc<Shared>, slot: u32) {
+        let shard = Arc::clone(shard);
+        self.waker = Arc::new(HandlerWaker { shard, slot }).into();
+        self.forget_timer();
+        // The previous shard has kept its timer, and drops wake-ups while the topic is detached.
+        if self.is_waiting() || self.is_forwarding() {
+            self.waker.wake_by_ref();
+        }
+    }
+
     /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
+        self.runs.clear();
+        self.postponed_until_ns = None;
+        self.handler.with(|it| it.reset());
         granter.ask_always();
         self.granter = granter;
         self.granter.grant(self.window) == Grant::Ring
     }
 
-    /// Calls the handler for each entry.
+    #[inline(always)]
+    pub(super) fn push(&mut self, run: Run) {
+        self.runs.push_back(run);
+    }
+
+    /// Returns whether the handler takes no entry now.
+    #[inline(always)]
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.forwarding.is_blocked || self.postponed_until_ns.is_some() || self.closing.is_some()
+    }
+
+    /// Returns whether a shard has yet to store or refuse one of its outputs.
+    pub(crate) fn is_forwarding(&self) -> bool {
+        self.forwarding.is_pending
+    }
+
+    pub(super) fn postponed_until_ns(&self) -> Option<u64> {
+        self.postponed_until_ns
+    }
+
+    /// Ends a postponement.
+    pub(crate) fn wake(&mut self) {
+        self.postponed_until_ns = None;
+    }
+
+    /// Records when the handler must be resumed. Returns the previous time and the new one.
+    #[inline(always)]
+    pub(crate) fn update_timer(&mut self) -> [Option<u64>; 2] {
+        let closing_ns = self.closing.as_ref().map(|it| it.deadline_ns);
+        let next_ns = closing_ns.or(self.postponed_until_ns);
+        [mem::replace(&mut self.timer_ns, next_ns), next_ns]
+    }
+
+    pub(crate) fn forget_timer(&mut self) {
+        self.timer_ns = None;
+    }
+
+    /// Returns whether a close waits.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.as_ref().is_some_and(|it| !it.is_due)
+    }
+
+    /// Returns whether a close has to wait for [`HandlerPort::end_close`].
+    pub(crate) fn begin_close(&mut self, now_ns: u64) -> bool {
+        if self.closing.is_none() && self.is_forwarding() {
+            self.closing = Some(Closing {
+                deadline_ns: now_ns.saturating_add(CLOSE_WAIT_NS),
+                is_due: false,
+            });
+            self.waker.wake_by_ref();
+        }
+        self.is_closing()
+    }
+
+    /// Returns whether the close has waited enough, which it has if waiting `is_pointless`.
+    pub(crate) fn end_close(&mut self, is_pointless: bool, now_ns: u64) -> bool {
+        self.closing.as_mut().is_some_and(|it| {
+            it.is_due = !self.forwarding.is_pending || is_pointless || it.deadline_ns <= now_ns;
+            it.is_due
+        })
+    }
+
+    /// Handles the first run as far as possible, and continues to forward. The verdicts must be applied
+    /// next. Returns whether there is more to handle.
     #[inline(never)]
-    pub(super) fn deliver(
+    pub(crate) fn serve(
         &mut self,
         clock: &Clock,
-        consumer: ConsumerId,
-        run: &Run,
-        forwards: &mut Forwards,
+        is_stopping: bool,
         verdicts: &mut Verdicts,
-    ) {
+    ) -> bool {
         self.untimed += 1;
         let start_ns = (self.untimed >= self.time_every).then(|| clock.now_ns());
-        let (count, messages) = (run.count, run.messages);
-        verdicts.pending = Some((consumer, count));
-        // A rewind leaves no run partly stale.
-        let fresh = if self.granter.is_next_stale() {
-            0
-        } else {
-            count
-        };
-        for index in 0..fresh {
-            let delivery = HandlerDelivery::new(run, run.first_slot + index, forwards);
-            let (position, verdict) = (delivery.position(), self.handler.call(&delivery));
-            let instead = delivery.into_settled();
-            let Some(verdict) = verdict else {
-                forwards.rollback();
-                verdicts.panicked = true;
-                return;
-            };
-            match instead {
-                None => verdicts.record(verdict, consumer, &[position], forwards),
-                Some(entries) => verdicts.record(verdict, consumer, &entries, forwards),
-            }
-            if verdict == Verdict::Nack && self.rewinds {
-                verdicts.rewinds = true;
-                break;
-            }
+        if !self.is_waiting() {
+            self.handle_run(clock, is_stopping, verdicts);
         }
-        self.granter.received(messages);
-        verdicts.granted |= self.granter.grant(messages) == Grant::Ring;
+        if verdicts.panicked {
+            return false;
+        }
+        let ack = &mut |position| verdicts.ack(position);
+        match self.handler.with(|it| it.advance(&self.waker, ack)) {
+            Some(forwarding) => self.forwarding = forwarding,
+            None => verdicts.panicked = true,
+        }
         if let Some(start_ns) = start_ns {
             let took_ns = clock.now_ns() - start_ns;
-            verdicts.took_ns = took_ns * u64::from(std::mem::take(&mut self.untimed));
+            verdicts.took_ns = took_ns * u64::from(mem::take(&mut self.untimed));
             self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
+        }
+        !self.runs.is_empty() && !self.is_waiting()
+    }
+
+    #[inline(always)]
+    fn handle_run(&mut self, clock: &Clock, is_stopping: bool, verdicts: &mut Verdicts) {
+        let Some(run) = self.runs.front_mut() else {
+            return;
+        };
+        // A rewind leaves no run partly stale.
+        if self.granter.is_next_stale() {
+            run.count = 0;
+        }
+        while run.count > 0 && !self.forwarding.is_blocked {
+            let delivery = HandlerDelivery::new(run, &self.waker, is_stopping);
+            match self.handler.with(|it| it.call(&delivery)) {
+                Some(Called::Settled(verdict)) => {
+                    let position = delivery.position();
+                    match delivery.into_settled() {
+                        None => verdicts.record(verdict, &[position]),
+                        Some(entries) => verdicts.record(verdict, &entries),
+                    }
+                    if verdict == Verdict::Nack && self.rewinds {
+                        verdicts.rewinds = true;
+                        run.count = 1;
+                    }
+                }
+                Some(Called::Sent) => {}
+                Some(Called::Unsent) => self.forwarding.is_blocked = true,
+                Some(Called::Postponed(ns)) => {
+                    self.postponed_until_ns = Some(clock.now_ns().saturating_add(ns));
+                    return;
+                }
+                None => {
+                    verdicts.panicked = true;
+                    return;
+                }
+            }
+            (run.first_slot, run.count) = (run.first_slot.wrapping_add(1), run.count - 1);
+            verdicts.entries = verdicts.entries.wrapping_add(1);
+        }
+        if let Some(run) = self.runs.pop_front_if(|run| run.count == 0) {
+            self.granter.received(run.messages);
+            verdicts.granted |= self.granter.grant(run.messages) == Grant::Ring;
         }
     }
 }

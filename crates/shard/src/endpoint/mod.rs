@@ -8,3 +8,4 @@ pub(crate) mod producers;
 mod receipts;
 pub(crate) mod reservations;
 pub(crate) mod slots;
+pub(crate) mod verdicts;

@@ -1,15 +1,14 @@
 //! The shard's side of one producer.
 
-use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use pelton_broker::{Handled, Outcome, ProducerId, Publish as Entry, Receipts};
+use pelton_broker::{Handled, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
 use crate::endpoint::receipts::ReceiptPages;
-use crate::port::{ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped};
+use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
 
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
@@ -31,8 +30,10 @@ pub(crate) enum Popped {
 pub(crate) struct ProducerPort {
     /// Set once the broker has attached the producer.
     id: Option<ProducerId>,
-    source: Source,
-    durable: bool,
+    ring: SlotReceiver<Publish>,
+    signal: Arc<ProducerSignal>,
+    pages: ReceiptPages,
+    kind: ProducerKind,
     /// True while queued in the inbox.
     active: bool,
     /// True while the broker has no room for the first entry.
@@ -49,51 +50,28 @@ pub(crate) struct ProducerPort {
     closed: bool,
 }
 
-#[derive(Debug)]
-enum Source {
-    /// A producer handle.
-    Ring {
-        ring: SlotReceiver<Publish>,
-        signal: Arc<ProducerSignal>,
-        pages: ReceiptPages,
-    },
-    /// Handlers on any shard. `replies` has one element per popped entry without a receipt.
-    Forward {
-        queue: VecDeque<Forwarded>,
-        replies: VecDeque<ForwardReply>,
-    },
+/// What the shard must know about a new producer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ProducerKind {
+    /// Its topic is on disk.
+    pub(crate) is_durable: bool,
+    /// Its entries are outputs, whose inputs stay unacked until they are stored. Refusing them loses
+    /// nothing.
+    pub(crate) is_forwarder: bool,
 }
 
 impl ProducerPort {
-    pub(super) fn ring(
+    pub(super) fn new(
         ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
-        durable: bool,
+        kind: ProducerKind,
     ) -> ProducerPort {
-        let pages = ReceiptPages::default();
-        ProducerPort::new(
-            Source::Ring {
-                ring,
-                signal,
-                pages,
-            },
-            durable,
-        )
-    }
-
-    pub(super) fn forward(durable: bool) -> ProducerPort {
-        let source = Source::Forward {
-            queue: VecDeque::new(),
-            replies: VecDeque::new(),
-        };
-        ProducerPort::new(source, durable)
-    }
-
-    fn new(source: Source, durable: bool) -> ProducerPort {
         ProducerPort {
             id: None,
-            source,
-            durable,
+            ring,
+            signal,
+            pages: ReceiptPages::default(),
+            kind,
             active: false,
             blocked: false,
             next_sequence: 0,
@@ -113,26 +91,27 @@ impl ProducerPort {
         self.id
     }
 
-    /// Returns the state shared with the handle. A forwarding producer has none.
-    pub(super) fn signal(&self) -> Option<&ProducerSignal> {
-        match &self.source {
-            Source::Ring { signal, .. } => Some(signal),
-            Source::Forward { .. } => None,
-        }
+    pub(super) fn signal(&self) -> &ProducerSignal {
+        &self.signal
+    }
+
+    pub(super) fn is_forwarder(&self) -> bool {
+        self.kind.is_forwarder
+    }
+
+    /// Returns whether nobody waits for its entries any more.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_forwarder() && self.deferred_close.is_some()
     }
 
     pub(super) fn set_state(&self, state: ProducerState) {
-        if let Some(signal) = self.signal() {
-            signal.set(state, None);
-        }
+        self.signal.set(state, None);
     }
 
     /// Reports the state of the log to the handle if its topic is durable.
     pub(super) fn set_log_state(&self, (state, reason): &(ProducerState, Option<String>)) {
-        if self.durable
-            && let Some(signal) = self.signal()
-        {
-            signal.set(*state, reason.as_deref());
+        if self.kind.is_durable {
+            self.signal.set(*state, reason.as_deref());
         }
     }
 
@@ -152,37 +131,17 @@ impl ProducerPort {
 
     /// Returns the number of entries waiting.
     pub(super) fn backlog(&self) -> u64 {
-        let queued = match &self.source {
-            Source::Ring { ring, .. } => ring.len(),
-            Source::Forward { queue, .. } => queue.len(),
-        };
-        queued as u64
+        self.ring.len() as u64
     }
 
     #[inline(always)]
     pub(super) fn has_entries(&self) -> bool {
-        match &self.source {
-            Source::Ring { ring, .. } => !ring.is_empty(),
-            Source::Forward { queue, .. } => !queue.is_empty(),
-        }
+        !self.ring.is_empty()
     }
 
     /// Returns when the next entry was published, in monotonic nanoseconds.
     pub(super) fn first_arrived_ns(&mut self) -> Option<u64> {
-        match &mut self.source {
-            Source::Ring { ring, .. } => ring.front().map(|publish| publish.arrived_ns),
-            Source::Forward { queue, .. } => queue.front().map(|forwarded| forwarded.arrived_ns),
-        }
-    }
-
-    pub(super) fn enqueue(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
-        match &mut self.source {
-            Source::Forward { queue, .. } if !self.closed => {
-                queue.push_back(entry);
-                Ok(())
-            }
-            _ => Err(entry.into_reply()),
-        }
+        self.ring.front().map(|publish| publish.arrived_ns)
     }
 
     /// Offers the next entry to `sink`, or refuses it if no more are accepted.
@@ -191,27 +150,25 @@ impl ProducerPort {
         &mut self,
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
-        refused: &mut Vec<ForwardReply>,
     ) -> Popped {
         // The common case has its own copy of `sink`, without code for optional attributes.
-        if let (Source::Ring { ring, signal, .. }, None) = (&mut self.source, self.remaining) {
-            ring.prefetch(PREFETCH_AHEAD);
-            let Some(publish) = ring.front() else {
+        if self.remaining.is_none() && !self.blocked {
+            self.ring.prefetch(PREFETCH_AHEAD);
+            let Some(publish) = self.ring.front() else {
                 return Popped::Empty;
             };
             if publish.is_plain() {
-                let appended = signal.appended.load(Ordering::Relaxed);
-                let entry = publish.entry(self.next_sequence, appended);
-                self.blocked = sink(id, &entry) == Handled::Held;
-                if self.blocked {
-                    return Popped::Blocked;
+                let appended = self.signal.appended.load(Ordering::Relaxed);
+                let handled = sink(id, &publish.entry(self.next_sequence, appended));
+                if handled != Handled::Taken {
+                    return self.block(handled);
                 }
                 publish.body.release();
-                ring.pop();
+                self.ring.pop();
                 return self.count_accepted();
             }
         }
-        self.pop_any(id, sink, refused)
+        self.pop_any(id, sink)
     }
 
     #[inline(never)]
@@ -219,50 +176,25 @@ impl ProducerPort {
         &mut self,
         id: ProducerId,
         sink: &mut impl FnMut(ProducerId, &Entry<'_>) -> Handled,
-        refused: &mut Vec<ForwardReply>,
     ) -> Popped {
         let (sequence, refuse) = (self.next_sequence, self.remaining == Some(0));
-        let entry = match &mut self.source {
-            Source::Ring {
-                ring,
-                pages,
-                signal,
-            } => ring.front().map(|publish| {
-                pages.take_page(publish, sequence);
-                publish.entry(sequence, signal.appended.load(Ordering::Relaxed))
-            }),
-            Source::Forward { queue, .. } => queue.front().map(|forwarded| Entry {
-                body: &forwarded.body,
-                messages: forwarded.messages,
-                key_hash: forwarded.key_hash,
-                sequence,
-                arrived_ns: forwarded.arrived_ns,
-                ..Entry::default()
-            }),
-        };
-        let Some(entry) = entry else {
+        let Some(publish) = self.ring.front() else {
             return Popped::Empty;
         };
-        if !refuse && sink(id, &entry) == Handled::Held {
-            return self.block();
-        }
-        self.blocked = false;
-        match &mut self.source {
-            Source::Ring { ring, pages, .. } => {
-                ring.pop_with(|publish| publish.body.release());
-                if refuse {
-                    pages.refuse_closed(sequence);
-                }
-            }
-            Source::Forward { queue, replies } => {
-                let reply = queue.pop_front().map(Forwarded::into_reply);
-                match refuse {
-                    true => refused.extend(reply),
-                    false => replies.extend(reply),
-                }
+        self.pages.take_page(publish, sequence);
+        if !refuse {
+            let appended = self.signal.appended.load(Ordering::Relaxed);
+            let handled = sink(id, &publish.entry(sequence, appended));
+            if handled != Handled::Taken {
+                return self.block(handled);
             }
         }
+        if mem::take(&mut self.blocked) {
+            self.signal.set_handled(Handled::Taken);
+        }
+        self.ring.pop_with(|publish| publish.body.release());
         if refuse {
+            self.pages.refuse_closed(sequence);
             self.next_sequence += 1;
             return Popped::LastEntry;
         }
@@ -270,12 +202,11 @@ impl ProducerPort {
     }
 
     #[cold]
-    fn block(&mut self) -> Popped {
+    fn block(&mut self, handled: Handled) -> Popped {
+        self.signal.set_handled(handled);
         // A send that waits for the ring to drain can use the room that there is.
-        if !mem::replace(&mut self.blocked, true)
-            && let Source::Ring { signal, .. } = &self.source
-        {
-            signal.space_freed();
+        if !mem::replace(&mut self.blocked, true) {
+            self.signal.space_freed();
         }
         Popped::Blocked
     }
@@ -295,25 +226,11 @@ impl ProducerPort {
         }
     }
 
-    /// Completes receipts. Those of forwarded entries are passed to `send`.
     #[inline(always)]
-    pub(super) fn complete(&mut self, receipts: &Receipts, mut send: impl FnMut(ForwardReply)) {
+    pub(super) fn complete(&mut self, receipts: &Receipts) {
         let count = u64::from(receipts.count);
         self.pending_receipts = self.pending_receipts.saturating_sub(count);
-        match &mut self.source {
-            Source::Ring { pages, .. } => {
-                pages.complete(receipts.first_sequence, receipts.count, receipts.outcome)
-            }
-            Source::Forward { replies, .. } => {
-                let stored = matches!(
-                    receipts.outcome,
-                    Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate
-                );
-                for reply in replies.drain(..replies.len().min(count as usize)) {
-                    send(ForwardReply { stored, ..reply });
-                }
-            }
-        }
+        (self.pages).complete(receipts.first_sequence, receipts.count, receipts.outcome);
     }
 
     pub(super) fn pending_receipts(&self) -> u64 {
@@ -330,10 +247,8 @@ impl ProducerPort {
     #[inline(always)]
     pub(super) fn notify(&mut self) {
         self.notify_scheduled = false;
-        if let Source::Ring { signal, pages, .. } = &mut self.source {
-            signal.space_freed();
-            pages.wake_completed(signal);
-        }
+        self.signal.space_freed();
+        self.pages.wake_completed(&self.signal);
     }
 
     /// Accepts at most `entries` more. The limit can only shrink.
@@ -365,12 +280,8 @@ impl ProducerPort {
         self.deferred_close.take_if(|_| is_due)
     }
 
-    /// Marks the producer closed and refuses the forwards queued after its close request.
-    pub(super) fn close(&mut self, refused: &mut Vec<ForwardReply>) {
+    pub(super) fn close(&mut self) {
         self.closed = true;
-        if let Source::Forward { queue, .. } = &mut self.source {
-            refused.extend(queue.drain(..).map(Forwarded::into_reply));
-        }
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -379,41 +290,20 @@ impl ProducerPort {
 
     /// Refuses the waiting entries and returns their number. Bounded even if the handle keeps
     /// publishing.
-    pub(super) fn refuse_queued(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
+    pub(super) fn refuse_queued(&mut self) -> u64 {
         self.limit(0);
         let Some(id) = self.id else { return 0 };
-        let capacity = match &self.source {
-            Source::Ring { ring, .. } => ring.capacity(),
-            Source::Forward { queue, .. } => queue.len(),
-        };
-        let count = (0..=capacity)
-            .take_while(|_| self.pop(id, &mut |_, _| Handled::Taken, refused) != Popped::Empty)
+        let count = (0..=self.ring.capacity())
+            .take_while(|_| self.pop(id, &mut |_, _| Handled::Taken) != Popped::Empty)
             .count();
         count as u64
-    }
-
-    /// Like [`ProducerPort::refuse_queued`], and also gives up the receipts of forwarded entries.
-    pub(super) fn refuse_remaining(&mut self, refused: &mut Vec<ForwardReply>) -> u64 {
-        let count = self.refuse_queued(refused);
-        // These may have been stored, but without a receipt their source must be redelivered.
-        if let Source::Forward { replies, .. } = &mut self.source {
-            refused.extend(replies.drain(..));
-        }
-        count
     }
 }
 
 impl Drop for ProducerPort {
     /// Releases every waiter, even if the shard panicked.
     fn drop(&mut self) {
-        let Source::Ring {
-            ring,
-            signal,
-            pages,
-        } = &mut self.source
-        else {
-            return;
-        };
+        let (ring, signal, pages) = (&mut self.ring, &self.signal, &mut self.pages);
         // `set` includes a fence, so a concurrent publish either sees `Closed` or is popped below.
         signal.set(ProducerState::Closed, None);
         for sequence in (self.next_sequence..).take(ring.capacity()) {

@@ -6,9 +6,9 @@ use std::sync::atomic::{Ordering, fence};
 use pelton_broker::{Handled, LogState, ProducerId, Publish as Entry, Receipts};
 use pelton_rings::SlotReceiver;
 
-use crate::endpoint::producer_port::{Popped, ProducerPort};
+use crate::endpoint::producer_port::{Popped, ProducerKind, ProducerPort};
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{ForwardReply, Forwarded, ProducerSignal, ProducerState, Publish, Stamped};
+use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
 
 /// Producers by slot. A slot is freed once its producer is closed and has no pending receipts.
 #[derive(Debug)]
@@ -20,14 +20,27 @@ pub(crate) struct Producers {
     blocked: Vec<u32>,
     /// Slots whose close has had to wait for their entries.
     closing: Vec<u32>,
-    /// Unsent replies to forwards that were refused without reaching the broker.
-    refused: Vec<ForwardReply>,
     log_state: Option<(ProducerState, Option<String>)>,
-    stopping: bool,
+    stopped: Stopped,
     /// True while the shutdown no longer waits for the broker to have room.
     refuses_blocked: bool,
     /// Entries that were queued when the shutdown began, and have been refused since.
     abandoned: u64,
+}
+
+/// The producers whose further entries a shutdown refuses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stopped {
+    None,
+    /// Forwarders go on, so that an entry has all of its outputs stored or none.
+    ExceptForwarders,
+    All,
+}
+
+impl Stopped {
+    fn includes(self, port: &ProducerPort) -> bool {
+        self == Stopped::All || (self == Stopped::ExceptForwarders && !port.is_forwarder())
+    }
 }
 
 impl Producers {
@@ -37,9 +50,8 @@ impl Producers {
             to_notify: Vec::new(),
             blocked: Vec::new(),
             closing: Vec::new(),
-            refused: Vec::new(),
             log_state: None,
-            stopping: false,
+            stopped: Stopped::None,
             refuses_blocked: false,
             abandoned: 0,
         }
@@ -51,27 +63,18 @@ impl Producers {
     }
 
     /// Adds a handle that the broker has yet to attach. Returns its slot, if one is available.
-    pub(crate) fn open_ring(
+    pub(crate) fn open(
         &mut self,
         ring: SlotReceiver<Publish>,
         signal: Arc<ProducerSignal>,
-        durable: bool,
+        kind: ProducerKind,
     ) -> Option<u32> {
-        self.open(|| ProducerPort::ring(ring, signal, durable))
-    }
-
-    /// Like [`Producers::open_ring`], for a producer that handlers forward to.
-    pub(crate) fn open_forward(&mut self, durable: bool) -> Option<u32> {
-        self.open(|| ProducerPort::forward(durable))
-    }
-
-    fn open(&mut self, new_port: impl FnOnce() -> ProducerPort) -> Option<u32> {
         let slot = self.ports.allocate()?;
-        let mut port = new_port();
+        let mut port = ProducerPort::new(ring, signal, kind);
         if let Some(state) = &self.log_state {
             port.set_log_state(state);
         }
-        if self.stopping {
+        if self.stopped.includes(&port) {
             port.limit(0);
         }
         self.ports.insert(slot, port);
@@ -94,7 +97,7 @@ impl Producers {
         let Some(port) = find(&mut self.ports, id) else {
             return;
         };
-        port.close(&mut self.refused);
+        port.close();
         self.closing.retain(|&other| other != id.slot);
         if port.is_finished() {
             self.ports.remove(id.slot);
@@ -104,14 +107,6 @@ impl Producers {
     #[inline]
     pub(super) fn contains(&self, slot: u32) -> bool {
         self.ports.get(slot).is_some()
-    }
-
-    /// Returns true if the producer can move with its topic. Forwards address a fixed shard.
-    pub(crate) fn is_movable(&self, slot: u32) -> bool {
-        self.ports
-            .get(slot)
-            .and_then(ProducerPort::signal)
-            .is_some_and(|signal| signal.home.follows())
     }
 
     /// Removes a producer whose topic is moving away.
@@ -124,9 +119,7 @@ impl Producers {
 
     /// Adds a producer whose topic has moved here. The caller must activate it.
     pub(crate) fn adopt(&mut self, slot: u32, mut port: ProducerPort, shard: u32) {
-        if let Some(signal) = port.signal() {
-            signal.home.set(shard);
-        }
+        port.signal().home.set(shard);
         if port.is_limited() {
             self.closing.push(slot);
         }
@@ -136,7 +129,7 @@ impl Producers {
                 .as_ref()
                 .unwrap_or(&(ProducerState::Open, None)),
         );
-        if self.stopping {
+        if self.stopped.includes(&port) {
             port.set_state(ProducerState::Stopping);
             fence(Ordering::SeqCst); // as in `stop`
             port.limit(port.backlog());
@@ -179,14 +172,6 @@ impl Producers {
             .is_some_and(|port| port.id().is_some() && !port.is_blocked() && port.has_entries())
     }
 
-    /// Queues a forwarded entry, or returns the refusal if its producer is closed.
-    pub(crate) fn enqueue(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
-        match find(&mut self.ports, entry.producer) {
-            Some(port) => port.enqueue(entry),
-            None => Err(entry.into_reply()),
-        }
-    }
-
     /// Offers up to `max` (at least 1) entries to `sink` while `more` returns true. Returns the
     /// number popped and the last result.
     #[inline(always)]
@@ -206,7 +191,7 @@ impl Producers {
         };
         let mut count = 0;
         let last = loop {
-            match port.pop(id, &mut sink, &mut self.refused) {
+            match port.pop(id, &mut sink) {
                 Popped::Entry => {
                     count += 1;
                     if !port.has_entries() {
@@ -220,8 +205,9 @@ impl Producers {
                     count += 1;
                     break Popped::LastEntry;
                 }
-                Popped::Blocked if self.refuses_blocked => {
-                    self.abandoned += port.refuse_queued(&mut self.refused);
+                Popped::Blocked if self.refuses_blocked || port.is_abandoned() => {
+                    let refused = port.refuse_queued();
+                    self.abandoned += if port.is_forwarder() { 0 } else { refused };
                     count += 1;
                     break Popped::LastEntry;
                 }
@@ -258,14 +244,13 @@ impl Producers {
         self.ports.get_mut(slot)?.take_due_close()
     }
 
-    /// Completes receipts. Those of forwarded entries are passed to `send`.
     #[inline(always)]
-    pub(crate) fn complete(&mut self, receipts: &Receipts, send: impl FnMut(ForwardReply)) {
+    pub(crate) fn complete(&mut self, receipts: &Receipts) {
         let id = receipts.producer;
         let Some(port) = find(&mut self.ports, id) else {
             return;
         };
-        port.complete(receipts, send);
+        port.complete(receipts);
         if port.schedule_notify() {
             self.to_notify.push(id.slot);
         }
@@ -325,22 +310,26 @@ impl Producers {
         }
     }
 
-    /// Limits each producer to its current backlog, or to nothing with `refuse`, so that the drain
-    /// ends however fast they publish. Passes newly activated slots to `queue`.
-    pub(crate) fn stop(&mut self, refuse: bool, mut queue: impl FnMut(u32)) {
-        self.stopping = true;
-        for port in self.ports.values() {
+    /// Limits the producers in `stopped` to their current backlog, or to nothing with `refuse`, so that
+    /// the drain ends however fast they publish. Passes newly activated slots to `queue`.
+    pub(crate) fn stop(&mut self, stopped: Stopped, refuse: bool, mut queue: impl FnMut(u32)) {
+        let before = std::mem::replace(&mut self.stopped, stopped);
+        let is_new = |port: &ProducerPort| stopped.includes(port) && !before.includes(port);
+        for port in self.ports.values().filter(|port| is_new(port)) {
             port.set_state(ProducerState::Stopping);
         }
         // A publish that did not see `Stopping` is either counted below or refused later.
         fence(Ordering::SeqCst);
-        for (slot, port) in self.ports.iter_mut() {
+        for (slot, port) in self.ports.iter_mut().filter(|(_, port)| is_new(port)) {
             port.limit(if refuse { 0 } else { port.backlog() });
             if port.activate() {
                 queue(slot);
             }
         }
-        self.blocked.clear();
+    }
+
+    pub(crate) fn stopped(&self) -> Stopped {
+        self.stopped
     }
 
     /// Sets whether a producer whose next entry has no room gets all its entries refused.
@@ -365,17 +354,8 @@ impl Producers {
     pub(crate) fn refuse_remaining(&mut self) -> u64 {
         self.ports
             .iter_mut()
-            .map(|(_, port)| port.refuse_remaining(&mut self.refused))
+            .map(|(_, port)| port.refuse_queued())
             .sum()
-    }
-
-    #[inline(always)]
-    pub(crate) fn any_refused(&self) -> bool {
-        !self.refused.is_empty()
-    }
-
-    pub(crate) fn drain_refused(&mut self) -> impl Iterator<Item = ForwardReply> {
-        self.refused.drain(..)
     }
 
     pub(crate) fn pending_receipts(&self) -> u64 {

@@ -16,15 +16,12 @@ use pelton_rings::{Credit, Lane};
 
 use crate::endpoint::polled::PolledProducers;
 use crate::endpoint::producer_port::{Popped, ProducerPort};
-use crate::endpoint::producers::Producers;
+use crate::endpoint::producers::{Producers, Stopped};
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::lanes::FencedLanes;
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{CONTROL, DATA, PeerReceiver};
-use crate::port::{
-    Control, Data, ForwardReply, Forwarded, LaneLevels, Lanes, ReadyBits, Shared, Stamped,
-    for_each_bit,
-};
+use crate::port::{Control, Data, LaneLevels, Lanes, ReadyBits, Shared, Stamped, for_each_bit};
 
 /// Consecutive items taken from one source.
 const QUANTUM: u32 = 16;
@@ -378,14 +375,6 @@ impl Inbox {
         self.consumer_words = ReadyBits::words_of(used);
     }
 
-    /// Queues a forwarded entry, or returns the refusal if its producer is closed.
-    pub(crate) fn enqueue_forward(&mut self, entry: Forwarded) -> Result<(), ForwardReply> {
-        let slot = entry.producer.slot;
-        self.producers.enqueue(entry)?;
-        self.activate(slot);
-        Ok(())
-    }
-
     /// Queues a producer regardless of its ready bit.
     fn activate(&mut self, slot: u32) {
         if self.producers.activate(slot) {
@@ -412,10 +401,11 @@ impl Inbox {
     }
 
     /// Starts the drain; see [`Producers::stop`].
-    pub(crate) fn stop(&mut self, refuse: bool) {
+    pub(crate) fn stop(&mut self, stopped: Stopped, refuse: bool) {
         let sources = &mut self.sources;
-        self.producers
-            .stop(refuse, |slot| sources.push_back(Source::Producer(slot)));
+        self.producers.stop(stopped, refuse, |slot| {
+            sources.push_back(Source::Producer(slot))
+        });
     }
 
     /// Refuses further pushes and drops what is queued, which fails the pending replies. Returns

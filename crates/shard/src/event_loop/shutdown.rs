@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! Draining: publishes already in the rings are accepted and later ones refused;
-//!           topics in transit reach their new shard
+//!           topics in transit reach their new shard; handlers stop forwarding, and once the
+//!           outputs of all shards are stored, forwarders stop too
 //! Closing:  the broker commits everything, marks the log clean and issues receipts
 //! Stopped:  the rest is refused, the backend shuts down, handles are closed
 //! ```
@@ -15,6 +16,9 @@ use pelton_broker::Broker;
 
 use crate::mesh::Outbox;
 use crate::port::StopRequest;
+
+/// How often a shard checks whether the handlers of the others have finished forwarding.
+const PEERS_RETRY_NS: u64 = 100_000;
 
 /// The result of shutting down one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +52,8 @@ pub(crate) struct Shutdown {
     phase: Phase,
     /// The broker was closed in this turn. The next turn submits the resulting disk operations.
     just_closed: bool,
+    /// Set while forwarders still run.
+    retry_ns: Option<u64>,
     entries_at_start: u64,
     /// The entries accepted up to the previous turn, if all of them had their receipts then.
     settled_entries: Option<u64>,
@@ -68,6 +74,7 @@ impl Shutdown {
             started_ns,
             phase: Phase::Draining,
             just_closed: false,
+            retry_ns: None,
             entries_at_start,
             settled_entries: None,
             clean: false,
@@ -115,7 +122,16 @@ impl Shutdown {
 
     /// Returns true if the shutdown can progress without an external event.
     pub(crate) fn wants_turn(&self) -> bool {
-        self.phase != Phase::Closing || self.just_closed
+        (self.phase != Phase::Closing && self.retry_ns.is_none()) || self.just_closed
+    }
+
+    /// Sets whether the drain waits for handlers, whose receipts may need the disk or another shard.
+    pub(crate) fn await_handlers(&mut self, awaits: bool, now_ns: u64) {
+        self.retry_ns = awaits.then(|| now_ns.saturating_add(PEERS_RETRY_NS));
+    }
+
+    pub(crate) fn next_deadline_ns(&self) -> u64 {
+        (self.retry_ns.unwrap_or(u64::MAX)).min(self.request.deadline_ns)
     }
 
     pub(crate) fn request(&self) -> StopRequest {

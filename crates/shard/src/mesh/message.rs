@@ -7,12 +7,10 @@ use pelton_broker::{CopyEnd, CopyHead, CopyId, DetachedTopic, Letter, LimitMessa
 
 use crate::endpoint::consumers::ConsumerPort;
 use crate::endpoint::producer_port::ProducerPort;
-use crate::port::{Data, ForwardReply, Forwarded, Stamped};
+use crate::port::{Data, Stamped};
 
 #[derive(Debug)]
 pub(crate) enum PeerMessage {
-    Forward(Forwarded),
-    ForwardReply(ForwardReply),
     Redirected(Redirected),
     DeadLetterReply {
         token: u64,
@@ -124,8 +122,6 @@ pub(crate) enum AbortReason {
     CopyStalled,
     #[error("an entry of the topic cannot be read")]
     Damaged,
-    #[error("entries forwarded by the topic's handlers are not stored yet")]
-    ForwardsInFlight,
     /// The message of an error from either shard's broker.
     #[error("{0}")]
     Broker(String),

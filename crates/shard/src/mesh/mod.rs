@@ -12,7 +12,7 @@ use pelton_metrics::{Counter, Counters};
 use pelton_rings::{Receiver, Sender, spsc};
 
 use crate::mesh::message::{MoveMessage, MovePeer, PeerMessage};
-use crate::port::{ForwardReply, Forwards, Shared, Stamped};
+use crate::port::{Shared, Stamped};
 
 const MESH_CONTROL_SLOTS: usize = 128;
 const MESH_DATA_SLOTS: usize = 1_024;
@@ -33,7 +33,6 @@ pub(crate) struct PeerReceiver {
 pub(crate) struct Outbox {
     shard: u32,
     peers: Vec<PeerSender>,
-    forwards: Forwards,
     /// False if all of `peers` are known to be empty.
     may_have_queued: bool,
 }
@@ -93,28 +92,8 @@ impl Outbox {
         Outbox {
             shard,
             peers: (0..shards).map(|_| peer()).collect(),
-            forwards: Forwards::new(shard, shards),
             may_have_queued: false,
         }
-    }
-
-    pub(crate) fn forwards(&mut self) -> &mut Forwards {
-        &mut self.forwards
-    }
-
-    /// Queues the forwards that handlers have committed.
-    #[inline]
-    pub(crate) fn send_forwards(&mut self) {
-        self.forwards.drain_committed(|to, entry| {
-            self.peers[to as usize]
-                .data
-                .push_back(PeerMessage::Forward(entry));
-            self.may_have_queued = true;
-        });
-    }
-
-    pub(crate) fn reply_forward(&mut self, reply: ForwardReply) {
-        self.send(reply.origin, PeerMessage::ForwardReply(reply));
     }
 
     pub(crate) fn reply_dead_letter(&mut self, to: u32, token: u64, stored: Result<(), String>) {

@@ -44,9 +44,7 @@ struct Migration {
     export: Option<Export>,
     /// Set during [`Phase::Committing`].
     detached: Option<Box<TopicTransfer>>,
-    /// Slots of the handlers paused until the topic has left.
-    paused_handlers: Vec<u32>,
-    /// When publishes or handlers were first paused. For a durable topic, publishes come first.
+    /// When the publishes of a durable topic were paused.
     paused_ns: Option<u64>,
     sent_ns: u64,
     resumed_ns: u64,
@@ -294,7 +292,7 @@ impl Outgoing {
     fn start(&mut self, cx: &mut MoveCtx<'_>, request: MoveTopic, requested_ns: u64) {
         let (topic, to) = (&request.topic, request.to);
         let (from, shards) = (cx.shared.index, cx.outbox.shards());
-        let checked = match cx.check_movable(topic) {
+        let checked = match cx.memory_bytes(topic) {
             missing @ Err(MoveError::NotFound { .. }) => missing,
             _ if to >= shards => Err(MoveError::NoShard { to, shards }),
             _ if to == from => Err(MoveError::AlreadyThere {
@@ -342,7 +340,6 @@ impl Outgoing {
             },
             export: copy.as_deref().map(Export::new),
             detached: None,
-            paused_handlers: Vec::new(),
             paused_ns: None,
             sent_ns: 0,
             resumed_ns: 0,
@@ -380,7 +377,7 @@ impl Migration {
         deadline_ns: u64,
     ) -> Result<(), MoveError> {
         let (topic, now) = (&self.record.topic, cx.now);
-        cx.check_movable(topic)?;
+        cx.memory_bytes(topic)?;
         if let Some(obstacle) = cx.broker.migration_blocker(topic) {
             return Err(self.error(&AbortReason::Broker(obstacle.to_string())));
         }
@@ -403,10 +400,6 @@ impl Migration {
                 ExportProgress::CaughtUp => {}
             }
         }
-        if self.pause_forwarding_handlers(cx) {
-            self.paused_ns = Some(paused_ns);
-            return self.retry(deadline_ns, now, &AbortReason::ForwardsInFlight);
-        }
         let released = match cx.broker.release_topic(&self.record.topic) {
             Ok(released) => *released,
             Err(busy) => {
@@ -428,25 +421,6 @@ impl Migration {
             self.send(cx, locations, transfer, paused_ns);
         }
         Ok(())
-    }
-
-    /// Pauses the topic's handlers that have forwards in flight to a third shard, which later
-    /// forwards from the target could overtake. Returns true if there are any.
-    fn pause_forwarding_handlers(&mut self, cx: &mut MoveCtx<'_>) -> bool {
-        let handlers = cx.outbox.forwards().handlers_in_flight(self.target.shard);
-        if handlers.is_empty() {
-            return false;
-        }
-        let resources = cx.broker.resources(&self.record.topic);
-        let mut slots = resources.map(|it| it.consumers).unwrap_or_default();
-        slots.retain(|slot| handlers.contains(slot));
-        for &slot in &slots {
-            if let Some(event) = cx.consumers.pause(slot) {
-                let _ = cx.broker.handle(event, cx.now);
-                self.paused_handlers.push(slot);
-            }
-        }
-        !slots.is_empty()
     }
 
     /// Schedules another attempt, or fails with `reason` if the deadline has passed.
@@ -487,9 +461,6 @@ impl Migration {
         metrics.counters.increment(Counter::MovesAborted);
         if let Some(paused_ns) = self.paused_ns {
             metrics.move_pause.record(cx.clock.now_ns() - paused_ns);
-        }
-        for &slot in &self.paused_handlers {
-            cx.shared.granted(slot); // the next turn resumes it
         }
         if self.export.is_some() {
             cx.broker.abort_copy(&self.record.topic);

@@ -1,5 +1,6 @@
 //! Detaches a topic and its ports from one shard and attaches them to another.
 
+use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use pelton_broker::{Broker, DetachedTopic, Now, TopicId};
@@ -17,7 +18,7 @@ use crate::port::{MoveError, Shared};
 
 /// The parts of a shard that a migration works on, borrowed for one step.
 pub(crate) struct MoveCtx<'a> {
-    pub(crate) shared: &'a Shared,
+    pub(crate) shared: &'a Arc<Shared>,
     pub(crate) routes: &'a Routes,
     pub(crate) clock: &'a Clock,
     pub(crate) broker: &'a mut Broker,
@@ -31,26 +32,12 @@ pub(crate) struct MoveCtx<'a> {
 }
 
 impl MoveCtx<'_> {
-    /// Checks that every handle of a topic can move. Returns the memory its entries use, in bytes.
-    pub(super) fn check_movable(&self, topic: &str) -> Result<u64, MoveError> {
-        let name = || topic.to_owned();
-        let resources = self.broker.resources(topic);
-        let resources = resources.map_err(|_| MoveError::NotFound { topic: name() })?;
-        let producers = resources.producers.iter();
-        let consumers = resources.consumers.iter();
-        let immovable = producers
-            .filter(|&&slot| !self.inbox.producers().is_movable(slot))
-            .count()
-            + consumers
-                .filter(|&&slot| !self.consumers.is_movable(slot))
-                .count();
-        match immovable {
-            0 => Ok(resources.memory_bytes),
-            handles => Err(MoveError::HandlesStay {
-                topic: name(),
-                handles,
-            }),
-        }
+    /// Returns the memory that a topic's entries use, in bytes.
+    pub(super) fn memory_bytes(&self, topic: &str) -> Result<u64, MoveError> {
+        let missing = |_| MoveError::NotFound {
+            topic: topic.to_owned(),
+        };
+        Ok(self.broker.resources(topic).map_err(missing)?.memory_bytes)
     }
 
     /// Removes the ports of a topic that the broker has released.
@@ -89,6 +76,9 @@ impl MoveCtx<'_> {
         self.routes.record_arrival(&name, self.shared.index);
         for (slot, port) in transfer.consumers {
             self.consumers.adopt(slot, port, self.shared.index);
+            if let Some(handler) = self.consumers.handler(slot) {
+                handler.bind(self.shared, slot);
+            }
             if let Some(event) = self.consumers.update_writable(slot) {
                 let _ = self.broker.handle(event, self.now);
             }

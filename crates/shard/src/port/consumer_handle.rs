@@ -25,7 +25,7 @@ impl UnattachedConsumer {
     #[must_use]
     pub fn new(runs: usize, permits: u32) -> (UnattachedConsumer, Account, Ports) {
         let (sender, ring) = spsc(runs.next_power_of_two().max(2));
-        let signal = Arc::new(ConsumerSignal::migratable());
+        let signal = Arc::new(ConsumerSignal::new());
         let (mut granter, account) = Granter::pair();
         if permits > 0 {
             let _no_shard_to_notify = granter.grant(permits);

@@ -1,32 +1,79 @@
 //! Consumers that run on the shard's thread.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::OnceCell;
 use std::fmt;
+use std::task::Waker;
 
-use pelton_broker::storage::{EntryMeta, Position};
-use pelton_broker::{ProducerId, Run};
+use pelton_broker::Run;
+use pelton_broker::storage::{EntryBuf, Position};
 
-use super::Forwards;
 use super::user_code::catch_panic;
 
-/// A callback that consumes entries on the shard's thread. It must not block.
+/// Code that consumes entries on the shard's thread. No method may block.
+pub trait Handle: Send {
+    /// Handles an entry.
+    fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Called;
+
+    /// Continues to forward, and passes the entries whose outputs are all stored to `ack`. It is
+    /// called after each run, and after `waker` has been woken.
+    fn advance(&mut self, _waker: &Waker, _ack: &mut dyn FnMut(Position)) -> Forwarding {
+        Forwarding::default()
+    }
+
+    /// Forgets the entries so far, which a seek has revoked.
+    fn reset(&mut self) {}
+}
+
+impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for F {
+    fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Called {
+        Called::Settled(self(delivery))
+    }
+}
+
+/// The result of [`Handle::call`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Called {
+    /// The verdict applies at once.
+    Settled(Verdict),
+    /// [`Handle::advance`] acks the entry once its outputs are stored.
+    Sent,
+    /// Like `Sent`, but some outputs wait for room, and so must the next entry.
+    Unsent,
+    /// The entry comes again once the delivery's waker is woken, or after this many nanoseconds.
+    Postponed(u64),
+}
+
+/// The state of a handler's outputs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forwarding {
+    /// The handler takes no entry.
+    pub is_blocked: bool,
+    /// A shard has yet to store or refuse an output.
+    pub is_pending: bool,
+}
+
+/// A boxed [`Handle`].
 ///
 /// A handler that panics is detached and its entries are redelivered. A panic while dropping it is
 /// caught too.
-pub struct Handler(Option<Box<HandlerFn>>);
-
-type HandlerFn = dyn FnMut(&HandlerDelivery<'_>) -> Verdict + Send;
+pub struct Handler(Option<Box<dyn Handle>>);
 
 impl Handler {
     /// Wraps a closure that is called for each entry.
     pub fn new(handle: impl FnMut(&HandlerDelivery<'_>) -> Verdict + Send + 'static) -> Handler {
+        Handler::of(handle)
+    }
+
+    /// Wraps a handler that may forward or postpone.
+    pub fn of(handle: impl Handle + 'static) -> Handler {
         Handler(Some(Box::new(handle)))
     }
 
     /// Returns `None` if the handler panicked, after which it must not be called again.
-    pub(crate) fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Option<Verdict> {
-        let handle = self.0.as_mut()?;
-        catch_panic(|| handle(delivery))
+    #[inline(always)]
+    pub(crate) fn with<T>(&mut self, call: impl FnOnce(&mut dyn Handle) -> T) -> Option<T> {
+        let handle = self.0.as_deref_mut()?;
+        catch_panic(|| call(handle))
     }
 }
 
@@ -47,97 +94,82 @@ impl Drop for Handler {
 #[must_use]
 pub enum Verdict {
     /// Acknowledge the entry. If the handler forwarded messages, the entry is acknowledged once all
-    /// of them are stored, and redelivered if any is rejected.
+    /// of them are stored.
     Ack,
-    /// Redeliver the entry.
+    /// Redeliver the entry. Forwarded messages are discarded.
     Nack,
     /// Send the entry to the dead-letter topic or, if there is none, drop and count it. Forwarded
     /// messages are discarded.
     Reject,
 }
 
-/// A forwarding target on any shard. Opened by `OpenProducer` with [`super::Ports::Forward`], and
-/// closed by `CloseProducer`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForwardTo {
-    /// The shard that owns the topic.
-    pub shard: u32,
-    /// The producer on that shard.
-    pub producer: ProducerId,
-}
-
-/// An error forwarding an entry. Nothing was sent; return [`Verdict::Nack`] to retry later.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ForwardError {
-    /// The queue to the target shard is full.
-    #[error("the mesh to shard {0} is full: nack the entry to retry")]
-    Full(u32),
-    /// There is no such shard.
-    #[error("there is no shard {0}")]
-    NoShard(u32),
-}
-
-/// An entry passed to a handler.
+/// An entry passed to a handler: the first of a run.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
-    meta: EntryMeta,
-    properties: &'a [u8],
-    body: &'a [u8],
-    redeliveries: u32,
-    still: Option<&'a [u64]>,
-    forwards: RefCell<&'a mut Forwards>,
+    run: &'a Run,
+    waker: &'a Waker,
+    is_stopping: bool,
     settles: OnceCell<Box<[Position]>>,
 }
 
 impl<'a> HandlerDelivery<'a> {
     #[inline(always)]
-    pub(crate) fn new(run: &'a Run, slot: u32, forwards: &'a mut Forwards) -> HandlerDelivery<'a> {
+    pub(crate) fn new(run: &'a Run, waker: &'a Waker, is_stopping: bool) -> HandlerDelivery<'a> {
         HandlerDelivery {
-            meta: run.block.meta(slot),
-            properties: run.block.properties(slot),
-            body: run.block.body(slot),
-            redeliveries: run.redeliveries,
-            still: run.still.as_deref(),
-            forwards: RefCell::new(forwards),
+            run,
+            waker,
+            is_stopping,
             settles: OnceCell::new(),
         }
     }
 
+    /// Returns the entry's block, and its slot in that.
+    #[inline(always)]
+    #[must_use]
+    pub fn place(&self) -> (&'a EntryBuf, u32) {
+        (&self.run.block, self.run.first_slot)
+    }
+
     /// Returns the encoded messages.
+    #[inline(always)]
     #[must_use]
-    pub fn body(&self) -> &[u8] {
-        self.body
-    }
-
-    /// Returns the encoded entry-level properties, which are usually empty.
-    #[must_use]
-    pub fn properties(&self) -> &[u8] {
-        self.properties
-    }
-
-    /// Returns the entry's metadata.
-    #[must_use]
-    pub fn meta(&self) -> &EntryMeta {
-        &self.meta
+    pub fn body(&self) -> &'a [u8] {
+        self.run.block.body(self.run.first_slot)
     }
 
     /// Returns the entry's position.
+    #[inline(always)]
     #[must_use]
     pub fn position(&self) -> Position {
-        self.meta().position
+        self.run.block.position(self.run.first_slot)
     }
 
     /// Returns the number of redeliveries.
+    #[inline(always)]
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
-        self.redeliveries
+        self.run.redeliveries
     }
 
     /// Returns the bitmap of unacknowledged messages, if the entry is partly acknowledged.
+    #[inline(always)]
     #[must_use]
-    pub fn still(&self) -> Option<&[u64]> {
-        self.still
+    pub fn still(&self) -> Option<&'a [u64]> {
+        self.run.still.as_deref()
+    }
+
+    /// Returns the waker that resumes the handler.
+    #[inline(always)]
+    #[must_use]
+    pub fn waker(&self) -> &'a Waker {
+        self.waker
+    }
+
+    /// Returns whether the shard is shutting down. The handler must then send no more outputs.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping
     }
 
     /// Makes the verdict apply to `entries` instead of this entry. With none, the handler keeps this
@@ -150,21 +182,5 @@ impl<'a> HandlerDelivery<'a> {
     #[inline(always)]
     pub(crate) fn into_settled(self) -> Option<Box<[Position]>> {
         self.settles.into_inner()
-    }
-
-    /// Forwards encoded messages to another topic as one entry.
-    ///
-    /// # Errors
-    /// [`ForwardError`]: nothing was sent.
-    pub fn forward(
-        &self,
-        to: &ForwardTo,
-        body: &[u8],
-        messages: u32,
-        key_hash: u32,
-    ) -> Result<(), ForwardError> {
-        self.forwards
-            .borrow_mut()
-            .forward(to, body, messages, key_hash)
     }
 }

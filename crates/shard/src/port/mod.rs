@@ -26,7 +26,6 @@ use pelton_sys::{Clock, Notifier};
 mod backup;
 mod call;
 mod consumer_handle;
-mod forward;
 mod frontend;
 mod handler;
 mod health;
@@ -61,11 +60,8 @@ pub use pelton_broker::Settlement;
 pub use backup::{BackupStep, Overwritten};
 pub use call::{CallError, CallReply, ShardCall, TopicReport};
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
-#[cfg(test)]
-pub(crate) use forward::ForwardToken;
-pub(crate) use forward::{ForwardReply, Forwarded, Forwards};
 pub use frontend::{Frontend, FrontendFactory};
-pub use handler::{ForwardError, ForwardTo, Handler, HandlerDelivery, Verdict};
+pub use handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
 pub(crate) use health::Monitor;
 pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
@@ -79,7 +75,7 @@ pub use receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
-pub use signal::{CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
+pub use signal::{Awaited, CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
 pub use spans::{Activity, DiskOperation, Span};
 pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
@@ -210,8 +206,6 @@ pub enum Ports {
         /// Its state and wake-ups.
         signal: Arc<ProducerSignal>,
     },
-    /// For `OpenProducer`: handlers forward to it ([`ForwardTo`]).
-    Forward,
     /// For `Subscribe`: a [`ConsumerHandle`]. The shard queues runs that do not fit in the ring.
     Consumer {
         /// The dispatched entries.
@@ -241,7 +235,7 @@ impl Ports {
             Ports::Consumer { signal, .. } | Ports::Handler { signal, .. } => {
                 signal.home.set(shard)
             }
-            Ports::None | Ports::Forward => {}
+            Ports::None => {}
         }
     }
 }
@@ -267,7 +261,6 @@ impl fmt::Debug for Ports {
         f.write_str(match self {
             Ports::None => "None",
             Ports::Producer { .. } => "Producer",
-            Ports::Forward => "Forward",
             Ports::Consumer { .. } => "Consumer",
             Ports::Handler { .. } => "Handler",
         })

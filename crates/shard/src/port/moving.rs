@@ -102,9 +102,9 @@ pub enum MoveError {
         /// The requested value.
         to: u32,
     },
-    /// Handlers forward to the topic, and cannot follow it.
+    /// No longer returned: every handle follows its topic.
     #[error(
-        "moving topic {topic:?} failed: {handles} of its producers or consumers cannot follow it (handlers that forward to it): close them first"
+        "moving topic {topic:?} failed: {handles} of its producers or consumers cannot follow it: close them first"
     )]
     HandlesStay {
         /// The topic.

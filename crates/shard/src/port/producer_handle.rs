@@ -38,7 +38,7 @@ impl UnattachedProducer {
     #[must_use]
     pub fn new(entries: usize) -> (UnattachedProducer, Ports) {
         let (ring, receiver) = slots(entries.next_power_of_two().max(2));
-        let signal = Arc::new(ProducerSignal::migratable());
+        let signal = Arc::new(ProducerSignal::new());
         let ports = Ports::Producer {
             ring: receiver,
             signal: Arc::clone(&signal),
@@ -93,7 +93,7 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
 impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// Returns the producer's state and wake-ups.
     #[inline]
-    pub fn signal(&self) -> &ProducerSignal {
+    pub fn signal(&self) -> &Arc<ProducerSignal> {
         &self.signal
     }
 

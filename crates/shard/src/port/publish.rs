@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pelton_broker::{Chunk, Numbered, Publish as Entry};
+use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
 use super::ReceiptPage;
@@ -86,6 +86,7 @@ impl Publish {
             deliver_at_ms: extras.deliver_at_ms,
             deadline_ms: extras.deadline_ms,
             chunk: extras.chunk,
+            output: extras.output,
         }
     }
 }
@@ -245,6 +246,8 @@ pub struct PublishExtras {
     pub numbered: Option<Numbered>,
     /// Identifies the entry as one chunk of a larger message.
     pub chunk: Option<Chunk>,
+    /// Identifies the entry as an output of an exactly-once stage.
+    pub output: Option<OutputId>,
 }
 
 #[cfg(test)]

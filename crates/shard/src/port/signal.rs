@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fe
 use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 
+use arc_swap::ArcSwapOption;
 use pelton_broker::storage::SharedTail;
+use pelton_broker::{Handled, Obstacle, Stall};
 
 use super::memory::WaitQueue;
 use super::user_code::UserWaker;
@@ -48,25 +50,12 @@ impl ProducerState {
 #[derive(Debug, Default)]
 pub(crate) struct Home {
     shard: AtomicU32,
-    /// Whether the handle supports migration. If not, its topic cannot move.
-    follows: bool,
 }
 
 impl Home {
-    fn followed() -> Home {
-        Home {
-            follows: true,
-            ..Home::default()
-        }
-    }
-
     /// Must be followed by a `fence(SeqCst)` if the handle is in use.
     pub(crate) fn set(&self, shard: u32) {
         self.shard.store(shard, Ordering::Release);
-    }
-
-    pub(crate) fn follows(&self) -> bool {
-        self.follows
     }
 }
 
@@ -81,6 +70,8 @@ pub struct ProducerSignal {
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.
     pub(crate) appended: AtomicU64,
+    /// The broker's answer to the first entry of the ring, as a [`Handled`].
+    handled: AtomicU8,
     reason: OnceLock<String>,
     space: Bell,
     progress: Bell,
@@ -88,19 +79,10 @@ pub struct ProducerSignal {
 }
 
 impl ProducerSignal {
-    /// Creates a signal for a handle that prevents its topic from migrating.
+    /// Creates the signal of an open handle.
     #[must_use]
     pub fn new() -> ProducerSignal {
         ProducerSignal::default()
-    }
-
-    /// Creates a signal for a handle that lets its topic migrate.
-    #[must_use]
-    pub fn migratable() -> ProducerSignal {
-        ProducerSignal {
-            home: Home::followed(),
-            ..ProducerSignal::default()
-        }
     }
 
     /// Returns the index of the shard that owns the topic.
@@ -120,6 +102,27 @@ impl ProducerSignal {
     #[inline(always)]
     pub(super) fn is_open(&self) -> bool {
         self.state.load(Ordering::Acquire) == ProducerState::Open as u8
+    }
+
+    /// Returns why the topic takes no entry of this producer now.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<Obstacle> {
+        Some(match self.state() {
+            ProducerState::Open => match self.handled.load(Ordering::Relaxed) {
+                it if it == Handled::Taken as u8 => return None,
+                it if it == Handled::HeldByQuota as u8 => Obstacle::BacklogQuota,
+                _ => Obstacle::Full,
+            },
+            ProducerState::DiskFull | ProducerState::NoSegment => Obstacle::DiskFull,
+            ProducerState::Poisoned => Obstacle::LogPoisoned,
+            ProducerState::Terminated => Obstacle::Terminated,
+            ProducerState::Fenced => Obstacle::Fenced,
+            ProducerState::Stopping | ProducerState::Closed => Obstacle::Closed,
+        })
+    }
+
+    pub(crate) fn set_handled(&self, handled: Handled) {
+        self.handled.store(handled as u8, Ordering::Relaxed);
     }
 
     /// Records that the application was told of a failure among the sequences below `end`.
@@ -205,6 +208,15 @@ impl CloseReason {
 /// Dispatch to a held-back consumer resumes when its ring holds at most this many runs.
 pub(crate) const RUNS_WAITING_FEW: usize = 8;
 
+/// A topic that a consumer forwards to, and its producer.
+#[derive(Debug)]
+pub struct Awaited {
+    /// The topic's name.
+    pub topic: String,
+    /// The producer's state.
+    pub producer: Arc<ProducerSignal>,
+}
+
 /// Shared by a consumer handle and its shard. One task or thread waits on it at a time.
 #[derive(Debug, Default)]
 pub struct ConsumerSignal {
@@ -223,22 +235,14 @@ pub struct ConsumerSignal {
     high_water_mark: AtomicU32,
     pub(crate) home: Home,
     delivered: Bell,
+    awaited: ArcSwapOption<Awaited>,
 }
 
 impl ConsumerSignal {
-    /// Creates a signal for a handle that prevents its topic from migrating.
+    /// Creates the signal of an open handle.
     #[must_use]
     pub fn new() -> ConsumerSignal {
         ConsumerSignal::default()
-    }
-
-    /// Creates a signal for a handle that lets its topic migrate.
-    #[must_use]
-    pub fn migratable() -> ConsumerSignal {
-        ConsumerSignal {
-            home: Home::followed(),
-            ..ConsumerSignal::default()
-        }
     }
 
     /// Returns the index of the shard that owns the topic.
@@ -316,6 +320,18 @@ impl ConsumerSignal {
         self.high_water_mark
             .store(high_water_mark, Ordering::Relaxed);
         (self.queued_bytes.swap(queued_bytes, Ordering::AcqRel) == 0) != (queued_bytes == 0)
+    }
+
+    /// Records the destination whose room or receipt the consumer waits for.
+    pub fn set_awaited(&self, awaited: Option<Arc<Awaited>>) {
+        self.awaited.store(awaited);
+    }
+
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        self.awaited.load().as_ref().map(|it| Stall::Destination {
+            topic: it.topic.clone(),
+            cause: it.producer.obstacle(),
+        })
     }
 
     pub(crate) fn clogged(&self) -> Option<(u64, u64)> {

@@ -15,6 +15,8 @@ pub(crate) struct StopFlag {
     /// `u64::MAX` until requested.
     deadline_ns: AtomicU64,
     abort: AtomicBool,
+    /// The shard's handlers forward nothing more, and await no receipt.
+    has_forwarded_all: AtomicBool,
 }
 
 impl Default for StopFlag {
@@ -22,6 +24,7 @@ impl Default for StopFlag {
         StopFlag {
             deadline_ns: AtomicU64::new(u64::MAX),
             abort: AtomicBool::new(false),
+            has_forwarded_all: AtomicBool::new(false),
         }
     }
 }
@@ -34,6 +37,14 @@ impl StopFlag {
         }
         self.deadline_ns
             .fetch_min(deadline_ns.min(u64::MAX - 1), Ordering::AcqRel);
+    }
+
+    pub(crate) fn set_forwarded_all(&self) {
+        self.has_forwarded_all.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn has_forwarded_all(&self) -> bool {
+        self.has_forwarded_all.load(Ordering::Acquire)
     }
 
     pub(crate) fn requested(&self) -> Option<StopRequest> {

@@ -10,15 +10,13 @@ use pelton_broker::{
 use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
 
+use crate::endpoint::producer_port::ProducerKind;
 use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::inbox::{Inbox, Input, Item};
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{Outbox, connect};
 use crate::port::memory::Budget;
-use crate::port::{
-    Control, Data, ForwardToken, Forwarded, Ports, ProducerSignal, Publish, Settlement,
-    ShardHandle, Shared,
-};
+use crate::port::{Control, Data, Ports, ProducerSignal, Publish, Settlement, ShardHandle, Shared};
 
 /// The inbox of shard 0 and its senders.
 struct Fixture {
@@ -62,7 +60,7 @@ impl Fixture {
         let slot = self
             .inbox
             .producers_mut()
-            .open_ring(receiver, signal, false)
+            .open(receiver, signal, ProducerKind::default())
             .unwrap();
         let id = ProducerId { slot, serial: 1 };
         self.inbox.producers_mut().attach(id);
@@ -261,7 +259,7 @@ fn data_sources_are_served_round_robin_in_order() {
             assert!(fixture.publish(producer, sequence));
         }
         assert!(fixture.data(sequence));
-        fixture.peer_forward(sequence);
+        fixture.peer.reply_dead_letter(0, sequence, Ok(()));
     }
     fixture.peer.flush(&mut pelton_metrics::Counters::new());
     let mut next = [0_u64; 4];
@@ -284,8 +282,8 @@ fn data_sources_are_served_round_robin_in_order() {
             })) => (2, position.entry),
             Some(Next::Shard(Item::Peer {
                 from: 1,
-                data: PeerMessage::Forward(forwarded),
-            })) => (3, forwarded.arrived_ns),
+                data: PeerMessage::DeadLetterReply { token, .. },
+            })) => (3, token),
             Some(other) => panic!("{other:?}"),
         };
         assert_eq!(number, next[source], "FIFO within source {source}");
@@ -298,30 +296,6 @@ fn data_sources_are_served_round_robin_in_order() {
     assert_eq!(next, [64; 4]);
     assert_eq!(visits.len(), 16);
     assert!(visits.iter().all(|&(_, count)| count == 16), "{visits:?}");
-}
-
-impl Fixture {
-    /// Queues a forward from shard 1, with `number` as its arrival time.
-    fn peer_forward(&mut self, number: u64) {
-        let producer = ProducerId {
-            slot: 99,
-            serial: 1,
-        };
-        let forwards = self.peer.forwards();
-        forwards.set_now(number);
-        forwards
-            .forward(&crate::port::ForwardTo { shard: 0, producer }, b"x", 1, 0)
-            .unwrap();
-        let consumer = ConsumerId { slot: 0, serial: 1 };
-        assert!(forwards.commit(
-            consumer,
-            &[Position {
-                ledger: 1,
-                entry: number
-            }]
-        ));
-        self.peer.send_forwards();
-    }
 }
 
 #[test]
@@ -566,41 +540,6 @@ fn closing_the_inbox_counts_queued_items_and_fails_their_replies() {
     assert!(pending.iter().all(|from| from.try_take().is_err()));
     assert!(!fixture.control() && !fixture.data(0));
     assert!(fixture.handle.is_closed());
-}
-
-#[test]
-fn forwarded_entries_are_sequenced_in_arrival_order() {
-    let mut fixture = fixture();
-    let slot = fixture.inbox.producers_mut().open_forward(false).unwrap();
-    let producer = ProducerId { slot, serial: 7 };
-    fixture.inbox.producers_mut().attach(producer);
-    for number in 0..5 {
-        let forwarded = Forwarded {
-            producer,
-            messages: 1,
-            key_hash: 0,
-            arrived_ns: number,
-            origin: 1,
-            token: ForwardToken(number as u32),
-            body: vec![number as u8],
-        };
-        fixture.inbox.enqueue_forward(forwarded).unwrap();
-    }
-    let mut received = Vec::new();
-    while fixture
-        .next(|input| {
-            let Input::Publish(id, publish) = input else {
-                panic!()
-            };
-            received.push((*id, publish.sequence, publish.body[0]));
-            Handled::Taken
-        })
-        .is_some()
-    {}
-    assert_eq!(
-        received,
-        (0..5).map(|n| (producer, n, n as u8)).collect::<Vec<_>>()
-    );
 }
 
 #[test]

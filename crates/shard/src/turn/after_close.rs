@@ -1,9 +1,10 @@
-//! Requests that wait for a producer which is closing.
+//! Requests that wait for a producer or a handler which is closing.
 //!
-//! A close follows the producer's queued entries, so later requests would overtake it. An open would
-//! then be refused or get a stale last sequence, and the topic could not be deleted.
+//! A producer's close follows its queued entries, and a handler's its outputs, so later requests would
+//! overtake them. An open would then be refused or get a stale last sequence, and the topic could not
+//! be deleted.
 
-use pelton_broker::Now;
+use pelton_broker::{ConsumerId, ConsumerOp, Now, Request};
 
 use crate::mesh::message::Redirected;
 use crate::port::{Control, Stamped};
@@ -19,14 +20,21 @@ impl Shard {
             return Some(item);
         };
         let global_id = |id| self.migrations.locations().global_id(id);
-        let mut closing = self.inbox.producers().closing().iter();
-        if now.mono_ns.saturating_sub(item.pushed_ns) >= WAIT_MAX_NS
-            || !closing.any(|&slot| self.broker.follows_close(request, slot, global_id))
-        {
+        let mut producers = self.inbox.producers().closing().iter();
+        let mut handlers = self.after_close.iter().filter_map(closed_consumer);
+        let follows = now.mono_ns.saturating_sub(item.pushed_ns) < WAIT_MAX_NS
+            && producers.any(|&slot| self.broker.follows_close(request, slot, global_id))
+            || handlers.any(|id| self.broker.follows_handler(request, id, global_id));
+        if !follows && !closed_consumer(&item).is_some_and(|id| self.defers_close(id, now)) {
             return Some(item);
         }
         self.after_close.push(item);
         None
+    }
+
+    fn defers_close(&mut self, id: ConsumerId, now: Now) -> bool {
+        self.consumers.is_attached(id)
+            && (self.consumers.handler(id.slot)).is_some_and(|it| it.begin_close(now.mono_ns))
     }
 
     /// Handles the waiting requests again, in order. Called after a close, while entries are held
@@ -36,5 +44,15 @@ impl Shard {
         for item in std::mem::take(&mut self.after_close) {
             self.on_redirected(Redirected::Control(Box::new(item)), now);
         }
+    }
+}
+
+fn closed_consumer(item: &Stamped) -> Option<ConsumerId> {
+    match item.control {
+        Control::Request {
+            request: Request::Consumer(id, ConsumerOp::Close),
+            ..
+        } => Some(id),
+        _ => None,
     }
 }

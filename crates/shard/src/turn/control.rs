@@ -3,10 +3,11 @@
 use pelton_broker::storage::Encoding;
 use pelton_broker::{
     BrokerStats, ConsumerOp, DetachedTopic, Explanation, Now, Paged, Reason, Reply, Request,
-    RequestError, RequestId, Resource, ShardOp, TopicId, TopicOp, Why,
+    RequestError, RequestId, Resource, ShardOp, StopOn, TopicId, TopicOp, Why,
 };
 use pelton_metrics::{Counter, ShardMetrics};
 
+use crate::endpoint::producer_port::ProducerKind;
 use crate::event_loop::requests::{Pending, PortChange};
 use crate::mesh::message::Redirected;
 use crate::migration::locations::Location;
@@ -166,7 +167,10 @@ impl Shard {
         ports.set_home(self.shared.index);
         let change = match (&mut request, ports) {
             (Request::OpenProducer(args), ports) => {
-                let durable = self.broker.is_stored(args.topic);
+                let kind = ProducerKind {
+                    is_durable: self.broker.is_stored(args.topic),
+                    is_forwarder: args.stop_on == StopOn::Permanent,
+                };
                 let producers = self.inbox.producers_mut();
                 let slot = match ports {
                     Ports::Producer { ring, signal } => {
@@ -179,9 +183,8 @@ impl Shard {
                         {
                             signal.tail.get_or_init(|| tail);
                         }
-                        producers.open_ring(ring, signal, durable)
+                        producers.open(ring, signal, kind)
                     }
-                    Ports::Forward => producers.open_forward(durable),
                     _ => None,
                 };
                 let Some(slot) = slot else {
@@ -195,6 +198,9 @@ impl Shard {
                     return reply.send(Err(slots_exhausted("consumers")));
                 };
                 args.slot = slot;
+                if let Some(handler) = self.consumers.handler(slot) {
+                    handler.bind(&self.shared, slot);
+                }
                 self.migrations.reuse_consumer_slot(slot);
                 self.inbox.set_consumer_slots(self.consumers.slot_bound());
                 PortChange::OpenConsumer { slot }
@@ -322,6 +328,7 @@ impl Shard {
             Selection::Page { after } => self.broker.explain_page(after, now, shard_reasons),
         };
         self.reservations.explain(&self.broker, &mut page.content);
+        (self.broker).explain_stalls(&mut page.content, |id| self.consumers.stall(id.slot));
         for reason in page.content.iter_mut().flat_map(|one| &mut one.reasons) {
             if let (
                 Some(id),

@@ -2,17 +2,13 @@
 
 use std::sync::atomic::{Ordering, fence};
 
-use pelton_broker::{
-    ConsumerId, ConsumerOp, Effect, Event, LogState, Now, Outcome, Receipts, Refusal, Request, Run,
-};
+use pelton_broker::{ConsumerId, Effect, Event, LogState, Now, Outcome, Receipts, Refusal, Run};
 use pelton_metrics::Counter;
 
 use crate::endpoint::consumers::Pressure;
-use crate::endpoint::handler::HandlerPanicked;
-use crate::event_loop::requests::Pending;
 use crate::mesh::message::PeerMessage;
 use crate::observe::warnings;
-use crate::port::{CloseReason, FailureKind, ProducerState, TurnWork};
+use crate::port::{ProducerState, TurnWork};
 use crate::turn::Shard;
 
 impl Shard {
@@ -21,6 +17,9 @@ impl Shard {
     pub(super) fn dispatch(&mut self, now: Now, work: &mut TurnWork) {
         if self.consumers.any_spilled() {
             self.consumers.flush_spilled();
+        }
+        if self.handlers.next_due_ns().is_some() {
+            self.resume_due_handlers(now, work);
         }
         self.broker.dispatch(now);
         if self.broker.has_effects() {
@@ -60,10 +59,6 @@ impl Shard {
             self.pause_slow_consumers(now);
         }
         self.backend.flush();
-        // Must precede the loopback drain: nothing would wake the shard for a reply to itself.
-        if self.inbox.producers().any_refused() {
-            self.reply_to_refused_forwards();
-        }
         if self.outbox.may_have_queued() {
             self.flush_outbox(now, work);
         }
@@ -98,20 +93,12 @@ impl Shard {
 
     #[inline(never)]
     pub(super) fn flush_outbox(&mut self, now: Now, work: &mut TurnWork) {
-        // Entries forwarded to local topics are queued here and published in the next turn.
         while let Some(message) = self.outbox.pop_loopback() {
             work.data += 1;
             work.to_itself += 1;
             self.on_peer(self.shared.index, message, now);
         }
         self.outbox.flush(self.observer.counters());
-    }
-
-    #[cold]
-    pub(super) fn reply_to_refused_forwards(&mut self) {
-        for reply in self.inbox.producers_mut().drain_refused() {
-            self.outbox.reply_forward(reply);
-        }
     }
 
     /// Wakes each handle affected by this turn, once.
@@ -199,42 +186,9 @@ impl Shard {
     fn deliver(&mut self, consumer: ConsumerId, run: Run, now: Now, work: &mut TurnWork) {
         self.observer
             .record_delivery(run.count, run.messages, !run.block.was_read());
-        self.consumers
-            .deliver(consumer, run, self.outbox.forwards(), &self.clock);
-        if self.consumers.verdicts().is_pending() {
-            self.apply_verdicts(now, work);
+        if self.consumers.deliver(consumer, run) {
+            self.serve_handler(consumer, now, work);
         }
-    }
-
-    #[inline(never)]
-    fn apply_verdicts(&mut self, now: Now, work: &mut TurnWork) {
-        self.outbox.send_forwards();
-        let verdicts = self.consumers.verdicts();
-        if let Some((consumer, entries)) = verdicts.take_pending()
-            && !verdicts.is_empty()
-        {
-            work.handled += entries;
-            if let Err(HandlerPanicked) = verdicts.apply(consumer, &mut self.broker, now) {
-                self.detach_handler(consumer, now);
-            }
-        }
-    }
-
-    /// Detaches a handler that panicked. Its unacked entries are redelivered.
-    #[cold]
-    fn detach_handler(&mut self, consumer: ConsumerId, now: Now) {
-        let note = format!("the handler of consumer {consumer:?} panicked and was detached");
-        self.shared
-            .monitor
-            .report(FailureKind::HandlerPanicked, format_args!("{note}"));
-        self.observer.note(note);
-        self.consumers.close(consumer, CloseReason::HandlerPanicked);
-        self.requests.submit(
-            &mut self.broker,
-            Request::Consumer(consumer, ConsumerOp::Close),
-            Pending::Internal,
-            now,
-        );
     }
 
     #[inline(always)]
@@ -248,8 +202,6 @@ impl Shard {
             }
         }
         self.observer.record_receipts(&receipts);
-        self.inbox
-            .producers_mut()
-            .complete(&receipts, |reply| self.outbox.reply_forward(reply));
+        self.inbox.producers_mut().complete(&receipts);
     }
 }

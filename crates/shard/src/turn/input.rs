@@ -7,7 +7,7 @@ use crate::backend::BackendDone;
 use crate::event_loop::inbox::{Input, Item};
 use crate::mesh::message::{PeerMessage, Redirected};
 use crate::migration::locations::Location;
-use crate::port::{FailureKind, Settlement, TurnWork};
+use crate::port::{FailureKind, TurnWork};
 use crate::turn::Shard;
 
 /// Inbox items per turn. Bounds how long completions and newly ready sources wait.
@@ -33,7 +33,7 @@ impl Published {
         now: Now,
     ) -> Handled {
         let handled = broker.handle(Event::Publish { producer, entry }, now);
-        if handled == Handled::Held {
+        if handled != Handled::Taken {
             self.held += 1;
             return handled;
         }
@@ -194,7 +194,7 @@ impl Shard {
             match item {
                 None => break,
                 Some(Item::Control(item)) => self.on_control(item, now),
-                Some(Item::Granted(slot)) => self.on_granted(slot, now),
+                Some(Item::Granted(slot)) => self.on_granted(slot, now, work),
                 Some(Item::Peer { from, data }) => self.on_peer(from, data, now),
             }
         }
@@ -211,7 +211,10 @@ impl Shard {
         }
     }
 
-    fn on_granted(&mut self, slot: u32, now: Now) {
+    fn on_granted(&mut self, slot: u32, now: Now, work: &mut TurnWork) {
+        if self.consumers.handler(slot).is_some() {
+            return self.resume_handler(slot, now, work);
+        }
         if let Some(event) = self.consumers.update_writable(slot) {
             let _ = self.broker.handle(event, now);
         }
@@ -226,19 +229,6 @@ impl Shard {
 
     pub(super) fn on_peer(&mut self, from: u32, message: PeerMessage, now: Now) {
         match message {
-            PeerMessage::Forward(entry) => {
-                if let Err(refusal) = self.inbox.enqueue_forward(entry) {
-                    self.outbox.reply_forward(refusal);
-                }
-            }
-            PeerMessage::ForwardReply(reply) => {
-                for data in self.outbox.forwards().on_reply(from, reply) {
-                    // A redelivery would be refused again, and the shutdown would never finish.
-                    if self.shutdown.is_none() || !matches!(data.how, Settlement::Nack(_)) {
-                        self.on_redirected(Redirected::Data(data), now);
-                    }
-                }
-            }
             PeerMessage::Move(id, message) => {
                 let (migrations, mut cx) = self.split_migrations(now);
                 for item in migrations.on_message(&mut cx, from, id, message) {

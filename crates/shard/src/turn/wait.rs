@@ -41,13 +41,15 @@ impl Shard {
     /// Returns when the next turn is due even without input.
     #[inline(always)]
     pub(crate) fn next_deadline(&self) -> Option<u64> {
-        let shutdown = self.shutdown.as_ref().map(|it| it.request().deadline_ns);
+        let shutdown = self.shutdown.as_ref().map(|it| it.next_deadline_ns());
         let frontend = self.frontend.next_deadline_ns();
         let migration = self.migrations.outgoing().next_deadline_ns();
         let next = self.broker.next_deadline();
-        match (shutdown, frontend, migration) {
-            (None, None, None) => next,
-            _ => earlier(earlier(next, shutdown), earlier(frontend, migration)),
+        match (shutdown, frontend, migration, self.handlers.next_due_ns()) {
+            (None, None, None, None) => next,
+            (.., handlers) => [next, shutdown, frontend, migration, handlers]
+                .into_iter()
+                .fold(None, earlier),
         }
     }
 

@@ -39,6 +39,9 @@ pub enum StopOn {
     Quota,
     /// Also a full disk, any refused chunk, and any refusal on a topic with deduplication.
     Refusal,
+    /// Any refusal, but its entries are held instead of refused while the disk is full or a backlog
+    /// quota is exceeded. So none is ever stored after one that was not.
+    Permanent,
 }
 
 impl OpenProducer {

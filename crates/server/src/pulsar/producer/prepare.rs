@@ -125,6 +125,7 @@ fn of_entry<'a>(
             chunk,
             numbered: Some(Numbered::new(send.sequence_id, last.max(send.sequence_id))),
             deadline_ms: deadline_ms(metadata).unwrap_or(0),
+            output: None,
         },
         messages: metadata.message_count(),
         key_hash: u32::from(hash),

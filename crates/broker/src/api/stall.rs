@@ -1,0 +1,65 @@
+//! What a handler or a stage waits for, which only its shard can tell the core.
+
+use std::fmt;
+
+use serde::Serialize;
+
+/// Why a topic does not take what is forwarded to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// It has no room in memory, or its shard is behind.
+    Full,
+    /// Its backlog quota is exceeded.
+    BacklogQuota,
+    /// Its disk is full, or its log cannot create a segment.
+    DiskFull,
+    /// Its log has failed.
+    LogPoisoned,
+    /// It is terminated.
+    Terminated,
+    /// Another producer has taken exclusive access.
+    Fenced,
+    /// Its engine is stopping or closed.
+    Closed,
+}
+
+impl Obstacle {
+    /// Returns whether it ends by itself, or once a backlog is consumed or space is freed.
+    #[must_use]
+    pub fn is_transient(self) -> bool {
+        matches!(self, Self::Full | Self::BacklogQuota | Self::DiskFull)
+    }
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Obstacle::Full => "the topic has no room",
+            Obstacle::BacklogQuota => "the topic is at its backlog quota",
+            Obstacle::DiskFull => "the disk is full",
+            Obstacle::LogPoisoned => "the log has failed",
+            Obstacle::Terminated => "the topic is terminated",
+            Obstacle::Fenced => "another producer has taken exclusive access",
+            Obstacle::Closed => "the engine is closed",
+        })
+    }
+}
+
+/// What a consumer waits for, outside its subscription.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stall {
+    /// A topic that it forwards to.
+    Destination {
+        /// The topic's name.
+        topic: String,
+        /// `None` while the topic takes entries.
+        cause: Option<Obstacle>,
+    },
+    /// The end of a delay that it has asked for.
+    Postponed {
+        /// In monotonic nanoseconds.
+        until_ns: u64,
+    },
+}

@@ -1,0 +1,325 @@
+//! Carries the outputs of a handler or a stage to their topics.
+//!
+//! Outputs are *staged* while their input is handled, and sent in order once it is acked. The ack
+//! itself waits until all of them are stored. While one has no room, no further input is handled.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::task::Waker;
+
+use super::Entry;
+use super::numbering::Numbering;
+use crate::error::{ForwardError, StageError};
+use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
+use crate::port::{ConsumerSignal, Forwarding, ProducerState};
+use crate::producer::{Destination, Forwarder, Offered, Output, Receipt, Sender};
+use crate::{Obstacle, Position};
+
+/// The most outputs of one input, and their most bytes.
+const OUTPUTS_MAX: usize = 1 << 20;
+const OUTPUT_BYTES_MAX: usize = 1 << 30;
+
+/// The most memory that is kept for the next input's outputs.
+const KEPT_BYTES_MAX: usize = 1 << 20;
+
+/// The outputs of inputs that are represented by `T`.
+pub(super) struct Outbox<T> {
+    staged: VecDeque<Staged>,
+    bodies: Vec<u8>,
+    senders: Vec<Sender>,
+    /// Whether the staged outputs are committed, and wait for room.
+    is_blocked: bool,
+    /// Their input, unless it was forgotten. After a failure it stays here, and is never acked.
+    blocked_input: Option<T>,
+    /// Each input follows its outputs.
+    unstored: VecDeque<Unstored<T>>,
+    /// Whether the next input in `unstored` has lost an output.
+    is_incomplete: bool,
+    failure: Option<Arc<Destination>>,
+    numbering: Option<Numbering>,
+    signal: Arc<ConsumerSignal>,
+    /// The address of what `signal` shows as awaited, or 0.
+    awaited: usize,
+}
+
+struct Staged {
+    /// The index in [`Outbox::senders`].
+    to: usize,
+    body: Range<usize>,
+    messages: u32,
+    key_hash: u32,
+}
+
+enum Unstored<T> {
+    Output(Receipt, Arc<Destination>),
+    Input(T),
+}
+
+/// What has become of an input's outputs.
+pub(super) enum Committed<T> {
+    /// All are stored, so the input can be acked.
+    Stored(T),
+    Sent,
+    Unsent,
+}
+
+impl<T> Outbox<T> {
+    pub(super) fn new(signal: Arc<ConsumerSignal>, numbering: Option<Numbering>) -> Outbox<T> {
+        Outbox {
+            staged: VecDeque::new(),
+            bodies: Vec::new(),
+            senders: Vec::new(),
+            is_blocked: false,
+            blocked_input: None,
+            unstored: VecDeque::new(),
+            is_incomplete: false,
+            failure: None,
+            numbering,
+            signal,
+            awaited: 0,
+        }
+    }
+
+    #[inline]
+    pub(super) fn stage_message(
+        &mut self,
+        to: &mut Forwarder,
+        message: &Message<'_>,
+    ) -> Result<(), ForwardError> {
+        let is_key_valid = message.key.is_none_or(|key| key.len() <= KEY_BYTES_MAX);
+        self.check(to, message.framed_bytes(), is_key_valid)?;
+        let start = self.bodies.len();
+        frame(&mut self.bodies, message);
+        self.push(to, start, 1, message.key.map_or(0, key_hash));
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn stage_entry(
+        &mut self,
+        to: &mut Forwarder,
+        entry: &Entry<'_>,
+    ) -> Result<(), ForwardError> {
+        // A decompressed or reassembled entry can exceed the limit.
+        self.check(to, entry.body().len(), true)?;
+        let start = self.bodies.len();
+        self.bodies.extend_from_slice(entry.body());
+        self.push(to, start, entry.batch_messages(), entry.key_hash());
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn check(&self, to: &Forwarder, bytes: usize, is_key_valid: bool) -> Result<(), ForwardError> {
+        let max = to.destination.topic.entry_limit.bytes;
+        if bytes > max || !is_key_valid {
+            let topic = to.topic().to_owned();
+            return Err(ForwardError::TooLarge { topic, bytes, max });
+        }
+        if self.staged.len() == OUTPUTS_MAX || self.bodies.len() + bytes > OUTPUT_BYTES_MAX {
+            return Err(too_many(to));
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn push(&mut self, to: &mut Forwarder, start: usize, messages: u32, key_hash: u32) {
+        let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, &to.destination);
+        if !self.senders.get(to.index_hint).is_some_and(is_it) {
+            let known = self.senders.iter().position(is_it);
+            to.index_hint = known.unwrap_or_else(|| {
+                self.senders.push(Sender::new(&to.destination));
+                self.senders.len() - 1
+            });
+        }
+        self.staged.push_back(Staged {
+            to: to.index_hint,
+            body: start..self.bodies.len(),
+            messages,
+            key_hash,
+        });
+    }
+
+    #[inline(always)]
+    pub(super) fn has_staged(&self) -> bool {
+        !self.staged.is_empty()
+    }
+
+    /// Drops the staged outputs, unless they are committed.
+    #[inline]
+    pub(super) fn discard(&mut self) {
+        if !self.is_blocked {
+            self.clear();
+        }
+    }
+
+    #[inline]
+    fn clear(&mut self) {
+        self.staged.clear();
+        self.bodies.clear();
+        if self.bodies.capacity() > KEPT_BYTES_MAX {
+            (self.staged, self.bodies) = (VecDeque::new(), Vec::new());
+        }
+    }
+
+    /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow
+    /// before long, since others cannot use the forwarders until then.
+    #[inline]
+    pub(super) fn commit(&mut self, position: Position, input: T) -> Committed<T> {
+        if let Some(numbering) = &mut self.numbering {
+            numbering.begin(position);
+        }
+        let unstored = self.unstored.len();
+        if !self.send(None) {
+            (self.is_blocked, self.blocked_input) = (self.has_staged(), Some(input));
+            return Committed::Unsent;
+        }
+        if self.unstored.len() == unstored {
+            return Committed::Stored(input);
+        }
+        self.unstored.push_back(Unstored::Input(input));
+        Committed::Sent
+    }
+
+    /// Returns whether all staged outputs have been sent.
+    #[inline]
+    fn send(&mut self, waker: Option<&Waker>) -> bool {
+        while let Some(staged) = self.staged.front() {
+            let sender = &mut self.senders[staged.to];
+            let numbering = self.numbering.as_ref();
+            if numbering.is_some_and(|it| it.changes_producer(&sender.destination))
+                && !self.unstored.is_empty()
+            {
+                return false;
+            }
+            let output = Output {
+                body: &self.bodies[staged.body.clone()],
+                messages: staged.messages,
+                key_hash: staged.key_hash,
+                id: numbering.map(|it| it.next(&sender.destination)),
+            };
+            let offered = sender.offer(&output, waker);
+            let to = &sender.destination;
+            match offered {
+                Offered::Stored => {}
+                Offered::Queued(receipt) => {
+                    (self.unstored).push_back(Unstored::Output(receipt, Arc::clone(to)));
+                }
+                Offered::Full => return false,
+                Offered::Failed => {
+                    self.failure.get_or_insert_with(|| Arc::clone(to));
+                    self.clear();
+                    return false;
+                }
+            }
+            if let Some((numbering, id)) = self.numbering.as_mut().zip(output.id) {
+                numbering.record_sent(to, id);
+            }
+            self.staged.pop_front();
+        }
+        self.clear();
+        true
+    }
+
+    /// Discards what is not committed, sends what has room, and passes the inputs whose outputs are all
+    /// stored to `ack`.
+    pub(super) fn advance(&mut self, waker: Option<&Waker>, mut ack: impl FnMut(T)) -> Forwarding {
+        self.discard();
+        self.collect(waker, &mut ack);
+        while self.is_blocked {
+            let staged = self.staged.len();
+            if self.send(waker) {
+                let input = self.blocked_input.take().map(Unstored::Input);
+                self.unstored.extend(input);
+            }
+            if self.staged.len() == staged {
+                break;
+            }
+            self.is_blocked = self.has_staged();
+            self.collect(waker, &mut ack);
+        }
+        match self.is_blocked {
+            true => self.senders.iter_mut().for_each(Sender::release),
+            false => self.senders.clear(),
+        }
+        self.report()
+    }
+
+    fn collect(&mut self, waker: Option<&Waker>, ack: &mut impl FnMut(T)) {
+        while let Some(first) = self.unstored.front() {
+            if let Unstored::Output(receipt, to) = first {
+                match receipt.poll_result(waker) {
+                    None => return,
+                    Some(Ok(_)) => {}
+                    Some(Err(_)) => {
+                        self.failure.get_or_insert_with(|| Arc::clone(to));
+                        self.is_incomplete = true;
+                    }
+                }
+            }
+            if let Some(Unstored::Input(input)) = self.unstored.pop_front()
+                && !std::mem::take(&mut self.is_incomplete)
+            {
+                ack(input);
+            }
+        }
+    }
+
+    /// Shows the destination that is in the way to the shard's explanations.
+    fn report(&mut self) -> Forwarding {
+        let full = (self.staged.front()).map(|it| &self.senders[it.to].destination);
+        let oldest = match self.unstored.front() {
+            Some(Unstored::Output(_, to)) => Some(to),
+            _ => None,
+        };
+        // The shard refuses nothing that was never sent.
+        let is_stuck = |to: &&Arc<Destination>| to.awaited.producer.state() != ProducerState::Open;
+        let stuck = self.failure.as_ref().or(full.filter(is_stuck));
+        let awaited = stuck.or(oldest).or(full).map(|to| &to.awaited);
+        let address = awaited.map_or(0, |it| Arc::as_ptr(it).addr());
+        if std::mem::replace(&mut self.awaited, address) != address {
+            self.signal.set_awaited(awaited.cloned());
+        }
+        if let Some(producer) = self.failure.as_ref().map(|to| &to.awaited.producer)
+            && producer.obstacle().is_none_or(Obstacle::is_transient)
+        {
+            // The broker has stopped it for a refusal that has no state of its own.
+            producer.close();
+        }
+        Forwarding {
+            is_blocked: self.is_blocked || self.failure.is_some(),
+            is_pending: oldest.is_some() || full.is_some_and(|to| !is_stuck(&to)),
+        }
+    }
+
+    /// Returns whether every committed input has been passed to an `ack`, or never will be.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.is_blocked && self.unstored.is_empty()
+    }
+
+    /// Fails if a destination takes nothing any more.
+    pub(super) fn check_failure(&self) -> Result<(), StageError> {
+        self.failure.as_ref().map_or(Ok(()), |to| {
+            Err(StageError::Destination {
+                topic: to.topic.name.clone(),
+                cause: to.awaited.producer.obstacle().unwrap_or(Obstacle::Closed),
+            })
+        })
+    }
+
+    /// Lets the outputs continue, but acks none of their inputs.
+    pub(super) fn forget_inputs(&mut self) {
+        self.blocked_input = None;
+        (self.unstored).retain(|it| matches!(it, Unstored::Output(..)));
+    }
+}
+
+#[cold]
+fn too_many(to: &Forwarder) -> ForwardError {
+    ForwardError::Refused {
+        topic: to.topic().to_owned(),
+        why: format!(
+            "one entry may have at most {OUTPUTS_MAX} outputs, of {OUTPUT_BYTES_MAX} bytes in all"
+        ),
+    }
+}

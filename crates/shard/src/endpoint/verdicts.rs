@@ -1,0 +1,115 @@
+//! Collects the verdicts of a handler, and passes them to the broker.
+
+use std::mem;
+
+use pelton_broker::storage::Position;
+use pelton_broker::{Broker, ConsumerId, Event, Now, Settlement};
+
+use crate::port::Verdict;
+
+/// A handler's results for one run, buffered until they are applied to the broker.
+#[derive(Debug, Default)]
+pub(crate) struct Verdicts {
+    /// The number of entries that it has handled.
+    pub(super) entries: u32,
+    /// Runs of acked entries, as the first one and their number.
+    acked: Vec<(Position, u32)>,
+    nacked: Vec<Position>,
+    rejected: Vec<Position>,
+    /// A nack has ended the run early.
+    pub(super) rewinds: bool,
+    /// The dispatcher was waiting for the permits that the handler returned.
+    pub(super) granted: bool,
+    pub(super) panicked: bool,
+    /// Estimated handler time since the last timed run; 0 if this run was not timed.
+    pub(super) took_ns: u64,
+}
+
+/// The handler panicked and must be detached.
+#[derive(Debug)]
+pub(crate) struct HandlerPanicked;
+
+impl Verdicts {
+    /// Returns the number of entries handled since the last call.
+    pub(crate) fn take_entries(&mut self) -> u32 {
+        mem::take(&mut self.entries)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.acked.is_empty()
+            && self.nacked.is_empty()
+            && self.rejected.is_empty()
+            && !self.rewinds
+            && !self.granted
+            && !self.panicked
+    }
+
+    #[inline(always)]
+    pub(super) fn record(&mut self, verdict: Verdict, entries: &[Position]) {
+        match verdict {
+            Verdict::Ack => entries.iter().for_each(|&it| self.ack(it)),
+            Verdict::Nack => self.nacked.extend_from_slice(entries),
+            Verdict::Reject => self.rejected.extend_from_slice(entries),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn ack(&mut self, position: Position) {
+        match self.acked.last_mut() {
+            Some((first, entries)) if position.is_behind(*first, (*entries).into()) => {
+                *entries += 1;
+            }
+            _ => self.acked.push((position, 1)),
+        }
+    }
+
+    /// Passes the verdicts to the broker and clears them.
+    pub(crate) fn apply(
+        &mut self,
+        consumer: ConsumerId,
+        broker: &mut Broker,
+        now: Now,
+    ) -> Result<(), HandlerPanicked> {
+        if self.took_ns > 0 {
+            broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
+        }
+        for &(first, entries) in &self.acked {
+            match entries {
+                1 => settle(broker, consumer, &Settlement::Ack(first), now),
+                _ => settle(broker, consumer, &Settlement::AckRun(first, entries), now),
+            }
+        }
+        self.acked.clear();
+        if self.is_empty() {
+            return Ok(());
+        }
+        for position in self.rejected.drain(..) {
+            settle(broker, consumer, &Settlement::Reject(position), now);
+        }
+        if mem::take(&mut self.rewinds) {
+            let rewind = match self.nacked[..] {
+                // Earlier entries may be acked already, and only wait for their forwards.
+                [position] => Settlement::RewindFrom(position),
+                // The chunks of other messages may lie between these.
+                _ => Settlement::Rewind { is_forced: true },
+            };
+            self.nacked.clear();
+            settle(broker, consumer, &rewind, now);
+        }
+        for position in self.nacked.drain(..) {
+            settle(broker, consumer, &Settlement::Nack(position), now);
+        }
+        if mem::take(&mut self.granted) {
+            let _ = broker.handle(Event::Granted { consumer }, now);
+        }
+        if mem::take(&mut self.panicked) {
+            return Err(HandlerPanicked);
+        }
+        Ok(())
+    }
+}
+
+#[inline(always)]
+fn settle(broker: &mut Broker, consumer: ConsumerId, how: &Settlement, now: Now) {
+    let _ = broker.handle(Event::Settle { consumer, how }, now);
+}

@@ -88,7 +88,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
 
 /// Additional allowed dev-dependencies.
 const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
-    // The counting allocator, which is unsafe code.
+    // The counting allocator and forks, which are unsafe code.
     ("pelton", "pelton-sys"),
     // The binary's tests speak the protocol, embed the server and read its files and reports.
     ("pelton-cli", "pelton"),

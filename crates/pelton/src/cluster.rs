@@ -35,8 +35,10 @@ use std::time::Duration;
 
 use pelton_cluster::{Node, Options};
 use pelton_shard::cluster::{Endpoints, Host};
+use pelton_shard::fork::Process;
 use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_absolute, reply};
 
+use crate::error::FORKED;
 use crate::ownership::Loss;
 use crate::{Builder, Engine, OpenError};
 
@@ -116,6 +118,7 @@ impl PairBuilder {
         Ok(Pair {
             node: Some(node),
             engines,
+            process: Process::default(),
         })
     }
 
@@ -135,6 +138,7 @@ impl PairBuilder {
 pub struct Pair {
     node: Option<Node>,
     engines: Arc<Engines>,
+    process: Process,
 }
 
 impl Pair {
@@ -189,16 +193,23 @@ impl Pair {
     /// # Errors
     /// NATS did not answer in time, so the last acks and sends may not be stored. A standby then takes over once the lease has ended.
     pub fn leave(mut self) -> Result<(), PairError> {
-        self.node
-            .take()
-            .map_or(Ok(()), Node::leave)
-            .map_err(backend)
+        self.leave_once()
+    }
+
+    fn leave_once(&mut self) -> Result<(), PairError> {
+        let node = self.node.take();
+        if !self.process.is_current() {
+            // Its threads and its lease are the parent's.
+            std::mem::forget(node);
+            return Err(PairError::Backend(FORKED.to_owned()));
+        }
+        node.map_or(Ok(()), Node::leave).map_err(backend)
     }
 }
 
 impl Drop for Pair {
     fn drop(&mut self) {
-        let _ = self.node.take().map(Node::leave);
+        let _ = self.leave_once();
     }
 }
 

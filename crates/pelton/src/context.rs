@@ -103,6 +103,7 @@ impl TopicContext {
         mut call: ShardCall<R>,
         finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
+        call.close_on_fork();
         let cancellation = call.cancellation();
         let pending = self.shards().request(self.shard(), call, finish);
         let Some(cancellation) = cancellation else {

@@ -159,6 +159,12 @@
 //! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread.
 //! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
+//! ## Forks
+//!
+//! A forked child has none of the engine's threads. Its copies of the engine and of all handles are
+//! closed, and fail with a `Forked` error; a receipt that was pending is [`ReceiptError::Unknown`].
+//! Dropping them does not affect the parent. The child may open an engine of its own.
+//!
 //! # Blocking and async calls
 //!
 //! Blocking calls spin briefly and then park the thread ([`Builder::waiting`]). In async code, use

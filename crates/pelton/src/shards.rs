@@ -71,7 +71,7 @@ impl Shards {
             Request::Named(_, NamedOp::Find | NamedOp::Create { .. }) | Request::OpenProducer(_)
         );
         let is_refused = self.ownership.is_standby() && !opens;
-        let ownership = Arc::clone(&self.ownership);
+        let shards = self.clone();
         let (control, reply) = call.into_control();
         let mut outgoing = (!is_refused).then(|| Outgoing::new(shard.clone(), control));
         let mut finish = Some(finish);
@@ -81,16 +81,22 @@ impl Shards {
                 Some(Poll::Pending) => None,
                 None => reply.try_take(),
             };
-            let to_failure =
-                |error: CallError| ownership.loss().map_or(error.into(), Failure::Lost);
             let result = match &mut outgoing {
                 Some(it) => it
                     .poll(waker, CallError::NoReply, take_reply)?
-                    .map_err(to_failure),
+                    .map_err(|error| shards.failure(error)),
                 None => Err(Failure::Lost(Loss::NotOwner)),
             };
             finish.take().map(|finish| finish(result))
         })
+    }
+
+    /// Returns the cause of a failed request.
+    pub(crate) fn failure(&self, error: CallError) -> Failure {
+        match self.wait.is_forked() {
+            true => Failure::Forked,
+            false => self.ownership.loss().map_or(error.into(), Failure::Lost),
+        }
     }
 
     /// Sends a request whose reply carries no value.

@@ -5,10 +5,12 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::task::{Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
+
+use pelton_shard::fork::Process;
 
 use crate::port::{nanos, on_shard_thread};
 use crate::{Clock, Idle};
@@ -31,7 +33,8 @@ const LONG_SPIN_FACTOR: u64 = 5;
 /// Determines whether and how a thread waits for one engine.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitPolicy {
-    engine_id: u64,
+    engine_id: u32,
+    process: Process,
     idle: Idle,
 }
 
@@ -39,19 +42,30 @@ impl WaitPolicy {
     /// The policy for results that involve no engine.
     pub(crate) const DETACHED: WaitPolicy = WaitPolicy {
         engine_id: 0,
+        process: Process::NONE,
         idle: Idle::Park,
     };
 
     pub(crate) fn for_new_engine(idle: Idle) -> WaitPolicy {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(1);
+        static NEXT_ID: AtomicU32 = AtomicU32::new(1);
         let engine_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        WaitPolicy { engine_id, idle }
+        WaitPolicy {
+            engine_id,
+            process: Process::default(),
+            idle,
+        }
+    }
+
+    /// Returns `true` in a child that was forked after the engine was opened. Its handles are closed
+    /// there, so this only has to be asked to name the cause of a failure.
+    pub(crate) fn is_forked(self) -> bool {
+        !self.process.is_current()
     }
 
     /// Returns `false` if waiting for the engine could deadlock the current thread.
     pub(crate) fn may_block(self) -> bool {
-        let drives = |ids: &RefCell<Vec<u64>>| ids.borrow().contains(&self.engine_id);
-        !on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)
+        let drives = |ids: &RefCell<Vec<u32>>| ids.borrow().contains(&self.engine_id);
+        (!on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)) || self.is_forked()
     }
 
     /// Records that the current thread drives the engine.
@@ -235,7 +249,7 @@ impl ThreadWaker {
 thread_local! {
     static WAKER: ThreadWaker = ThreadWaker::new();
     /// The ids of the engines that this thread drives.
-    static DRIVES: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+    static DRIVES: RefCell<Vec<u32>> = const { RefCell::new(Vec::new()) };
 }
 
 fn this_thread() -> ThreadWaker {

@@ -16,6 +16,7 @@
 
 #[cfg(feature = "counting-alloc")]
 pub mod alloc;
+pub mod fork;
 pub mod logging;
 pub mod text;
 

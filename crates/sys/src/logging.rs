@@ -21,6 +21,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
 use crate::cpu::{affinity::cpus_allowed, spawn::spawn_named};
+use crate::fork::Process;
 use crate::text::is_unprintable;
 
 /// Messages that one call site may log per [`WINDOW`].
@@ -30,8 +31,7 @@ pub const WINDOW: Duration = Duration::from_secs(1);
 /// Longer messages are truncated, because they may quote a client's text.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
 
-/// `None` if the thread could not be started.
-static QUEUE: OnceLock<Option<Sender<Command>>> = OnceLock::new();
+static QUEUES: OnceLock<Box<Queue>> = OnceLock::new();
 static SUPPRESSED: AtomicU64 = AtomicU64::new(0);
 
 /// Logs a message without blocking: `log!(WARN, "accept_failed", "accept failed: {error}")`.
@@ -63,6 +63,15 @@ struct Record {
     message: String,
 }
 
+/// The way to the log thread of one process.
+struct Queue {
+    process: Process,
+    /// `None` if the thread could not be started.
+    commands: Option<Sender<Command>>,
+    /// The queue of a forked child, which lacks this one's thread.
+    next: OnceLock<Box<Queue>>,
+}
+
 enum Command {
     Log(Record),
     /// The sender is dropped once all earlier records are emitted.
@@ -90,7 +99,7 @@ impl Site {
         if dispatch.is::<NoSubscriber>() {
             return;
         }
-        match QUEUE.get_or_init(start) {
+        match &own_queue().get_or_init(start).commands {
             Some(queue) if self.attempts.fetch_add(1, Ordering::Relaxed) < BURST => {
                 let message = escape(&message.to_string());
                 let _ = queue.send(Command::Log(Record {
@@ -115,14 +124,22 @@ pub fn suppressed() -> u64 {
 
 /// Waits until all queued messages are emitted, for at most `timeout`.
 pub fn flush(timeout: Duration) {
-    if let Some(Some(queue)) = QUEUE.get() {
+    if let Some(queue) = own_queue().get().and_then(|it| it.commands.as_ref()) {
         let (done, wait) = bounded(0);
         let _ = queue.send(Command::Flush(done));
         let _ = wait.recv_timeout(timeout);
     }
 }
 
-fn start() -> Option<Sender<Command>> {
+fn own_queue() -> &'static OnceLock<Box<Queue>> {
+    let mut slot = &QUEUES;
+    while let Some(inherited) = slot.get().filter(|it| !it.process.is_current()) {
+        slot = &inherited.next;
+    }
+    slot
+}
+
+fn start() -> Box<Queue> {
     let (queue, commands) = unbounded();
     let cpus = *cpus_allowed();
     let thread = spawn_named("pelton-log", move || {
@@ -132,7 +149,11 @@ fn start() -> Option<Sender<Command>> {
             run_window(first, &commands);
         }
     });
-    thread.ok().map(|_| queue)
+    Box::new(Queue {
+        process: Process::default(),
+        commands: thread.ok().map(|_| queue),
+        next: OnceLock::new(),
+    })
 }
 
 /// Emits records until the window is over and the queue is empty, then renews the budgets.

@@ -496,9 +496,16 @@ impl Consumer {
 
     #[cold]
     fn closed(&self) -> RecvError {
-        RecvError::Closed {
-            topic: self.topic().to_owned(),
-            subscription: self.subscription().to_owned(),
+        let (topic, subscription) = (self.topic().to_owned(), self.subscription().to_owned());
+        match self.topic.wait_policy().is_forked() {
+            true => RecvError::Forked {
+                topic,
+                subscription,
+            },
+            false => RecvError::Closed {
+                topic,
+                subscription,
+            },
         }
     }
 

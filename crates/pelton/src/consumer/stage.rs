@@ -167,6 +167,9 @@ impl Stage {
     }
 
     fn take(&mut self, waker: Option<&Waker>) -> Option<Result<Delivery, StageError>> {
+        if self.consumer.topic.wait_policy().is_forked() {
+            return Some(Err(self.consumer.closed().into()));
+        }
         if self.outbox.advance(waker, Delivery::ack).is_blocked {
             return self.outbox.check_failure().err().map(Err);
         }
@@ -176,6 +179,9 @@ impl Stage {
     }
 
     fn poll_stored(&mut self, waker: Option<&Waker>) -> Option<Result<(), StageError>> {
+        if self.consumer.topic.wait_policy().is_forked() {
+            return Some(Err(self.consumer.closed().into()));
+        }
         self.outbox.advance(waker, Delivery::ack);
         let failure = self.outbox.check_failure();
         (failure.is_err() || self.outbox.is_idle()).then_some(failure)

@@ -39,10 +39,19 @@ impl Engine {
         &self,
         to: impl Into<PathBuf>,
     ) -> Pending<Result<BackupReport, BackupError>> {
+        let wait = self.wait_policy();
+        if wait.is_forked() {
+            return Pending::ready(Err(BackupError::Forked));
+        }
         let server_store = self.context.link.database();
         let reply = self.runtime.backups().start(to.into(), server_store);
-        Pending::new(self.wait_policy(), move |waker| {
-            Some(poll_reply(&reply, waker)?.unwrap_or(Err(BackupError::EngineClosed)))
+        Pending::new(wait, move |waker| {
+            Some(
+                poll_reply(&reply, waker)?.unwrap_or_else(|_| match wait.is_forked() {
+                    true => Err(BackupError::Forked),
+                    false => Err(BackupError::EngineClosed),
+                }),
+            )
         })
     }
 }

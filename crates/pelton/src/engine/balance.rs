@@ -153,13 +153,20 @@ impl<'e> Balance<'e> {
             Ok(balancer) => send(&balancer),
             Err(error) => return Pending::ready(Err(error)),
         };
-        Pending::new(self.engine.wait_policy(), move |waker| {
+        let wait = self.engine.wait_policy();
+        Pending::new(wait, move |waker| {
             let found = poll_reply(&receiver, waker)?;
-            Some(found.map_err(|_| BalanceError::EngineClosed))
+            Some(found.map_err(|_| match wait.is_forked() {
+                true => BalanceError::Forked,
+                false => BalanceError::EngineClosed,
+            }))
         })
     }
 
     fn balancer(&self) -> Result<Balancer, BalanceError> {
+        if self.engine.wait_policy().is_forked() {
+            return Err(BalanceError::Forked);
+        }
         let started = self.engine.runtime.balancer();
         started.map_err(|error| BalanceError::NotStarted {
             error: error.to_string(),

@@ -31,6 +31,10 @@ impl Engine {
             let name = name.to_owned();
             |failure| DeleteError::new("topic", name, failure)
         };
+        if wait.is_forked() {
+            // Looking for partitions takes a lock, which a shard may have held during the fork.
+            return Pending::ready(Err(to_error(Failure::Forked)));
+        }
         let indices = self.context.router.partitions_of(name);
         if indices.is_empty() || shards.ownership().is_standby() {
             let request = Request::Named(name.to_owned(), NamedOp::Delete);
@@ -42,10 +46,10 @@ impl Engine {
         let (done, result) = reply();
         let delete = async move { done.send(delete_all(&shards, names).await) };
         drop(Pending::of_future(wait, delete).complete_on_drop());
-        let loss = self.context.shards.clone();
+        let shards = self.context.shards.clone();
         let deleted = Pending::of_future(wait, async move {
             let result = result.await.unwrap_or(Err(CallError::NoReply));
-            result.map_err(|it| to_error(loss.ownership().loss().map_or(it.into(), Failure::Lost)))
+            result.map_err(|it| to_error(shards.failure(it)))
         });
         then_report(wait, deleted, move || link.deleted(&topic))
     }

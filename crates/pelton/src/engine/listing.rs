@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use pelton_shard::Retry;
 
 use super::Engine;
-use super::stats::join_all;
+use super::stats::{ask_shards, join_all};
 use crate::TopicSummary;
 use crate::error::StatsError;
 use crate::pending::Pending;
@@ -37,7 +37,7 @@ impl Engine {
     /// The non-blocking form of [`Engine::topics`].
     pub fn begin_topics(&self) -> Pending<Result<Vec<TopicSummary>, StatsError>> {
         let (handles, router) = (self.runtime.handles().to_vec(), self.runtime.router());
-        Pending::of_future(self.wait_policy(), async move {
+        ask_shards(self.wait_policy(), async move {
             // A walk can miss a topic that moves, so the results of several are combined.
             let walk = router.walk(Retry::Briefly, |earlier: Option<BTreeMap<_, _>>| {
                 let shards = join_all(handles.iter().map(ShardHandle::topics).collect());

@@ -1,7 +1,7 @@
 //! Reports the memory of all shards.
 
 use super::Engine;
-use super::stats::join_all;
+use super::stats::{ask_shards, join_all};
 use crate::MemoryStats;
 use crate::error::StatsError;
 use crate::pending::Pending;
@@ -22,6 +22,6 @@ impl Engine {
     pub fn begin_memory(&self) -> Pending<Result<Vec<MemoryStats>, StatsError>> {
         let calls = self.runtime.handles().iter();
         let calls = calls.map(ShardHandle::memory_stats).collect();
-        Pending::of_future(self.wait_policy(), join_all(calls))
+        ask_shards(self.wait_policy(), join_all(calls))
     }
 }

@@ -6,7 +6,7 @@ use pelton_shard::broker::Delivered;
 use pelton_shard::exposition::{self, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
 
 use super::Engine;
-use super::stats::join_all;
+use super::stats::{ask_shards, join_all};
 use crate::error::StatsError;
 use crate::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
 use crate::pending::Pending;
@@ -58,7 +58,7 @@ impl Engine {
         let shards = self.runtime.handles().iter().map(ShardHandle::totals);
         let (shards, health) = (join_all(shards.collect()), self.health());
         let (storage, memory) = (self.begin_storage_stats(), self.begin_memory());
-        Pending::of_future(self.wait_policy(), async move {
+        ask_shards(self.wait_policy(), async move {
             let mut shards = shards.await?;
             // Two shards may report a topic that moves, and Prometheus rejects duplicate series.
             let topics = shards.iter_mut().flat_map(|it| it.take_topics());

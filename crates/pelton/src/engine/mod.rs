@@ -343,11 +343,15 @@ impl Engine {
             reply: to,
         });
         let mut outgoing = Outgoing::new(self.owner(name).clone(), request);
-        Pending::new(self.wait_policy(), move |waker| {
+        let wait = self.wait_policy();
+        Pending::new(wait, move |waker| {
             let result = outgoing.poll(waker, NoReply, || poll_reply(&from, waker))?;
             let closed = |_| {
                 let topic = topic.clone();
-                Err(MoveError::EngineClosed { topic })
+                match wait.is_forked() {
+                    true => Err(MoveError::Forked { topic }),
+                    false => Err(MoveError::EngineClosed { topic }),
+                }
             };
             Some(result.unwrap_or_else(closed))
         })

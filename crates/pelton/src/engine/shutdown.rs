@@ -21,7 +21,7 @@ impl Engine {
     /// The shutdown starts with this call, and continues if the [`Pending`] is dropped. Call either
     /// method again to wait for it.
     pub fn begin_shutdown(&self, wait: Duration) -> Pending<ShutdownReport> {
-        if !self.wait_policy().may_block() {
+        if !self.wait_policy().may_block() || self.wait_policy().is_forked() {
             return Pending::ready(self.shutdown(wait));
         }
         self.runtime.start_shutdown(wait, false);
@@ -40,8 +40,11 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // The runtime waits when it is dropped, but a shutdown's thread may keep it alive.
-        if Arc::strong_count(&self.runtime) > 1 {
+        if self.wait_policy().is_forked() {
+            // Their destructors would wait for threads that only the parent has.
+            std::mem::forget((Arc::clone(&self.runtime), self.context.clone()));
+        } else if Arc::strong_count(&self.runtime) > 1 {
+            // The runtime waits when it is dropped, but a shutdown's thread may keep it alive.
             self.shutdown(DROP_DEADLINE);
         }
     }

@@ -73,7 +73,7 @@ pub(super) fn begin(
         }
     };
     let shards = join_all(Vec::from_iter(handles.iter().map(of_shard)));
-    Pending::of_future(wait, async move {
+    ask_shards(wait, async move {
         shards.await.map(|shards| EngineStats { shards })
     })
 }
@@ -84,7 +84,7 @@ pub(super) fn begin_storage(
     handles: &[ShardHandle],
 ) -> Pending<Result<Vec<StorageStats>, StatsError>> {
     let shards = Vec::from_iter(handles.iter().map(ShardHandle::storage_stats));
-    Pending::of_future(wait, join_all(shards))
+    ask_shards(wait, join_all(shards))
 }
 
 /// Requests explanations from every shard, retrying if a migration hid or duplicated a topic.
@@ -94,7 +94,7 @@ pub(super) fn begin_explain(
     router: Router,
 ) -> Pending<Result<Vec<Explanation>, StatsError>> {
     let handles = handles.to_vec();
-    Pending::of_future(wait, async move {
+    ask_shards(wait, async move {
         let walk = router.walk_explanations(|| {
             let shards = join_all(handles.iter().map(ShardHandle::explain_all).collect());
             async move { Ok(shards.await?.into_iter().flatten().collect()) }
@@ -122,4 +122,17 @@ pub(super) async fn join_all<T>(
         }
     })
     .await
+}
+
+/// Like [`Pending::of_future`], and names a fork as the cause of a failure.
+pub(super) fn ask_shards<T>(
+    wait: WaitPolicy,
+    future: impl Future<Output = Result<T, StatsError>> + Send + 'static,
+) -> Pending<Result<T, StatsError>> {
+    Pending::of_future(wait, async move {
+        future.await.map_err(|error| match wait.is_forked() {
+            true => StatsError::Forked,
+            false => error,
+        })
+    })
 }

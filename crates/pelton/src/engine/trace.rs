@@ -1,6 +1,7 @@
 //! Traces of the flight recorder.
 
 use super::Engine;
+use super::stats::ask_shards;
 use crate::{Pending, StatsError, Trace};
 
 impl Engine {
@@ -29,7 +30,7 @@ impl Engine {
     /// The non-blocking form of [`Engine::trace`].
     pub fn begin_trace(&self) -> Pending<Result<Option<Trace>, StatsError>> {
         let trace = Trace::take(self.runtime.handles());
-        Pending::of_future(self.wait_policy(), async move {
+        ask_shards(self.wait_policy(), async move {
             trace
                 .await
                 .map_err(|shard| StatsError::EngineClosed { shard })

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use super::request::{Failure, WOULD_DEADLOCK, poisoned};
+use super::request::{FORKED, Failure, WOULD_DEADLOCK, poisoned};
 use crate::port::RequestError;
 
 /// An error queueing an entry. The entry will not be stored.
@@ -121,6 +121,12 @@ pub enum SendError {
          resend entries that have no receipt"
     )]
     Fenced {
+        /// The topic.
+        topic: String,
+    },
+    /// This process was [forked](crate#forks) after the engine was opened.
+    #[error("sending to {topic:?} failed: {FORKED}")]
+    Forked {
         /// The topic.
         topic: String,
     },
@@ -336,6 +342,14 @@ pub enum RecvError {
         /// The reason.
         cause: Box<crate::SubscribeError>,
     },
+    /// This process was [forked](crate#forks) after the engine was opened.
+    #[error("receiving from subscription {subscription:?} of {topic:?} failed: {FORKED}")]
+    Forked {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    },
     /// No longer returned: the library reads the entries of Pulsar clients.
     #[error(
         "receiving from subscription {subscription:?} of {topic:?} failed: entry {}:{} is in another format",
@@ -407,6 +421,14 @@ pub enum AckError {
         /// The subscription.
         subscription: String,
     },
+    /// This process was [forked](crate#forks) after the engine was opened.
+    #[error("flushing acks of subscription {subscription:?} of {topic:?} failed: {FORKED}")]
+    Forked {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    },
     /// The log has failed, so earlier acks may be lost.
     #[error(
         "flushing acks of subscription {subscription:?} of {topic:?} failed: {why}; open the \
@@ -444,6 +466,12 @@ impl AckError {
             }
             Failure::WouldBlock => {
                 return AckError::WouldBlock {
+                    topic,
+                    subscription,
+                };
+            }
+            Failure::Forked => {
+                return AckError::Forked {
                     topic,
                     subscription,
                 };

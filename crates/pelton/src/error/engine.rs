@@ -1,6 +1,6 @@
 //! Errors of statistics and load balancing.
 
-use super::request::{ENGINE_CLOSED, WOULD_DEADLOCK};
+use super::request::{ENGINE_CLOSED, FORKED, WOULD_DEADLOCK};
 
 /// An error collecting statistics or explanations.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,6 +23,9 @@ pub enum StatsError {
         /// The reason.
         why: String,
     },
+    /// This process was [forked](crate#forks) after the engine was opened.
+    #[error("reading statistics failed: {FORKED}")]
+    Forked,
 }
 
 /// An error controlling the load balancer.
@@ -44,4 +47,7 @@ pub enum BalanceError {
     /// Waiting would deadlock, because this thread runs a shard.
     #[error("waiting for the balancer would deadlock: {WOULD_DEADLOCK}")]
     WouldBlock,
+    /// This process was [forked](crate#forks) after the engine was opened.
+    #[error("using the balancer failed: {FORKED}")]
+    Forked,
 }

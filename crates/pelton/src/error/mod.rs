@@ -14,7 +14,7 @@ pub use data::{
 };
 pub use engine::{BalanceError, StatsError};
 pub use lookup::LookupError;
-pub(crate) use request::Failure;
+pub(crate) use request::{FORKED, Failure};
 pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};

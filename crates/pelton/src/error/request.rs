@@ -8,6 +8,7 @@ use crate::port::{CallError, Reply, RequestError};
 pub(crate) enum Failure {
     EngineClosed,
     WouldBlock,
+    Forked,
     Refused(RequestError),
     Lost(Loss),
     UnexpectedReply(Box<Reply>),
@@ -29,6 +30,7 @@ impl Failure {
         match self {
             Failure::EngineClosed => ENGINE_CLOSED.to_owned(),
             Failure::WouldBlock => WOULD_DEADLOCK.to_owned(),
+            Failure::Forked => FORKED.to_owned(),
             Failure::Refused(error) => error.to_string(),
             Failure::Lost(Loss::NotOwner) => {
                 "this engine is not the active one of its pair".to_owned()
@@ -42,6 +44,9 @@ impl Failure {
 }
 
 pub(super) const ENGINE_CLOSED: &str = "the engine is closed; reopen it";
+
+pub(crate) const FORKED: &str = "this process was forked after the engine was opened, and only \
+    the parent can use it; open an engine after the fork";
 
 pub(super) const WOULD_DEADLOCK: &str = "this thread runs a shard; use the non-blocking \
     method (with Driver::run_until, if it drives the engine), or another thread";
@@ -58,7 +63,7 @@ pub(super) fn metadata(error: &str) -> String {
 
 /// Declares the error type of a broker request.
 ///
-/// Adds the variants `EngineClosed`, `WouldBlock` and `Refused`, each with the `subject` fields, and a
+/// Adds the variants `EngineClosed`, `WouldBlock`, `Forked` and `Refused`, each with the `subject` fields, and a
 /// constructor `new(subject.., Failure)`. `action` starts their messages. `from` lists the broker errors
 /// that have a variant of their own, and `lost` the losses of ownership; the rest become `Refused`.
 macro_rules! request_error {
@@ -82,6 +87,9 @@ macro_rules! request_error {
             /// nothing. See [blocking and async calls](crate#blocking-and-async-calls).
             #[error("{} would deadlock: {}", format_args!($action), super::request::WOULD_DEADLOCK)]
             WouldBlock { $($(#[$field_doc])* $field: $type,)+ },
+            /// This process was [forked](crate#forks) after the engine was opened.
+            #[error("{} failed: {}", format_args!($action), super::request::FORKED)]
+            Forked { $($(#[$field_doc])* $field: $type,)+ },
             /// The request was refused for another reason.
             #[error("{} failed: {why}", format_args!($action))]
             Refused {
@@ -98,6 +106,7 @@ macro_rules! request_error {
                     $($(super::Failure::Lost($loss) => $lost,)+)?
                     super::Failure::EngineClosed => Self::EngineClosed { $($field,)+ },
                     super::Failure::WouldBlock => Self::WouldBlock { $($field,)+ },
+                    super::Failure::Forked => Self::Forked { $($field,)+ },
                     other => Self::Refused { $($field,)+ why: other.describe() },
                 }
             }

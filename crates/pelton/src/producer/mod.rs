@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use self::attributes::EntryAttributes;
-use self::receipt::ReceiptTracker;
+use self::receipt::{ReceiptTracker, blame_fork};
 use crate::Clock;
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
@@ -540,6 +540,9 @@ impl Producer {
     fn state_error(&self, state: ProducerState) -> SendError {
         self.handle.signal().report_failure(self.handle.sent());
         let topic = self.topic.name.clone();
+        if self.topic.wait_policy().is_forked() {
+            return SendError::Forked { topic };
+        }
         match self.topic.shards().ownership().loss() {
             Some(Loss::NotOwner) => return SendError::NotOwner { topic },
             Some(Loss::Fenced) => return SendError::Fenced { topic },
@@ -637,7 +640,7 @@ impl Producer {
             return Some(Ok(()));
         };
         self.handle.signal().report_failure(sent);
-        Some(Err(error))
+        Some(Err(blame_fork(error, self.topic.wait_policy())))
     }
 }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::Position;
-use crate::error::ReceiptError;
+use crate::error::{FORKED, ReceiptError};
 use crate::port::{
     ProducerSignal, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, Refusal,
 };
@@ -86,9 +86,9 @@ impl Receipt {
         &self,
         waker: Option<&Waker>,
     ) -> Option<Result<Position, ReceiptError>> {
-        let (page, index) = match &self.0 {
+        let (page, index, wait) = match &self.0 {
             Outcome::Stored(position) => return Some(Ok(*position)),
-            Outcome::Paged { page, index, .. } => (page, *index),
+            Outcome::Paged { page, index, wait } => (page, *index, wait),
         };
         let state = match waker {
             None => page.get(index),
@@ -98,7 +98,7 @@ impl Receipt {
             let sequence = page.first_sequence + u64::from(index);
             page.producer.report_failure(sequence + 1);
         }
-        outcome(state, &page.producer)
+        Some(outcome(state, &page.producer)?.map_err(|error| blame_fork(error, *wait)))
     }
 }
 
@@ -147,6 +147,17 @@ fn outcome(
         ReceiptState::Refused(Refusal::BacklogQuota) => Err(ReceiptError::BacklogQuota),
         ReceiptState::Refused(Refusal::PartlyDuplicate) => Err(ReceiptError::PartlyDuplicate),
     })
+}
+
+/// Names the cause if an outcome is unknown because only the parent process learns it.
+#[cold]
+pub(super) fn blame_fork(error: ReceiptError, wait: WaitPolicy) -> ReceiptError {
+    match error {
+        ReceiptError::Unknown { .. } if wait.is_forked() => ReceiptError::Unknown {
+            error: FORKED.to_owned(),
+        },
+        error => error,
+    }
 }
 
 const PAGE: u64 = RECEIPTS_PER_PAGE as u64;

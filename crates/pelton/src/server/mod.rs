@@ -110,6 +110,11 @@ impl Server {
         let Some(server) = self.running.take() else {
             return Pending::ready(());
         };
+        if self.wait.is_forked() {
+            // Its threads and sockets are the parent's.
+            std::mem::forget(server);
+            return Pending::ready(());
+        }
         let stopped = server.stop(wait);
         Pending::new(self.wait, move |waker| {
             poll_reply(&stopped, waker).map(drop)

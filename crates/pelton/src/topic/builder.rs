@@ -239,7 +239,9 @@ impl TopicBuilder {
         let shard = shards.owner_of(&name);
         shards.request(shard, ShardCall::find_topic(name), |result| match result {
             Ok(found) => Ok(Some(found)),
-            Err(failure @ Failure::EngineClosed) => Err(TopicError::new(topic, failure)),
+            Err(failure @ (Failure::EngineClosed | Failure::Forked)) => {
+                Err(TopicError::new(topic, failure))
+            }
             _ => Ok(None),
         })
     }

@@ -58,4 +58,7 @@ pub enum BackupError {
         "waiting for a backup would deadlock, because this thread runs a shard: use begin_backup"
     )]
     WouldBlock,
+    /// This process was forked after the engine was opened.
+    #[error("the backup failed: this process was forked after the engine was opened")]
+    Forked,
 }

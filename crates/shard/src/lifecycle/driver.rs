@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
 use pelton_broker::earlier;
+use pelton_sys::fork::Process;
 use pelton_sys::{Poller, nanos};
 
 use crate::backend::simulated::World;
@@ -20,7 +21,8 @@ const DISPATCH_TURNS_MAX: u32 = 64;
 /// Owns the single shard of a driven engine, or all shards of a simulated one. It is not `Send`,
 /// because an io_uring is bound to the thread that created it.
 ///
-/// The engine makes progress only in [`Driver::run_once`]. Dropping the driver aborts it.
+/// The engine makes progress only in [`Driver::run_once`]. Dropping the driver aborts it. In a forked
+/// child the driver leaks the shards, because their rings and files are the parent's.
 ///
 /// ```compile_fail,E0277
 /// fn can_move_to_another_thread<T: Send>() {}
@@ -33,8 +35,10 @@ pub struct Driver {
     /// What the caller's own poller waits for. The shards' pollers are nested in it.
     descriptor: Poller,
     watch: Cell<Watch>,
-    /// Whether [`Driver::run_once`] needs only a turn: there is no disk, and nobody has the descriptor.
-    is_plain: Cell<bool>,
+    process: Process,
+    /// `process` while [`Driver::run_once`] needs only a turn: there is no disk, and nobody has the
+    /// descriptor. One comparison then also rules out a fork.
+    plain_in: Cell<Process>,
 }
 
 /// The state of a driver's descriptor.
@@ -66,12 +70,14 @@ impl Driver {
         for shard in shards.iter().flat_map(|it| &it.shard) {
             descriptor.nest(shard.poller())?;
         }
+        let process = Process::default();
         Ok(Driver {
             shards,
             world,
             descriptor,
             watch: Cell::new(Watch::Unused),
-            is_plain: Cell::new(!has_disk),
+            process,
+            plain_in: Cell::new(if has_disk { Process::NONE } else { process }),
         })
     }
 
@@ -83,8 +89,8 @@ impl Driver {
     #[inline]
     pub fn run_once(&mut self) -> Work {
         match &mut self.shards[..] {
-            [shard] if self.is_plain.get() => shard.turn(),
-            _ if self.watch.get() == Watch::Unused => self.step(),
+            [shard] if self.plain_in.get().is_current() => shard.turn(),
+            _ if self.watch.get() == Watch::Unused || !self.process.is_current() => self.step(),
             _ => self.run_watched(),
         }
     }
@@ -92,7 +98,7 @@ impl Driver {
     /// Like [`Driver::run_once`], for a loop that waits with [`Driver::park`]. It leaves the
     /// descriptor readable.
     pub fn step(&mut self) -> Work {
-        self.interrupt_watch();
+        self.take_over();
         let [driven] = &mut self.shards[..] else {
             return self.run_one_of_several();
         };
@@ -132,9 +138,12 @@ impl Driver {
         work
     }
 
-    /// Asks for a [`Driver::run_once`], because other calls consume wake-ups and change deadlines.
-    fn interrupt_watch(&self) {
-        if let Watch::Armed { .. } = self.watch.get() {
+    /// Precedes every use of the shards outside [`Driver::run_once`]. Such a use consumes wake-ups and
+    /// changes deadlines, so the descriptor has to ask for that call.
+    fn take_over(&mut self) {
+        if !self.process.is_current() {
+            self.shards.iter_mut().for_each(DrivenShard::leak);
+        } else if let Watch::Armed { .. } = self.watch.get() {
             self.make_readable();
         }
     }
@@ -151,6 +160,7 @@ impl Driver {
     /// Runs the turns that dispatch what producers have appended to shared tails, if a pass waits for
     /// that. A receipt from the shard would have followed those turns.
     pub fn dispatch_appends(&mut self) {
+        self.take_over();
         for driven in &mut self.shards {
             if driven.shard.as_ref().is_some_and(Shard::has_appends) {
                 let _ = (0..DISPATCH_TURNS_MAX).all(|_| driven.turn().more);
@@ -186,7 +196,7 @@ impl Driver {
     /// Sleeps until there is work or `at_most` has passed; `Duration::MAX` means no limit. Returns
     /// false if the engine is simulated and nothing would ever end the sleep.
     pub fn park(&mut self, at_most: Duration) -> bool {
-        self.interrupt_watch();
+        self.take_over();
         if let (Some(world), 2..) = (&self.world, self.shards.len()) {
             let turns = self.shards.iter_mut().filter_map(DrivenShard::turn_ns);
             let waits = turns.map(|ns| ns.saturating_sub(world.now_ns()));
@@ -209,6 +219,7 @@ impl Driver {
 
     /// Stops immediately without draining, like dropping the driver.
     pub fn abort(&mut self) {
+        self.take_over();
         self.shards.iter_mut().for_each(DrivenShard::finish);
     }
 
@@ -227,6 +238,7 @@ impl Driver {
 
     /// Drives an orderly shutdown for at most `wait`, plus up to 1 s for the disk.
     pub fn shutdown(&mut self, wait: Duration) -> Option<ShardReport> {
+        self.take_over();
         for shard in self.shards.iter().flat_map(|it| &it.shard) {
             shard.request_shutdown(wait);
         }
@@ -237,6 +249,12 @@ impl Driver {
             }
         }
         self.report().cloned()
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.abort();
     }
 }
 
@@ -287,6 +305,11 @@ impl DrivenShard {
         shard.world()?.turn_ns(wanted_ns)
     }
 
+    fn leak(&mut self) {
+        std::mem::forget(self.shard.take());
+        self.guard.leak();
+    }
+
     fn finish(&mut self) {
         if let Some(shard) = self.shard.take() {
             self.guard.exit(shard.finish());
@@ -303,8 +326,8 @@ impl Drop for DrivenShard {
 /// The descriptor is readable whenever [`Driver::run_once`] is due.
 impl AsFd for Driver {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        if self.watch.get() == Watch::Unused {
-            self.is_plain.set(false);
+        if self.watch.get() == Watch::Unused && self.process.is_current() {
+            self.plain_in.set(Process::NONE);
             self.make_readable();
         }
         self.descriptor.as_fd()

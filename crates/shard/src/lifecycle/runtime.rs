@@ -9,6 +9,7 @@ use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
+use pelton_sys::fork::Process;
 use pelton_sys::{Clock, DiskReport, Kv, nanos};
 
 use crate::backup::Backups;
@@ -39,6 +40,7 @@ pub struct Runtime {
     /// Started on first use.
     balancer: OnceLock<Balancer>,
     backups: Backups,
+    process: Process,
 }
 
 /// Facts fixed when the engine is opened.
@@ -110,6 +112,10 @@ impl ExitGuard {
     pub(super) fn exit(&mut self, report: ShardReport) {
         let _ = self.report.set(report);
         self.running = None;
+    }
+
+    pub(super) fn leak(&mut self) {
+        std::mem::forget(self.running.take());
     }
 
     pub(super) fn report(&self) -> Option<&ShardReport> {
@@ -209,6 +215,7 @@ impl Runtime {
             resources: TakeOnce::new(resources),
             first_report: OnceLock::new(),
             balancer: OnceLock::new(),
+            process: Process::default(),
         }
     }
 
@@ -331,8 +338,15 @@ impl Runtime {
     ///
     /// A second call waits for the same shutdown and returns the same report. It can shorten the
     /// deadline or escalate to an abort, but not the reverse. In a handler, or on the thread that
-    /// drives the engine, this only starts the shutdown.
+    /// drives the engine, this only starts the shutdown. In a forked child it does nothing.
     pub fn shutdown(&self, wait: Duration, abort: bool) -> ShutdownReport {
+        if !self.process.is_current() {
+            return ShutdownReport {
+                running: self.handles.iter().map(ShardHandle::index).collect(),
+                waited: true,
+                ..Default::default()
+            };
+        }
         let started_ns = self.clock.now_ns();
         self.start_shutdown(wait, abort);
         // The last shard to exit now unlocks the directory.

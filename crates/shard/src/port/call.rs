@@ -222,6 +222,11 @@ impl<T> ShardCall<T> {
         &self.request
     }
 
+    /// Closes the handle that the request attaches in forked children.
+    pub fn close_on_fork(&self) {
+        self.ports.close_on_fork();
+    }
+
     /// If the request attaches something, gives it a token and returns a maker of the request that
     /// undoes it.
     pub fn cancellation(&mut self) -> Option<Box<dyn Fn() -> Request + Send>> {

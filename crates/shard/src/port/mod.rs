@@ -21,6 +21,7 @@ use pelton_rings::{
     CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Wake,
     priority_ring,
 };
+use pelton_sys::fork::{CloseOnFork, close_on_fork};
 use pelton_sys::{Clock, Notifier};
 
 mod backup;
@@ -228,6 +229,15 @@ pub enum Ports {
 }
 
 impl Ports {
+    /// Closes the handle in forked children. Takes a lock, so a server's connections do not call it.
+    pub(crate) fn close_on_fork(&self) {
+        match self {
+            Ports::Producer { signal, .. } => close_on_fork(signal),
+            Ports::Consumer { signal, .. } | Ports::Handler { signal, .. } => close_on_fork(signal),
+            Ports::None => {}
+        }
+    }
+
     /// Records the shard that the handle is attached to.
     pub(crate) fn set_home(&self, shard: u32) {
         match self {
@@ -664,7 +674,9 @@ impl Shared {
             common_queue: OnceLock::new(),
         };
         shared.suspend_heartbeat();
-        (Arc::new(shared), lanes)
+        let shared = Arc::new(shared);
+        close_on_fork(&shared);
+        (shared, lanes)
     }
 
     /// Marks the shard as alive until its next turn. Otherwise it would look stalled between a
@@ -728,5 +740,13 @@ impl Shared {
             notifier.wake();
         }
         needed
+    }
+}
+
+impl CloseOnFork for Shared {
+    fn close_in_child(&self) {
+        self.inbox.close();
+        // The eventfd is the parent's too.
+        self.doorbell().disarm();
     }
 }

@@ -134,6 +134,12 @@ pub enum MoveError {
         /// The topic.
         topic: String,
     },
+    /// This process was forked after the engine was opened.
+    #[error("moving topic {topic:?} failed: this process was forked after the engine was opened")]
+    Forked {
+        /// The topic.
+        topic: String,
+    },
     /// Waiting would deadlock because the calling thread runs a shard.
     #[error("moving topic {topic:?} would block a thread that runs a shard: use begin_move_topic")]
     WouldBlock {

@@ -7,6 +7,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
+use pelton_sys::fork::Process;
 
 use super::user_code::UserWaker;
 
@@ -19,7 +20,12 @@ pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
         sender: Some(sender),
         waker: Arc::clone(&waker),
     };
-    (to, ReplyFrom { receiver, waker })
+    let from = ReplyFrom {
+        receiver,
+        waker,
+        process: Process::default(),
+    };
+    (to, from)
 }
 
 /// The sender of a reply. Dropping it makes the receiver return [`NoReply`].
@@ -47,11 +53,21 @@ impl<T> Drop for ReplyTo<T> {
     }
 }
 
-/// The receiver of a reply, and a future of it.
+/// The receiver of a reply, and a future of it. In a forked child it returns [`NoReply`].
 #[derive(Debug)]
 pub struct ReplyFrom<T> {
     receiver: Receiver<T>,
     waker: Arc<UserWaker>,
+    process: Process,
+}
+
+impl<T> Drop for ReplyFrom<T> {
+    fn drop(&mut self) {
+        if !self.process.is_current() {
+            // Disconnecting takes a lock, which the sender may have held during the fork.
+            std::mem::forget(self.receiver.clone());
+        }
+    }
 }
 
 /// The shard stopped or dropped the request without replying.
@@ -65,7 +81,7 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn wait(self) -> Result<T, NoReply> {
-        self.receiver.recv().map_err(|_| NoReply)
+        self.receiver()?.recv().map_err(|_| NoReply)
     }
 
     /// Like [`ReplyFrom::wait`], but returns `Ok(None)` after `timeout`.
@@ -73,7 +89,7 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<T>, NoReply> {
-        match self.receiver.recv_timeout(timeout) {
+        match self.receiver()?.recv_timeout(timeout) {
             Ok(value) => Ok(Some(value)),
             Err(RecvTimeoutError::Timeout) => Ok(None),
             Err(RecvTimeoutError::Disconnected) => Err(NoReply),
@@ -85,7 +101,7 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn try_take(&self) -> Result<Option<T>, NoReply> {
-        match self.receiver.try_recv() {
+        match self.receiver()?.try_recv() {
             Ok(value) => Ok(Some(value)),
             Err(TryRecvError::Empty) => Ok(None),
             Err(TryRecvError::Disconnected) => Err(NoReply),
@@ -100,6 +116,10 @@ impl<T> ReplyFrom<T> {
             Ok(Some(value)) => Poll::Ready(Ok(value)),
             Err(none) => Poll::Ready(Err(none)),
         }
+    }
+
+    fn receiver(&self) -> Result<&Receiver<T>, NoReply> {
+        (self.process.is_current().then_some(&self.receiver)).ok_or(NoReply)
     }
 }
 

@@ -7,6 +7,7 @@ use std::task::{Wake, Waker};
 use arc_swap::ArcSwapOption;
 use pelton_broker::storage::SharedTail;
 use pelton_broker::{Handled, Obstacle, Stall};
+use pelton_sys::fork::CloseOnFork;
 
 use super::memory::WaitQueue;
 use super::user_code::UserWaker;
@@ -183,6 +184,12 @@ impl ProducerSignal {
         fence(Ordering::SeqCst);
         self.space.ring();
         self.progress.ring();
+    }
+}
+
+impl CloseOnFork for ProducerSignal {
+    fn close_in_child(&self) {
+        (self.state).store(ProducerState::Closed as u8, Ordering::Relaxed);
     }
 }
 
@@ -386,6 +393,14 @@ impl ConsumerSignal {
             .compare_exchange(0, code, Ordering::AcqRel, Ordering::Acquire);
         fence(Ordering::SeqCst);
         self.delivered.ring();
+    }
+}
+
+impl CloseOnFork for ConsumerSignal {
+    fn close_in_child(&self) {
+        (self.closed).store(CloseReason::EngineStopped as u8 + 1, Ordering::Relaxed);
+        // The parent receives the queued entries. A reset that never arrives revokes the child's copies.
+        self.reset();
     }
 }
 

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use crate::fork::LockedFd;
 use crate::fs::reserve::is_full;
 use crate::syscall::{check, retry};
 
@@ -12,6 +14,7 @@ use crate::syscall::{check, retry};
 /// when the process exits; the file remains.
 #[derive(Debug)]
 pub struct DirLock {
+    _fd: Arc<LockedFd>,
     file: File,
 }
 
@@ -50,7 +53,7 @@ impl DirLock {
     pub fn take(dir: &Path) -> Result<Self, LockError> {
         let path = dir.join(LOCK_FILE);
         match Self::try_take(&path, true) {
-            Ok(Ok(file)) => Ok(Self { file }),
+            Ok(Ok(file)) => Ok(Self::new(file)),
             Ok(Err(holder)) => Err(LockError::Held { path, holder }),
             Err(source) => Err(LockError::Io { path, source }),
         }
@@ -63,11 +66,16 @@ impl DirLock {
     pub fn take_read_only(dir: &Path) -> Result<Option<Self>, LockError> {
         let path = dir.join(LOCK_FILE);
         match Self::try_take(&path, false) {
-            Ok(Ok(file)) => Ok(Some(Self { file })),
+            Ok(Ok(file)) => Ok(Some(Self::new(file))),
             Ok(Err(holder)) => Err(LockError::Held { path, holder }),
             Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(LockError::Io { path, source }),
         }
+    }
+
+    fn new(file: File) -> Self {
+        let _fd = LockedFd::new(file.as_raw_fd());
+        Self { _fd, file }
     }
 
     fn try_take(path: &Path, writes: bool) -> io::Result<Result<File, String>> {
@@ -111,7 +119,7 @@ impl DirLock {
 
 impl Drop for DirLock {
     fn drop(&mut self) {
-        // Closing is not enough: a child that another thread has forked holds the descriptor, and the
+        // Closing is not enough: a child that another thread has spawned holds the descriptor, and the
         // lock with it, until its exec.
         // SAFETY: the descriptor is open; flock accesses no user memory.
         let _ = unsafe { libc::flock(self.file.as_raw_fd(), libc::LOCK_UN) };

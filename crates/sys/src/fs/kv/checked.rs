@@ -6,11 +6,14 @@
 use std::fs::File;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::os::fd::AsRawFd;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crc_fast::crc32_iscsi;
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
+
+use crate::fork::LockedFd;
 
 /// redb reads and writes whole pages, except for its header.
 const PAGE_BYTES: usize = 4_096;
@@ -18,6 +21,7 @@ const PAGE_BYTES: usize = 4_096;
 /// Fails a read with `InvalidData` if a page differs from when it was opened or last written.
 #[derive(Debug)]
 pub(super) struct CheckedFile {
+    _fd: Arc<LockedFd>,
     file: FileBackend,
     /// By page. `None` after a write that has failed or covered only a part of it.
     checksums: Mutex<Vec<Option<u32>>>,
@@ -25,11 +29,13 @@ pub(super) struct CheckedFile {
 
 impl CheckedFile {
     pub(super) fn new(file: File) -> Result<CheckedFile, redb::Error> {
+        let fd = file.as_raw_fd();
         let file = FileBackend::new(file)?;
         let mut bytes = vec![0; file.len()? as usize];
         file.read(0, &mut bytes)?;
         let checksums = whole_pages(0, &bytes).map(|(_, checksum)| Some(checksum));
         Ok(CheckedFile {
+            _fd: LockedFd::new(fd),
             checksums: Mutex::new(checksums.collect()),
             file,
         })

@@ -6,6 +6,7 @@ use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
 use crate::error::SendError;
 use crate::message::{frame_in_place, framed_bytes};
+use crate::port::Body;
 
 /// Space for one message in a producer's queue. Created by [`Producer::claim`].
 ///
@@ -65,7 +66,7 @@ impl<'a> Claim<'a> {
     ) -> Result<Claim<'a>, SendError> {
         producer.check(key, payload_bytes)?;
         producer.drain_queue();
-        producer.wait_for_room(framed_bytes(key, payload_bytes))?;
+        producer.wait_for_room(framed_bytes(key, payload_bytes) + Body::PADDING_MAX)?;
         producer.handle.next_slot().body.set_counted(false);
         Ok(Claim {
             producer,
@@ -74,12 +75,13 @@ impl<'a> Claim<'a> {
         })
     }
 
-    /// Returns the payload. Overwrite all of it: it starts out with bytes of this producer's
-    /// earlier messages.
+    /// Returns the payload, which starts at a multiple of 8 bytes. Overwrite all of it: it starts
+    /// out with bytes of this producer's earlier messages.
     #[inline]
     pub fn payload_mut(&mut self) -> &mut [u8] {
         let body = &mut self.producer.handle.next_slot().body;
-        &mut body.resize(framed_bytes(self.key, self.payload_bytes))[framed_bytes(self.key, 0)..]
+        let start = framed_bytes(self.key, 0);
+        &mut body.resize_aligned(start + self.payload_bytes, start)[start..]
     }
 
     /// Shortens the payload to `bytes`. Does nothing if it is no longer than that.
@@ -94,7 +96,8 @@ impl<'a> Claim<'a> {
     pub fn commit(self) -> Receipt {
         let (key, bytes) = (self.key, framed_bytes(self.key, self.payload_bytes));
         let (producer, attributes) = (self.producer, EntryAttributes::single(key, 0));
-        frame_in_place(producer.handle.next_slot().body.resize(bytes), key);
+        let body = &mut producer.handle.next_slot().body;
+        frame_in_place(body.resize_aligned(bytes, framed_bytes(key, 0)), key);
         if producer.handle.can_append()
             && let Some(outline) = attributes.outline(producer.handle.next_slot().body.as_slice())
             && let Some(position) = producer.handle.append_next_slot(&outline, &producer.clock)

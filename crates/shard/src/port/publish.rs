@@ -96,10 +96,16 @@ impl Publish {
 #[derive(Debug)]
 pub struct Body(Storage);
 
+/// The fixed layout puts the payload of an inline message without a key at a multiple of 8.
 #[derive(Debug)]
+#[repr(u8)]
 enum Storage {
-    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
-    Heap(Vec<u8>, Option<Loan>),
+    Inline {
+        len: u8,
+        bytes: [u8; INLINE_BYTES],
+    },
+    /// The body follows this many bytes of padding.
+    Heap(u8, Vec<u8>, Option<Loan>),
 }
 
 /// The reservation on a body's buffer, and the buffer that the slot has again afterwards.
@@ -117,6 +123,9 @@ impl Default for Body {
 }
 
 impl Body {
+    /// The most bytes that [`Body::resize_aligned`] needs beyond the body's length.
+    pub const PADDING_MAX: usize = 7;
+
     /// Sets the length and returns the bytes to overwrite, if the body can be inline.
     #[inline(always)]
     pub fn inline(&mut self, new_len: usize) -> Option<&mut [u8]> {
@@ -132,10 +141,13 @@ impl Body {
     #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         if let Storage::Inline { .. } = self.0 {
-            self.0 = Storage::Heap(Vec::new(), None);
+            self.0 = Storage::Heap(0, Vec::new(), None);
         }
         match &mut self.0 {
-            Storage::Heap(buffer, _) => buffer,
+            Storage::Heap(padding, buffer, _) => {
+                *padding = 0;
+                buffer
+            }
             Storage::Inline { .. } => unreachable!("it was just replaced"),
         }
     }
@@ -148,8 +160,7 @@ impl Body {
         buffer
     }
 
-    /// Sets the length and returns the bytes to overwrite. Calling it again with the same or a
-    /// smaller length keeps the contents.
+    /// Sets the length and returns the bytes to overwrite.
     #[inline]
     pub fn resize(&mut self, len: usize) -> &mut [u8] {
         if len <= INLINE_BYTES && matches!(self.0, Storage::Inline { .. }) {
@@ -160,12 +171,34 @@ impl Body {
         buffer
     }
 
+    /// Like [`Body::resize`], but the byte at `aligned` lies at a multiple of 8. Calling it again with
+    /// the same or a smaller length keeps the contents.
+    #[inline]
+    pub fn resize_aligned(&mut self, len: usize, aligned: usize) -> &mut [u8] {
+        let padding_at = |start: *const u8| start.addr().wrapping_add(aligned).wrapping_neg() % 8;
+        if let Storage::Inline { bytes, .. } = &self.0
+            && len <= INLINE_BYTES
+            && padding_at(bytes.as_ptr()) == 0
+        {
+            return self.inline(len).expect("it fits");
+        }
+        let buffer = self.buffer();
+        buffer.reserve((len + Body::PADDING_MAX).saturating_sub(buffer.len()));
+        let Storage::Heap(padding, buffer, _) = &mut self.0 else {
+            unreachable!("it has a buffer");
+        };
+        let start = padding_at(buffer.as_ptr());
+        *padding = start as u8;
+        buffer.resize(start + len, 0);
+        &mut buffer[start..]
+    }
+
     /// Returns the bytes.
     #[inline(always)]
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
-            Storage::Heap(buffer, _) => buffer,
+            Storage::Heap(padding, buffer, _) => &buffer[usize::from(*padding)..],
         }
     }
 
@@ -174,7 +207,7 @@ impl Body {
     pub(super) fn capacity(&self) -> usize {
         match &self.0 {
             Storage::Inline { .. } => 0,
-            Storage::Heap(buffer, _) => buffer.capacity(),
+            Storage::Heap(_, buffer, _) => buffer.capacity(),
         }
     }
 
@@ -192,14 +225,14 @@ impl Body {
     /// Uses a reserved buffer until [`Body::release`].
     pub(super) fn lend(&mut self, buffer: Vec<u8>, reservation: Reservation) {
         let own = std::mem::take(self.buffer());
-        self.0 = Storage::Heap(buffer, Some(Loan { reservation, own }));
+        self.0 = Storage::Heap(0, buffer, Some(Loan { reservation, own }));
     }
 
     /// Sets whether a reserved buffer counts against the budget. It must not while the application
     /// can abandon it, because others would wait for it forever.
     #[inline]
     pub fn set_counted(&mut self, is_counted: bool) {
-        if let Storage::Heap(buffer, Some(loan)) = &mut self.0 {
+        if let Storage::Heap(_, buffer, Some(loan)) = &mut self.0 {
             let bytes = if is_counted { buffer.capacity() } else { 0 };
             loan.reservation.resize(bytes as u64);
         }
@@ -208,7 +241,7 @@ impl Body {
     /// Gives up a buffer that is reserved, or larger than [`BODY_KEPT_MAX`].
     #[inline(always)]
     pub(crate) fn release(&mut self) {
-        if let Storage::Heap(buffer, loan) = &self.0
+        if let Storage::Heap(_, buffer, loan) = &self.0
             && (loan.is_some() || buffer.capacity() > BODY_KEPT_MAX)
         {
             self.release_buffer();
@@ -217,10 +250,10 @@ impl Body {
 
     #[inline(never)]
     fn release_buffer(&mut self) {
-        if let Storage::Heap(buffer, Some(Loan { reservation, own })) = std::mem::take(self).0 {
+        if let Storage::Heap(_, buffer, Some(Loan { reservation, own })) = std::mem::take(self).0 {
             reservation.recycle(buffer);
             if own.capacity() > 0 {
-                self.0 = Storage::Heap(own, None);
+                self.0 = Storage::Heap(0, own, None);
             }
         }
     }
@@ -228,7 +261,7 @@ impl Body {
     /// Prefetches the start of the buffer for writing.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        if let Storage::Heap(buffer, _) = &self.0 {
+        if let Storage::Heap(_, buffer, _) = &self.0 {
             prefetch_for_write(buffer.as_ptr());
             prefetch_for_write(buffer.as_ptr().wrapping_add(64));
         }

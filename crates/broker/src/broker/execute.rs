@@ -7,6 +7,7 @@ use crate::api::{
 };
 use crate::ids::Port;
 use crate::metadata::Change;
+use crate::scheduler::Timer;
 
 impl Broker {
     pub(super) fn execute(&mut self, id: RequestId, request: Request) -> Response {
@@ -183,6 +184,10 @@ impl Broker {
             ShardOp::SetUnackedLimit { messages } => {
                 self.unacked_limit.set_limit(messages, &mut self.subs, cx);
                 Reply::Done
+            }
+            ShardOp::Sleep { until_ns } => {
+                cx.scheduler.timers.insert(Timer::Reply(id), until_ns);
+                return Ok(None);
             }
             ShardOp::DeadLetter(letter) => return self.receive_letter(id, letter),
             ShardOp::DeleteRecords(names) => {

@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, LogEvent};
 
 use super::Broker;
-use crate::api::{Effect, LogState, Now, Receipts, RequestError, Wait};
+use crate::api::{Effect, LogState, Now, Receipts, Reply, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::rate_limit::RateLimits;
@@ -151,6 +151,7 @@ impl Broker {
             },
             Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
+            Timer::Reply(id) => cx.respond(id, Ok(Some(Reply::Done))),
             Timer::SweepTails => self.sweep_tails(),
             Timer::ShrinkTail(id) => {
                 if let Some(topic) = self.topics.get_mut(id) {

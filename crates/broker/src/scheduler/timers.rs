@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pelton_storage::{SubKey, TopicSlot};
 
-use crate::api::TopicId;
+use crate::api::{RequestId, TopicId};
 use crate::ids::{LimitId, SubId};
 
 /// A timer on the monotonic clock, in nanoseconds.
@@ -24,6 +24,8 @@ pub(crate) enum Timer {
     ShrinkTail(TopicId),
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, SubKey, u64),
+    /// The end of a [`ShardOp::Sleep`](crate::ShardOp::Sleep).
+    Reply(RequestId),
 }
 
 /// A timer in Unix milliseconds. It is kept in wall-clock time, so a clock step needs no

@@ -16,6 +16,11 @@ pub enum ShardOp {
         /// 0 means unlimited.
         messages: u64,
     },
+    /// Replies at a time of the monotonic clock. It is the timer of futures, which have no runtime.
+    Sleep {
+        /// In nanoseconds.
+        until_ns: u64,
+    },
     /// Appends a dead letter, creating the topic if necessary. Replies once it is as durable as the
     /// topic. The sender finds the topic's shard.
     DeadLetter(Box<Letter>),
@@ -63,6 +68,7 @@ impl ShardOp {
             Self::DeadLetter(_) => Handling::ordered(Needs::Nothing).changes_name(NameChange::Take),
             Self::DeleteRecords(_) => Handling::ordered(Needs::Nothing),
             Self::SetUnackedLimit { .. }
+            | Self::Sleep { .. }
             | Self::BeginCopy(_)
             | Self::EndCopy(..)
             | Self::Stats

@@ -23,5 +23,5 @@ pub use decode::{Decoded, Decoder};
 pub use encode::{Content, to_pulsar, to_pulsar_within};
 pub use error::{DECODED_BYTES_MAX, DecodeError};
 pub use letter::remove_acked;
-pub use properties::MessageProperties;
+pub use properties::{MessageProperties, with_property};
 pub use stored::{Stored, pulsar_publish_time};

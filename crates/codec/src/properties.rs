@@ -74,6 +74,18 @@ impl<'a> MessageProperties<'a> {
     }
 }
 
+/// Returns `properties` followed by one more, encoded in `buffer`.
+pub fn with_property<'b>(
+    properties: MessageProperties<'_>,
+    (name, value): (&str, &str),
+    buffer: &'b mut Vec<u8>,
+) -> MessageProperties<'b> {
+    buffer.clear();
+    properties.encode(buffer);
+    push_property(buffer, name, value);
+    MessageProperties::encoded(buffer)
+}
+
 impl Default for MessageProperties<'_> {
     #[inline(always)]
     fn default() -> Self {

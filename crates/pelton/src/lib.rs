@@ -48,6 +48,10 @@
 //!
 //! | To | Use |
 //! |---|---|
+//! | send from several threads or tasks | [`SharedProducer`] |
+//! | wait on several consumers | [`Select`] |
+//! | send a request and wait for its reply | [`Producer::request`], [`ReceivedMessage::reply`] |
+//! | write a message in place | [`Producer::claim`] |
 //! | spread a topic over several threads | [`PartitionedTopic`] |
 //! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
@@ -156,7 +160,8 @@
 //! producer straight to a subscription's only consumer, and the shard accounts for it afterwards.
 //!
 //! - [`Engine`] and [`Topic`] can be shared between threads.
-//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread.
+//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or clone a
+//!   [`SharedProducer`].
 //! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
 //! ## Forks
@@ -176,6 +181,7 @@
 //! | [`Producer::send`] | [`Producer::send_async`] |
 //! | [`Producer::send_batch`] | [`Producer::send_batch_async`] |
 //! | [`Producer::flush`] | [`Producer::flush_async`] |
+//! | [`Producer::request`] | [`Producer::request_async`] |
 //! | [`Receipt::wait`] | `receipt.await` |
 //! | [`Consumer::recv`], [`Consumer::recv_message`] | [`Consumer::recv_async`], [`Consumer::recv_message_async`] |
 //! | [`Engine::shutdown`] | [`Engine::begin_shutdown`] |
@@ -213,6 +219,7 @@ mod ownership;
 mod pending;
 mod port;
 mod producer;
+mod reply;
 mod shards;
 mod topic;
 mod wait;
@@ -224,7 +231,7 @@ pub mod server;
 
 pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, IntoMessages, LastPosition, OnDrop,
-    Reader, ReaderBuilder, ReceivedMessage, Recv, Stage, StageBuilder, StageDelivery,
+    Reader, ReaderBuilder, ReceivedMessage, Recv, Select, Stage, StageBuilder, StageDelivery,
     SubscribeBuilder, WINDOW_MESSAGES_MAX,
 };
 pub use engine::{
@@ -233,12 +240,17 @@ pub use engine::{
 };
 pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, LookupError, PauseError,
-    PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, SendError,
-    StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
+    PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, ReplyError,
+    SelectError, SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError,
+    TrySendError,
 };
 pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
-pub use producer::{Claim, Forwarder, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt};
+pub use producer::{
+    Claim, Forwarder, PendingReply, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt,
+    SharedProducer,
+};
+pub use reply::{Reply, ReplyTo};
 pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
 
 pub use pelton_codec::{DECODED_BYTES_MAX, DecodeError, MessageProperties};

@@ -86,6 +86,14 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// Replaces the payload. A stage of a pipeline thereby passes on the rest of a message that it
+    /// has received, including the [address for its reply](Message::reply_to).
+    #[must_use]
+    pub fn payload(mut self, payload: &'a [u8]) -> Message<'a> {
+        self.payload = payload;
+        self
+    }
+
     /// Sets the key, which selects the partition and the consumer of a KeyShared subscription.
     ///
     /// A key has at most [`KEY_BYTES_MAX`] bytes. A batch is dispatched by the key of its first

@@ -44,6 +44,7 @@ fn forks() {
         a_driver_does_nothing_in_the_child(disk);
     }
     a_stage_fails_in_the_child();
+    a_request_is_answered_only_in_the_parent();
     a_child_opens_an_engine_of_its_own();
     a_child_does_not_keep_the_directory_of_a_dead_parent_locked();
     forks_in_the_middle_of_traffic_do_not_hang();
@@ -182,6 +183,28 @@ fn a_stage_fails_in_the_child() {
         assert_forked(stage.flush());
     });
     stage.recv().unwrap().ack();
+}
+
+fn a_request_is_answered_only_in_the_parent() {
+    let engine = Engine::in_memory().open().unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut shared = topic.producer().open_shared().unwrap();
+    let pending = shared.producer().unwrap().send_request("x", LONG).unwrap();
+    let request = consumer.recv_message().unwrap();
+    let (mut pending, ..) = with_fork((pending, shared, consumer), |it| {
+        let (mut pending, mut shared, consumer) = it;
+        assert!(!request.reply("child"));
+        assert_forked(pending.wait());
+        assert_forked(shared.request("x", LONG));
+        assert!(matches!(
+            shared.clone().send("x"),
+            Err(SendError::Forked { .. })
+        ));
+        assert_forked(pelton::Select::new().recv(&mut [consumer]));
+    });
+    assert!(request.reply("parent"));
+    assert_eq!(pending.wait().unwrap().payload(), b"parent");
 }
 
 fn a_child_opens_an_engine_of_its_own() {

@@ -113,6 +113,33 @@ fn asynchronous() -> Counted {
     })
 }
 
+/// Counts allocations of requests, ten in flight, and of their replies.
+fn requests() -> Counted {
+    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let timeout = std::time::Duration::from_secs(60);
+    let mut transfer = || {
+        for _ in 0..4_000 {
+            let mut all = [(); 10].map(|()| producer.try_request(&BODY, timeout).unwrap());
+            while driver.run_once().items > 0 {}
+            for pending in &mut all {
+                assert!(pending.try_take().is_none());
+                let request = consumer.recv_message().unwrap();
+                assert!(request.reply(request.payload()));
+                request.ack();
+                assert_eq!(pending.try_take().unwrap().unwrap().payload(), BODY);
+            }
+        }
+    };
+    transfer();
+    ALLOCATOR.arm();
+    transfer();
+    ALLOCATOR.disarm()
+}
+
 /// Counts allocations while short-lived topics come and go.
 fn churned(topics: u32) -> Counted {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
@@ -166,6 +193,7 @@ fn a_million_messages_allocate_nothing() {
 
     assert_eq!(leased(), Counted::default());
     assert_eq!(asynchronous(), Counted::default());
+    assert_eq!(requests(), Counted::default());
 
     // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
     let churn = churned(8_192);

@@ -16,6 +16,7 @@ use crate::workload::{CAPACITY, Checker, Due, Schedule, histogram, message};
 const STREAM_MESSAGES: u64 = 1_000_000;
 const ROUND_TRIPS: u64 = 10_000;
 const PACED: Duration = Duration::from_millis(400);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sequence number that ends a consumer.
 const LAST: u64 = u64::MAX;
 
@@ -24,11 +25,13 @@ type Measure = fn() -> Result<f64>;
 
 /// The name, the unit, and the measurements of Pelton and of its peer.
 #[rustfmt::skip]
-const SCENES: [(&str, &str, [Measure; 2]); 15] = [
+const SCENES: [(&str, &str, [Measure; 2]); 17] = [
     ("Send to receive at 1,000 msg/s, p50, 64 B", "us", [paced::<64, Pelton>, paced::<64, Crossbeam>]),
     ("The same, 1 KiB", "us", [paced::<1_024, Pelton>, paced::<1_024, Crossbeam>]),
     ("Request and reply between two threads, 256 B", "us", [round_trip::<Pelton>, round_trip::<Crossbeam>]),
     ("The same between two tokio tasks (peer: tokio's mpsc)", "us", [pelton_tasks, tokio_tasks]),
+    ("`request` and `reply` between two threads (peer: two plain topics)", "us", [requests, round_trip::<Pelton>]),
+    ("The same between two tokio tasks (peer: two plain topics)", "us", [request_tasks, pelton_tasks]),
     ("Stream, 64 B", "M/s", [stream::<64, Pelton, 1, 1>, stream::<64, Crossbeam, 1, 1>]),
     ("Stream, 256 B", "M/s", [stream::<256, Pelton, 1, 1>, stream::<256, Crossbeam, 1, 1>]),
     ("Stream with `for_each`, 64 B", "M/s", [stream::<64, ForEach, 1, 1>, stream::<64, Crossbeam, 1, 1>]),
@@ -126,6 +129,30 @@ fn round_trip<C: Channel<256>>() -> Result<f64> {
     Ok(took.as_secs_f64() * 1e6 / ROUND_TRIPS as f64)
 }
 
+/// Does the work of [`round_trip`] with one topic.
+fn requests() -> Result<f64> {
+    let mut channel = <Pelton as Channel<256>>::new()?;
+    let ([mut requester], [mut requests]) = Channel::<256>::open(&mut channel)?;
+    let echo = thread::spawn(move || {
+        (0..ROUND_TRIPS).try_for_each(|_| -> Result<()> {
+            let request = requests.recv_message()?;
+            let is_awaited = request.reply(message::<256>(word(request.payload(), 0)));
+            request.ack();
+            ensure!(is_awaited, "a reply was discarded");
+            Ok(())
+        })
+    });
+    let (mut checker, start) = (Checker::<256>::default(), Instant::now());
+    for sequence in 0..ROUND_TRIPS {
+        let reply = requester.request(&message::<256>(sequence), REPLY_TIMEOUT)?;
+        checker.check(reply.payload());
+    }
+    let took = start.elapsed();
+    join(echo)?;
+    checker.verdict(ROUND_TRIPS)?;
+    Ok(took.as_secs_f64() * 1e6 / ROUND_TRIPS as f64)
+}
+
 /// Runs both tasks on tokio's default runtime, and returns the mean time of a round trip.
 fn time_tasks(
     echo: impl Future<Output = Result<()>> + Send + 'static,
@@ -159,6 +186,28 @@ fn pelton_tasks() -> Result<f64> {
             let received = replies.recv_message_async().await?;
             checker.check(received.payload());
             received.ack();
+        }
+        Ok(checker)
+    })
+}
+
+fn request_tasks() -> Result<f64> {
+    let mut channel = <Pelton as Channel<256>>::new()?;
+    let ([mut requester], [mut requests]) = Channel::<256>::open(&mut channel)?;
+    let echo = async move {
+        for _ in 0..ROUND_TRIPS {
+            let request = requests.recv_message_async().await?;
+            ensure!(request.reply(request.payload()), "a reply was discarded");
+            request.ack();
+        }
+        Ok(())
+    };
+    time_tasks(echo, async move {
+        let mut checker = Checker::default();
+        for sequence in 0..ROUND_TRIPS {
+            let request = message::<256>(sequence);
+            let reply = requester.request_async(&request, REPLY_TIMEOUT).await?;
+            checker.check(reply.payload());
         }
         Ok(checker)
     })

@@ -168,6 +168,11 @@ impl Delivery {
         self.entry().payload()
     }
 
+    /// See [`Entry::reply`].
+    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
+        self.entry().reply(payload)
+    }
+
     /// See [`Entry::key`].
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {

@@ -86,6 +86,11 @@ impl<'a> Entry<'a> {
         self.first().payload
     }
 
+    /// Answers the first of [`Entry::messages`] if it is a request. See [`Message::reply`].
+    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
+        self.first().reply(payload)
+    }
+
     /// Returns the key of the first of [`Entry::messages`].
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {

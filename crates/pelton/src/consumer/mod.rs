@@ -18,6 +18,7 @@ pub(crate) mod position;
 mod reader;
 mod received;
 mod rewind;
+mod select;
 mod stage;
 mod stage_builder;
 mod take;
@@ -56,6 +57,7 @@ pub use handler::{HandlerDelivery, HandlerGuard};
 pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use received::{IntoMessages, ReceivedMessage};
+pub use select::Select;
 pub use stage::{Stage, StageDelivery};
 pub use stage_builder::StageBuilder;
 

@@ -168,6 +168,11 @@ impl ReceivedMessage {
         self.unsettled().held.entry(None)
     }
 
+    /// Answers the message if it is a request. This does not acknowledge it. See [`Message::reply`].
+    pub fn reply(&self, payload: impl AsRef<[u8]>) -> bool {
+        self.message().reply(payload)
+    }
+
     /// Acknowledges this message. See [`Delivery::ack`].
     #[inline(always)]
     pub fn ack(mut self) {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::request::{FORKED, Failure, WOULD_DEADLOCK, poisoned};
+use super::topic::ProducerError;
 use crate::port::RequestError;
 
 /// An error queueing an entry. The entry will not be stored.
@@ -136,10 +137,35 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
+    /// A [`SharedProducer`](crate::SharedProducer) was given a message with a sequence id.
+    #[error(
+        "sending to {topic:?} failed: the clones of a shared producer have no common order, which \
+         sequence ids need; send those with a Producer"
+    )]
+    SharedSequence {
+        /// The topic.
+        topic: String,
+    },
+    /// A clone of a [`SharedProducer`](crate::SharedProducer) could not open its queue.
+    #[error(transparent)]
+    NotOpened(Box<ProducerError>),
 }
 
-/// An error returned by [`Producer::try_send`](crate::Producer::try_send). Every variant contains
-/// the unsent payload.
+impl SendError {
+    /// Uses the variant with which an open producer reports the same cause, if there is one.
+    pub(crate) fn not_opened(error: ProducerError) -> SendError {
+        match error {
+            ProducerError::EngineClosed { topic } => SendError::Closed { topic },
+            ProducerError::Forked { topic } => SendError::Forked { topic },
+            ProducerError::Terminated { topic } => SendError::Terminated { topic },
+            ProducerError::Poisoned { topic, error } => SendError::Poisoned { topic, error },
+            error => SendError::NotOpened(Box::new(error)),
+        }
+    }
+}
+
+/// An error returned by [`Producer::try_send`](crate::Producer::try_send) and
+/// [`Producer::send_timeout`](crate::Producer::send_timeout). Every variant contains the unsent payload.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TrySendError<T> {
@@ -162,6 +188,14 @@ impl<T> TrySendError<T> {
         }
     }
 
+    /// Replaces the unsent payload.
+    pub(crate) fn with<P>(self, payload: P) -> TrySendError<P> {
+        match self {
+            TrySendError::Full(_) => TrySendError::Full(payload),
+            TrySendError::Failed { error, .. } => TrySendError::Failed { payload, error },
+        }
+    }
+
     /// Returns `true` if the queue was full, so a retry can succeed.
     pub fn is_full(&self) -> bool {
         matches!(self, TrySendError::Full(_))
@@ -172,7 +206,7 @@ impl<T> fmt::Display for TrySendError<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TrySendError::Full(_) => f.write_str(
-                "sending without waiting failed: the producer's queue is full; wait for ready(), or send()",
+                "sending failed: the producer's queue is full; wait for ready(), or send()",
             ),
             TrySendError::Failed { error, .. } => error.fmt(f),
         }
@@ -381,6 +415,23 @@ impl RecvError {
             cause,
         }
     }
+}
+
+/// An error waiting on several consumers with a [`Select`](crate::Select).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SelectError {
+    /// There is no consumer to wait on.
+    #[error("waiting on several consumers failed: the list is empty; pass at least one")]
+    Empty,
+    /// One of the consumers has failed or ended. The others are unaffected.
+    #[error("{error}")]
+    Recv {
+        /// Its place in the list.
+        index: usize,
+        /// The reason.
+        error: RecvError,
+    },
 }
 
 /// An error sending or flushing acknowledgments.

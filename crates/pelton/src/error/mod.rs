@@ -4,16 +4,19 @@
 mod data;
 mod engine;
 mod lookup;
+mod reply;
 mod request;
 mod stage;
 mod subscription;
 mod topic;
 
 pub use data::{
-    AckError, ForwardError, GrantError, ReceiptError, RecvError, SendError, TrySendError,
+    AckError, ForwardError, GrantError, ReceiptError, RecvError, SelectError, SendError,
+    TrySendError,
 };
 pub use engine::{BalanceError, StatsError};
 pub use lookup::LookupError;
+pub use reply::ReplyError;
 pub(crate) use request::{FORKED, Failure};
 pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};

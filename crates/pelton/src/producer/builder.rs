@@ -18,7 +18,7 @@ pub const QUEUE_ENTRIES_MAX: usize = 65_536;
 const QUEUE_ENTRIES: usize = 1_024;
 
 /// Configures and opens a [`Producer`]. Created by [`Topic::producer`](crate::Topic::producer).
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until it is opened"]
 pub struct ProducerBuilder {
     topic: Arc<TopicContext>,
@@ -26,6 +26,7 @@ pub struct ProducerBuilder {
     access: ProducerAccess,
     topic_epoch: Option<u64>,
     queue: usize,
+    is_shared: bool,
 }
 
 impl ProducerBuilder {
@@ -36,7 +37,24 @@ impl ProducerBuilder {
             access: ProducerAccess::Shared,
             topic_epoch: None,
             queue: QUEUE_ENTRIES,
+            is_shared: false,
         }
+    }
+
+    pub(super) fn topic(&self) -> &TopicContext {
+        &self.topic
+    }
+
+    /// Returns the options for the clones of a shared producer.
+    pub(super) fn for_clones(mut self) -> Result<ProducerBuilder, ProducerError> {
+        self.is_shared = true;
+        if self.access == ProducerAccess::Shared {
+            return Ok(self);
+        }
+        Err(ProducerError::Refused {
+            topic: self.topic.name.clone(),
+            why: "a shared producer cannot have exclusive access; use open instead".to_owned(),
+        })
     }
 
     /// Sets the producer's name, which is empty by default and need not be unique.
@@ -103,6 +121,7 @@ impl ProducerBuilder {
             access,
             topic_epoch,
             queue,
+            is_shared,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
             let topic = topic.name.clone();
@@ -131,6 +150,9 @@ impl ProducerBuilder {
                     coop: Coop::new(&topic.engine.clock),
                     batch: Vec::new(),
                     has_waited: false,
+                    is_shared,
+                    mailbox: None,
+                    properties: Vec::new(),
                     opened,
                     topic,
                     name,

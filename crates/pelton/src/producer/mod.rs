@@ -6,12 +6,17 @@ mod builder;
 mod by_key;
 mod claim;
 mod forwarder;
+mod pending_reply;
 mod receipt;
+mod request;
+mod shared;
 mod tail;
+mod timeout;
 
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use self::attributes::EntryAttributes;
 use self::receipt::{ReceiptTracker, blame_fork};
@@ -24,6 +29,7 @@ use crate::ownership::Loss;
 use crate::port::{
     BODY_KEPT_MAX, Body, MESSAGES_PER_ENTRY_MAX, OpenedProducer, ProducerHandle, ProducerState,
 };
+use crate::reply::Mailbox;
 use crate::shards::Shards;
 use crate::wait::Waiter;
 
@@ -31,7 +37,9 @@ pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
 pub use forwarder::Forwarder;
 pub(crate) use forwarder::{Destination, Offered, Output, Sender};
+pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
+pub use shared::SharedProducer;
 
 /// Entries after which a long burst lets the shard start on them.
 const BURST_ENTRIES: usize = 32;
@@ -42,7 +50,7 @@ const BURST_ENTRIES: usize = 32;
 /// A send copies the message into a bounded queue and returns a [`Receipt`] without waiting for
 /// storage. On a memory topic it usually appends the message itself, and the receipt is complete.
 /// In steady state, sending a plain message does not allocate, and makes a system call only to wake
-/// a parked thread. To publish from several threads, open a producer for each.
+/// a parked thread. To publish from several threads, open one for each, or a [`SharedProducer`].
 ///
 /// Entries that are still queued when the producer is dropped are published. An open that depends on
 /// them (for exclusive access or [`Producer::last_sequence`]) and a deletion of the topic wait for
@@ -75,6 +83,12 @@ pub struct Producer {
     batch: Vec<u8>,
     /// Whether a send has waited in vain for the queue to drain, and it has stayed long since.
     has_waited: bool,
+    /// Whether it belongs to a [`SharedProducer`].
+    is_shared: bool,
+    /// Created by the first request.
+    mailbox: Option<Box<Mailbox>>,
+    /// The properties of the request being sent.
+    properties: Vec<u8>,
     waiter: Waiter,
     coop: Coop,
 }
@@ -404,6 +418,9 @@ impl Producer {
 
     #[inline(always)]
     fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
+        if message.sequence.is_some() && self.is_shared {
+            return Err(self.sequence_error());
+        }
         self.check(message.key, message.frame().content_bytes())
     }
 
@@ -419,6 +436,12 @@ impl Producer {
     #[inline(always)]
     fn fits(&self, bytes: usize, key_bytes: usize) -> bool {
         bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX
+    }
+
+    #[cold]
+    fn sequence_error(&self) -> SendError {
+        let topic = self.topic.name.clone();
+        SendError::SharedSequence { topic }
     }
 
     #[cold]
@@ -488,21 +511,26 @@ impl Producer {
     fn wait_for_room(&mut self, bytes: usize) -> Result<(), SendError> {
         match self.reserve(bytes, None)? {
             true => Ok(()),
-            false => self.block_for_room(bytes),
+            false => self.block_for_room(bytes, None).map(drop),
         }
     }
 
+    /// Returns `false` after `timeout`.
     #[cold]
-    fn block_for_room(&mut self, bytes: usize) -> Result<(), SendError> {
+    fn block_for_room(
+        &mut self,
+        bytes: usize,
+        timeout: Option<Duration>,
+    ) -> Result<bool, SendError> {
         if !self.waiter.may_block() {
             return Err(SendError::WouldBlock {
                 topic: self.topic.name.clone(),
             });
         }
         let mut waiter = self.waiter.clone();
-        let room = waiter.wait(None, |waker| self.poll_room(bytes, waker));
+        let room = waiter.wait(timeout, |waker| self.poll_room(bytes, waker));
         self.waiter = waiter;
-        room.expect("a wait without a timeout returns a value")
+        Ok(room.transpose()?.is_some())
     }
 
     fn poll_room(&mut self, bytes: usize, waker: Option<&Waker>) -> Option<Result<(), SendError>> {

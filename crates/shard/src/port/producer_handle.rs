@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Waker;
+use std::task::{Wake, Waker};
 
 use pelton_broker::storage::Position;
 use pelton_broker::{ProducerId, Request};
@@ -312,6 +312,19 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     pub fn notify(&mut self) {
         self.publish();
         self.shard().published(self.id.slot);
+    }
+
+    /// Returns a waker that gives the producer's current shard a turn. Unlike with
+    /// [`ShardHandle::wake`], a shard that is just about to park does not miss it.
+    pub fn shard_waker(&self) -> Waker {
+        struct Notify(ShardHandle, u32);
+        impl Wake for Notify {
+            fn wake(self: Arc<Self>) {
+                // Not the bit of a publish, which stays set while the shard polls the ring.
+                self.0.appended(self.1);
+            }
+        }
+        Waker::from(Arc::new(Notify(self.shard().clone(), self.id.slot)))
     }
 
     /// Returns the request that detaches this producer.

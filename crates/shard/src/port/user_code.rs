@@ -36,7 +36,7 @@ impl UserWaker {
     }
 
     /// Drops the registered waker.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         if let Some(waker) = self.0.take() {
             catch_panic(|| drop(waker));
         }

@@ -1,0 +1,221 @@
+//! The slots of one producer, and how a responder finds one from the property of a request.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
+use std::task::Waker;
+
+use arc_swap::ArcSwap;
+use pelton_codec::with_property;
+use pelton_shard::fork::Process;
+
+use super::slot::{Slot, Ticket};
+use crate::context::TopicContext;
+use crate::port::ShardHandle;
+use crate::{Clock, MessageProperties};
+
+const PROPERTY: &str = "PELTON_REPLY_TO";
+
+type Slots = Arc<[Arc<Slot>]>;
+
+/// The mailboxes of all engines by id, because a request may be passed from one engine to another.
+/// It changes only when a mailbox grows or ends.
+static MAILBOXES: LazyLock<ArcSwap<BTreeMap<u64, (Process, Slots)>>> =
+    LazyLock::new(ArcSwap::default);
+
+/// Replaces or removes the slots of a mailbox.
+fn publish(id: u64, slots: Option<&Slots>) {
+    MAILBOXES.rcu(|all| {
+        let mut all = BTreeMap::clone(all);
+        match slots {
+            Some(slots) => all.insert(id, (Process::default(), Arc::clone(slots))),
+            None => all.remove(&id),
+        };
+        all
+    });
+}
+
+/// The address for the reply to one request. Returned by
+/// [`Message::reply_to`](crate::Message::reply_to).
+///
+/// Keep it to reply after the message is acknowledged, from any thread of this process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyTo {
+    mailbox: u64,
+    serial: u64,
+    slot: u32,
+}
+
+impl ReplyTo {
+    /// Copies `payload` to the requester. This never blocks, so a handler may call it.
+    ///
+    /// The reply is not stored. It takes effect at once, whatever becomes of the request's ack or of
+    /// a handler's forwards. Returns `false`, and discards it, if the request already has a reply, or
+    /// its requester has reported a timeout, dropped it or belongs to another run of the program.
+    pub fn reply(self, payload: impl AsRef<[u8]>) -> bool {
+        self.with_slot(|slot| slot.reply(self.serial, payload.as_ref()))
+    }
+
+    /// Returns whether the requester still waits, so that a responder can skip work for one that has
+    /// given up.
+    #[must_use]
+    pub fn is_awaited(self) -> bool {
+        self.with_slot(|slot| slot.awaits(self.serial))
+    }
+
+    fn with_slot(self, f: impl FnOnce(&Slot) -> bool) -> bool {
+        let all = MAILBOXES.load();
+        // A forked child has only a copy of its parent's slots.
+        let mailbox = all.get(&self.mailbox).filter(|it| it.0.is_current());
+        let slot = mailbox.and_then(|(_, slots)| slots.get(self.slot as usize));
+        slot.is_some_and(|slot| f(slot))
+    }
+
+    /// Any text of the right length is an address, although of no mailbox.
+    pub(super) fn of(properties: MessageProperties<'_>) -> Option<ReplyTo> {
+        let (mailbox, rest) = properties.get(PROPERTY)?.as_bytes().split_first_chunk()?;
+        let (serial, slot) = rest.split_first_chunk()?;
+        Some(ReplyTo {
+            mailbox: from_letters::<16>(mailbox),
+            serial: from_letters::<16>(serial),
+            slot: from_letters::<8>(slot.try_into().ok()?) as u32,
+        })
+    }
+
+    /// Returns `properties` with this address, which takes precedence over an earlier one.
+    pub(crate) fn add_to<'b>(
+        self,
+        properties: MessageProperties<'_>,
+        buffer: &'b mut Vec<u8>,
+    ) -> MessageProperties<'b> {
+        let mut text = [0; 40];
+        text[..16].copy_from_slice(&to_letters::<16>(self.mailbox));
+        text[16..32].copy_from_slice(&to_letters::<16>(self.serial));
+        text[32..].copy_from_slice(&to_letters::<8>(self.slot.into()));
+        let text = str::from_utf8(&text).expect("letters are ASCII");
+        with_property(properties, (PROPERTY, text), buffer)
+    }
+}
+
+/// Writes four bits to each letter. Unlike hexadecimal, this takes no branch in either direction.
+fn to_letters<const N: usize>(number: u64) -> [u8; N] {
+    std::array::from_fn(|index| b'a' + ((number >> (4 * index)) as u8 & 15))
+}
+
+fn from_letters<const N: usize>(letters: &[u8; N]) -> u64 {
+    let bits = |letter: &u8| u64::from(letter.wrapping_sub(b'a') & 15);
+    (letters.iter().rev()).fold(0, |number, letter| number << 4 | bits(letter))
+}
+
+/// What a producer shares with its outstanding requests. Their slots can be found while it exists.
+#[derive(Debug)]
+pub(crate) struct Origin {
+    id: u64,
+    pub(crate) topic: Arc<TopicContext>,
+    /// Runs the timeouts. Any shard can, so it does not follow the topic.
+    pub(crate) shard: ShardHandle,
+    /// Ends the sleep of a thread that drives the engine.
+    pub(crate) driver: Waker,
+}
+
+impl Drop for Origin {
+    fn drop(&mut self) {
+        publish(self.id, None);
+    }
+}
+
+/// The slots in which a producer's requests wait.
+#[derive(Debug)]
+pub(crate) struct Mailbox {
+    origin: Arc<Origin>,
+    slots: Slots,
+    /// The slot to try first. It stays the same while one request at a time is outstanding.
+    next: usize,
+    /// The requests of this lap over the slots.
+    requests: usize,
+}
+
+impl Mailbox {
+    pub(crate) fn new(topic: &Arc<TopicContext>, driver: Waker) -> Mailbox {
+        // Random, because stored requests outlive the process. A forked child inherits the keys.
+        let id = RandomState::new().hash_one((std::process::id(), Clock::new().now_ns()));
+        let origin = Origin {
+            id,
+            topic: Arc::clone(topic),
+            shard: topic.shard().clone(),
+            driver,
+        };
+        Mailbox {
+            origin: Arc::new(origin),
+            slots: Slots::default(),
+            next: 0,
+            requests: 0,
+        }
+    }
+
+    pub(crate) fn origin(&self) -> &Arc<Origin> {
+        &self.origin
+    }
+
+    /// Takes a slot for a request.
+    pub(crate) fn open(&mut self) -> (Ticket, ReplyTo) {
+        loop {
+            if let Some((ticket, serial)) = self.slots.get(self.next).and_then(Slot::open) {
+                self.requests += 1;
+                let to = ReplyTo {
+                    mailbox: self.origin.id,
+                    serial,
+                    slot: self.next as u32,
+                };
+                return (ticket, to);
+            }
+            self.next += 1;
+            if self.next >= self.slots.len() {
+                self.end_lap();
+            }
+        }
+    }
+
+    /// Doubles the slots if half of them were taken, which keeps the search for a free one short.
+    #[cold]
+    fn end_lap(&mut self) {
+        let len = self.slots.len();
+        self.next = 0;
+        if std::mem::take(&mut self.requests) <= len / 2 {
+            let more = std::iter::repeat_with(Slot::new).take(len.max(2));
+            self.slots = self.slots.iter().cloned().chain(more).collect();
+            // The skipped slots must not count as taken, or every lap would end in another doubling.
+            (self.next, self.requests) = (len, len);
+            publish(self.origin.id, Some(&self.slots));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_mailbox_grows_with_the_requests_in_flight_and_ends_with_the_last() {
+        let engine = crate::Engine::in_memory().open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let mut consumer = topic.subscribe("s").open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let mut send = || producer.send_request("x", Duration::MAX).unwrap();
+        let (stuck, mut window) = (send(), VecDeque::new());
+        for _ in 0..5_000 {
+            window.push_front(send());
+            window.truncate(30);
+        }
+        let request = consumer.recv_message().unwrap();
+        let id = request.message().reply_to().unwrap().mailbox;
+        let slots = || MAILBOXES.load().get(&id).map(|it| it.1.len());
+        drop((producer, window));
+        assert!(slots().is_some_and(|it| it <= 4 * 32), "{:?}", slots());
+        drop(stuck);
+        assert_eq!(slots(), None);
+    }
+}

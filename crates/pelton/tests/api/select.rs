@@ -1,0 +1,83 @@
+//! Waiting on several consumers.
+
+use std::time::Duration;
+
+use pelton::{Consumer, Engine, RecvError, Select, SelectError};
+
+use crate::common::{LONG, memory, some_turns, subscribed};
+
+#[test]
+fn consumers_with_a_backlog_take_turns_also_within_a_batch() {
+    let engine = memory();
+    let mut consumers = ["a", "empty", "b"].map(|name| {
+        let (topic, consumer) = subscribed(&engine, name, "s");
+        if name != "empty" {
+            let mut producer = topic.producer().open().unwrap();
+            producer.send_batch([name; 3]).unwrap().wait().unwrap();
+        }
+        consumer
+    });
+    some_turns(&engine);
+    let mut select = Select::new();
+    for (expected, payload) in [(0, b"a"), (2, b"b")].repeat(3) {
+        let (index, message) = select.recv_message(&mut consumers).unwrap();
+        assert_eq!((index, message.payload()), (expected, &payload[..]));
+        message.ack();
+    }
+    let timeout = Duration::from_millis(5);
+    let nothing = select.recv_message_timeout(&mut consumers, timeout);
+    assert!(nothing.unwrap().is_none());
+}
+
+#[test]
+fn a_parked_wait_is_woken_by_any_engine() {
+    let dir = tempfile::tempdir().unwrap();
+    let parking = Engine::in_memory().waiting(pelton::Idle::Park);
+    let engines = [parking, crate::common::small(dir.path())].map(|it| it.open().unwrap());
+    let [(first, mut a), (second, mut b)] = engines.each_ref().map(|it| subscribed(it, "t", "s"));
+    let mut producers = [first, second].map(|it| it.producer().open().unwrap());
+    let (ask, asked) = std::sync::mpsc::channel::<usize>();
+    let sender = std::thread::spawn(move || {
+        for index in asked {
+            producers[index].send([index as u8]).unwrap();
+        }
+    });
+    let mut select = Select::new();
+    for expected in [0, 1, 1, 0, 0].repeat(20) {
+        ask.send(expected).unwrap();
+        let found = select.recv_timeout(&mut [&mut a, &mut b], LONG);
+        let (index, delivery) = found.unwrap().unwrap();
+        assert_eq!((index, delivery.payload()), (expected, &[index as u8][..]));
+        delivery.ack();
+    }
+    drop(ask);
+    sender.join().unwrap();
+}
+
+#[test]
+fn errors_name_their_consumer_and_leave_the_others_usable() {
+    let (engine, mut select) = (memory(), Select::new());
+    let none: &mut [Consumer] = &mut [];
+    assert_eq!(select.recv(none).unwrap_err(), SelectError::Empty);
+
+    let (topic, mut open) = subscribed(&engine, "open", "s");
+    let (ending, mut ended) = subscribed(&engine, "ended", "s");
+    ending.terminate().unwrap();
+    let error = select.recv(&mut [&mut open, &mut ended]).unwrap_err();
+    let SelectError::Recv { index: 1, error } = error else {
+        panic!("{error}");
+    };
+    assert!(matches!(error, RecvError::EndOfTopic { .. }), "{error}");
+
+    let (driven, mut driver) = Engine::in_memory().open_driven().unwrap();
+    let own = driver.run_until(driven.topic("t").begin()).unwrap();
+    let mut own = driver.run_until(own.subscribe("s").begin()).unwrap();
+    let error = select.recv(&mut [&mut open, &mut own]).unwrap_err();
+    let SelectError::Recv { index: 1, error } = error else {
+        panic!("{error}");
+    };
+    assert!(matches!(error, RecvError::WouldBlock { .. }), "{error}");
+
+    topic.producer().open().unwrap().send("x").unwrap();
+    assert_eq!(select.recv(&mut [open]).unwrap().1.payload(), b"x");
+}

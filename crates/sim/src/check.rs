@@ -11,10 +11,13 @@ pub struct Violation {
 
 pub(crate) type Check = Result<(), Violation>;
 
+pub(crate) fn violation(rule: &'static str, what: String) -> Violation {
+    Violation { rule, what }
+}
+
 pub(crate) fn ensure(rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Check {
     if holds {
         return Ok(());
     }
-    let what = what();
-    Err(Violation { rule, what })
+    Err(violation(rule, what()))
 }

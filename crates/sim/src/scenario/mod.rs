@@ -7,6 +7,23 @@ mod shards;
 pub(crate) mod tails;
 pub(crate) mod timing;
 
+use pelton_broker::Now;
+
+/// The time at which every run starts.
+const START: Now = Now {
+    mono_ns: 1_000_000_000,
+    wall_ms: 1_700_000_000_000,
+};
+
+/// Maximum number of turns to wait for a reply or for the shards to become idle.
+const ROUNDS_MAX: u32 = 10_000;
+
+/// Advances the monotonic clock, and the wall clock with it.
+fn advance(now: &mut Now, ns: u64) {
+    now.wall_ms += (now.mono_ns + ns) / 1_000_000 - now.mono_ns / 1_000_000;
+    now.mono_ns += ns;
+}
+
 /// Counters of a completed run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {

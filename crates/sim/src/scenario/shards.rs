@@ -8,14 +8,12 @@ use pelton_broker::{
     CopyId, CopyStep, DetachedTopic, Now, Reply, Request, RequestError, ShardOp, TopicId,
 };
 
-use crate::check::{Check, Violation, ensure};
+use crate::check::{Check, Violation, ensure, violation};
 use crate::driver::{Driver, Output};
-use crate::scenario::Totals;
+use crate::scenario::{ROUNDS_MAX, START, Totals};
 use crate::steps::Step;
 
 pub(crate) const SHARDS: usize = 2;
-/// Maximum number of turns to wait for a reply or for the shards to become idle.
-pub(crate) const ROUNDS_MAX: u32 = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct Shards {
@@ -59,10 +57,7 @@ enum Stage {
 impl Shards {
     pub(crate) fn new(options: LogOptions) -> Shards {
         Shards {
-            now: Now {
-                mono_ns: 1_000_000_000,
-                wall_ms: 1_700_000_000_000,
-            },
+            now: START,
             cores: Vec::new(),
             disks: Default::default(),
             totals: Totals::default(),
@@ -82,10 +77,7 @@ impl Shards {
         self.cores.clear();
         for (shard, disk) in self.disks.iter_mut().enumerate() {
             let opened = Driver::open(shard, &self.options, disk, &records, self.now);
-            let opened = opened.map_err(|what| Violation {
-                rule: "recovery",
-                what,
-            })?;
+            let opened = opened.map_err(|what| violation("recovery", what))?;
             found.extend(opened.found.into_iter().map(|it| (it.record.name, shard)));
             self.cores.push(opened.core);
         }
@@ -175,16 +167,12 @@ impl Shards {
                 if let (Ok(Reply::Topic(id)), Some(home)) = (&reply, self.homes.get_mut(topic)) {
                     home.1 = *id;
                 }
-                return reply.map_err(|error| Violation {
-                    rule: "refused",
-                    what: format!("{what}: {error}"),
-                });
+                return reply.map_err(|error| violation("refused", format!("{what}: {error}")));
             }
             self.complete(shard, 0);
             self.turn(shard);
         }
-        let rule = "no answer";
-        Err(Violation { rule, what })
+        Err(violation("no answer", what))
     }
 
     fn turn(&mut self, shard: usize) {

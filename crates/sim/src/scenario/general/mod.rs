@@ -17,9 +17,9 @@ use crate::client::{Consumer, Producer};
 use crate::driver::{Driver, Output};
 use crate::model::recovery::Guarantees;
 use crate::model::{Incarnation, Oracle, Topic};
-use crate::scenario::Totals;
 use crate::scenario::general::replies::Expected;
 use crate::scenario::general::requests::{Resuming, Write};
+use crate::scenario::{START, Totals};
 use crate::steps::{End, Step};
 
 /// Maximum number of rounds for a shard to become idle.
@@ -87,10 +87,7 @@ impl World {
             last_life: 0,
         };
         let mut world = World {
-            now: Now {
-                mono_ns: 1_000_000_000,
-                wall_ms: 1_700_000_000_000,
-            },
+            now: START,
             shards: Vec::new(),
             meta: Meta::new(shards),
             oracle,

@@ -19,8 +19,8 @@ use self::model::{Due, Entry, READER, SUBS};
 use crate::check::{Check, Violation, ensure};
 use crate::client::{Consumer, SubscribeOptions, producer_request};
 use crate::driver::{Driver, Output};
-use crate::scenario::Totals;
-use crate::scenario::shards::{ROUNDS_MAX, SHARDS, Shards};
+use crate::scenario::shards::{SHARDS, Shards};
+use crate::scenario::{ROUNDS_MAX, Totals};
 use crate::steps::{End, Step, run_steps};
 
 const TOPICS: [&str; 3] = ["hot", "a", "b"];

@@ -16,9 +16,9 @@ use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::{Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
 use pelton_broker::{Now, Policy, Reply, Request, TopicId, TopicOp};
 
-use crate::check::{Check, Violation, ensure};
+use crate::check::{Check, Violation, ensure, violation};
 use crate::driver::Driver;
-use crate::scenario::Totals;
+use crate::scenario::{START, Totals, advance};
 use crate::steps::{Step, run_steps};
 use clients::{Consumer, Producer};
 use rules::{Model, SUBS};
@@ -51,10 +51,6 @@ struct World {
     totals: Totals,
 }
 
-fn violation(rule: &'static str, what: String) -> Violation {
-    Violation { rule, what }
-}
-
 fn policy(seed: u16) -> Policy {
     let mut rng = Rng(seed.into());
     let rare = rng.below(20);
@@ -85,10 +81,6 @@ fn shape(size: u8) -> (u32, usize) {
 impl World {
     fn new(seed: u64) -> Result<World, Violation> {
         let mut rng = Rng(seed ^ 0x7A11_7A11);
-        let now = Now {
-            mono_ns: 1_000_000_000,
-            wall_ms: 1_700_000_000_000,
-        };
         let options = LogOptions {
             segment_bytes: 256 << 10,
             memory_backlog_bytes: [128 << 10, 1 << 20, 16 << 20][rng.below(3) as usize],
@@ -96,10 +88,10 @@ impl World {
             ..LogOptions::default()
         };
         let (mut disk, meta) = (Disk::default(), Meta::new(1));
-        let opened = Driver::open(0, &options, &mut disk, &meta.records(), now);
+        let opened = Driver::open(0, &options, &mut disk, &meta.records(), START);
         let consumers = [1, 2, 3, CONSUMERS][rng.below(4) as usize];
         let mut world = World {
-            now,
+            now: START,
             core: opened.map_err(|what| violation("recovery", what))?.core,
             disk,
             meta,
@@ -125,7 +117,7 @@ impl World {
     }
 
     fn step(&mut self, step: Step) -> Check {
-        self.advance(1_000);
+        advance(&mut self.now, 1_000);
         let consumers = self.consumers.len();
         let slot = |pick: u8| usize::from(pick) % consumers;
         match step {

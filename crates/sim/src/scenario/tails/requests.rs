@@ -8,11 +8,11 @@ use pelton_broker::{
 
 use super::clients::Consumer;
 use super::rules::{State, Sub};
-use crate::check::{Check, ensure};
+use crate::check::{Check, ensure, violation};
 use crate::client::SubscribeOptions;
 use crate::steps::Step;
 
-use super::{World, violation};
+use super::World;
 
 impl World {
     pub(super) fn attach(&mut self, at: usize, sub: usize, [kind, who, start]: [u8; 3]) -> Check {

@@ -3,12 +3,11 @@
 use pelton_broker::{Event, Outcome, Reply, Request};
 
 use super::clients::Arrival;
-use crate::check::{Check, Violation};
+use crate::check::{Check, Violation, violation};
 use crate::driver::Output;
+use crate::scenario::{ROUNDS_MAX, advance};
 
-use super::{World, shape, violation};
-
-const ROUNDS_MAX: u32 = 10_000;
+use super::{World, shape};
 
 impl World {
     /// Sends a request and runs until the reply arrives.
@@ -50,7 +49,7 @@ impl World {
 
     /// Runs a turn. The bits of `races` select what clients do between its dispatch and its commit.
     pub(super) fn turn(&mut self, races: u8) -> Check {
-        self.advance(1_000);
+        advance(&mut self.now, 1_000);
         for producer in &mut self.producers {
             if std::mem::take(&mut producer.has_appended) {
                 let slot = producer.id.slot;
@@ -92,18 +91,14 @@ impl World {
         Err(violation("idle", "the shard never sleeps".to_owned()))
     }
 
-    pub(super) fn advance(&mut self, ns: u64) {
-        self.now.wall_ms += (self.now.mono_ns + ns) / 1_000_000 - self.now.mono_ns / 1_000_000;
-        self.now.mono_ns += ns;
-    }
-
     /// Advances time, firing each timer at its deadline.
     pub(super) fn pass(&mut self, ns: u64) -> Check {
         let until_ns = self.now.mono_ns + ns;
         while self.now.mono_ns < until_ns {
             self.settle()?;
             let due_ns = self.core.next_deadline().unwrap_or(until_ns).min(until_ns);
-            self.advance(due_ns.saturating_sub(self.now.mono_ns));
+            let ns = due_ns.saturating_sub(self.now.mono_ns);
+            advance(&mut self.now, ns);
         }
         Ok(())
     }

@@ -5,10 +5,10 @@ use pelton_broker::{Publish, Reply};
 
 use super::clients::Producer;
 use super::rules::body;
-use crate::check::{Check, Violation};
+use crate::check::{Check, Violation, violation};
 use crate::client::producer_request;
 
-use super::{PRODUCERS, World, shape, violation};
+use super::{PRODUCERS, World, shape};
 
 impl World {
     pub(super) fn open_producer(&mut self, at: usize) -> Result<Producer, Violation> {

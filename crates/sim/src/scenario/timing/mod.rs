@@ -16,10 +16,10 @@ use pelton_broker::{
     SubscriptionKind, TopicId, TopicOp,
 };
 
-use crate::check::{Check, Violation, ensure};
+use crate::check::{Check, Violation, ensure, violation};
 use crate::client::{Consumer, SubscribeOptions, producer_request};
 use crate::driver::{Driver, Output};
-use crate::scenario::Totals;
+use crate::scenario::{ROUNDS_MAX, START, Totals, advance};
 use crate::steps::{End, Step, run_steps};
 use rules::TimingModel;
 
@@ -28,8 +28,6 @@ const SUBSCRIPTION: &str = "s";
 /// The dead-letter topic and its initial subscription.
 const LETTERS: (&str, &str) = ("t-s-DLQ", "dlq");
 const CONSUMERS: usize = 3;
-/// Maximum number of turns to wait for a reply or for the shard to become idle.
-const ROUNDS_MAX: u32 = 10_000;
 
 /// Runs the steps, recording progress in `at`.
 pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals, Violation> {
@@ -106,16 +104,12 @@ fn policy(rng: &mut Rng) -> Policy {
 impl World {
     fn new(seed: u64) -> Result<World, Violation> {
         let mut rng = Rng(seed ^ 0x71E5_71E5);
-        let now = Now {
-            mono_ns: 1_000_000_000,
-            wall_ms: 1_700_000_000_000,
-        };
         let (mut disk, meta) = (Disk::default(), Meta::new(1));
-        let opened = Driver::open(0, &log_options(), &mut disk, &meta.records(), now);
+        let opened = Driver::open(0, &log_options(), &mut disk, &meta.records(), START);
         let policy = policy(&mut rng);
         let mut world = World {
-            now,
-            core: opened.map_err(recovery)?.core,
+            now: START,
+            core: opened.map_err(|what| violation("recovery", what))?.core,
             disk,
             meta,
             rules: TimingModel::new(policy.clone()),
@@ -312,16 +306,12 @@ impl World {
             self.pump()?;
             if let Some(at) = self.replies.iter().position(|reply| reply.0 == id) {
                 let reply = self.replies.swap_remove(at).1;
-                return reply.map_err(|error| Violation {
-                    rule: "refused",
-                    what: format!("{what}: {error}"),
-                });
+                return reply.map_err(|error| violation("refused", format!("{what}: {error}")));
             }
             self.complete(0)?;
             self.turn()?;
         }
-        let rule = "missing reply";
-        Err(Violation { rule, what })
+        Err(violation("missing reply", what))
     }
 
     fn turn(&mut self) -> Check {
@@ -376,9 +366,8 @@ impl World {
 
     /// Advances the monotonic and wall clocks.
     fn move_clocks(&mut self, mono_ns: u64) {
-        let mono_ns = mono_ns.max(self.now.mono_ns + 1_000);
-        self.now.wall_ms += mono_ns / 1_000_000 - self.now.mono_ns / 1_000_000;
-        self.now.mono_ns = mono_ns;
+        let ns = mono_ns.saturating_sub(self.now.mono_ns).max(1_000);
+        advance(&mut self.now, ns);
     }
 
     /// Runs until the shard is idle, then checks that nothing is stalled.
@@ -429,10 +418,10 @@ impl World {
                 other => return ensure("nobody asked", false, || format!("{other:?}")),
             }
         }
-        let stats = self.core.stats(self.now).map_err(|what| Violation {
-            rule: "statistics",
-            what,
-        })?;
+        let stats = self
+            .core
+            .stats(self.now)
+            .map_err(|what| violation("statistics", what))?;
         let topic = stats.topics.iter().find(|topic| topic.name == TOPIC);
         let reported = topic.and_then(|topic| topic.subscriptions.first());
         reported.map_or(Ok(()), |reported| {
@@ -450,7 +439,7 @@ impl World {
         self.disk.crash(end != End::Kill, &mut rng);
         let records = self.meta.records();
         let opened = Driver::open(0, &log_options(), &mut self.disk, &records, self.now);
-        self.core = opened.map_err(recovery)?.core;
+        self.core = opened.map_err(|what| violation("recovery", what))?.core;
         self.consumers = Default::default();
         self.letters.clear();
         self.replies.clear();
@@ -500,9 +489,4 @@ impl World {
             _ => None,
         })
     }
-}
-
-fn recovery(what: String) -> Violation {
-    let rule = "recovery";
-    Violation { rule, what }
 }

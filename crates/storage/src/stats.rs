@@ -49,12 +49,8 @@ pub struct LogStats {
     pub tail_bytes: u64,
     /// Gauge: memory of memory topics' backlog, bytes.
     pub memory_bytes: u64,
-    /// Gauge: released memory that deliveries still hold, bytes.
-    pub lent_bytes: u64,
     /// Gauge: 1 while the disk is full.
     pub disk_full: u64,
-    /// Gauge: 1 once the log is poisoned.
-    pub poisoned: u64,
     /// Gauge: size of all segments and packs, bytes.
     pub disk_bytes: u64,
     /// Gauge: stored size of the live entries, bytes.

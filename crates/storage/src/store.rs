@@ -425,7 +425,6 @@ impl Store {
         let mut stats = LogStats {
             reads_in_flight: self.fetcher.in_flight() as u64,
             disk_full: self.admission.disk_full.into(),
-            poisoned: self.io.ops.is_poisoned().into(),
             ..self.io.stats
         };
         (self.io.segments).fill_stats(&mut stats, size_of::<Location>() as u64);

@@ -399,7 +399,6 @@ impl Cache {
     pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
         stats.tail_bytes = self.eviction.tail_bytes();
         stats.memory_bytes = self.backlog_bytes;
-        stats.lent_bytes = self.pool.lent_bytes();
         stats.read_buffers_out = u64::from(self.pool.read_out());
     }
 }

@@ -31,7 +31,7 @@ pub use frame::{
 pub use metadata::{
     BrokerEntryMetadata, Chunk, Compression, EncryptionKey, MessageMetadata, SingleMessageMetadata,
 };
-pub use topic::{Domain, InvalidName, Namespace, TopicName, partition_name};
+pub use topic::{Domain, InvalidName, Namespace, TopicName, partition_name, split_partition};
 pub use types::{
     FeatureFlags, KeyValue, MessageId, NO_ID, Schema, SchemaType, Secret, ServerError,
 };

@@ -128,12 +128,9 @@ impl<'a> TopicName<'a> {
     }
 
     fn split_partition(&self) -> Option<(&'a str, u32)> {
-        let (local, digits) = self.local.rsplit_once(PARTITION_INFIX)?;
-        let canonical = digits == "0" || !digits.starts_with('0');
-        let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
-        // Ids of messages carry it as an i32.
-        let partition = digits.parse::<i32>().ok()?;
-        (!local.is_empty() && canonical && is_number).then_some((local, partition.cast_unsigned()))
+        // Ids of messages carry the index as an i32.
+        split_partition(self.local)
+            .filter(|&(local, index)| !local.is_empty() && i32::try_from(index).is_ok())
     }
 }
 
@@ -148,10 +145,18 @@ impl fmt::Display for TopicName<'_> {
     }
 }
 
-/// Returns the name of a partition of `topic`, in full.
+/// Returns the name of a partition of `topic`. That of a [`TopicName`] is in full.
 #[must_use]
-pub fn partition_name(topic: TopicName<'_>, partition: u32) -> String {
+pub fn partition_name(topic: impl fmt::Display, partition: u32) -> String {
     format!("{topic}{PARTITION_INFIX}{partition}")
+}
+
+/// Returns the topic and index that [`partition_name`] turns into `name`, if there are any.
+#[must_use]
+pub fn split_partition(name: &str) -> Option<(&str, u32)> {
+    let (topic, digits) = name.rsplit_once(PARTITION_INFIX)?;
+    let is_canonical = digits == "0" || !digits.starts_with(['0', '+']);
+    is_canonical.then_some((topic, digits.parse().ok()?))
 }
 
 /// Returns whether `text` is a valid tenant or namespace name.

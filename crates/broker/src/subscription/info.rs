@@ -23,6 +23,9 @@ pub(crate) struct TopicInfo {
 
 impl TopicInfo {
     /// Returns the partitioned topic's name and the partition number, if this is a partition.
+    ///
+    /// Unlike the shard, this accepts `-partition-01`, since the names of existing dead-letter
+    /// topics depend on it.
     pub(crate) fn partition(&self) -> Option<(&str, u32)> {
         let (parent, number) = self.name.rsplit_once("-partition-")?;
         Some((parent, number.parse().ok()?))

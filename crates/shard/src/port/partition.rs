@@ -8,6 +8,7 @@ use pelton_broker::{
     FoundTopic, InheritedPolicy, InitialPosition, NamedOp, Policy, Request, RequestError, Resource,
     SubscriptionOp, TopicId, TopicOp, check_name,
 };
+pub use pelton_wire::split_partition as parse;
 
 /// The server's largest partition count. Clients open a producer or consumer for each partition.
 pub const PARTITIONS_MAX: u32 = 1_000;
@@ -15,15 +16,7 @@ pub const PARTITIONS_MAX: u32 = 1_000;
 /// Returns the name of a partition of `topic`.
 #[must_use]
 pub fn name(topic: &str, index: u32) -> String {
-    format!("{topic}-partition-{index}")
-}
-
-/// Returns the topic and index that [`name`] turns into `partition`, if there are any.
-#[must_use]
-pub fn parse(partition: &str) -> Option<(&str, u32)> {
-    let (topic, index) = partition.rsplit_once("-partition-")?;
-    let index = index.parse().ok()?;
-    (name(topic, index) == partition).then_some((topic, index))
+    pelton_wire::partition_name(topic, index)
 }
 
 /// The reason a topic cannot have a given number of partitions.

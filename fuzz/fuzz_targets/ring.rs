@@ -383,8 +383,8 @@ impl Priority {
 
     fn push_data_batch(&mut self, n: u64) {
         let first = self.data.next + 1;
-        let mut batch: VecDeque<Value> = (first..first + n).map(Box::new).collect();
-        let (pushed, wake) = self.ring.push_data_list(&mut batch);
+        let mut batch = Vec::from_iter((first..first + n).map(Box::new)).into_iter();
+        let (pushed, wake) = self.ring.push_data_batch(&mut batch);
         assert_eq!(pushed + batch.len(), usize::try_from(n).expect("a byte"));
         self.data.pushed_many(n, pushed);
         if pushed > 0 {

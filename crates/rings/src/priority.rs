@@ -1,6 +1,5 @@
 //! The inbox of a shard: a control and a data lane for any number of producers, one doorbell.
 
-use std::collections::VecDeque;
 use std::fmt;
 
 use crate::credit::{Credit, Lane};
@@ -109,12 +108,6 @@ impl<C, D> PriorityRing<C, D> {
         )
     }
 
-    /// Like [`push_data_batch`](PriorityRing::push_data_batch), from the front of a deque. Items
-    /// that do not fit stay in it, in order.
-    pub fn push_data_list(&self, items: &mut VecDeque<D>) -> (usize, Wake) {
-        self.push_data_batch(&mut Front(items))
-    }
-
     /// Returns the doorbell of the shard that pops from here; other sources of work ring it too.
     pub fn doorbell(&self) -> &Doorbell {
         &self.inbox.doorbell
@@ -194,25 +187,6 @@ impl<C, D> fmt::Debug for PriorityRing<C, D> {
             .finish_non_exhaustive()
     }
 }
-
-/// An iterator that pops from a deque. Unlike `drain`, it keeps the unconsumed items.
-struct Front<'a, T>(&'a mut VecDeque<T>);
-
-impl<T> Iterator for Front<'_, T> {
-    type Item = T;
-
-    #[inline]
-    fn next(&mut self) -> Option<T> {
-        self.0.pop_front()
-    }
-
-    #[inline]
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.0.len(), Some(self.0.len()))
-    }
-}
-
-impl<T> ExactSizeIterator for Front<'_, T> {}
 
 /// An item returned by [`PriorityReceiver::pop`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -230,17 +230,17 @@ fn control_overtakes_the_rest_of_a_batch() {
 }
 
 #[test]
-fn push_data_list_keeps_rejected_items_in_order() {
+fn push_data_batch_keeps_rejected_items_in_order() {
     let (ring, mut receiver) = priority_ring::<u32, u32>(1, 32);
-    let mut list: VecDeque<u32> = (0..50).collect();
-    assert_eq!(ring.push_data_list(&mut list), (32, Wake::NotNeeded));
-    assert!(list.iter().copied().eq(32..50));
+    let mut list = 0..50;
+    assert_eq!(ring.push_data_batch(&mut list), (32, Wake::NotNeeded));
+    assert_eq!(list, 32..50);
     assert!((0..5).all(|i| receiver.pop_data() == Some(i)));
-    assert_eq!(ring.push_data_list(&mut list), (5, Wake::NotNeeded));
+    assert_eq!(ring.push_data_batch(&mut list), (5, Wake::NotNeeded));
     assert!((5..37).all(|i| receiver.pop_data() == Some(i)));
     ring.close();
-    assert_eq!(ring.push_data_list(&mut list), (0, Wake::NotNeeded));
-    assert!(list.iter().copied().eq(37..50));
+    assert_eq!(ring.push_data_batch(&mut list), (0, Wake::NotNeeded));
+    assert_eq!(list, 37..50);
 }
 
 /// An iterator that reports a length of 5 but ends or panics after 2 items.

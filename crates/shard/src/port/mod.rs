@@ -465,21 +465,6 @@ impl ShardHandle {
         kept.map_err(PushError::Closed)
     }
 
-    /// Pushes as many items as fit and returns their number. The rest remain in `items`.
-    #[cfg(test)]
-    pub(crate) fn data_batch(&self, items: &mut impl ExactSizeIterator<Item = Data>) -> usize {
-        let mut pushed = 0;
-        while items.len() > 0 && self.shared.overflow.data.is_empty() {
-            let (count, wake) = self.shared.inbox.push_data_batch(items);
-            self.shared.wake(wake);
-            if count == 0 {
-                break;
-            }
-            pushed += count;
-        }
-        pushed
-    }
-
     /// Notifies the shard that the producer in `slot` has pushed entries.
     #[inline(always)]
     pub fn published(&self, slot: u32) {

@@ -64,11 +64,14 @@ fn unfinished_push_is_reported_and_does_not_block_control() {
     let pusher = handle.clone();
     let pusher = spawn(move || {
         let (left, entered) = (1, entered);
-        pusher.data_batch(&mut Interrupted {
+        let mut items = Interrupted {
             left,
             entered,
             go_on,
-        })
+        };
+        let (pushed, wake) = pusher.shared.inbox.push_data_batch(&mut items);
+        pusher.shared.wake(wake);
+        pushed
     });
     is_in.recv_timeout(TIMEOUT).unwrap();
     for entry in 1..100 {

@@ -12,4 +12,7 @@ mod shards;
 mod world;
 
 #[cfg(loom)]
+#[path = "../../../../tests/loom_mutants.rs"]
+mod loom_mutants;
+#[cfg(loom)]
 mod mutants;

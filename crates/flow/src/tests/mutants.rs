@@ -1,14 +1,11 @@
 //! Faulty variants of the parking protocol, each of which loom must reject.
 //!
-//! This is a minimal copy of the protocol in `permits.rs` with one selectable fault. Each variant
-//! runs in a child process, because loom may abort on a failure.
-
-use std::process::Command;
+//! This is a minimal copy of the protocol in `permits.rs` with one selectable fault.
 
 use loom::sync::Arc;
 use loom::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 
-const VARIABLE: &str = "PELTON_FLOW_MUTANT";
+use super::loom_mutants::check_each;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -33,37 +30,12 @@ const CASES: [(Fault, bool); 6] = [
 
 #[test]
 fn every_mutant_of_parking_fails() {
-    let program = std::env::current_exe().unwrap();
-    for (index, (fault, passes)) in CASES.into_iter().enumerate() {
-        let child = Command::new(&program)
-            .args([
-                "--exact",
-                "tests::mutants::run_case_in_child",
-                "--ignored",
-                "--nocapture",
-            ])
-            .env(VARIABLE, index.to_string())
-            .output()
-            .unwrap();
-        let stderr = String::from_utf8_lossy(&child.stderr);
-        assert_eq!(
-            child.status.success(),
-            passes,
-            "{fault:?}; child stderr:\n{stderr}"
-        );
-        assert!(
-            passes || stderr.contains("a grant was missed"),
-            "{fault:?} failed otherwise:\n{stderr}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "started by every_mutant_of_parking_fails"]
-fn run_case_in_child() {
-    let index: usize = std::env::var(VARIABLE).unwrap().parse().unwrap();
-    let fault = CASES[index].0;
-    loom::model(move || park_beside_two_grants(fault));
+    check_each(
+        "tests::mutants::every_mutant_of_parking_fails",
+        &CASES,
+        |(_, passes)| (!passes).then_some("a grant was missed"),
+        |(fault, _)| loom::model(move || park_beside_two_grants(fault)),
+    );
 }
 
 #[derive(Default)]

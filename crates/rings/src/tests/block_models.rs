@@ -1,19 +1,15 @@
 //! Loom models of a block's cells and of the revocable cursor, and their faulty variants.
 //!
 //! Each model runs on the real type, and on a minimal copy with one selectable fault, which loom must
-//! reject. A copy runs in a child process, because loom may abort on a deadlock.
-
-use std::process::Command;
+//! reject.
 
 use loom::thread::{self, Thread};
 
+use super::loom_mutants::check_each;
 use super::models::check;
 use crate::RevocableCursor;
 use crate::cell::{Cell, RECORD, SEAL};
 use crate::sync::{Arc, AtomicU64, Ordering, UnsafeCell};
-
-/// Environment variable that passes the case index to the child.
-const VARIABLE: &str = "PELTON_RINGS_MUTANT";
 
 const SLEEPER: u8 = 2;
 
@@ -63,29 +59,12 @@ fn a_revoked_cursor_says_exactly_what_was_taken() {
 
 #[test]
 fn every_mutant_fails_and_the_copy_without_fault_passes() {
-    let program = std::env::current_exe().unwrap();
-    for (index, (fault, _, words)) in CASES.into_iter().enumerate() {
-        let child = Command::new(&program)
-            .args(["--exact", "tests::block_models::run_case_in_child"])
-            .args(["--ignored", "--nocapture"])
-            .env(VARIABLE, index.to_string())
-            .output()
-            .unwrap();
-        let stderr = String::from_utf8_lossy(&child.stderr);
-        let is_expected = child.status.success() == words.is_none();
-        assert!(
-            is_expected && stderr.contains(words.unwrap_or("")),
-            "{fault:?} should give {words:?}; child stderr:\n{stderr}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "started by every_mutant_fails_and_the_copy_without_fault_passes"]
-fn run_case_in_child() {
-    let index: usize = std::env::var(VARIABLE).unwrap().parse().unwrap();
-    let (fault, model, _) = CASES[index];
-    check(2, move || model(fault));
+    check_each(
+        "tests::block_models::every_mutant_fails_and_the_copy_without_fault_passes",
+        &CASES,
+        |(_, _, error)| error,
+        |(fault, model, _)| check(2, move || model(fault)),
+    );
 }
 
 fn faulty_cells(fault: Fault) {

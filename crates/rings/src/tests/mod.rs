@@ -14,6 +14,9 @@ mod spsc;
 #[cfg(loom)]
 mod block_models;
 #[cfg(loom)]
+#[path = "../../../../tests/loom_mutants.rs"]
+mod loom_mutants;
+#[cfg(loom)]
 mod models;
 #[cfg(loom)]
 mod mutants;

@@ -1,20 +1,15 @@
 //! Faulty variants of the wake-up protocol. Loom must reject each, which shows that the models can
 //! detect these faults.
 //!
-//! This is a minimal copy of the protocol with one selectable fault. Each variant runs in a child
-//! process, because loom may abort on a deadlock.
-
-use std::process::Command;
+//! This is a minimal copy of the protocol with one selectable fault.
 
 use loom::thread::{self, Thread};
 
+use super::loom_mutants::check_each;
 use super::models::check;
 use crate::sync::{
     Arc, AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, UnsafeCell, fence,
 };
-
-/// Environment variable that passes the case index to the child.
-const VARIABLE: &str = "PELTON_RINGS_MUTANT";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -102,42 +97,18 @@ const CASES: [(Fault, Scenario, Option<&str>); 24] = [
 
 #[test]
 fn every_mutant_fails_and_the_protocol_without_fault_passes() {
-    let program = std::env::current_exe().unwrap();
-    for (index, (fault, scenario, words)) in CASES.into_iter().enumerate() {
-        let child = Command::new(&program)
-            .args([
-                "--exact",
-                "tests::mutants::run_case_in_child",
-                "--ignored",
-                "--nocapture",
-            ])
-            .env(VARIABLE, index.to_string())
-            .output()
-            .unwrap();
-        let stderr = String::from_utf8_lossy(&child.stderr);
-        assert_eq!(
-            child.status.success(),
-            words.is_none(),
-            "{fault:?} with {scenario:?}; child stderr:\n{stderr}",
-        );
-        let expected = words.unwrap_or("");
-        assert!(
-            stderr.contains(expected),
-            "{fault:?} failed without {expected:?}:\n{stderr}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "started by every_mutant_fails_and_the_protocol_without_fault_passes"]
-fn run_case_in_child() {
-    let index: usize = std::env::var(VARIABLE).unwrap().parse().unwrap();
-    let (fault, scenario, _) = CASES[index];
-    check(3, move || match scenario {
-        Scenario::Lanes(letters) => lanes(fault, letters),
-        Scenario::Peers(peers, items) => ready_bits(fault, peers, items),
-        Scenario::Watched => watched(fault),
-    });
+    check_each(
+        "tests::mutants::every_mutant_fails_and_the_protocol_without_fault_passes",
+        &CASES,
+        |(_, _, error)| error,
+        |(fault, scenario, _)| {
+            check(3, move || match scenario {
+                Scenario::Lanes(letters) => lanes(fault, letters),
+                Scenario::Peers(peers, items) => ready_bits(fault, peers, items),
+                Scenario::Watched => watched(fault),
+            })
+        },
+    );
 }
 
 /// A ring of two that is never filled a second time.

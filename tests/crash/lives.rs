@@ -15,7 +15,7 @@ use crate::power::LoopDisk;
 
 pub(crate) struct CrashLoop {
     home: Storage,
-    seed: u64,
+    rng: fastrand::Rng,
     runs: u32,
     /// First message number for the next child, above any published so far.
     next: u64,
@@ -54,7 +54,7 @@ impl CrashLoop {
     pub(crate) fn new(home: Storage, workload: Workload, seed: u64) -> Self {
         Self {
             home,
-            seed,
+            rng: fastrand::Rng::with_seed(seed),
             runs: 0,
             next: 0,
             receipted: BTreeSet::new(),
@@ -69,14 +69,6 @@ impl CrashLoop {
         }
     }
 
-    fn random(&mut self, below: u64) -> u64 {
-        self.seed = self
-            .seed
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1_442_695_041);
-        (self.seed >> 33) % below
-    }
-
     pub(crate) fn end_one_and_check(&mut self) {
         self.runs += 1;
         let upgrades = self.workload == Workload::Upgrading;
@@ -89,14 +81,14 @@ impl CrashLoop {
         let works_at_open = self.workload.works_at_open();
         if works_at_open && self.runs % 3 != 2 && self.runs > 1 {
             // The child is about to open the directory, which takes about as long as the last time.
-            let wait_us = self.random(1 + self.child_open_us);
+            let wait_us = self.rng.u64(..=self.child_open_us);
             std::thread::park_timeout(Duration::from_micros(wait_us));
         } else {
             let clock = pelton::Clock::new();
             let started_ns = clock.now_ns();
             highest = highest.max(self.listen(&mut child, u64::from(works_at_open)));
             self.child_open_us = (clock.now_ns() - started_ns) / 1_000;
-            let confirmations = self.random(if works_at_open { 1_000 } else { 3_000 });
+            let confirmations = self.rng.u64(..if works_at_open { 1_000 } else { 3_000 });
             highest = highest.max(self.listen(&mut child, confirmations));
         }
         // Wait for the first event of each kind.
@@ -253,7 +245,7 @@ impl std::fmt::Debug for CrashLoop {
             "{:?}, run {}, seed now {}, directory {:?}",
             self.workload,
             self.runs,
-            self.seed,
+            self.rng.get_seed(),
             self.home.path()
         )
     }

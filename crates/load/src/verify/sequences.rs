@@ -92,13 +92,8 @@ mod tests {
     #[test]
     fn matches_a_set_model() {
         for seed in 1..200_u64 {
-            let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-            let mut random = |below: u64| {
-                state ^= state << 13;
-                state ^= state >> 7;
-                state ^= state << 17;
-                state % below
-            };
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut random = |below: u64| rng.u64(..below);
             let published = 1 + random(300);
             let mut sequences = Sequences::default();
             let mut model = std::collections::BTreeSet::new();

@@ -141,8 +141,7 @@ impl Store {
             self.allocator.enable();
         }
         if durability == Durability::Written {
-            self.writer.use_page_cache();
-            self.io.uses_page_cache = true;
+            self.writer.use_page_cache(&mut self.io);
         }
     }
 

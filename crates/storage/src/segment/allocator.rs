@@ -151,8 +151,8 @@ impl Allocator {
 
     /// Returns the number of pages at the tail that the zeros in flight will not overwrite, or
     /// `None` if none are in flight in the active segment.
-    pub(crate) fn writable_pages(&self, tail: Tail, segments: &Segments) -> Option<usize> {
-        self.prezero.writable_pages(tail, segments)
+    pub(crate) fn writable_pages(&self, tail: Tail, io: &Io) -> Option<usize> {
+        self.prezero.writable_pages(tail, io)
     }
 
     /// Handles a completion. Fails if a creation failed and the log has no segment to write to.

@@ -33,7 +33,6 @@ pub(crate) struct Tail {
     pub(crate) page: u32,
     /// A commit or sync is in flight.
     pub(crate) is_syncing: bool,
-    pub(crate) uses_page_cache: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +55,7 @@ pub(super) struct Prezero {
 impl Prezero {
     /// Issues the next chunk if one is due.
     pub(super) fn submit(&mut self, tail: Tail, io: &mut Io) -> Option<OpId> {
-        if tail.uses_page_cache {
+        if io.uses_page_cache {
             return None;
         }
         let late_ns = io.now_ns.checked_sub(self.due_ns)?;
@@ -90,13 +89,13 @@ impl Prezero {
 
     /// Returns the number of pages that may be written at the tail, or `None` if no chunk is in
     /// flight in the active segment.
-    pub(super) fn writable_pages(&self, tail: Tail, segments: &Segments) -> Option<usize> {
+    pub(super) fn writable_pages(&self, tail: Tail, io: &Io) -> Option<usize> {
         let chunk = self
             .in_flight
-            .filter(|it| segments.active() == Some(it.slot))?;
+            .filter(|it| io.segments.active() == Some(it.slot))?;
         // A direct write fails to evict cached pages that are dirtied at the same time, and the
         // kernel reports that as an error of the next sync.
-        if tail.uses_page_cache {
+        if io.uses_page_cache {
             return Some(0);
         }
         Some((chunk.offset as usize / PAGE_BYTES).saturating_sub(tail.page as usize))

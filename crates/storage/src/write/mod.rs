@@ -92,7 +92,6 @@ pub(crate) struct Writer {
     part: Part,
     direct: DirectWriter,
     buffered: BufferedWriter,
-    uses_page_cache: bool,
     syncs: SyncTracker,
     schedule: Schedule,
 }
@@ -108,7 +107,6 @@ impl Writer {
             part: Part::default(),
             direct: DirectWriter::new(options.commit_bytes as usize),
             buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
-            uses_page_cache: false,
             syncs: SyncTracker::default(),
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
@@ -123,8 +121,8 @@ impl Writer {
     }
 
     /// Writes all further blocks through the page cache.
-    pub(crate) fn use_page_cache(&mut self) {
-        self.uses_page_cache = true;
+    pub(crate) fn use_page_cache(&mut self, io: &mut Io) {
+        io.uses_page_cache = true;
         self.batches.limit_bytes(self.buffered.limit_to_slices());
     }
 
@@ -159,7 +157,6 @@ impl Writer {
         Tail {
             page: self.chain.page(),
             is_syncing: self.syncs.is_in_flight(),
-            uses_page_cache: self.uses_page_cache,
         }
     }
 
@@ -279,9 +276,7 @@ impl Writer {
             && self.is_idle()
             && io.segments.is_active_consumed()
             && let Some(spare) = io.segments.next_spare()
-            && allocator
-                .writable_pages(self.tail(), &io.segments)
-                .is_none()
+            && allocator.writable_pages(self.tail(), io).is_none()
         {
             self.seal(spare, topics.next_ledger(), io);
         }
@@ -301,7 +296,7 @@ impl Writer {
         let mut disk_full = false;
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
         let mut more =
-            self.buffered.is_idle() && (self.batches.has_closed() || self.needs_empty_block());
+            self.buffered.is_idle() && (self.batches.has_closed() || self.needs_empty_block(io));
         while more {
             more = match self.make_space(allocator, topics, io) {
                 Ok(size) => {
@@ -355,7 +350,7 @@ impl Writer {
             self.direct.staged_bytes() > 0 || schedule.lifecycle == Lifecycle::Draining;
         if !self.buffered.is_idle()
             || self.batches.has_closed()
-            || self.needs_empty_block()
+            || self.needs_empty_block(io)
             || awaits_sync && !self.syncs.is_in_flight()
             || self.is_batch_due()
         {
@@ -428,9 +423,9 @@ impl Writer {
     }
 
     /// Returns whether a checkpoint part or barrier should be written without waiting for a batch.
-    fn needs_empty_block(&self) -> bool {
+    fn needs_empty_block(&self, io: &Io) -> bool {
         (self.checkpoint.is_active() || self.schedule.barrier)
-            && (self.uses_page_cache || !self.syncs.is_in_flight())
+            && (io.uses_page_cache || !self.syncs.is_in_flight())
     }
 
     /// Returns whether the open batch should be closed before the ack delay elapses. Entries
@@ -473,7 +468,7 @@ impl Writer {
         }
         let batch = self.batches.front().expect("a batch is closed");
         let size = BlockSize::of(batch);
-        if !self.can_stage(size.pages * PAGE_BYTES) {
+        if !self.can_stage(size.pages * PAGE_BYTES, io) {
             return Err(Wait::Completion);
         }
         // Acks may use only half of the reserve, and freed packs a little more. Arriving one by one,
@@ -491,7 +486,7 @@ impl Writer {
             self.checkpoint.on_roll();
         }
         let fits = self.chain.fits(size, reserve, &io.segments);
-        let writable = allocator.writable_pages(self.tail(), &io.segments);
+        let writable = allocator.writable_pages(self.tail(), io);
         if writable.is_some_and(|pages| !fits || size.pages > pages) {
             return Err(Wait::Completion);
         }
@@ -507,8 +502,8 @@ impl Writer {
         Err(Wait::Seal)
     }
 
-    fn can_stage(&self, bytes: usize) -> bool {
-        if self.uses_page_cache {
+    fn can_stage(&self, bytes: usize, io: &Io) -> bool {
+        if io.uses_page_cache {
             self.direct.is_idle()
         } else if self.checkpoint.is_active() {
             // A checkpoint part fills the rest of the block.
@@ -544,19 +539,20 @@ impl Writer {
         let bytes = batch.encoded_bytes();
         self.part.reset(0);
         if self.checkpoint.is_active() {
-            self.fill_part(size, bytes, allocator, topics, &io.segments);
+            self.fill_part(size, bytes, allocator, topics, io);
         }
         (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
         let force_sync =
             std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;
+        let uses_page_cache = io.uses_page_cache;
         let encode = |buffer: &mut [u8]| {
             let mut block = self.chain.append(buffer, batch, &self.part, topics, io);
             self.checkpoint.on_block(block.seq, block.bytes, &self.part);
             block.needs_sync |= force_sync;
             block
         };
-        if self.uses_page_cache {
+        if uses_page_cache {
             let mut buffer = self.buffered.take_buffer(len);
             self.buffered.start(encode(buffer.as_mut_slice()), buffer);
         } else {
@@ -571,9 +567,10 @@ impl Writer {
         bytes: usize,
         allocator: &Allocator,
         topics: &Topics,
-        segments: &Segments,
+        io: &Io,
     ) {
-        let writable = allocator.writable_pages(self.tail(), segments);
+        let segments = &io.segments;
+        let writable = allocator.writable_pages(self.tail(), io);
         size.pages = pages(self.batches.bytes_max()).min(writable.unwrap_or(usize::MAX));
         while size.pages > pages(bytes) && !self.chain.fits(size, 0, segments) {
             size.pages -= 1;

@@ -55,9 +55,10 @@ impl ReadyBits {
     }
 }
 
-/// Calls `found` with the index of each set bit.
+/// Calls `found` with the index of each set bit, in ascending order. `word` is the index of `bits`
+/// in its bit set.
 #[inline(always)]
-pub(crate) fn for_each_bit(word: usize, mut bits: u64, mut found: impl FnMut(u32)) {
+pub fn for_each_bit(word: usize, mut bits: u64, mut found: impl FnMut(u32)) {
     while bits != 0 {
         found((word as u32) << 6 | bits.trailing_zeros());
         bits &= bits - 1;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 
-use pelton_shard::ShardHandle;
+use pelton_shard::{ShardHandle, for_each_bit};
 
 use crate::registry::ConnectionKey;
 
@@ -51,23 +51,15 @@ impl WakeSet {
     pub(super) fn take(&self, keys: &mut Vec<ConnectionKey>) {
         keys.clear();
         // Cleared before the bits, so that a concurrent wake-up sets it again.
-        for group in ones(self.groups.swap(0, Ordering::AcqRel)) {
+        for_each_bit(0, self.groups.swap(0, Ordering::AcqRel), |group| {
+            let first = (group as usize) << self.shift;
             let words = self.words.iter().enumerate();
-            for (index, word) in words.skip(group << self.shift).take(1 << self.shift) {
-                let bits = ones(word.swap(0, Ordering::AcqRel));
-                keys.extend(bits.map(|bit| ConnectionKey(index * 64 + bit)));
+            for (index, word) in words.skip(first).take(1 << self.shift) {
+                let bits = word.swap(0, Ordering::AcqRel);
+                for_each_bit(index, bits, |key| keys.push(ConnectionKey(key as usize)));
             }
-        }
+        });
     }
-}
-
-/// Returns the indices of the set bits, in ascending order.
-fn ones(mut bits: u64) -> impl Iterator<Item = usize> {
-    std::iter::from_fn(move || {
-        let index = (bits != 0).then(|| bits.trailing_zeros() as usize)?;
-        bits &= bits - 1;
-        Some(index)
-    })
 }
 
 struct Bit {

@@ -312,6 +312,22 @@ impl Client {
     }
 }
 
+impl Server {
+    /// Returns a client with producer 1 on topic `t` and consumer 2 on subscription `s`, after
+    /// publishing `messages` whose payload is their index.
+    pub fn backlog(&self, kind: SubType, messages: u8) -> Client {
+        let mut client = Client::at(&self.owner_of("t"), None);
+        client.connect();
+        assert_eq!(client.produce("t", 1, "p"), Ok(()));
+        assert_eq!(client.subscribe("t", "s", kind, 2), Ok(()));
+        for number in 0..messages {
+            client.publish(1, number.into(), &[number]);
+            client.receipt(number.into());
+        }
+        client
+    }
+}
+
 /// Encodes a SEND of one message.
 pub fn send_frame(producer_id: u64, sequence_id: u64, payload: &[u8]) -> Vec<u8> {
     let metadata = MessageMetadata {

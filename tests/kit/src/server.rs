@@ -10,11 +10,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, unbounded};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use pelton_wire::commands::SubType;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::client::Client;
 use crate::http::{Request, Response};
 use crate::wait::TIMEOUT;
 
@@ -138,20 +136,6 @@ impl Server {
             ready: String::new(),
             data: None,
         }
-    }
-
-    /// Returns a client with producer 1 on topic `t` and consumer 2 on subscription `s`, after
-    /// publishing `messages` whose payload is their index.
-    pub fn backlog(&self, kind: SubType, messages: u8) -> Client {
-        let mut client = Client::at(&self.owner_of("t"), None);
-        client.connect();
-        assert_eq!(client.produce("t", 1, "p"), Ok(()));
-        assert_eq!(client.subscribe("t", "s", kind, 2), Ok(()));
-        for number in 0..messages {
-            client.publish(1, number.into(), &[number]);
-            client.receipt(number.into());
-        }
-        client
     }
 
     /// Returns a statistic of subscription `s`.

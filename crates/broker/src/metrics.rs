@@ -63,7 +63,7 @@ impl Metrics {
         counters.add(Counter::BytesIn, all.bytes - own.bytes);
     }
 
-    /// Counts entries that were taken under a lease, which the shard never sees as an effect.
+    /// Counts entries that were taken under a read lease, which the shard never sees as an effect.
     pub(crate) fn count_taken(&mut self, entries: u32, messages: u32) {
         self.counters.add(Counter::EntriesOut, entries.into());
         (self.counters).add(Counter::EntriesFromMemory, entries.into());

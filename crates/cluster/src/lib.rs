@@ -1,7 +1,8 @@
 //! Runs logical shards on several machines, with their logs in NATS JetStream and their packs in
 //! object storage. This crate is internal: programs use the feature `cluster` of crate `pelton`.
 //!
-//! A fence in each log keeps two owners from writing it. Leases only decide who should try.
+//! A fence in each log keeps two owners from writing it. Ownership leases only decide who should
+//! try.
 //!
 //! Each module imports only from those below it.
 //!

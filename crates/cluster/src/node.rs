@@ -31,7 +31,8 @@ const FAILING_FOR: Duration = Duration::from_secs(600);
 
 /// A connection to a cluster. It owns shards between [`Node::join`] and [`Node::leave`].
 ///
-/// Dropping it without leaving is like a crash: its shards are taken once its lease has ended.
+/// Dropping it without leaving is like a crash: its shards are taken once its ownership lease has
+/// ended.
 #[derive(Debug)]
 pub struct Node {
     session: Arc<Session>,
@@ -114,7 +115,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // An engine without a lease would otherwise wait for ever.
+        // An engine without an ownership lease would otherwise wait for ever.
         for (volume, _) in self.session.running.borrow().values() {
             volume.close(Error::Closed);
         }

@@ -1,4 +1,4 @@
-//! A node's copy of the bucket of leases and heartbeats.
+//! A node's copy of the bucket of ownership leases and heartbeats.
 //!
 //! No clocks are compared. A node measures another's silence by its own heartbeats as they return from
 //! the bucket, so an outage of NATS, or a pause of its own, makes nobody look dead.
@@ -65,7 +65,7 @@ pub(crate) struct Lease {
     /// The node that the owner should hand the shard to.
     #[serde(rename = "heir")]
     pub(crate) successor: Option<NodeId>,
-    /// A sequence that was acknowledged. A log that ends before it has lost its tail.
+    /// A sequence that was acknowledged. A log that ends before it was truncated.
     pub(crate) reached: u64,
     /// The node on which the shard last failed, and why.
     pub(crate) failure: Option<(NodeId, String)>,

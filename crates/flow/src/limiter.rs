@@ -473,7 +473,7 @@ impl Limiter<'_> {
         self.claim();
         let had_turn_at = self.throttle.queued.filter(|&kind| self.is_its_turn(kind));
         // A turn that ran out of tokens resumes after the refill. Otherwise the dispatcher served
-        // at the end of a lease or refill would get less in every round.
+        // at the end of a token lease or refill would get less in every round.
         let tokens_left = self.refusing(allowance).is_empty();
         let used_up = allowance.step.is_some_and(|step| step.is_used_up());
         // A resumed turn admits nothing if the next entry exceeds the rest of its step.

@@ -9,7 +9,7 @@ pub(crate) const NS_PER_S: u64 = 1_000_000_000;
 /// A bucket's refill rate and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
-    /// At most 2^63 - 1; 0 for a bucket that only leases fill.
+    /// At most 2^63 - 1; 0 for a bucket that only token leases fill.
     pub(crate) tokens: u64,
     /// `tokens` of the whole limit, also in a bucket that only leases fill.
     pub(crate) nominal_tokens: u64,
@@ -39,7 +39,7 @@ impl Rate {
         Self::new(tokens, 1, None)
     }
 
-    /// Returns this limit without refill, for a bucket that is filled by leases.
+    /// Returns this limit without refill, for a bucket that is filled by token leases.
     #[must_use]
     pub fn leased(self) -> Self {
         Self { tokens: 0, ..self }

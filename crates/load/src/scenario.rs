@@ -24,7 +24,7 @@ pub enum Scenario {
     /// Durable receipts: one in flight, then saturated with 256 B, then with 4 KiB. Against a
     /// server: one blocking client at a fixed rate.
     Synced,
-    /// Writes several times the tail memory, drops it from the page cache, drains it from disk.
+    /// Writes several times the tail cache, drops it from the page cache, drains it from disk.
     Backlog,
     /// One Shared subscription with 100 consumers.
     Shared,

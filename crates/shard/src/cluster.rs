@@ -118,7 +118,8 @@ pub struct Status {
     pub name: String,
     /// The node that reports.
     pub node: String,
-    /// False while that node cannot renew its lease. Its shards are then paused, and its view is old.
+    /// False while that node cannot renew its ownership lease. Its shards are then paused, and its
+    /// view is old.
     pub has_lease: bool,
     /// Oldest first.
     pub nodes: Vec<NodeStatus>,
@@ -134,7 +135,7 @@ pub struct NodeStatus {
     /// Its addresses.
     #[serde(flatten)]
     pub endpoints: Endpoints,
-    /// Whether it renews its lease.
+    /// Whether it renews its ownership lease.
     pub is_live: bool,
     /// Whether it is handing its shards over.
     pub is_draining: bool,

@@ -30,7 +30,7 @@ pub(crate) struct Driver {
 pub(crate) enum Output {
     Delivery(Delivery),
     Lease(ConsumerId, LeaseReader),
-    /// The limit of a consumer's lease may have changed.
+    /// The limit of a consumer's read lease may have changed.
     Wake(ConsumerId),
     /// A seek replaced the first consumer id with the second.
     Reset(ConsumerId, ConsumerId, Granter),

@@ -67,7 +67,7 @@ pub struct Options {
     /// The last block known to have been synced, or 0. A log that ends before it has lost data; see
     /// [`crate::Log::synced_sequence`].
     pub reached: u64,
-    /// Reports missing segments or a missing tail instead of failing to open.
+    /// Reports missing segments or a truncated log instead of failing to open.
     pub accept_loss: bool,
     /// Reads the producer's publish time from a body, so that packs can record its bounds.
     pub publish_time: Option<PublishTime>,

@@ -35,7 +35,7 @@ pub struct LogStats {
     pub entries_read: u64,
     /// Messages in the entries read.
     pub messages_read: u64,
-    /// Reads of a segment that is not sealed: the tail memory is too small.
+    /// Reads of a segment that is not sealed: the tail cache is too small.
     pub reads_active_segment: u64,
     /// Reads that were repeated.
     pub reads_repeated: u64,
@@ -45,7 +45,7 @@ pub struct LogStats {
     pub reads_in_flight: u64,
     /// Gauge: read buffers in flight or kept.
     pub read_buffers_out: u64,
-    /// Gauge: memory of durable topics' tails, bytes.
+    /// Gauge: memory of the tail cache, bytes.
     pub tail_bytes: u64,
     /// Gauge: memory of memory topics' backlog, bytes.
     pub memory_bytes: u64,

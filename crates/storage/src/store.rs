@@ -310,7 +310,7 @@ impl Store {
             allocator.replenish(io);
             let disk_full = writer.flush(allocator, topics, io, events);
             if writer.is_open() {
-                allocator.zero_ahead(writer.tail(), io);
+                allocator.zero_ahead(writer.position(), io);
             }
             if disk_full {
                 self.admission.report_disk_full(true, events);

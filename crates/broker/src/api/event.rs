@@ -252,7 +252,7 @@ pub enum Effect {
     Lease {
         /// The recipient.
         consumer: ConsumerId,
-        /// Its side of the lease.
+        /// Its side of the read lease.
         reader: LeaseReader,
     },
     /// A seek replaced this attachment with one that has no permits or unacked messages. Earlier
@@ -266,7 +266,7 @@ pub enum Effect {
         granter: Granter,
     },
     /// The consumer may be waiting for what has just happened: the answer to an [`Settlement::Rewind`], or
-    /// a new limit on its lease.
+    /// a new limit on its read lease.
     Wake {
         /// The recipient.
         consumer: ConsumerId,

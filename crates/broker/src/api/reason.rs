@@ -108,7 +108,7 @@ pub enum Why {
         /// The time until the next token, ignoring other subscriptions.
         next_token_in_us: u64,
     },
-    /// The shard waits for a lease on a limit that spans shards.
+    /// The shard waits for a token lease on a limit that spans shards.
     LeaseWait {
         /// The unit of the limit.
         unit: Unit,

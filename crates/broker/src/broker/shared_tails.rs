@@ -85,7 +85,8 @@ impl Broker {
         self.settle_consumer(Port(slot), acked, revokes);
     }
 
-    /// Settles a consumer's topic. Its lease ends if `revokes`, or if it has not taken `acked`.
+    /// Settles a consumer's topic. Its read lease ends if `revokes`, or if it has not taken
+    /// `acked`.
     #[inline(never)]
     fn settle_consumer(&mut self, port: Port, acked: Option<Position>, revokes: bool) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);

@@ -48,8 +48,8 @@ impl Broker {
         }
     }
 
-    /// Runs a subscription's passes at once, without granting a lease. Handlers and connections wait
-    /// for their turn, so that a request still overtakes their work.
+    /// Runs a subscription's passes at once, without granting a read lease. Handlers and
+    /// connections wait for their turn, so that a request still overtakes their work.
     pub(super) fn fill_windows(&mut self, id: SubId) {
         let sub = &self.subs[id];
         if !sub.rate().is_limited() && sub.members().has_only_handles(&self.cx) {

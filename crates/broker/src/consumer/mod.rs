@@ -228,8 +228,8 @@ impl Consumer {
         self.accepts_leases() && !self.blocked && self.open && !self.wants_rewind
     }
 
-    /// Returns whether a new lease would be used. After a revocation the application must ask for
-    /// entries, or leases would pile up in the ring of one that has stopped receiving.
+    /// Returns whether a new read lease would be used. After a revocation the application must ask
+    /// for entries, or leases would pile up in the ring of one that has stopped receiving.
     pub(crate) fn wants_lease(&self, is_caught_up: bool) -> bool {
         (is_caught_up && !self.has_lost_lease)
             || (self.account.is_asking() && self.account.available() > 0)

@@ -405,7 +405,7 @@ impl RateLimits {
         self.shared.is_dirty()
     }
 
-    /// Requests and grants leases. Runs once per turn, after the passes.
+    /// Requests and grants token leases. Runs once per turn, after the passes.
     #[cold]
     pub(crate) fn renew_leases(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.apply_claims(cx);

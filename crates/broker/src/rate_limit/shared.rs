@@ -19,7 +19,7 @@ use crate::context::Ctx;
 use crate::ids::LimitId;
 use crate::scheduler::{Deadline, Timer, WorkList};
 
-/// The period that one lease covers.
+/// The period that one token lease covers.
 const LEASE_MS: u32 = 20;
 /// A limit without partitions is kept this long after its bucket refills, since debt may be in
 /// transit.
@@ -44,7 +44,7 @@ struct SharedLimit {
     name: Option<Arc<LimitKey>>,
     /// The buckets that this shard's subscriptions draw from.
     scope: Scope,
-    leases: Option<Box<Leases>>,
+    leases: Option<Box<TokenLeases>>,
     /// The rate of each partition on this shard.
     partitions: BTreeMap<TopicId, Limits>,
     /// On shard 0, the strictest rate of each shard.
@@ -57,7 +57,7 @@ struct SharedLimit {
 
 /// The lease state for each [`Unit`].
 #[derive(Debug)]
-struct Leases {
+struct TokenLeases {
     lessees: [Lessee; 2],
     /// Used only on shard 0.
     coordinators: [Coordinator; 2],
@@ -66,9 +66,9 @@ struct Leases {
 }
 
 impl SharedLimit {
-    fn leases(&mut self, shards: u32) -> &mut Leases {
+    fn leases(&mut self, shards: u32) -> &mut TokenLeases {
         self.leases.get_or_insert_with(|| {
-            Box::new(Leases {
+            Box::new(TokenLeases {
                 lessees: Default::default(),
                 coordinators: Unit::ALL.map(|_| Coordinator::new(shards as usize, LEASE_MS)),
                 requested_ns: [None; 2],

@@ -104,7 +104,7 @@ impl RateLimits {
         all
     }
 
-    /// Returns whether a throttled subscription waits for time to pass or for a lease.
+    /// Returns whether a throttled subscription waits for time to pass or for a token lease.
     pub(crate) fn wait(&self, id: SubId) -> Wait {
         let at = self.subs.get(id).and_then(|it| it.throttle.waits_at());
         let needs_lease = |scope: &Scope| {

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use super::WorkList;
 use crate::api::TopicId;
 
-/// The interval at which a tail is settled if nothing else causes that.
+/// The interval at which a shared tail is settled if nothing else causes that.
 pub(super) const SWEEP_NS: u64 = 100_000_000;
 
-/// The most tails that a shard polls. Each lengthens its spin loop.
+/// The most shared tails that a shard polls. Each lengthens its spin loop.
 const POLLED_MAX: usize = 4;
 
 #[derive(Debug, Default)]

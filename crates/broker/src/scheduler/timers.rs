@@ -14,13 +14,13 @@ pub(crate) enum Timer {
     Subscription(SubId),
     /// The retry of a failed read at this ordinal.
     ReadRetry(TopicSlot, u64),
-    /// The grant or return of a lease, or the removal of an unused limit.
+    /// The grant or return of a token lease, or the removal of an unused limit.
     SharedLimit(LimitId),
     /// The periodic count of unacked messages.
     CountUnacked,
     /// The periodic settling of shared tails.
     SweepTails,
-    /// The check whether a dormant tail still needs its spare blocks.
+    /// The check whether a dormant shared tail still needs its spare blocks.
     ShrinkTail(TopicId),
     /// The watchdog's second check of a subscription that had delivered this many messages.
     Watchdog(SubId, SubKey, u64),

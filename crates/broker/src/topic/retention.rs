@@ -1,7 +1,7 @@
 //! Trims the entries that every durable subscription has acked and that retention does not keep.
 //!
 //! A durable topic without retention keeps an *acked tail*, so that a seek can go back a little.
-//! Topics share segments, and an entry that outlives its segment has to be copied. Tails are
+//! Topics share segments, and an entry that outlives its segment has to be copied. Acked tails are
 //! therefore limited to the log's recent segments, and together keep at most one sealed segment.
 
 use std::collections::BTreeSet;
@@ -177,7 +177,7 @@ impl Trimmer {
         start
     }
 
-    /// Schedules every tail for trimming if the log has rolled or the disk has filled up.
+    /// Schedules every acked tail for trimming if the log has rolled or the disk has filled up.
     #[inline(never)]
     pub(super) fn refresh_tails(&mut self, topics: &mut IdMap<TopicId, Box<Topic>>, cx: &mut Ctx) {
         if self.segments.refresh(&cx.log) {

@@ -1,4 +1,4 @@
-//! The shared tail of a memory topic: opening, settling, leases and closing.
+//! The shared tail of a memory topic: opening, settling, read leases and closing.
 //!
 //! While the tail is open, producers append to it and leased consumers take from it without the
 //! shard. *Settling* counts all that, after which the topic is as publishes and passes would have

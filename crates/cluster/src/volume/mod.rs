@@ -35,7 +35,7 @@ use crate::objects::Objects;
 use crate::task::boxed;
 use crate::threads::DataThreads;
 
-/// How often a shard without a lease looks whether it has one again.
+/// How often a shard without an ownership lease looks whether it has one again.
 const LEASE_POLL: Duration = Duration::from_millis(5);
 
 /// Cheap to clone.

@@ -92,7 +92,7 @@ impl Hosted {
         request: Request,
         restricted_to: Option<String>,
     ) -> Context {
-        // A shard without a lease is paused, and would answer nothing.
+        // A shard without an ownership lease is paused, and would answer nothing.
         let mut servers = self.servers.borrow().clone();
         servers.retain(|&shard, _| member.cluster.shard_status(shard).is_serving);
         let mut samples = self.samples.borrow_mut();

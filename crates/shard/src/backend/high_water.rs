@@ -1,6 +1,6 @@
 //! The high-water mark of each shard's log, stored in the metadata.
 //!
-//! A log cannot detect that its tail was deleted, because the rest looks like an earlier crash. So
+//! A log cannot detect that its end was deleted, because the rest looks like an earlier crash. So
 //! each shard records its last synced block at startup and at a clean shutdown. No crash loses that
 //! block, so a log that ends before it has been truncated externally.
 

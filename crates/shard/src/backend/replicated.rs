@@ -120,8 +120,8 @@ impl ReplicatedDisk {
         self.in_flight > 0
     }
 
-    /// Appends finished operations to `done`. Every turn starts here, so a shard whose lease has ended
-    /// delivers nothing.
+    /// Appends finished operations to `done`. Every turn starts here, so a shard whose ownership
+    /// lease has ended delivers nothing.
     #[inline(never)]
     pub(super) fn reap(
         &mut self,

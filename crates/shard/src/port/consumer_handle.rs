@@ -140,8 +140,9 @@ impl<R: Route> ConsumerHandle<R> {
         self.lease.is_some()
     }
 
-    /// Takes entries under the lease into `run`, which is `None` or holds the last ones. All earlier
-    /// entries must have been received. Returns their number, and whether the tail had no more.
+    /// Takes entries under the read lease into `run`, which is `None` or holds the last ones. All
+    /// earlier entries must have been received. Returns their number, and whether the shared tail
+    /// had no more.
     #[inline(always)]
     pub fn take_leased(&mut self, run: &mut Option<Run>) -> Option<(u32, bool)> {
         let lease = self.lease.as_mut()?;
@@ -244,7 +245,8 @@ impl<R: Route> ConsumerHandle<R> {
         }
     }
 
-    /// Wakes a task that has polled before a grant. Under a lease, no delivery from the shard would.
+    /// Wakes a task that has polled before a grant. Under a read lease, no delivery from the shard
+    /// would.
     pub fn wake_if_leased(&self) {
         if self.lease.is_some() {
             self.signal.notify();

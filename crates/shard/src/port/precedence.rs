@@ -27,7 +27,7 @@ impl Precedences {
             })
     }
 
-    /// Acquire: after `false`, a tail that a request has closed is seen as closed.
+    /// Acquire: after `false`, a shared tail that a request has closed is seen as closed.
     #[inline(always)]
     pub(super) fn any(&self) -> bool {
         self.0.load(Ordering::Acquire) != 0

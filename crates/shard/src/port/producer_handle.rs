@@ -121,7 +121,7 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.tail = tail.map(|tail| TailSender::new(tail, producer_name, clock));
     }
 
-    /// Returns whether the tail takes entries, once the ring is empty.
+    /// Returns whether the shared tail takes entries, once the ring is empty.
     #[inline(always)]
     pub fn is_tail_open(&self) -> bool {
         self.tail.as_ref().is_some_and(TailSender::is_open)

@@ -65,7 +65,7 @@ impl Home {
 pub struct ProducerSignal {
     state: AtomicU8,
     pub(crate) home: Home,
-    /// The source of the producer's leases, set before it is attached.
+    /// The source of the producer's reservations, set before it is attached.
     pub(crate) wait_queue: OnceLock<Arc<WaitQueue>>,
     /// The shared tail of a memory topic, set before the producer is attached.
     pub(crate) tail: OnceLock<Arc<SharedTail>>,

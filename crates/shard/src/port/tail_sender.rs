@@ -25,7 +25,7 @@ pub struct Outline {
 
 /// The result of an attempt to append.
 pub(super) struct Appended {
-    /// `None` if the tail did not take the entry.
+    /// `None` if the shared tail did not take the entry.
     pub(super) position: Option<Position>,
     /// Whether the shard has to be told.
     pub(super) notifies: bool,

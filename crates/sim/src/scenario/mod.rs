@@ -51,7 +51,7 @@ pub struct Totals {
     pub switches: u64,
     /// Entries taken under a read lease.
     pub leased: u64,
-    /// Leases that a consumer found revoked.
+    /// Read leases that a consumer found revoked.
     pub revocations: u64,
 }
 

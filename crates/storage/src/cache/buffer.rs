@@ -31,7 +31,7 @@ pub struct EntryBuf {
     pages: Option<Pages>,
     /// The entries of a block of a shared tail, which has neither `data` nor `metas`.
     shared: Option<Arc<SharedBlock>>,
-    /// The block that follows it in the tail.
+    /// The block that follows it in the shared tail.
     next: ArcSwapOption<EntryBuf>,
 }
 

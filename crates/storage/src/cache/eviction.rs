@@ -8,14 +8,14 @@ use crate::entry::TopicSlot;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeId(u32);
 
-/// Two doubly linked FIFO lists in one slab: appended buffers (the tail) and buffers read from
-/// disk.
+/// Two doubly linked FIFO lists in one slab: appended buffers (the tail cache) and buffers read
+/// from disk.
 ///
-/// Every node is in exactly one list, and `tail_bytes` is the sum of the tail's charges.
+/// Every node is in exactly one list, and `tail_bytes` is the sum of the tail cache's charges.
 #[derive(Debug, Default)]
 pub(super) struct EvictionList {
     nodes: Slab<Node>,
-    tail: Ends,
+    tail_cache: Ends,
     read: Ends,
     tail_bytes: u64,
 }
@@ -35,7 +35,7 @@ pub(crate) struct BufKey {
 
 #[derive(Clone, Copy, Debug)]
 enum Origin {
-    Tail { charge: u64 },
+    TailCache { charge: u64 },
     Read { at_ns: u64 },
 }
 
@@ -52,7 +52,7 @@ impl EvictionList {
     /// Adds a buffer of appended entries.
     pub(super) fn push(&mut self, slot: TopicSlot, first: u64, charge: u64) -> NodeId {
         self.tail_bytes += charge;
-        self.link(BufKey { slot, first }, Origin::Tail { charge })
+        self.link(BufKey { slot, first }, Origin::TailCache { charge })
     }
 
     pub(super) fn push_read(&mut self, slot: TopicSlot, first: u64, at_ns: u64) -> NodeId {
@@ -74,7 +74,7 @@ impl EvictionList {
             Some(next) => self.node(next).prev = node.prev,
             None => self.ends(node.origin).last = node.prev,
         }
-        if let Origin::Tail { charge } = node.origin {
+        if let Origin::TailCache { charge } = node.origin {
             self.tail_bytes -= charge;
         }
     }
@@ -84,7 +84,7 @@ impl EvictionList {
     }
 
     pub(super) fn oldest_tail(&self) -> Option<BufKey> {
-        Some(self.nodes[self.tail.head?.0 as usize].key)
+        Some(self.nodes[self.tail_cache.head?.0 as usize].key)
     }
 
     /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.
@@ -128,7 +128,7 @@ impl EvictionList {
 
     fn ends(&mut self, origin: Origin) -> &mut Ends {
         match origin {
-            Origin::Tail { .. } => &mut self.tail,
+            Origin::TailCache { .. } => &mut self.tail_cache,
             Origin::Read { .. } => &mut self.read,
         }
     }

@@ -76,7 +76,7 @@ impl FrozenBuf {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
-            BufKind::Tail(_) | BufKind::Read => 0,
+            BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
 }
@@ -150,7 +150,7 @@ impl Cache {
         kind: BufKind,
     ) -> FrozenBuf {
         let node = match kind {
-            BufKind::Tail(class) => {
+            BufKind::TailCache(class) => {
                 Some(self.eviction.push(key.slot, key.first, class_charge(class)))
             }
             _ => None,
@@ -234,7 +234,7 @@ impl Cache {
             let start = (meta.offset - meta.properties_bytes) as usize;
             inner.push_copy(*meta, &bytes[start..][..meta.payload_bytes() as usize]);
         }
-        self.freeze_read(key, entries, BufKind::Tail(class), now_ns)
+        self.freeze_read(key, entries, BufKind::TailCache(class), now_ns)
     }
 
     fn freeze_read(
@@ -271,7 +271,7 @@ impl Cache {
         self.pool.put(buf.entries, buf.kind);
     }
 
-    /// Returns the oldest appended buffer if the tail exceeds its limit.
+    /// Returns the oldest appended buffer if the tail cache exceeds its limit.
     pub(crate) fn tail_victim(&self) -> Option<BufKey> {
         let mut max = self.tail_bytes_max;
         if self.may_be_short_for_deliveries() {
@@ -335,7 +335,7 @@ impl Cache {
     pub(crate) fn admit_large_delivery(&mut self, may_use_reserve: bool) -> bool {
         self.pool.sweep_lent();
         let (used, limit) = self.delivery_memory();
-        // The tail and the large reads become lent after the limit is reached, so the reserve
+        // The tail cache and the large reads become lent after the limit is reached, so the reserve
         // starts above them.
         let cached = (self.tail_bytes_max).saturating_add(self.pool.large_read_bytes_max());
         let reserve = cached.saturating_add(self.delivery_bytes_min);

@@ -83,7 +83,7 @@ pub(crate) enum BufKind {
     /// A block of a memory topic's shared tail, with the size class.
     Shared(u8),
     /// Entries of a durable topic, with the size class.
-    Tail(u8),
+    TailCache(u8),
     /// A read buffer.
     Read,
 }
@@ -91,7 +91,7 @@ pub(crate) enum BufKind {
 impl BufKind {
     #[inline(always)]
     fn is_stored(self) -> bool {
-        matches!(self, BufKind::Tail(_) | BufKind::Read)
+        matches!(self, BufKind::TailCache(_) | BufKind::Read)
     }
 }
 
@@ -353,7 +353,7 @@ impl BufPool {
                 self.recycled_backlog += class_charge(class);
                 class
             }
-            BufKind::Tail(class) => class,
+            BufKind::TailCache(class) => class,
         };
         inner.clear();
         if self.free_bytes + class_charge(class) <= self.free_bytes_max {
@@ -367,7 +367,7 @@ impl BufPool {
 /// Returns the bytes accounted for a lent buffer.
 fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
     match kind {
-        BufKind::Memory(class) | BufKind::Tail(class) => class_charge(class),
+        BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
         BufKind::Shared(class) => shared_charge(class),
         BufKind::Read => buf.capacity() as u64,
     }

@@ -29,7 +29,7 @@ pub struct Removal {
 
 #[derive(Debug)]
 pub(super) struct Sweep {
-    /// The newest segment whose entries leave the tails.
+    /// The newest segment whose entries leave the index tails.
     through: Option<SegmentSlot>,
     walk: Walk,
 }
@@ -104,7 +104,7 @@ impl Sweep {
         Step::Continue
     }
 
-    /// Makes an extent of the first entries of a tail if they are old. Returns their number.
+    /// Makes an extent of the first entries of an index tail if they are old. Returns their number.
     fn cut_tail(&self, slot: TopicSlot, parts: &mut Parts<'_>) -> u64 {
         let (topic, segments) = (parts.topics.get_or_default(slot), &mut parts.io.segments);
         let tail = topic.index().tail();

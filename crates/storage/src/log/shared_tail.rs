@@ -27,8 +27,8 @@ impl Log {
         state.settle_tail(false, cache)
     }
 
-    /// Ends appends to a tail without waiting for any producer, and settles it. Its leases must be
-    /// revoked.
+    /// Ends appends to a tail without waiting for any producer, and settles it. Its read leases
+    /// must be revoked.
     pub fn close_tail(&mut self, slot: TopicSlot) -> Settled {
         let (state, cache) = self.topics.with_cache(slot);
         let settled = state.settle_tail(true, cache);
@@ -67,9 +67,9 @@ impl Log {
         (self.topics.get(slot)).map_or(TailSize::Least, |it| it.buffers().tail_size(now_ns))
     }
 
-    /// Grants a lease on the entries from the live `ordinal` on. Returns `None` if some of them
-    /// precede the open tail, or it has too many leases. The topic must not be trimmed past the
-    /// entries that the lease has taken.
+    /// Grants a read lease on the entries from the live `ordinal` on. Returns `None` if some of
+    /// them precede the open tail, or it has too many leases. The topic must not be trimmed past
+    /// the entries that the lease has taken.
     #[must_use]
     pub fn grant_lease(&self, slot: TopicSlot, ordinal: u64) -> Option<LeaseReader> {
         self.topics.get(slot)?.buffers().grant_lease(ordinal)

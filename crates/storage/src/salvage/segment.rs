@@ -224,8 +224,8 @@ impl Segment {
     }
 }
 
-/// Returns the damage if the tail that a recovery would cut is no incomplete write, but a block that
-/// differs from its checksum in one bit. Its entries may have been receipted.
+/// Returns the damage if what looks like a torn tail is a block that differs from its checksum in
+/// one bit. Its entries may have been receipted.
 pub fn flipped_tail(
     files: &[SegmentInfo],
     report: &RecoverReport,

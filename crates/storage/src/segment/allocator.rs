@@ -7,7 +7,7 @@ use crate::options::Options;
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::queue::{OpId, take_op};
 use crate::segment::Io;
-use crate::segment::prezero::{PREZERO_BYTES, Prezero, Tail};
+use crate::segment::prezero::{PREZERO_BYTES, Prezero, WritePosition};
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 
 /// Delay after a failure to create a segment.
@@ -139,20 +139,20 @@ impl Allocator {
     }
 
     /// Keeps zeroed space ahead of the writer.
-    pub(crate) fn zero_ahead(&mut self, tail: Tail, io: &mut Io) {
+    pub(crate) fn zero_ahead(&mut self, position: WritePosition, io: &mut Io) {
         if self.enabled
             && !self.is_full()
             && self.fill() == Fill::Allocate
-            && let Some(op) = self.prezero.submit(tail, io)
+            && let Some(op) = self.prezero.submit(position, io)
         {
             self.jobs.push((op, Job::Zero));
         }
     }
 
-    /// Returns the number of pages at the tail that the zeros in flight will not overwrite, or
+    /// Returns the number of pages at `position` that the zeros in flight will not overwrite, or
     /// `None` if none are in flight in the active segment.
-    pub(crate) fn writable_pages(&self, tail: Tail, io: &Io) -> Option<usize> {
-        self.prezero.writable_pages(tail, io)
+    pub(crate) fn writable_pages(&self, position: WritePosition, io: &Io) -> Option<usize> {
+        self.prezero.writable_pages(position, io)
     }
 
     /// Handles a completion. Fails if a creation failed and the log has no segment to write to.

@@ -28,7 +28,7 @@ const INTERVAL_NS: u64 = 5_000_000;
 
 /// The writer's state, as far as zeroing depends on it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Tail {
+pub(crate) struct WritePosition {
     /// Where the next block starts in the active segment.
     pub(crate) page: u32,
     /// A commit or sync is in flight.
@@ -54,7 +54,7 @@ pub(super) struct Prezero {
 
 impl Prezero {
     /// Issues the next chunk if one is due.
-    pub(super) fn submit(&mut self, tail: Tail, io: &mut Io) -> Option<OpId> {
+    pub(super) fn submit(&mut self, position: WritePosition, io: &mut Io) -> Option<OpId> {
         if io.uses_page_cache {
             return None;
         }
@@ -63,10 +63,10 @@ impl Prezero {
             return None;
         }
         let wanted_ns = self.wanted_ns.take().unwrap_or(io.now_ns);
-        let (slot, offset) = next_chunk(tail.page, &io.segments)?;
+        let (slot, offset) = next_chunk(position.page, &io.segments)?;
         // It is a commit that makes a chunk necessary, and that commit would queue behind it. Only
         // commits that follow each other without a pause leave no better moment.
-        if tail.is_syncing && io.now_ns.saturating_sub(wanted_ns) < INTERVAL_NS {
+        if position.is_syncing && io.now_ns.saturating_sub(wanted_ns) < INTERVAL_NS {
             self.wanted_ns = Some(wanted_ns);
             return None;
         }
@@ -87,9 +87,9 @@ impl Prezero {
         }))
     }
 
-    /// Returns the number of pages that may be written at the tail, or `None` if no chunk is in
+    /// Returns the number of pages that may be written at `position`, or `None` if no chunk is in
     /// flight in the active segment.
-    pub(super) fn writable_pages(&self, tail: Tail, io: &Io) -> Option<usize> {
+    pub(super) fn writable_pages(&self, position: WritePosition, io: &Io) -> Option<usize> {
         let chunk = self
             .in_flight
             .filter(|it| io.segments.active() == Some(it.slot))?;
@@ -98,7 +98,7 @@ impl Prezero {
         if io.uses_page_cache {
             return Some(0);
         }
-        Some((chunk.offset as usize / PAGE_BYTES).saturating_sub(tail.page as usize))
+        Some((chunk.offset as usize / PAGE_BYTES).saturating_sub(position.page as usize))
     }
 
     /// Completes the chunk in flight.

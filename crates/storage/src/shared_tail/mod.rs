@@ -21,7 +21,7 @@ pub use lease::{LeaseReader, ReadLease, Taken, TakenRun};
 /// The largest body that is appended to a shared tail.
 pub const SHARED_BODY_BYTES_MAX: usize = 16 << 10;
 
-/// The most leases on one topic. Each costs a producer one wake-up.
+/// The most read leases on one topic. Each costs a producer one wake-up.
 pub(crate) const LEASES_MAX: usize = 4;
 
 /// The shard's bit among the sleepers of a cell. The lower ones belong to the leases.

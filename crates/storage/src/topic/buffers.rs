@@ -141,7 +141,7 @@ impl Buffers {
     #[inline(always)]
     fn open_kind(&self, durable: bool) -> BufKind {
         if durable {
-            BufKind::Tail(self.open_class)
+            BufKind::TailCache(self.open_class)
         } else {
             BufKind::Memory(self.open_class)
         }
@@ -240,7 +240,7 @@ impl Buffers {
 
     #[inline(never)]
     fn release_below(&mut self, before: u64, cache: &mut Cache) {
-        // A block of an open tail may grow, or a lease at its end may need its link.
+        // A block of an open shared tail may grow, or a lease at its end may need its link.
         let opened_at = self.tail.as_ref().map_or(u64::MAX, |it| it.opened_at);
         let is_free = |buf: &FrozenBuf| buf.end() + u64::from(buf.first() >= opened_at) <= before;
         while let Some(frozen) = self.frozen.pop_front_if(|it| is_free(&it.buf)) {

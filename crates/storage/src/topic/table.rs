@@ -386,7 +386,7 @@ impl Topics {
         Ok(self.with_ledger(slot))
     }
 
-    /// Opens a buffer with room for `bytes`, after evicting the tail down to its limit.
+    /// Opens a buffer with room for `bytes`, after evicting the tail cache down to its limit.
     #[inline(never)]
     fn grow_tail(&mut self, slot: TopicSlot, bytes: usize) {
         let buffers = &mut self.rows[slot.0 as usize].state_or_default().buffers;

@@ -29,7 +29,7 @@ use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::segment::Io;
 use crate::segment::allocator::{Allocator, block_bytes_max};
-use crate::segment::prezero::Tail;
+use crate::segment::prezero::WritePosition;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
@@ -153,8 +153,8 @@ impl Writer {
         !self.has_work() && self.schedule.lifecycle != Lifecycle::Draining && self.syncs.is_idle()
     }
 
-    pub(crate) fn tail(&self) -> Tail {
-        Tail {
+    pub(crate) fn position(&self) -> WritePosition {
+        WritePosition {
             page: self.chain.page(),
             is_syncing: self.syncs.is_in_flight(),
         }
@@ -276,7 +276,7 @@ impl Writer {
             && self.is_idle()
             && io.segments.is_active_consumed()
             && let Some(spare) = io.segments.next_spare()
-            && allocator.writable_pages(self.tail(), io).is_none()
+            && allocator.writable_pages(self.position(), io).is_none()
         {
             self.seal(spare, topics.next_ledger(), io);
         }
@@ -486,7 +486,7 @@ impl Writer {
             self.checkpoint.on_roll();
         }
         let fits = self.chain.fits(size, reserve, &io.segments);
-        let writable = allocator.writable_pages(self.tail(), io);
+        let writable = allocator.writable_pages(self.position(), io);
         if writable.is_some_and(|pages| !fits || size.pages > pages) {
             return Err(Wait::Completion);
         }
@@ -570,7 +570,7 @@ impl Writer {
         io: &Io,
     ) {
         let segments = &io.segments;
-        let writable = allocator.writable_pages(self.tail(), io);
+        let writable = allocator.writable_pages(self.position(), io);
         size.pages = pages(self.batches.bytes_max()).min(writable.unwrap_or(usize::MAX));
         while size.pages > pages(bytes) && !self.chain.fits(size, 0, segments) {
             size.pages -= 1;

@@ -44,15 +44,16 @@ pub enum NameChange {
     Free,
 }
 
-/// The preconditions of a request on a topic with an open tail. Each implies the earlier ones.
+/// The preconditions of a request on a topic with an open shared tail. Each implies the earlier
+/// ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Needs {
     Nothing,
     /// Every entry is counted, and delivered as far as permits allow.
     Deliveries,
-    /// No lease is left, so that cursors and consumers can change.
+    /// No read lease is left, so that cursors and consumers can change.
     NoLeases,
-    /// The tail is closed, so that the conditions of a publish can change.
+    /// The shared tail is closed, so that the conditions of a publish can change.
     Closed,
 }
 

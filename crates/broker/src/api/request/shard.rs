@@ -61,7 +61,7 @@ pub enum ShardOp {
 }
 
 impl ShardOp {
-    /// Each brings the tails of the topics that it visits up to date when it is executed.
+    /// Each brings the shared tails of the topics that it visits up to date when it is executed.
     pub(super) fn handling(&self) -> Handling<'_> {
         match self {
             Self::SetDispatchRate(_) => Handling::changes(Needs::Nothing),

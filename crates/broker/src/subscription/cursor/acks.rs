@@ -14,7 +14,8 @@ use crate::subscription::Subscription;
 use crate::subscription::observe::stats::Removal;
 
 impl Subscription {
-    /// Applies the acks in the counter of the consumer at `port`, unless they are part of a lease.
+    /// Applies the acks in the counter of the consumer at `port`, unless they are part of a read
+    /// lease.
     #[inline(always)]
     pub(in crate::subscription) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
         if !self.is_leased() {

@@ -8,10 +8,10 @@ use crate::pulsar::producer::Producers;
 use crate::pulsar::transport::READ_BYTES;
 
 /// A larger frame is received into a buffer from the memory budget. None before CONNECTED is.
-const UNLEASED_FRAME_BYTES_MAX: usize = 65 << 10;
+const UNRESERVED_FRAME_BYTES_MAX: usize = 65 << 10;
 
 /// So much of a frame must have arrived before it gets a reservation. A declared length costs nothing.
-const LEASE_FROM_BYTES: usize = 32 << 10;
+const RESERVE_FROM_BYTES: usize = 32 << 10;
 
 /// While others wait for a reservation, a frame has this long, plus the time that its bytes so far take
 /// at 128 KiB a second.
@@ -40,7 +40,7 @@ impl Input {
     }
 
     /// Returns `true` if the memory budget has admitted the contents.
-    pub(super) fn is_leased(&self) -> bool {
+    pub(super) fn is_reserved(&self) -> bool {
         self.loan.is_some()
     }
 
@@ -74,8 +74,8 @@ impl Input {
         shard: &ShardHandle,
         now_ns: u64,
     ) -> bool {
-        self.bytes.len() < LEASE_FROM_BYTES
-            || self.is_leased()
+        self.bytes.len() < RESERVE_FROM_BYTES
+            || self.is_reserved()
             || self.poll_reservation(producers, shard, now_ns)
     }
 
@@ -86,7 +86,7 @@ impl Input {
         now_ns: u64,
     ) -> bool {
         let frame_bytes = match split(&self.bytes, u32::MAX) {
-            Ok(Split::Partial { bytes_needed }) if bytes_needed > UNLEASED_FRAME_BYTES_MAX => {
+            Ok(Split::Partial { bytes_needed }) if bytes_needed > UNRESERVED_FRAME_BYTES_MAX => {
                 bytes_needed
             }
             _ => return true,

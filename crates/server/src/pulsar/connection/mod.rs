@@ -282,7 +282,7 @@ impl Connection {
             // The client repeats unanswered commands after it reconnects.
             _ if session.is_shutting_down() => {}
             Command::Send(it) => {
-                let (is_admitted, expects_acks) = (self.input.is_leased(), !consumers.is_empty());
+                let (is_admitted, expects_acks) = (self.input.is_reserved(), !consumers.is_empty());
                 return producers.send(it, content, is_admitted, expects_acks, cx.now.mono_ns);
             }
             Command::Flow(it) => consumers.flow(*it, session, cx),

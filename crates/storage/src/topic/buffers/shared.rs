@@ -27,7 +27,7 @@ const GROW_NS: u64 = 10_000_000;
 const REST_NS: u64 = 50_000_000;
 const SHRINK_NS: u64 = 1_000_000_000;
 
-/// A tail while it is open. Its current block is the last of [`Buffers::frozen`].
+/// A shared tail while it is open. Its current block is the last of [`Buffers::frozen`].
 #[derive(Debug)]
 pub(super) struct OpenTail {
     shared: Arc<SharedTail>,
@@ -232,7 +232,7 @@ impl Buffers {
         }
     }
 
-    /// Grants a lease on the entries from `ordinal` on, if they are all in the tail.
+    /// Grants a read lease on the entries from `ordinal` on, if they are all in the tail.
     pub(crate) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
         let tail = self.tail.as_ref().filter(|it| it.opened_at <= ordinal)?;
         let buf = &self.frozen[self.index_after(ordinal).checked_sub(1)?].buf;

@@ -1,8 +1,8 @@
 //! The index of a durable topic.
 //!
-//! The newest entries are in the *tail*, which has a record for each in memory. Older ones are in
-//! *extents*, whose records are read from a pack on demand. Ordinals before the tail that no extent
-//! holds are *holes*: entries that were removed because every subscription had acked them.
+//! The newest entries are in the *index tail*, which has a record for each in memory. Older ones
+//! are in *extents*, whose records are read from a pack on demand. Ordinals before the tail that no
+//! extent holds are *holes*: entries that were removed because every subscription had acked them.
 
 pub(crate) mod dense;
 pub(crate) mod extent;

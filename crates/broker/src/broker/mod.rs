@@ -120,11 +120,7 @@ impl Broker {
                 return self.producers.publish(producer, entry, topics, subs, cx);
             }
             Event::Appended { slot } => self.on_appended(slot),
-            Event::Settle { consumer, how } => match *how {
-                // The most frequent kind does without a call and a jump table.
-                Settlement::Ack(position) => subs.ack(consumer, position, cx),
-                _ => self.settle(consumer, how),
-            },
+            Event::Settle { consumer, how } => self.settle(consumer, how),
             Event::Granted { consumer } => subs.on_grant(consumer, cx),
             Event::Acked { slot } => subs.collect_acks(Port(slot), cx),
             Event::Writable { consumer, writable } => subs.set_writable(consumer, writable, cx),

@@ -99,6 +99,7 @@ impl<'a> Entry<'a> {
 
     /// Returns the [hash](crate::key_hash) of the first message's key, or 0 if it has no key.
     #[must_use]
+    #[inline]
     pub fn key_hash(&self) -> u32 {
         self.meta().key_hash
     }

@@ -164,7 +164,7 @@ impl<T> Outbox<T> {
 
     /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow
     /// before long, since others cannot use the forwarders until then.
-    #[inline]
+    #[inline(always)]
     pub(super) fn commit(&mut self, position: Position, input: T) -> Committed<T> {
         if let Some(numbering) = &mut self.numbering {
             numbering.begin(position);
@@ -182,7 +182,7 @@ impl<T> Outbox<T> {
     }
 
     /// Returns whether all staged outputs have been sent.
-    #[inline]
+    #[inline(always)]
     fn send(&mut self, waker: Option<&Waker>) -> bool {
         while let Some(staged) = self.staged.front() {
             let sender = &mut self.senders[staged.to];

@@ -29,18 +29,12 @@ impl EntryAttributes {
         }
     }
 
-    /// Returns the attributes of an entry that a handler or a stage forwards.
-    #[inline(always)]
-    pub(super) fn forwarded(messages: u32, key_hash: u32, id: Option<OutputId>) -> EntryAttributes {
-        EntryAttributes {
-            messages,
-            key_hash,
-            extras: id.map(|id| PublishExtras {
-                output: Some(id),
-                ..PublishExtras::default()
-            }),
-            ..EntryAttributes::default()
-        }
+    /// Makes the entry an output of an exactly-once stage, if it has an id.
+    pub(super) fn set_output(&mut self, id: Option<OutputId>) {
+        self.extras = id.map(|id| PublishExtras {
+            output: Some(id),
+            ..PublishExtras::default()
+        });
     }
 
     /// Includes the times and sequence id of a message that `messages` already counts.

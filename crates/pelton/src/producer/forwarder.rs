@@ -14,7 +14,7 @@ use super::{Producer, ProducerBuilder, Receipt};
 use crate::context::TopicContext;
 use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{Awaited, OutputId, ProducerId, ProducerState, StopOn};
+use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, StopOn, payload_offset};
 
 /// The queue only bridges the way to the shard, and a router may have many forwarders.
 const QUEUE_ENTRIES: usize = 256;
@@ -64,6 +64,11 @@ struct Port {
     producer: Producer,
     /// The stages that have waited for room. There are several only if they share the forwarder.
     waiters: Vec<Waker>,
+    /// When the stage took it. That is the time of its outputs, since a clock read for each would cost
+    /// a fifth of a stage.
+    taken_ns: u64,
+    /// Whether the shard has yet to be told of queued outputs.
+    has_queued: bool,
 }
 
 impl Destination {
@@ -78,6 +83,8 @@ impl Destination {
             port: AtomicCell::new(Some(Box::new(Port {
                 producer,
                 waiters: Vec::new(),
+                taken_ns: 0,
+                has_queued: false,
             }))),
         }
     }
@@ -119,14 +126,14 @@ impl Sender {
     #[inline(always)]
     pub(crate) fn offer(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
         if self.port.is_none() {
-            self.port = self.destination.port.take();
+            self.take_port();
         }
         let Some(port) = &mut self.port else {
             // Another stage has it for the length of a run.
             waker.inspect(|it| it.wake_by_ref());
             return Offered::Full;
         };
-        match (port.producer.forward(output, None), waker) {
+        match (port.forward(output, None), waker) {
             (Offered::Full, Some(waker)) => port.forward_or_wait(output, waker),
             (Offered::Full, None) => Offered::Full,
             (offered, _) => {
@@ -138,9 +145,21 @@ impl Sender {
         }
     }
 
+    #[inline(never)]
+    fn take_port(&mut self) {
+        self.port = self.destination.port.take();
+        if let Some(port) = &mut self.port {
+            port.taken_ns = port.producer.clock.now_ns();
+        }
+    }
+
+    /// Tells the shard of the queued outputs, and lets other stages use the destination.
     pub(crate) fn release(&mut self) {
-        if self.port.is_some() {
-            self.destination.port.store(self.port.take());
+        if let Some(mut port) = self.port.take() {
+            if std::mem::take(&mut port.has_queued) {
+                port.producer.handle.notify();
+            }
+            self.destination.port.store(Some(port));
         }
     }
 }
@@ -159,10 +178,10 @@ impl Port {
             self.waiters.push(waker.clone());
         }
         if self.waiters.len() == 1 {
-            return self.producer.forward(output, Some(waker));
+            return self.forward(output, Some(waker));
         }
         let all = Waker::from(Arc::new(Waiters(self.waiters.clone())));
-        self.producer.forward(output, Some(&all))
+        self.forward(output, Some(&all))
     }
 
     /// Shortens the list of waiters, which also has stages that have moved or closed. Those that still
@@ -171,6 +190,59 @@ impl Port {
     fn wake_waiters(&mut self) {
         self.waiters.drain(..).for_each(Waker::wake);
     }
+
+    /// Sends an output if there is room, after registering `waker`.
+    #[inline(always)]
+    fn forward(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
+        let producer = &mut self.producer;
+        if let Some(waker) = waker {
+            producer.handle.signal().wait_for_space(waker);
+        }
+        if output.id.is_none() {
+            let outline = Outline {
+                bytes: output.body.len(),
+                payload_offset: payload_offset(output.body),
+                messages: output.messages,
+                key_hash: output.key_hash,
+                intended_ns: 0,
+            };
+            let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
+            if producer.handle.can_append()
+                && producer
+                    .handle
+                    .append_at(&outline, self.taken_ns, &producer.clock, fill)
+                    .is_some()
+            {
+                return Offered::Stored;
+            }
+            // A stream that kept its queue filled would never return to the tail.
+            if !producer.poll_drained(None) {
+                return Offered::Full;
+            }
+        }
+        self.queue_output(output, waker)
+    }
+
+    #[inline(never)]
+    fn queue_output(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
+        let (producer, body) = (&mut self.producer, output.body);
+        match producer.handle.signal().state() {
+            ProducerState::Open if !producer.handle.is_closed() => {}
+            ProducerState::DiskFull | ProducerState::NoSegment => return Offered::Full,
+            _ => return Offered::Failed,
+        }
+        if !producer.handle.has_room() || !producer.handle.reserve(body.len(), waker) {
+            return Offered::Full;
+        }
+        let mut attributes = EntryAttributes::single(None, self.taken_ns);
+        (attributes.messages, attributes.key_hash) = (output.messages, output.key_hash);
+        attributes.set_output(output.id);
+        producer.push(&attributes, |_, slot| {
+            slot.resize(body.len()).copy_from_slice(body);
+        });
+        self.has_queued = true;
+        Offered::Queued(producer.receipt())
+    }
 }
 
 struct Waiters(Vec<Waker>);
@@ -178,50 +250,5 @@ struct Waiters(Vec<Waker>);
 impl Wake for Waiters {
     fn wake(self: Arc<Self>) {
         self.0.iter().for_each(Waker::wake_by_ref);
-    }
-}
-
-impl Producer {
-    /// Sends an output if there is room, after registering `waker`.
-    #[inline(always)]
-    fn forward(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
-        if let Some(waker) = waker {
-            self.handle.signal().wait_for_space(waker);
-        }
-        let attributes = EntryAttributes::forwarded(output.messages, output.key_hash, output.id);
-        if let Some(outline) = attributes.outline(output.body) {
-            let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
-            if self.handle.can_append() && self.handle.append(&outline, &self.clock, fill).is_some()
-            {
-                return Offered::Stored;
-            }
-            // A stream that kept its queue filled would never return to the tail.
-            if !self.poll_drained(None) {
-                return Offered::Full;
-            }
-        }
-        self.queue_output(output.body, &attributes, waker)
-    }
-
-    #[inline(never)]
-    fn queue_output(
-        &mut self,
-        body: &[u8],
-        attributes: &EntryAttributes,
-        waker: Option<&Waker>,
-    ) -> Offered {
-        match self.handle.signal().state() {
-            ProducerState::Open if !self.handle.is_closed() => {}
-            ProducerState::DiskFull | ProducerState::NoSegment => return Offered::Full,
-            _ => return Offered::Failed,
-        }
-        if !self.handle.has_room() || !self.handle.reserve(body.len(), waker) {
-            return Offered::Full;
-        }
-        self.push(attributes, |_, slot| {
-            slot.resize(body.len()).copy_from_slice(body);
-        });
-        self.handle.notify();
-        Offered::Queued(self.receipt())
     }
 }

@@ -1,7 +1,7 @@
 //! Handlers that forward or postpone: backpressure, explanations, closes and shutdowns.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use pelton::{
@@ -373,11 +373,12 @@ fn the_outputs_of_one_entry_are_limited() {
 }
 
 #[test]
+#[expect(clippy::disallowed_types, reason = "an application may use a lock")]
 fn handlers_on_two_shards_can_share_a_forwarder() {
     let directory = tempfile::tempdir().unwrap();
     let engine = small(directory.path()).shards(2).open().unwrap();
     let [first, second, target] = chain(&engine, Durability::Synced);
-    let to = Arc::new(Mutex::new(target.forwarder().unwrap()));
+    let to = Arc::new(std::sync::Mutex::new(target.forwarder().unwrap()));
     let _guards = [&first, &second].map(|source| {
         fill(source, 3_000, 1, 8);
         let to = Arc::clone(&to);

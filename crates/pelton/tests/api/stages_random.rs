@@ -193,8 +193,8 @@ impl<'w> Run<'w> {
     }
 
     fn check(mut self) {
-        for topic in self.topics[1..].to_vec() {
-            (self.wait(topic.begin_set_policy(&Policy::default()))).unwrap();
+        for topic in 1..TOPICS.len() {
+            (self.wait(self.topics[topic].begin_set_policy(&Policy::default()))).unwrap();
         }
         for round in 0.. {
             self.copy(u64::MAX);

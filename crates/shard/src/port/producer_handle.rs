@@ -148,7 +148,19 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        let appended = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
+        self.append_at(outline, clock.now_ns(), clock, fill)
+    }
+
+    /// Like [`ProducerHandle::append`], with a time that was read earlier.
+    #[inline(always)]
+    pub fn append_at(
+        &mut self,
+        outline: &Outline,
+        now_ns: u64,
+        clock: &Clock,
+        fill: impl Fn(&mut [u8]),
+    ) -> Option<Position> {
+        let appended = (self.tail.as_mut()?).append(outline, self.sent, now_ns, clock, fill);
         self.announce(appended)
     }
 
@@ -156,7 +168,8 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     pub fn append_next_slot(&mut self, outline: &Outline, clock: &Clock) -> Option<Position> {
         let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();
         let fill = |to: &mut [u8]| to.copy_from_slice(body);
-        let appended = self.tail.as_mut()?.append(outline, self.sent, clock, fill);
+        let appended =
+            (self.tail.as_mut()?).append(outline, self.sent, clock.now_ns(), clock, fill);
         self.announce(appended)
     }
 

@@ -1,5 +1,6 @@
 //! The pages that hold a producer's receipts.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -42,9 +43,23 @@ pub struct ReceiptPage {
     /// Whether any outcome of this generation is not `Stored`.
     failed: AtomicBool,
     waiting: AtomicBool,
-    wakers: OnceLock<Box<[UserWaker]>>,
+    wakers: OnceLock<Box<Wakers>>,
     /// The producer that owns this page.
     pub producer: Arc<ProducerSignal>,
+}
+
+#[derive(Debug)]
+struct Wakers {
+    slots: [UserWaker; RECEIPTS_PER_PAGE],
+    /// The slots that were registered. Looking into one costs two atomic operations.
+    used: [AtomicBool; RECEIPTS_PER_PAGE],
+}
+
+impl Wakers {
+    fn used(&self, indices: Range<usize>) -> impl Iterator<Item = &UserWaker> {
+        let used = indices.filter(|&index| self.used[index].load(Ordering::Relaxed));
+        used.map(|index| &self.slots[index])
+    }
 }
 
 #[derive(Debug, Default)]
@@ -145,11 +160,13 @@ impl ReceiptPage {
             state => return state,
         }
         let wakers = self.wakers.get_or_init(|| {
-            (0..RECEIPTS_PER_PAGE)
-                .map(|_| UserWaker::default())
-                .collect()
+            Box::new(Wakers {
+                slots: std::array::from_fn(|_| UserWaker::default()),
+                used: std::array::from_fn(|_| AtomicBool::new(false)),
+            })
         });
-        wakers[usize::from(index)].register(waker);
+        wakers.slots[usize::from(index)].register(waker);
+        wakers.used[usize::from(index)].store(true, Ordering::Relaxed);
         self.waiting.store(true, Ordering::Release);
         // Pairs with the shard's fence before `wake`.
         fence(Ordering::SeqCst);
@@ -168,10 +185,11 @@ impl ReceiptPage {
         // harmless, because each generation overwrites every slot.
         self.generation = self.generation.wrapping_add(1 << CODE_BITS);
         *self.failed.get_mut() = false;
-        if std::mem::take(self.waiting.get_mut()) {
-            for waker in self.wakers.get_mut().into_iter().flatten() {
-                waker.clear();
-            }
+        if std::mem::take(self.waiting.get_mut())
+            && let Some(wakers) = self.wakers.get_mut()
+        {
+            wakers.used(0..RECEIPTS_PER_PAGE).for_each(UserWaker::clear);
+            wakers.used.fill_with(AtomicBool::default);
         }
     }
 
@@ -233,9 +251,7 @@ impl ReceiptPage {
             return;
         }
         if let Some(wakers) = self.wakers.get() {
-            wakers[first..first + count]
-                .iter()
-                .for_each(UserWaker::wake);
+            wakers.used(first..first + count).for_each(UserWaker::wake);
         }
     }
 }

@@ -69,10 +69,10 @@ impl TailSender {
         &mut self,
         outline: &Outline,
         pushed: u64,
+        now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Appended {
-        let now_ns = clock.now_ns();
         let wall_ms = self.wall_clock.estimate_ms(now_ns);
         let entry = PlainEntry {
             bytes: outline.bytes,

@@ -268,9 +268,14 @@ impl Account {
     /// Answers the consumer's request for a rewind. With `has_rewound`, all deliveries so far are stale.
     pub fn answer_rewind(&self, has_rewound: bool) {
         if has_rewound {
-            self.permits.stale.store(self.delivered, Ordering::Relaxed);
+            self.mark_stale();
         }
         self.permits.rewinds.fetch_add(1, Ordering::Release);
+    }
+
+    /// Records that all deliveries so far have been taken back.
+    pub fn mark_stale(&self) {
+        self.permits.stale.store(self.delivered, Ordering::Relaxed);
     }
 
     /// Returns the total number of messages delivered.

@@ -55,6 +55,7 @@
 //! | spread a topic over several threads | [`PartitionedTopic`] |
 //! | list topics and subscriptions | [`Engine::topics`], [`Topic::subscriptions`] |
 //! | consume on the engine's own thread | [`SubscribeBuilder::handler`] |
+//! | forward from topic to topic, exactly once | [`SubscribeBuilder::exactly_once`] |
 //! | rewind a subscription | [`Topic::seek`] |
 //! | monitor, or find out why a consumer is idle | [`Engine::metrics`], [`Engine::explain`] |
 //! | back up, check or repair a data directory | [`Engine::backup`], [`inspect`], [`repair`] |

@@ -21,7 +21,7 @@ pub enum Obstacle {
     Terminated,
     /// Another producer has taken exclusive access.
     Fenced,
-    /// Its engine is stopping or closed.
+    /// The forwarder is closed, usually because its engine stops.
     Closed,
 }
 
@@ -42,7 +42,7 @@ impl fmt::Display for Obstacle {
             Obstacle::LogPoisoned => "the log has failed",
             Obstacle::Terminated => "the topic is terminated",
             Obstacle::Fenced => "another producer has taken exclusive access",
-            Obstacle::Closed => "the engine is closed",
+            Obstacle::Closed => "the forwarder or its engine is closed",
         })
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pelton_storage::{Durability, SubKey, TopicKey};
 
 use super::Broker;
+use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
     ConsumerId, InheritedPolicy, Letter, NamedOp, OpenProducer, Policy, ProducerId, Reply, Request,
     RequestError, RequestId, Resource, Response, Settings, SubscriptionRecord, TopicId, TopicOp,
@@ -266,7 +267,7 @@ impl Broker {
         let is_its = |topic, name: &str| topic == public_id(info.topic.id) && *name == *info.name;
         match request {
             Request::Subscribe(it) => is_its(it.topic, &it.subscription),
-            Request::Subscription(topic, name, _) => is_its(*topic, name),
+            Request::Subscription(topic, name, Delete | CancelSubscribe(_)) => is_its(*topic, name),
             Request::Named(name, NamedOp::Delete | NamedOp::PrepareDelete) => {
                 **name == *info.topic.name
             }

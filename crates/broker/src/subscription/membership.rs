@@ -172,6 +172,10 @@ impl Subscription {
             if port != active && cx.consumers[port].unacked() > 0 {
                 self.take_back_all(Some(port), Return::Rewound, cx);
             }
+            // A handler drops the runs that wait for it.
+            if port != active && !cx.consumers[port].accepts_leases() {
+                cx.consumers[port].account().mark_stale();
+            }
         }
         self.backpressure.clear_wakeups();
         self.stats.on_failover_complete(cx);

@@ -248,7 +248,9 @@ impl Subscriptions {
 
     #[cold]
     pub(crate) fn rewind_from(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
-        if let Some((sub, first)) = self.resolve(id, position, false, cx) {
+        if let Some(sub) = self.of_consumer(id, false, cx) {
+            // The entry may have expired while it waited for its handler.
+            let first = cx.log.ordinal_at_or_after(sub.slot(), position);
             cx.consumers[Port(id.slot)].account().answer_rewind(true);
             sub.rewind_from(first, cx);
         }

@@ -9,7 +9,7 @@ use super::producer::Producer;
 use super::publish::Producers;
 use crate::api::{
     Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, RequestError,
-    RequestId, Resource, StopOn,
+    RequestId, Resource,
 };
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -94,8 +94,7 @@ impl Topic {
         self.check_open()?;
         let topic = self.info.name.to_string();
         match self.check_quota_exactly(subs, cx) {
-            // A pipeline must be able to start while one of its stages has to wait.
-            Some(policy) if request.stop_on != StopOn::Permanent => {
+            Some(policy) if !request.opens_over_quota => {
                 Err(RequestError::BacklogQuota { topic, policy })
             }
             _ => self.access.admit(request, topic),

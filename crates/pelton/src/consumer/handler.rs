@@ -147,13 +147,18 @@ struct Adapter<F> {
     handler: F,
     converter: Converter,
     outbox: RefCell<Outbox<Input>>,
+    /// Until then, the outbox is empty.
     has_forwarded: bool,
 }
 
+/// A shutdown must find no new outputs, so their entry waits for the next start.
+const UNTIL_RESTART: Called = Called::Postponed(u64::MAX);
+
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
     fn call(&mut self, delivery: &ShardDelivery<'_>) -> Called {
+        // One that has never forwarded still gets the entries that the shutdown drains.
         if delivery.is_stopping() && self.has_forwarded {
-            return Called::Postponed(u64::MAX);
+            return UNTIL_RESTART;
         }
         let (block, slot) = delivery.place();
         if block.encoding(slot) != Encoding::Native || self.converter.decoder.is_waiting() {
@@ -244,7 +249,7 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         }
         if from.is_stopping() {
             outbox.discard();
-            return Called::Postponed(u64::MAX);
+            return UNTIL_RESTART;
         }
         let (position, chunks) = (from.position(), chunks.into());
         match outbox.commit(position, Input { position, chunks }) {
@@ -268,7 +273,8 @@ struct Converter {
 
 impl Converter {
     fn decode(&mut self, stored: Stored<'_>) -> Option<Decoded> {
-        let postponed = self.postponed.take();
+        let postponed =
+            (self.postponed.take()).filter(|it| it.meta.position == stored.meta.position);
         let decoded = postponed.or_else(|| self.decoder.decode(stored, self.clock.now_ns()));
         self.report_failures();
         decoded

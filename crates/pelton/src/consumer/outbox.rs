@@ -28,10 +28,8 @@ pub(super) struct Outbox<T> {
     staged: VecDeque<Staged>,
     bodies: Vec<u8>,
     senders: Vec<Sender>,
-    /// Whether the staged outputs are committed, and wait for room.
-    is_blocked: bool,
-    /// Their input, unless it was forgotten. After a failure it stays here, and is never acked.
-    blocked_input: Option<T>,
+    /// Set while the staged outputs are committed, and wait for room.
+    blocked: Option<Blocked<T>>,
     /// Each input follows its outputs.
     unstored: VecDeque<Unstored<T>>,
     /// Whether the next input in `unstored` has lost an output.
@@ -41,6 +39,11 @@ pub(super) struct Outbox<T> {
     signal: Arc<ConsumerSignal>,
     /// The address of what `signal` shows as awaited, or 0.
     awaited: usize,
+}
+
+struct Blocked<T> {
+    /// `None` once it is forgotten.
+    input: Option<T>,
 }
 
 struct Staged {
@@ -54,6 +57,14 @@ struct Staged {
 enum Unstored<T> {
     Output(Receipt, Arc<Destination>),
     Input(T),
+}
+
+/// How far the staged outputs have been sent.
+enum Sent {
+    All,
+    Full,
+    /// The rest is dropped, and their input is never acked.
+    Failed,
 }
 
 /// What has become of an input's outputs.
@@ -70,8 +81,7 @@ impl<T> Outbox<T> {
             staged: VecDeque::new(),
             bodies: Vec::new(),
             senders: Vec::new(),
-            is_blocked: false,
-            blocked_input: None,
+            blocked: None,
             unstored: VecDeque::new(),
             is_incomplete: false,
             failure: None,
@@ -148,7 +158,7 @@ impl<T> Outbox<T> {
     /// Drops the staged outputs, unless they are committed.
     #[inline]
     pub(super) fn discard(&mut self) {
-        if !self.is_blocked {
+        if self.blocked.is_none() {
             self.clear();
         }
     }
@@ -170,9 +180,13 @@ impl<T> Outbox<T> {
             numbering.begin(position);
         }
         let unstored = self.unstored.len();
-        if !self.send(None) {
-            (self.is_blocked, self.blocked_input) = (self.has_staged(), Some(input));
-            return Committed::Unsent;
+        match self.send(None) {
+            Sent::All => {}
+            Sent::Full => {
+                self.blocked = Some(Blocked { input: Some(input) });
+                return Committed::Unsent;
+            }
+            Sent::Failed => return Committed::Unsent,
         }
         if self.unstored.len() == unstored {
             return Committed::Stored(input);
@@ -181,16 +195,15 @@ impl<T> Outbox<T> {
         Committed::Sent
     }
 
-    /// Returns whether all staged outputs have been sent.
     #[inline(always)]
-    fn send(&mut self, waker: Option<&Waker>) -> bool {
+    fn send(&mut self, waker: Option<&Waker>) -> Sent {
         while let Some(staged) = self.staged.front() {
             let sender = &mut self.senders[staged.to];
             let numbering = self.numbering.as_ref();
             if numbering.is_some_and(|it| it.changes_producer(&sender.destination))
                 && !self.unstored.is_empty()
             {
-                return false;
+                return Sent::Full;
             }
             let output = Output {
                 body: &self.bodies[staged.body.clone()],
@@ -205,11 +218,11 @@ impl<T> Outbox<T> {
                 Offered::Queued(receipt) => {
                     (self.unstored).push_back(Unstored::Output(receipt, Arc::clone(to)));
                 }
-                Offered::Full => return false,
+                Offered::Full => return Sent::Full,
                 Offered::Failed => {
-                    self.failure.get_or_insert_with(|| Arc::clone(to));
+                    self.failure.get_or_insert_with(|| fail(to));
                     self.clear();
-                    return false;
+                    return Sent::Failed;
                 }
             }
             if let Some((numbering, id)) = self.numbering.as_mut().zip(output.id) {
@@ -218,7 +231,7 @@ impl<T> Outbox<T> {
             self.staged.pop_front();
         }
         self.clear();
-        true
+        Sent::All
     }
 
     /// Discards what is not committed, sends what has room, and passes the inputs whose outputs are all
@@ -226,19 +239,19 @@ impl<T> Outbox<T> {
     pub(super) fn advance(&mut self, waker: Option<&Waker>, mut ack: impl FnMut(T)) -> Forwarding {
         self.discard();
         self.collect(waker, &mut ack);
-        while self.is_blocked {
+        while let Some(blocked) = self.blocked.take() {
             let staged = self.staged.len();
-            if self.send(waker) {
-                let input = self.blocked_input.take().map(Unstored::Input);
-                self.unstored.extend(input);
+            match self.send(waker) {
+                Sent::All => self.unstored.extend(blocked.input.map(Unstored::Input)),
+                Sent::Full => self.blocked = Some(blocked),
+                Sent::Failed => {}
             }
             if self.staged.len() == staged {
                 break;
             }
-            self.is_blocked = self.has_staged();
             self.collect(waker, &mut ack);
         }
-        match self.is_blocked {
+        match self.blocked.is_some() {
             true => self.senders.iter_mut().for_each(Sender::release),
             false => self.senders.clear(),
         }
@@ -252,7 +265,7 @@ impl<T> Outbox<T> {
                     None => return,
                     Some(Ok(_)) => {}
                     Some(Err(_)) => {
-                        self.failure.get_or_insert_with(|| Arc::clone(to));
+                        self.failure.get_or_insert_with(|| fail(to));
                         self.is_incomplete = true;
                     }
                 }
@@ -265,7 +278,7 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// Shows the destination that is in the way to the shard's explanations.
+    /// Returns the state, and shows the destination that is in the way to the shard's explanations.
     fn report(&mut self) -> Forwarding {
         let full = (self.staged.front()).map(|it| &self.senders[it.to].destination);
         let oldest = match self.unstored.front() {
@@ -280,21 +293,15 @@ impl<T> Outbox<T> {
         if std::mem::replace(&mut self.awaited, address) != address {
             self.signal.set_awaited(awaited.cloned());
         }
-        if let Some(producer) = self.failure.as_ref().map(|to| &to.awaited.producer)
-            && producer.obstacle().is_none_or(Obstacle::is_transient)
-        {
-            // The broker has stopped it for a refusal that has no state of its own.
-            producer.close();
-        }
         Forwarding {
-            is_blocked: self.is_blocked || self.failure.is_some(),
+            is_blocked: self.blocked.is_some() || self.failure.is_some(),
             is_pending: oldest.is_some() || full.is_some_and(|to| !is_stuck(&to)),
         }
     }
 
     /// Returns whether every committed input has been passed to an `ack`, or never will be.
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_blocked && self.unstored.is_empty()
+        self.blocked.is_none() && self.unstored.is_empty()
     }
 
     /// Fails if a destination takes nothing any more.
@@ -309,7 +316,7 @@ impl<T> Outbox<T> {
 
     /// Lets the outputs continue, but acks none of their inputs.
     pub(super) fn forget_inputs(&mut self) {
-        self.blocked_input = None;
+        self.blocked.iter_mut().for_each(|it| it.input = None);
         (self.unstored).retain(|it| matches!(it, Unstored::Output(..)));
     }
 }
@@ -322,4 +329,15 @@ fn too_many(to: &Forwarder) -> ForwardError {
             "one entry may have at most {OUTPUTS_MAX} outputs, of {OUTPUT_BYTES_MAX} bytes in all"
         ),
     }
+}
+
+/// Returns a destination that has refused an output, and makes its state say so.
+#[cold]
+fn fail(to: &Arc<Destination>) -> Arc<Destination> {
+    let producer = &to.awaited.producer;
+    // The broker stops it for any refusal, but not every refusal has a state.
+    if producer.obstacle().is_none_or(Obstacle::is_transient) {
+        producer.close();
+    }
+    Arc::clone(to)
 }

@@ -107,7 +107,8 @@ impl Stage {
         Ok(self.lend(delivery))
     }
 
-    /// Blocks until all outputs are stored, and the acks of their entries too.
+    /// Blocks until all outputs are stored, and the acks of their entries too. A quota or a full disk
+    /// can hold them for any time; to give up, drop the stage.
     ///
     /// # Errors
     /// Fails like [`Consumer::flush_acks`], and if a destination takes no more outputs.

@@ -15,6 +15,7 @@ impl SubscribeBuilder {
     /// - Entries arrive in order: the subscription is Exclusive or Failover, without a backoff or
     ///   delayed delivery. Opening fails otherwise.
     /// - An entry that is handled again has the same number of outputs for each topic.
+    /// - The destination survives the crash: a memory topic forgets what it has stored.
     /// - Other effects of your code can repeat.
     ///
     /// A seek back repeats no output. To process entries again, use a new subscription name.

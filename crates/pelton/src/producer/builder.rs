@@ -26,6 +26,7 @@ pub struct ProducerBuilder {
     access: ProducerAccess,
     topic_epoch: Option<u64>,
     queue: usize,
+    opens_over_quota: bool,
     is_shared: bool,
 }
 
@@ -37,6 +38,7 @@ impl ProducerBuilder {
             access: ProducerAccess::Shared,
             topic_epoch: None,
             queue: QUEUE_ENTRIES,
+            opens_over_quota: false,
             is_shared: false,
         }
     }
@@ -109,6 +111,12 @@ impl ProducerBuilder {
         self.begin_as(StopOn::Never, |producer| producer)
     }
 
+    /// Lets the producer open while a backlog quota is exceeded, so that its sends can wait for that.
+    pub(super) fn over_quota(mut self) -> ProducerBuilder {
+        self.opens_over_quota = true;
+        self
+    }
+
     /// Like [`ProducerBuilder::begin`], for a type that wraps the producer.
     pub(super) fn begin_as<T: 'static>(
         self,
@@ -121,6 +129,7 @@ impl ProducerBuilder {
             access,
             topic_epoch,
             queue,
+            opens_over_quota,
             is_shared,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {
@@ -132,6 +141,7 @@ impl ProducerBuilder {
         let request = OpenProducer {
             access,
             topic_epoch,
+            opens_over_quota,
             stop_on,
             ..OpenProducer::shared(topic.id, name.clone())
         };

@@ -31,7 +31,9 @@ pub struct Forwarder {
 
 impl Forwarder {
     pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
-        let builder = ProducerBuilder::new(topic).queue(QUEUE_ENTRIES);
+        let builder = ProducerBuilder::new(topic)
+            .queue(QUEUE_ENTRIES)
+            .over_quota();
         builder.begin_as(StopOn::Permanent, |producer| Forwarder {
             destination: Arc::new(Destination::new(producer)),
             index_hint: 0,

@@ -94,7 +94,7 @@ impl ProducerBuilder {
             let own = Some(Box::new(options.clone().begin().await?));
             let (returns, spares) = unbounded();
             let pool = Arc::new(Pool {
-                options,
+                options: options.over_quota(),
                 returns,
                 spares,
             });

@@ -454,3 +454,57 @@ fn its_waker_ends_a_postponement() {
     all.recv_timeout(LONG).unwrap().wake();
     eventually(&engine, ("t", "s"), |it| it.acked_messages == 3);
 }
+
+#[test]
+fn a_nack_of_an_entry_that_has_expired_meanwhile_skips_no_other() {
+    let (engine, mut driver) = Engine::simulated(7).open().unwrap();
+    let mut policy = Policy::default();
+    policy.backlog_quota.limit_size = 30;
+    policy.backlog_quota.policy = BacklogPolicy::ConsumerBacklogEviction;
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let (mut verdicts, (acked, all)) = ([None, Some(Verdict::Nack)].into_iter(), mpsc::channel());
+    let handler = topic
+        .subscribe("s")
+        .begin_handler(move |entry| match verdicts.next() {
+            Some(verdict) => verdict.unwrap_or_else(|| entry.postpone(10 * SECOND)),
+            None => acked
+                .send(entry.payload()[0])
+                .map_or(Verdict::Nack, |()| Verdict::Ack),
+        });
+    let _guard = driver.run_until(handler).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    for payload in [&[0; 100][..], &[1], &[2]] {
+        producer.send(payload).unwrap();
+    }
+    driver.run_for(SECOND);
+    driver.run_until(topic.begin_set_policy(&policy)).unwrap();
+    producer.send([3]).unwrap();
+    driver.run_for(20 * SECOND);
+    assert_eq!(Vec::from_iter(all.try_iter()), [1, 2, 3]);
+}
+
+#[test]
+fn a_failover_handler_that_is_no_longer_active_drops_what_waits_for_it() {
+    let (engine, mut driver) = Engine::simulated(8).open().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let (acked, all) = mpsc::channel();
+    let _guards = [(1, true), (0, false)].map(|(level, mut postpones)| {
+        let (subscribe, acked) = (topic.subscribe("s").priority_level(level), acked.clone());
+        let handler = subscribe
+            .kind(SubscriptionKind::Failover)
+            .begin_handler(move |entry| {
+                if std::mem::take(&mut postpones) {
+                    return entry.postpone(100 * SECOND);
+                }
+                acked.send((level, entry.payload()[0])).unwrap();
+                Verdict::Ack
+            });
+        let guard = driver.run_until(handler).unwrap();
+        producer.send([1 - level as u8]).unwrap();
+        driver.run_for(SECOND);
+        guard
+    });
+    driver.run_for(200 * SECOND);
+    assert_eq!(Vec::from_iter(all.try_iter()), [(0, 0), (0, 1)]);
+}

@@ -173,3 +173,15 @@ fn a_send_that_times_out_returns_its_payload_and_sends_nothing() {
     assert_eq!(sender.join().unwrap(), 3);
     assert_eq!(f.read(&mut consumer), "abc");
 }
+
+#[test]
+fn a_new_clone_waits_for_a_backlog_quota_as_the_others_do() {
+    let engine = memory();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let mut first = topic.producer().open_shared().unwrap();
+    (topic.update_policy(|it| it.backlog_quota.limit_size = 1)).unwrap();
+    first.send("a").unwrap().wait().unwrap();
+    let mut second = first.clone();
+    second.send("b").unwrap();
+    assert_eq!(receive(&mut consumer, 2), [b"a", b"b"]);
+}

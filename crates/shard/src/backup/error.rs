@@ -59,6 +59,8 @@ pub enum BackupError {
     )]
     WouldBlock,
     /// This process was forked after the engine was opened.
-    #[error("the backup failed: this process was forked after the engine was opened")]
+    #[error(
+        "the backup failed: this process was forked after the engine was opened; back up in the parent"
+    )]
     Forked,
 }

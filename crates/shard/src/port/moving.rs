@@ -135,7 +135,9 @@ pub enum MoveError {
         topic: String,
     },
     /// This process was forked after the engine was opened.
-    #[error("moving topic {topic:?} failed: this process was forked after the engine was opened")]
+    #[error(
+        "moving topic {topic:?} failed: this process was forked after the engine was opened; move it in the parent"
+    )]
     Forked {
         /// The topic.
         topic: String,

@@ -16,23 +16,29 @@ const WAIT_MAX_NS: u64 = 5_000_000_000;
 impl Shard {
     /// Returns the item if it need not wait.
     pub(super) fn wait_for_close(&mut self, item: Stamped, now: Now) -> Option<Stamped> {
-        let Control::Request { request, .. } = &item.control else {
-            return Some(item);
-        };
-        let global_id = |id| self.migrations.locations().global_id(id);
-        let mut producers = self.inbox.producers().closing().iter();
-        let mut handlers = self.after_close.iter().filter_map(closed_consumer);
-        let follows = now.mono_ns.saturating_sub(item.pushed_ns) < WAIT_MAX_NS
-            && producers.any(|&slot| self.broker.follows_close(request, slot, global_id))
-            || handlers.any(|id| self.broker.follows_handler(request, id, global_id));
-        if !follows && !closed_consumer(&item).is_some_and(|id| self.defers_close(id, now)) {
+        let must_wait = self.follows_close(&item, now)
+            || closed_consumer(&item).is_some_and(|id| self.begin_handler_close(id, now));
+        if !must_wait {
             return Some(item);
         }
         self.after_close.push(item);
         None
     }
 
-    fn defers_close(&mut self, id: ConsumerId, now: Now) -> bool {
+    fn follows_close(&self, item: &Stamped, now: Now) -> bool {
+        let Control::Request { request, .. } = &item.control else {
+            return false;
+        };
+        let global_id = |id| self.migrations.locations().global_id(id);
+        let mut producers = self.inbox.producers().closing().iter();
+        let follows_producer = now.mono_ns.saturating_sub(item.pushed_ns) < WAIT_MAX_NS
+            && producers.any(|&slot| self.broker.follows_close(request, slot, global_id));
+        let mut handlers = self.after_close.iter().filter_map(closed_consumer);
+        follows_producer || handlers.any(|id| self.broker.follows_handler(request, id, global_id))
+    }
+
+    /// Returns whether the consumer is a handler whose close has to wait for its outputs.
+    fn begin_handler_close(&mut self, id: ConsumerId, now: Now) -> bool {
         self.consumers.is_attached(id)
             && (self.consumers.handler(id.slot)).is_some_and(|it| it.begin_close(now.mono_ns))
     }

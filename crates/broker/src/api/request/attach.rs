@@ -19,6 +19,8 @@ pub struct OpenProducer {
     /// The epoch of its previous attachment, if any. It is refused if another producer has had
     /// exclusive access since.
     pub topic_epoch: Option<u64>,
+    /// Whether it opens while the backlog quota is exceeded. Its entries are still subject to that.
+    pub opens_over_quota: bool,
     /// The refusals that stop it.
     pub stop_on: StopOn,
     /// The format of the bodies that it publishes, which is stored with each entry.
@@ -53,6 +55,7 @@ impl OpenProducer {
             name: name.into(),
             access: ProducerAccess::Shared,
             topic_epoch: None,
+            opens_over_quota: false,
             stop_on: StopOn::Never,
             encoding: Encoding::Native,
             token: 0,

@@ -101,7 +101,8 @@ const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 4] = [
+const OUTSIDE: [&str; 5] = [
+    "pelton-example-gateway",
     "pelton-example-service",
     "pelton-tests",
     "pelton-benches",

@@ -25,7 +25,7 @@ type Measure = fn() -> Result<f64>;
 
 /// The name, the unit, and the measurements of Pelton and of its peer.
 #[rustfmt::skip]
-const SCENES: [(&str, &str, [Measure; 2]); 17] = [
+const SCENES: [(&str, &str, [Measure; 2]); 18] = [
     ("Send to receive at 1,000 msg/s, p50, 64 B", "us", [paced::<64, Pelton>, paced::<64, Crossbeam>]),
     ("The same, 1 KiB", "us", [paced::<1_024, Pelton>, paced::<1_024, Crossbeam>]),
     ("Request and reply between two threads, 256 B", "us", [round_trip::<Pelton>, round_trip::<Crossbeam>]),
@@ -39,10 +39,11 @@ const SCENES: [(&str, &str, [Measure; 2]); 17] = [
     ("Four producers, one consumer, 64 B", "M/s", [stream::<64, Pelton, 4, 1>, stream::<64, Crossbeam, 4, 1>]),
     ("Three competing consumers, 64 B", "M/s", [stream::<64, Pelton, 1, 3>, stream::<64, Crossbeam, 1, 3>]),
     ("500 topics in turn, 64 B", "M/s", [in_turn::<Pelton>, in_turn::<Crossbeam>]),
-    ("Three stages at 1,000 msg/s, p50, 64 B", "us", [paced::<64, Handlers<false>>, paced::<64, Threads>]),
-    ("The same, exactly once", "us", [paced::<64, Handlers<true>>, paced::<64, Threads>]),
-    ("Stream through three stages, 64 B", "M/s", [stream::<64, Handlers<false>, 1, 1>, stream::<64, Threads, 1, 1>]),
-    ("The same, exactly once", "M/s", [stream::<64, Handlers<true>, 1, 1>, stream::<64, Threads, 1, 1>]),
+    ("Three stages at 1,000 msg/s, p50, 64 B", "us", [paced::<64, Handlers<3, false>>, paced::<64, Threads<3>>]),
+    ("The same, exactly once", "us", [paced::<64, Handlers<3, true>>, paced::<64, Threads<3>>]),
+    ("Stream through three stages, 64 B", "M/s", [stream::<64, Handlers<3, false>, 1, 1>, stream::<64, Threads<3>, 1, 1>]),
+    ("The same, exactly once", "M/s", [stream::<64, Handlers<3, true>, 1, 1>, stream::<64, Threads<3>, 1, 1>]),
+    ("Stream through four stages, 64 B", "M/s", [stream::<64, Handlers<4, false>, 1, 1>, stream::<64, Threads<4>, 1, 1>]),
 ];
 
 /// Prints the median of each scene's rounds, and that of their ratios.

@@ -1,4 +1,5 @@
-//! Queues whose messages pass three stages: threads between channels, or handlers between topics.
+//! Pipelines of `STAGES` stages, each of which reads one queue. The last is the scene's receiver. The
+//! others pass each message on: threads between channels, or handlers between topics.
 
 use std::thread;
 
@@ -7,11 +8,9 @@ use pelton::{Consumer, Engine, HandlerDelivery, HandlerGuard, Producer, Verdict}
 
 use super::channels::{Channel, Crossbeam, Pelton};
 
-const STAGES: usize = 3;
+pub struct Threads<const STAGES: usize>;
 
-pub struct Threads;
-
-impl Channel<64> for Threads {
+impl<const STAGES: usize> Channel<64> for Threads<STAGES> {
     type Sender = <Crossbeam as Channel<64>>::Sender;
     type Receiver = <Crossbeam as Channel<64>>::Receiver;
 
@@ -23,7 +22,7 @@ impl Channel<64> for Threads {
         &mut self,
     ) -> Result<([Self::Sender; SENDERS], [Self::Receiver; RECEIVERS])> {
         let (senders, [mut last]) = Channel::<64>::open(&mut Crossbeam)?;
-        for _ in 0..STAGES {
+        for _ in 1..STAGES {
             let ([to], [next]) = Channel::<64>::open(&mut Crossbeam)?;
             let from = std::mem::replace(&mut last, next);
             thread::spawn(move || from.iter().try_for_each(|message| to.send(message)));
@@ -40,12 +39,12 @@ impl Channel<64> for Threads {
     }
 }
 
-pub struct Handlers<const EXACTLY_ONCE: bool> {
+pub struct Handlers<const STAGES: usize, const EXACTLY_ONCE: bool> {
     guards: Vec<HandlerGuard>,
     engine: Engine,
 }
 
-impl<const EXACTLY_ONCE: bool> Channel<64> for Handlers<EXACTLY_ONCE> {
+impl<const STAGES: usize, const EXACTLY_ONCE: bool> Channel<64> for Handlers<STAGES, EXACTLY_ONCE> {
     type Sender = Producer;
     type Receiver = Consumer;
 
@@ -59,7 +58,7 @@ impl<const EXACTLY_ONCE: bool> Channel<64> for Handlers<EXACTLY_ONCE> {
     ) -> Result<([Producer; SENDERS], [Consumer; RECEIVERS])> {
         let first = self.engine.topic("first").open()?;
         let mut last = first.clone();
-        for stage in 0..STAGES {
+        for stage in 1..STAGES {
             let subscribe = last.subscribe("s");
             last = self.engine.topic(format!("after{stage}")).open()?;
             let mut to = last.forwarder()?;

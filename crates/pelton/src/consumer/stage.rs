@@ -22,7 +22,7 @@ use crate::producer::Forwarder;
 /// Entries are received one at a time and in order. A receive waits while a destination is full.
 ///
 /// Outputs that had no room are sent, and entries acknowledged, only within the stage's calls. So call
-/// [`Stage::flush`] before it pauses. Dropping it loses and repeats nothing.
+/// [`Stage::flush`] before it pauses. Dropping it loses no entry and repeats no output.
 ///
 /// # Examples
 /// ```

@@ -17,8 +17,11 @@ pub enum ReplyError {
     #[error(transparent)]
     Receipt(#[from] ReceiptError),
     /// The request was not stored, because its [sequence id](crate::Message::sequence) is that of an
-    /// earlier message. A reply to that one goes to its own request.
-    #[error("a request to {topic:?} gets no reply: it is a duplicate; use a higher sequence id")]
+    /// earlier message, which is now as durable as its topic. A reply to that one goes to its own request.
+    #[error(
+        "a request to {topic:?} gets no reply: its sequence id is stored already; only a new request \
+         needs a higher one"
+    )]
     Duplicate {
         /// The topic.
         topic: String,
@@ -26,7 +29,7 @@ pub enum ReplyError {
     /// No reply came in time. The request was sent, and may still be processed.
     #[error(
         "a request to {topic:?} got no reply in time, and may still be processed; check that a \
-         consumer replies, or raise the timeout"
+         consumer replies and that stages forward its properties, or raise the timeout"
     )]
     Timeout {
         /// The topic.

@@ -15,7 +15,7 @@ pub enum StageError {
     #[error(transparent)]
     Ack(#[from] AckError),
     /// A destination takes no more outputs, so the stage cannot continue.
-    #[error("forwarding to {topic:?} failed: {cause}; close the stage, and open a new forwarder")]
+    #[error("forwarding to {topic:?} failed: {cause}; close the stage, whose backlog remains")]
     #[non_exhaustive]
     Destination {
         /// The destination.

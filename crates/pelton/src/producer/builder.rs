@@ -27,6 +27,7 @@ pub struct ProducerBuilder {
     topic_epoch: Option<u64>,
     queue: usize,
     opens_over_quota: bool,
+    stop_on: StopOn,
     is_shared: bool,
 }
 
@@ -39,6 +40,7 @@ impl ProducerBuilder {
             topic_epoch: None,
             queue: QUEUE_ENTRIES,
             opens_over_quota: false,
+            stop_on: StopOn::Never,
             is_shared: false,
         }
     }
@@ -85,6 +87,18 @@ impl ProducerBuilder {
         self
     }
 
+    /// Stores nothing after an entry that is refused for disk space or a quota, or for any reason on a
+    /// topic with deduplication. Later receipts are [`Closed`](crate::ReceiptError::Closed), so open a
+    /// new producer and resend from [`Producer::last_sequence`] on. A quota that would hold the producer
+    /// refuses its entry instead.
+    ///
+    /// Without this, a higher sequence id can be stored after a refused one, whose resend then counts as
+    /// a duplicate once the engine has restarted.
+    pub fn stop_after_refusal(mut self) -> ProducerBuilder {
+        self.stop_on = StopOn::Refusal;
+        self
+    }
+
     /// Sets the capacity of the send queue, in entries. The default is 1,024.
     ///
     /// The value must be from 2 to [`QUEUE_ENTRIES_MAX`], and is rounded up to a power of two. The
@@ -108,7 +122,13 @@ impl ProducerBuilder {
 
     /// The non-blocking form of [`ProducerBuilder::open`].
     pub fn begin(self) -> Pending<Result<Producer, ProducerError>> {
-        self.begin_as(StopOn::Never, |producer| producer)
+        self.begin_as(|producer| producer)
+    }
+
+    /// Returns the options for a forwarder.
+    pub(super) fn for_forwarder(mut self) -> ProducerBuilder {
+        self.stop_on = StopOn::Permanent;
+        self.over_quota()
     }
 
     /// Lets the producer open while a backlog quota is exceeded, so that its sends can wait for that.
@@ -120,7 +140,6 @@ impl ProducerBuilder {
     /// Like [`ProducerBuilder::begin`], for a type that wraps the producer.
     pub(super) fn begin_as<T: 'static>(
         self,
-        stop_on: StopOn,
         convert: fn(Producer) -> T,
     ) -> Pending<Result<T, ProducerError>> {
         let ProducerBuilder {
@@ -130,6 +149,7 @@ impl ProducerBuilder {
             topic_epoch,
             queue,
             opens_over_quota,
+            stop_on,
             is_shared,
         } = self;
         if !(2..=QUEUE_ENTRIES_MAX).contains(&queue) {

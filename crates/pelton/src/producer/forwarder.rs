@@ -14,7 +14,7 @@ use super::{Producer, ProducerBuilder, Receipt};
 use crate::context::TopicContext;
 use crate::error::ProducerError;
 use crate::pending::Pending;
-use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, StopOn, payload_offset};
+use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, payload_offset};
 
 /// The queue only bridges the way to the shard, and a router may have many forwarders.
 const QUEUE_ENTRIES: usize = 256;
@@ -33,8 +33,8 @@ impl Forwarder {
     pub(crate) fn begin(topic: Arc<TopicContext>) -> Pending<Result<Forwarder, ProducerError>> {
         let builder = ProducerBuilder::new(topic)
             .queue(QUEUE_ENTRIES)
-            .over_quota();
-        builder.begin_as(StopOn::Permanent, |producer| Forwarder {
+            .for_forwarder();
+        builder.begin_as(|producer| Forwarder {
             destination: Arc::new(Destination::new(producer)),
             index_hint: 0,
         })

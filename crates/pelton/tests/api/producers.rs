@@ -185,3 +185,27 @@ fn unnamed_producers_do_not_share_their_sequences() {
         consumer.flush_acks().unwrap();
     }
 }
+
+#[test]
+fn a_producer_that_stops_after_a_refusal_leaves_no_gap() {
+    let engine = memory();
+    let (topic, mut consumer) = subscribed(&engine, "t", "s");
+    let limit = |it: &mut pelton::Policy| {
+        (it.deduplication_enabled, it.backlog_quota.limit_size) = (true, 1);
+    };
+    topic.update_policy(limit).unwrap();
+    let builder = topic.producer().name("p").stop_after_refusal();
+    let mut producer = builder.clone().open().unwrap();
+    let mut send = |sequence| {
+        let receipt = producer.send_message(Message::from("x").sequence(sequence));
+        receipt.unwrap().wait().map(drop)
+    };
+    assert_eq!(
+        [send(1), send(2)],
+        [Ok(()), Err(ReceiptError::BacklogQuota)]
+    );
+    consumer.recv().unwrap().ack();
+    consumer.flush_acks().unwrap();
+    assert_eq!(send(3), Err(ReceiptError::Closed));
+    assert_eq!(builder.open().unwrap().last_sequence(), Some(1));
+}

@@ -23,7 +23,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("ack_100", 22_738),
     ("lone_message_x1000", 1_097_080),
     ("recorded_lone_message_x1000", 1_097_080),
-    ("lone_message_without_idle_turns_x1024", 554_391),
+    ("lone_message_without_idle_turns_x1024", 572_963),
     ("stream_x10000", 3_951_155),
     ("empty_turn_x1000", 595_393),
     ("limits_off_1_x100", 54_931),

@@ -71,6 +71,8 @@ pub(crate) struct Shard {
     consumers: Consumers,
     handlers: Handlers,
     reservations: Reservations,
+    /// Set when a handle starts to wait for space, so that a driver need not look after each turn.
+    may_await_space: bool,
     requests: Requests,
     after_close: Vec<Stamped>,
     backend: Backend,
@@ -125,6 +127,7 @@ impl Shard {
             consumers: Consumers::new(links.consumer_slots),
             handlers: Handlers::default(),
             reservations: Reservations::new(&links.shared),
+            may_await_space: false,
             requests: Requests::default(),
             after_close: Vec::new(),
             // Only the engine of a server reads the publish times of clients.
@@ -179,6 +182,7 @@ impl Shard {
         self.flush_effects(now, &mut work);
         self.notify_handles();
         if self.reservations.has_waiters() {
+            self.may_await_space = true;
             self.reservations.call_waiters(now.mono_ns);
         }
         self.end_stage();

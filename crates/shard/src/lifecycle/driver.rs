@@ -275,8 +275,8 @@ impl DrivenShard {
         let before = ON_SHARD_THREAD.replace(true);
         let mut work = shard.turn();
         ON_SHARD_THREAD.set(before);
-        if let retry_ns @ Some(_) = shard.retry_deadline() {
-            work.next_deadline_ns = earlier(work.next_deadline_ns, retry_ns);
+        if shard.may_await_space() {
+            work.next_deadline_ns = shard.with_retry(work.next_deadline_ns);
         }
         shard.shared().suspend_heartbeat();
         if shard.is_stopped() {
@@ -310,6 +310,8 @@ impl DrivenShard {
         self.guard.leak();
     }
 
+    #[cold]
+    #[inline(never)]
     fn finish(&mut self) {
         if let Some(shard) = self.shard.take() {
             self.guard.exit(shard.finish());

@@ -66,6 +66,7 @@ impl Shard {
 
     #[cold]
     fn pause_slow_consumers(&mut self, now: Now) {
+        self.may_await_space = true;
         let log = self.broker.log();
         let pressure = if log.is_short_for_deliveries() {
             Pressure::Full

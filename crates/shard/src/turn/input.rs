@@ -118,6 +118,7 @@ impl Shard {
                 .record_publishes(entries, messages, published.bytes, waited_ns);
         }
         if published.held > 0 {
+            self.may_await_space = true;
             let counters = self.observer.counters();
             counters.add(Counter::HeldNoRoom, published.held.into());
             self.retry_after_close(now);

@@ -53,11 +53,18 @@ impl Shard {
         }
     }
 
-    /// Returns when to look again at the handles that wait for space, if there are any.
     #[inline(always)]
-    pub(crate) fn retry_deadline(&self) -> Option<u64> {
-        self.any_awaits_space()
-            .then(|| self.clock.now_ns().saturating_add(RETRY_NS))
+    pub(crate) fn may_await_space(&self) -> bool {
+        self.may_await_space
+    }
+
+    /// Brings a deadline forward to the next look at the handles that wait for space, if there are any.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn with_retry(&mut self, deadline_ns: Option<u64>) -> Option<u64> {
+        self.may_await_space = self.any_awaits_space();
+        let retry_ns = (self.may_await_space).then(|| self.clock.now_ns().saturating_add(RETRY_NS));
+        earlier(deadline_ns, retry_ns)
     }
 
     /// See [`Backend::poll_deadline_ns`](crate::backend::Backend::poll_deadline_ns).

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use pelton::{
     BacklogPolicy, Consumer, Driver, Engine, Fault, Forwarder, HandlerGuard, InitialPosition,
-    Message, Pending, Policy, Producer, Simulation, Stage, Topic, Verdict,
+    Message, Pending, Policy, Producer, Simulation, Stage, Topic, Verdict, Why,
 };
 
 use crate::common::{LONG, check_seeds};
@@ -56,7 +56,14 @@ fn run(seed: u64) {
             _ => drop(run.driver.shutdown(LONG)),
         }
     }
-    Run::begin(&world).check();
+    // A fault that no earlier engine has met poisons a later one.
+    loop {
+        let mut run = Run::begin(&world);
+        if run.drain() {
+            return run.check();
+        }
+        world.kill(run.driver);
+    }
 }
 
 struct Run<'w> {
@@ -192,21 +199,29 @@ impl<'w> Run<'w> {
         }
     }
 
-    fn check(mut self) {
+    /// Runs the stages until they have no backlog. Returns `false` if a log fails.
+    fn drain(&mut self) -> bool {
         for topic in 1..TOPICS.len() {
-            (self.wait(self.topics[topic].begin_set_policy(&Policy::default()))).unwrap();
+            self.wait(self.topics[topic].begin_set_policy(&Policy::default()));
         }
-        for round in 0.. {
+        for _ in 0..10_000 {
             self.copy(u64::MAX);
             self.driver.run_for(Duration::from_millis(20));
+            let explained = self.wait(self.engine.begin_explain()).unwrap();
+            let mut reasons = explained.iter().flat_map(|it| &it.reasons);
+            if reasons.any(|it| matches!(it.why, Why::LogPoisoned { .. })) {
+                return false;
+            }
             let stats = self.wait(self.engine.begin_stats()).unwrap();
             let backlog = |&(topic, name)| stats.subscription(topic, name).unwrap().backlog_entries;
             if TOPICS[..3].iter().all(|it| backlog(it) == 0) {
-                break;
+                return true;
             }
-            let explained = self.wait(self.engine.begin_explain());
-            assert!(round < 10_000, "{explained:#?}");
         }
+        panic!("{:#?}", self.wait(self.engine.begin_explain()));
+    }
+
+    fn check(mut self) {
         let orders = 0..self.next_order;
         assert_eq!(self.stored(4), Vec::from_iter(orders.clone()));
         assert_eq!(self.stored(3), Vec::from_iter(orders.flat_map(parts_of)));

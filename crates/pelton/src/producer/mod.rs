@@ -207,7 +207,19 @@ impl Producer {
         {
             return Ok(receipt);
         }
-        match checked.and_then(|()| self.reserve(message.framed_bytes(), None)) {
+        let room = checked.and_then(|()| self.reserve(message.framed_bytes(), None));
+        self.queue_if_reserved(message, room)
+    }
+
+    /// Queues `message` if `room` was reserved for it, and otherwise returns it with the cause.
+    #[expect(clippy::result_large_err, reason = "returns the unsent message")]
+    #[inline(always)]
+    fn queue_if_reserved<'m>(
+        &mut self,
+        message: Message<'m>,
+        room: Result<bool, SendError>,
+    ) -> Result<Receipt, TrySendError<Message<'m>>> {
+        match room {
             Ok(true) => {
                 self.push_one(&message);
                 self.handle.notify();

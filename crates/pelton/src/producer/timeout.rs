@@ -36,17 +36,7 @@ impl Producer {
             Err(TrySendError::Full(_)) => {}
             outcome => return outcome,
         }
-        match self.block_for_room(message.framed_bytes(), Some(timeout)) {
-            Ok(true) => {
-                self.push_one(&message);
-                self.handle.notify();
-                Ok(self.receipt())
-            }
-            Ok(false) => Err(TrySendError::Full(message)),
-            Err(error) => Err(TrySendError::Failed {
-                payload: message,
-                error,
-            }),
-        }
+        let room = self.block_for_room(message.framed_bytes(), Some(timeout));
+        self.queue_if_reserved(message, room)
     }
 }

@@ -1,4 +1,4 @@
-//! What a handler or a stage waits for, which only its shard can tell the core.
+//! Stall causes of handlers and stages, which the shard reports to the core.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// What a consumer waits for, outside its subscription.
+/// The cause of a consumer's stall, if it lies outside the subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stall {
     /// A topic that it forwards to.

@@ -67,7 +67,7 @@ enum Sent {
     Failed,
 }
 
-/// What has become of an input's outputs.
+/// The state of an input's outputs after a commit.
 pub(super) enum Committed<T> {
     /// All are stored, so the input can be acked.
     Stored(T),

@@ -107,7 +107,7 @@ fn from_letters<const N: usize>(letters: &[u8; N]) -> u64 {
     (letters.iter().rev()).fold(0, |number, letter| number << 4 | bits(letter))
 }
 
-/// What a producer shares with its outstanding requests. Their slots can be found while it exists.
+/// State shared by a producer and its outstanding requests. It keeps their slots registered.
 #[derive(Debug)]
 pub(crate) struct Origin {
     id: u64,

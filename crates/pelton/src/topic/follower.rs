@@ -1,7 +1,7 @@
 //! Attaches an open consumer to the partitions that are added to its topic.
 //!
-//! Whoever adds a partition sends the consumer's request to subscribe, ahead of the requests of its
-//! producers. So even a subscription that retains nothing misses no message.
+//! The call that adds a partition sends the consumer's subscribe request before any producer's
+//! request. So even a subscription that retains nothing misses no message.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

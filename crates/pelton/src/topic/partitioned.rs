@@ -150,7 +150,7 @@ impl PartitionedTopic {
     /// Returns a partition, also one that was added after the handle was opened.
     ///
     /// A change to all partitions looks for each only after it has changed the previous ones, and
-    /// whoever adds one looks at the others afterwards. So one of them sees what the other did.
+    /// the call that adds one reads the others afterwards. So at least one sees the other's change.
     pub(super) async fn partition(&self, index: u32) -> Option<Topic> {
         if let Some(topic) = self.partitions.get(index as usize) {
             return Some(topic.clone());

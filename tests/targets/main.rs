@@ -22,7 +22,7 @@ mod engine;
 mod fairness;
 mod memory;
 mod recorder;
-mod storage;
+mod sized;
 mod syscalls;
 mod topics;
 
@@ -71,14 +71,14 @@ const TARGETS: &[(&str, f64, Measure)] = &[
 ];
 
 fn main() {
-    if storage::run_if_child() {
+    if sized::run_if_child() {
         return;
     }
     let args = std::env::args().skip(1);
     let names: Vec<_> = args.filter(|arg| !arg.starts_with('-')).collect();
     for name in &names {
         assert!(
-            TARGETS.iter().any(|target| target.0 == name) || storage::is_name(name),
+            TARGETS.iter().any(|target| target.0 == name) || sized::is_name(name),
             "unknown target {name}"
         );
     }
@@ -90,7 +90,7 @@ fn main() {
             println!("{name:<36} {value:>10.2}  target <= {max:<6} {verdict}");
         }
     }
-    storage::measure(&names);
+    sized::measure(&names);
 }
 
 /// Creates a directory on disk; the system's temporary directory may be a tmpfs.

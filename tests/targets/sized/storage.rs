@@ -1,6 +1,8 @@
 //! Disk use, restarts, cold reads and moves.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -8,25 +10,14 @@ use pelton::metrics::Counter;
 use pelton::{Consumer, Engine, Message, SubscriptionKind};
 
 use super::run::{
-    LARGE, LONG, Run, SMALL, SUBSCRIPTION, backlog, backlogged, consumed, memory_mib, mib,
-    percentile, segment_bytes, send, take,
+    LARGE, LONG, Run, SMALL, ack, backlog, backlogged, consumed, memory_mib, mib, percentile,
+    segment_bytes, send, subscribe, take,
 };
 
 /// One for each unacked message beside the hot topic.
 const ROUNDS: u64 = 80;
 const INTERLEAVED_TOPICS: u64 = 100;
 const MOVES: usize = 200;
-
-fn subscribe(engine: &Engine, topic: &str, kind: SubscriptionKind) -> Consumer {
-    let topic = engine.topic(topic).open().unwrap();
-    topic.subscribe(SUBSCRIPTION).kind(kind).open().unwrap()
-}
-
-fn ack(consumer: &mut Consumer, messages: u64) {
-    for _ in 0..messages {
-        consumer.recv_timeout(LONG).unwrap().unwrap().ack();
-    }
-}
 
 pub(super) fn beside_unacked(run: &Run) {
     let engine = run.open(1);
@@ -218,4 +209,31 @@ pub(super) fn move_backlog(run: &Run) {
     run.target("packed_pause_p99_ms", percentile(99, pauses), 5.0);
     producer.flush().unwrap();
     assert_eq!(backlog(&engine, "t"), messages + MOVES as u64);
+}
+
+/// Has the default options at every scale.
+pub(super) fn small_engine(run: &Run) {
+    let [data, copy] = ["data", "copy"].map(|name| run.dir.join(name));
+    let (engine, mut producer) = run.phase("create", || {
+        let engine = Engine::builder(&data).open().unwrap();
+        let mut producer = backlogged(&engine, "t");
+        send(&mut producer, SMALL, 1);
+        run.settle();
+        (engine, producer)
+    });
+    run.target("disk_mib", mib(allocated_bytes(&data)), 16.0);
+    send(&mut producer, LARGE, 1_000);
+    run.phase("backup", || engine.backup(&copy).unwrap());
+    run.target("backup_mib", mib(allocated_bytes(&copy)), 16.0);
+    let restored = Engine::builder(&copy).open().unwrap();
+    ack(
+        &mut subscribe(&restored, "t", SubscriptionKind::Exclusive),
+        1_001,
+    );
+}
+
+fn allocated_bytes(path: &Path) -> u64 {
+    let children = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let below: u64 = children.map(|it| allocated_bytes(&it.path())).sum();
+    below + path.metadata().map_or(0, |it| it.blocks() * 512)
 }

@@ -1,4 +1,4 @@
-//! The fixture of the storage rows: an engine, a workload and ways to observe them.
+//! The fixture of the rows: an engine, a workload and ways to observe them.
 
 use std::collections::BTreeMap;
 use std::fs::Metadata;
@@ -7,8 +7,14 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 use pelton::metrics::Counter;
-use pelton::{Engine, HandlerGuard, Producer, Topic, Verdict};
+use pelton::{
+    Builder, Consumer, Engine, HandlerGuard, Idle, Producer, SubscriptionKind, Topic, Verdict,
+};
+
+use super::report::{self, COSTS, Figure};
 
 pub(super) const MIB: u64 = 1 << 20;
 pub(super) const LONG: Duration = Duration::from_secs(120);
@@ -17,10 +23,12 @@ pub(super) const LARGE: &[u8] = &[7; 1_024];
 /// The subscription of every topic.
 pub(super) const SUBSCRIPTION: &str = "s";
 
-/// Returns the value of `--name=value`.
+/// Returns the value of `--name=value`, or else of the variable `PELTON_TARGETS_NAME`.
 pub(super) fn option(name: &str, default: f64) -> f64 {
     let prefix = format!("--{name}=");
     let value = std::env::args().find_map(|arg| Some(arg.strip_prefix(&prefix)?.to_owned()));
+    let variable = format!("PELTON_TARGETS_{}", name.to_uppercase().replace('-', "_"));
+    let value = value.or_else(|| std::env::var(variable).ok());
     value.map_or(default, |text| match text.parse() {
         Ok(value) if value > 0.0 => value,
         _ => panic!("--{name} must be a positive number, not {text:?}"),
@@ -42,14 +50,19 @@ pub(super) fn mib(bytes: u64) -> f64 {
 
 /// Returns `VmHWM` or `VmRSS` in MiB.
 pub(super) fn memory_mib(key: &str) -> f64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with(key)).unwrap();
-    line.split_whitespace()
-        .nth(1)
-        .unwrap()
-        .parse::<f64>()
-        .unwrap()
-        / 1_024.0
+    pelton_testkit::status_kib(std::process::id(), key) as f64 / 1_024.0
+}
+
+fn cpu_seconds() -> f64 {
+    let usage = getrusage(UsageWho::RUSAGE_SELF).unwrap();
+    (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
+}
+
+/// Counts all files, which the engine's counters do not.
+fn written_mib() -> f64 {
+    let io = std::fs::read_to_string("/proc/self/io").unwrap();
+    let bytes = io.lines().find_map(|it| it.strip_prefix("write_bytes: "));
+    mib(bytes.unwrap().parse().unwrap())
 }
 
 pub(super) fn percentile(percent: usize, mut samples: Vec<f64>) -> f64 {
@@ -64,7 +77,7 @@ pub(super) fn percentile(percent: usize, mut samples: Vec<f64>) -> f64 {
 pub(super) struct Run {
     name: &'static str,
     pub(super) size: u64,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 impl Run {
@@ -78,11 +91,73 @@ impl Run {
     }
 
     /// At full scale, these are the default options.
+    fn builder(&self) -> Builder {
+        let builder = Engine::builder(self.dir.join("data"));
+        if option("scale", 1.0) >= 1.0 {
+            return builder;
+        }
+        builder
+            .segment_bytes(segment_bytes())
+            .log_bytes(2 * segment_bytes())
+    }
+
     pub(super) fn open(&self, shards: usize) -> Engine {
-        let builder = Engine::builder(self.dir.join("data")).shards(shards);
-        let builder = builder.segment_bytes(segment_bytes());
-        let builder = builder.log_bytes(2 * segment_bytes());
+        let builder = self.builder().shards(shards);
         builder.tail_bytes(segment_bytes() / 2).open().unwrap()
+    }
+
+    /// Returns the options for phases: nothing spins, so that CPU time is work.
+    pub(super) fn parked(&self) -> Builder {
+        self.builder()
+            .shards(1)
+            .idle(Idle::Park)
+            .waiting(Idle::Park)
+    }
+
+    /// Records the [`COSTS`] of `work` to the whole process.
+    pub(super) fn phase<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
+        // Earlier work, such as preparing segments, goes on in the background.
+        let mut written = written_mib();
+        for _ in 0..100 {
+            thread::sleep(Duration::from_millis(50));
+            if std::mem::replace(&mut written, written_mib()) == written {
+                break;
+            }
+        }
+        let cpu = cpu_seconds();
+        let output = work();
+        let costs = [
+            cpu_seconds() - cpu,
+            written_mib() - written,
+            memory_mib("VmHWM"),
+        ];
+        let mut line = format!("{:<56}", self.label(name));
+        for ((cost, _), value) in COSTS.into_iter().zip(costs) {
+            line += &format!(" {value:>10.2} {cost}");
+            self.record(name, cost, value, None);
+        }
+        println!("{line}");
+        output
+    }
+
+    /// Returns the CPU time of a phase that has ended.
+    pub(super) fn cpu_seconds_of(&self, phase: &str) -> f64 {
+        let mut figures = report::load(&self.dir).into_iter();
+        figures
+            .find(|it| it.phase == phase && it.name == COSTS[0].0)
+            .unwrap()
+            .value
+    }
+
+    fn record(&self, phase: &str, name: &str, value: f64, max: Option<f64>) {
+        let (phase, name) = (phase.to_owned(), name.to_owned());
+        Figure {
+            phase,
+            name,
+            value,
+            max,
+        }
+        .append(&self.dir);
     }
 
     fn label(&self, figure: &str) -> String {
@@ -96,6 +171,7 @@ impl Run {
     }
 
     pub(super) fn target(&self, figure: &str, value: f64, max: f64) {
+        self.record("", figure, value, Some(max));
         let verdict = if value <= max { "met" } else { "MISSED" };
         println!(
             "{:<56} {value:>10.2}  target <= {max:<8.2} {verdict}",
@@ -176,6 +252,17 @@ pub(super) fn consumed(engine: &Engine, name: &str) -> (Topic, HandlerGuard) {
     let topic = engine.topic(name).open().unwrap();
     let guard = topic.subscribe(SUBSCRIPTION).handler(|_| Verdict::Ack);
     (topic, guard.unwrap())
+}
+
+pub(super) fn subscribe(engine: &Engine, topic: &str, kind: SubscriptionKind) -> Consumer {
+    let topic = engine.topic(topic).open().unwrap();
+    topic.subscribe(SUBSCRIPTION).kind(kind).open().unwrap()
+}
+
+pub(super) fn ack(consumer: &mut Consumer, messages: u64) {
+    for _ in 0..messages {
+        consumer.recv_timeout(LONG).unwrap().unwrap().ack();
+    }
 }
 
 /// Sends one entry per message, then waits for the last receipt.

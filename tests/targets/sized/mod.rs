@@ -1,0 +1,174 @@
+//! Rows that run at one size and at ten times that.
+//!
+//! Rows are selected by name, or together as `storage` or `growth`. [`LONG_ROWS`] run only if they
+//! are named. Every step of a row runs in a child process whose memory is capped. Rows that have
+//! phases end in a Markdown table. `cargo test --workspace --bench targets -- ROW` is a dev build.
+//!
+//! Each option is also an environment variable, such as `PELTON_TARGETS_SCALE`.
+//!
+//! | Option | Default | Meaning |
+//! |---|---|---|
+//! | `--scale=X` | 1 | Multiplies the sizes. Below 1, segments and publish rates shrink too. |
+//! | `--cap-mib=N` | 512 | `RLIMIT_DATA` of each child |
+//! | `--soak-seconds=N` | 1800 | The duration of `soak` |
+
+mod entries;
+mod latency;
+mod records;
+mod report;
+mod run;
+mod served;
+mod storage;
+
+use std::process::Command;
+
+use nix::sys::resource::{Resource, setrlimit};
+
+use self::report::Outcome;
+use self::run::{MIB, Run, option};
+
+/// Tells a child its row, step, size and directory.
+const CHILD: &str = "PELTON_TARGETS_STEP";
+
+struct Row {
+    name: &'static str,
+    /// In bytes or items.
+    sizes: &'static [u64],
+    /// They share a directory.
+    steps: &'static [fn(&Run)],
+}
+
+const fn row(name: &'static str, sizes: &'static [u64], steps: &'static [fn(&Run)]) -> Row {
+    Row { name, sizes, steps }
+}
+
+const SENT: &[u64] = &[256 * MIB, 2_560 * MIB];
+const ENTRIES: &[u64] = &[1_000_000, 10_000_000];
+const RESTART_BACKLOG: &[fn(&Run)] = &[storage::write_backlog, storage::restart_backlog];
+
+const STORAGE: &[Row] = &[
+    row("disk_beside_unacked", SENT, &[storage::beside_unacked]),
+    row("disk_behind_unacked", SENT, &[storage::behind_unacked]),
+    row("disk_behind_delayed", SENT, &[storage::behind_delayed]),
+    row(
+        "restart_acked",
+        ENTRIES,
+        &[storage::write_acked, storage::restart_acked],
+    ),
+    row("restart_backlog", ENTRIES, RESTART_BACKLOG),
+    row(
+        "cold_drain",
+        ENTRIES,
+        &[storage::write_interleaved, storage::cold_drain],
+    ),
+    row(
+        "move_backlog",
+        &[100 * MIB, 1_000 * MIB],
+        &[storage::move_backlog],
+    ),
+    row(
+        "collection_p99",
+        &[128 * MIB, 1_280 * MIB],
+        &[latency::collection],
+    ),
+];
+
+const MESSAGES: &[u64] = &[500_000, 5_000_000];
+const KEYS: &[u64] = &[300_000, 3_000_000];
+const DELAYED: &[fn(&Run)] = &[entries::delay::<false>, entries::deliver::<false>];
+const SHUFFLED: &[fn(&Run)] = &[entries::delay::<true>, entries::deliver::<true>];
+
+#[rustfmt::skip]
+const GROWTH: &[Row] = &[
+    row("delayed", MESSAGES, DELAYED),
+    row("delayed_random", MESSAGES, SHUFFLED),
+    row("unacked", MESSAGES, &[entries::unacked]),
+    row("ack_holes", KEYS, &[entries::make_holes, entries::fill_holes]),
+    row("topic_handles", &[100, 1_000], &[records::topic_handles]),
+    row("namespace_policy", &[5_000, 50_000], &[records::namespace_policy]),
+    row("subscriptions", &[400, 4_000], &[records::subscriptions]),
+    row("compaction", KEYS, &[entries::compaction]),
+    row("producer_names", &[5_000, 50_000], &[records::producer_names]),
+    row("small_engine", &[0], &[storage::small_engine]),
+];
+
+const LONG_ROWS: &[Row] = &[
+    row("delayed_large", &[50_000_000], DELAYED),
+    row("delayed_random_large", &[50_000_000], SHUFFLED),
+    row("restart_backlog_large", &[100_000_000], RESTART_BACKLOG),
+    row("soak", &[0], &[latency::soak]),
+];
+
+fn find(name: &str) -> Option<&'static Row> {
+    [STORAGE, GROWTH, LONG_ROWS]
+        .into_iter()
+        .flatten()
+        .find(|row| row.name == name)
+}
+
+pub(crate) fn is_name(name: &str) -> bool {
+    matches!(name, "storage" | "growth") || find(name).is_some()
+}
+
+/// Runs the rows that `names` select.
+pub(crate) fn measure(names: &[String]) {
+    let is_named = |name: &str| names.iter().any(|wanted| wanted == name);
+    let groups = [
+        (STORAGE, names.is_empty() || is_named("storage")),
+        (GROWTH, names.is_empty() || is_named("growth")),
+        (LONG_ROWS, false),
+    ];
+    let mut table = Vec::new();
+    for (rows, all) in groups {
+        for row in rows.iter().filter(|row| all || is_named(row.name)) {
+            let outcomes = Vec::from_iter(row.sizes.iter().map(|size| run_steps(row, *size)));
+            table.extend(report::line(row.name, &outcomes));
+        }
+    }
+    if !table.is_empty() {
+        println!("\n{}\n{}", report::HEAD, table.join("\n"));
+    }
+}
+
+fn run_steps(row: &Row, size: u64) -> Outcome {
+    let size = (size as f64 * option("scale", 1.0))
+        .round()
+        .max(size.min(1) as f64) as u64;
+    let dir = crate::data_dir();
+    let is_complete = (0..row.steps.len()).all(|step| {
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let task = format!("{} {step} {size} {}", row.name, dir.path().display());
+        child.args(std::env::args().skip(1)).env(CHILD, task);
+        let status = child.status().unwrap();
+        if !status.success() {
+            println!(
+                "{} at {size}: step {step} failed ({status}) MISSED",
+                row.name
+            );
+        }
+        status.success()
+    });
+    Outcome {
+        size,
+        figures: report::load(dir.path()),
+        is_complete,
+    }
+}
+
+/// Runs one step if this process is a child of [`measure`].
+pub(crate) fn run_if_child() -> bool {
+    let Ok(task) = std::env::var(CHILD) else {
+        return false;
+    };
+    let [name, step, size, dir] = Vec::from_iter(task.splitn(4, ' '))[..] else {
+        panic!("{CHILD} is {task:?}");
+    };
+    let cap = option("cap-mib", 512.0) as u64 * MIB;
+    if let Err(error) = setrlimit(Resource::RLIMIT_DATA, cap, cap) {
+        println!("{name} runs without a memory cap: {error}");
+    }
+    let row = find(name).unwrap();
+    let run = Run::new(row.name, size.parse().unwrap(), dir.into());
+    row.steps[step.parse::<usize>().unwrap()](&run);
+    true
+}

@@ -13,7 +13,9 @@
 //! | `--soak-seconds=N` | 1800 | The duration of `soak` |
 
 mod entries;
+mod handles;
 mod latency;
+mod lifecycle;
 mod records;
 mod report;
 mod run;
@@ -75,6 +77,8 @@ const STORAGE: &[Row] = &[
 
 const MESSAGES: &[u64] = &[500_000, 5_000_000];
 const KEYS: &[u64] = &[300_000, 3_000_000];
+const CLIENTS: &[u64] = &[300, 3_000];
+const THOUSAND: &[u64] = &[100, 1_000];
 const DELAYED: &[fn(&Run)] = &[entries::delay::<false>, entries::deliver::<false>];
 const SHUFFLED: &[fn(&Run)] = &[entries::delay::<true>, entries::deliver::<true>];
 
@@ -84,12 +88,26 @@ const GROWTH: &[Row] = &[
     row("delayed_random", MESSAGES, SHUFFLED),
     row("unacked", MESSAGES, &[entries::unacked]),
     row("ack_holes", KEYS, &[entries::make_holes, entries::fill_holes]),
-    row("topic_handles", &[100, 1_000], &[records::topic_handles]),
+    row("topic_handles", THOUSAND, &[records::topic_handles]),
     row("namespace_policy", &[5_000, 50_000], &[records::namespace_policy]),
     row("subscriptions", &[400, 4_000], &[records::subscriptions]),
     row("compaction", KEYS, &[entries::compaction]),
     row("producer_names", &[5_000, 50_000], &[records::producer_names]),
     row("small_engine", &[0], &[storage::small_engine]),
+    row("connections", CLIENTS, &[|run| lifecycle::CONNECTIONS.run(run)]),
+    row("producers", CLIENTS, &[|run| lifecycle::PRODUCERS.run(run)]),
+    row("consumers_exclusive", CLIENTS, &[|run| lifecycle::EXCLUSIVE.run(run)]),
+    row("consumers_failover", CLIENTS, &[|run| lifecycle::FAILOVER.run(run)]),
+    row("consumers_shared", CLIENTS, &[|run| lifecycle::SHARED.run(run)]),
+    row("consumers_key_shared", CLIENTS, &[|run| lifecycle::KEY_SHARED.run(run)]),
+    row("key_ranges", CLIENTS, &[|run| lifecycle::KEY_RANGES.run(run)]),
+    row("topics", CLIENTS, &[|run| lifecycle::PLAIN_TOPICS.run(run)]),
+    row("partitions", THOUSAND, &[|run| lifecycle::PARTITIONS.run(run)]),
+    row("policies", THOUSAND, &[|run| lifecycle::POLICIES.run(run)]),
+    row("schemas", THOUSAND, &[|run| lifecycle::SCHEMA_VERSIONS.run(run)]),
+    row("watchers", THOUSAND, &[|run| lifecycle::WATCHERS.run(run)]),
+    row("library_partitions", THOUSAND, &[handles::partitions]),
+    row("keys", &[5_000, 50_000], &[handles::keys]),
 ];
 
 const LONG_ROWS: &[Row] = &[

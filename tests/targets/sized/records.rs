@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use pelton::{Engine, InitialPosition, Message, Pending, SubscriptionKind};
+use pelton::{InitialPosition, Message, Pending, SubscriptionKind};
 
 use super::run::{LONG, Run, SMALL, ack, memory_mib, mib, send, subscribe};
 use super::served::Served;
@@ -22,13 +22,6 @@ fn in_groups<T, E: Debug>(
                 .into_iter()
                 .map(|mut it| it.wait_timeout(LONG).unwrap().unwrap()),
         )
-    })
-}
-
-fn restart(run: &Run, engine: Engine) -> Engine {
-    run.phase("restart", || {
-        assert!(engine.shutdown(LONG).clean);
-        run.parked().open().unwrap()
     })
 }
 
@@ -108,7 +101,7 @@ pub(super) fn subscriptions(run: &Run) {
             consumer.close().unwrap();
         }
     });
-    let engine = restart(run, engine);
+    let engine = run.restart(engine);
     let topic = engine.topic("t").open().unwrap();
     let listed = run.phase("list", || topic.subscriptions().unwrap());
     assert_eq!(listed.len(), names.len());
@@ -137,7 +130,7 @@ pub(super) fn producer_names(run: &Run) {
             group.into_iter().for_each(|it| it.close().unwrap());
         }
     });
-    let engine = restart(run, engine);
+    let engine = run.restart(engine);
     let topic = engine.topic("t").open().unwrap();
     let newest_first = |index| {
         topic

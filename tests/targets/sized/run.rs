@@ -140,6 +140,13 @@ impl Run {
         output
     }
 
+    pub(super) fn restart(&self, engine: Engine) -> Engine {
+        self.phase("restart", || {
+            assert!(engine.shutdown(LONG).clean);
+            self.parked().open().unwrap()
+        })
+    }
+
     /// Returns the CPU time of a phase that has ended.
     pub(super) fn cpu_seconds_of(&self, phase: &str) -> f64 {
         let mut figures = report::load(&self.dir).into_iter();

@@ -9,7 +9,7 @@ use pelton::server::Server;
 use pelton_testkit::{Client, Request};
 use serde_json::Value;
 
-use super::run::Run;
+use super::run::{LONG, Run};
 
 pub(super) struct Served {
     server: Server,
@@ -22,6 +22,12 @@ impl Served {
         let builder = Server::builder().pulsar("127.0.0.1:0").admin("127.0.0.1:0");
         let server = builder.start(&engine).unwrap();
         Served { server, engine }
+    }
+
+    pub(super) fn restart(self, run: &Run) -> Served {
+        self.server.shutdown(LONG);
+        assert!(self.engine.shutdown(LONG).clean);
+        Served::start(run)
     }
 
     fn address(&self) -> &str {

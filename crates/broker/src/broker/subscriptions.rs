@@ -210,12 +210,16 @@ impl Broker {
             return Ok(Some(Reply::Done));
         }
         self.subs[sub].apply_acks(acks, &mut self.cx)?;
-        self.flush_acks(id, sub)
+        self.flush_applied_acks(id, sub)
     }
 
     /// Replies once every ack so far is as durable as the topic.
     pub(super) fn flush_acks(&mut self, id: RequestId, sub: SubId) -> Response {
         self.subs.collect_all_acks(sub, &mut self.cx);
+        self.flush_applied_acks(id, sub)
+    }
+
+    fn flush_applied_acks(&mut self, id: RequestId, sub: SubId) -> Response {
         self.record_acks();
         let sub = &self.subs[sub];
         let Some(ticket) = sub.cursor().ticket() else {

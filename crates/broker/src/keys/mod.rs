@@ -8,6 +8,7 @@ mod lookup;
 mod order;
 mod owners;
 mod ring;
+mod sorted;
 mod split;
 mod sticky;
 

@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::hash::{Murmur3, fold};
+use crate::keys::sorted::{insert_all, remove_all};
 use crate::keys::{Change, Changes, KeyRange};
 
-/// A hash ring. With n consumers of R points each, a join or leave costs one merge of at most
+/// A hash ring. With n consumers of R points each, a join or leave costs one move of at most
 /// min(nR, 65,536) points and R lookups among the queued claims.
 #[derive(Debug)]
 pub struct Ring {
@@ -19,8 +20,15 @@ pub struct Ring {
     waiting: BTreeMap<Claim, u32>,
     members: BTreeMap<u32, Member>,
     /// Indexes in use among consumers of equal name.
-    names: BTreeMap<Box<str>, BTreeSet<u32>>,
+    names: BTreeMap<Box<str>, Indexes>,
     joins: u64,
+}
+
+/// The indexes below `used + free.len()` that are not in `free`.
+#[derive(Debug, Default)]
+struct Indexes {
+    used: u32,
+    free: BTreeSet<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,10 +69,8 @@ impl Ring {
 
     pub(super) fn join(&mut self, consumer: u32, name: &str) -> Changes {
         let indexes = self.names.entry(name.into()).or_default();
-        let index = (0..)
-            .find(|index| !indexes.contains(index))
-            .expect("a free index");
-        indexes.insert(index);
+        let index = indexes.free.pop_first().unwrap_or(indexes.used);
+        indexes.used += 1;
         self.joins += 1;
         let member = Member {
             name: name.into(),
@@ -83,10 +89,8 @@ impl Ring {
         self.members.insert(consumer, member);
         let olds: Vec<_> = taken.iter().map(|&place| self.owner(place)).collect();
         let owner = consumer;
-        self.points
-            .extend(taken.iter().map(|&place| Point { place, owner }));
-        // Two sorted runs: the stable sort merges them.
-        self.points.sort();
+        let points = Vec::from_iter(taken.iter().map(|&place| Point { place, owner }));
+        insert_all(&mut self.points, &points);
         let mut changes = Changes::new();
         for (place, old) in taken.into_iter().zip(olds) {
             self.push_changes(&mut changes, place, (old, Some(consumer)));
@@ -108,7 +112,9 @@ impl Ring {
         }
         // Compute the consumer's ranges before its points are removed.
         let mut changes = Changes::new();
+        let mut vacated = Vec::new();
         for place in left {
+            let at = self.at(place).expect("place is occupied");
             self.push_changes(&mut changes, place, (Some(consumer), None));
             let claims = Claim { place, join: 0 }..=Claim {
                 place,
@@ -121,11 +127,12 @@ impl Ring {
                 .map(|(&claim, &successor)| (claim, successor));
             if let Some((claim, successor)) = successor {
                 self.waiting.remove(&claim);
-                let at = self.at(place).expect("place is occupied");
                 self.points[at].owner = successor;
+            } else {
+                vacated.push(at);
             }
         }
-        self.points.retain(|point| point.owner != consumer);
+        remove_all(&mut self.points, &vacated);
         for change in &mut changes {
             change.new = self.owner(change.range.last);
         }
@@ -182,8 +189,9 @@ impl Ring {
             .names
             .get_mut(&member.name)
             .expect("name is registered");
-        indexes.remove(&member.index);
-        if indexes.is_empty() {
+        indexes.free.insert(member.index);
+        indexes.used -= 1;
+        if indexes.used == 0 {
             self.names.remove(&member.name);
         }
     }

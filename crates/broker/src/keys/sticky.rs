@@ -1,5 +1,8 @@
 //! Hash ranges chosen by the clients.
 
+use std::collections::BTreeMap;
+
+use crate::keys::sorted::{insert_all, remove_all};
 use crate::keys::{AssignError, Change, Changes, KeyRange};
 
 /// Disjoint ranges; a hash in a hole has no owner.
@@ -7,6 +10,8 @@ use crate::keys::{AssignError, Change, Changes, KeyRange};
 pub struct Sticky {
     /// Ascending.
     ranges: Vec<(KeyRange, u32)>,
+    /// The same, by owner.
+    owned: BTreeMap<u32, Vec<(KeyRange, u32)>>,
 }
 
 impl Sticky {
@@ -31,9 +36,9 @@ impl Sticky {
                 return Err(AssignError::Overlap { range, other });
             }
         }
-        self.ranges
-            .extend(wanted.iter().map(|&range| (range, consumer)));
-        self.ranges.sort_unstable();
+        let own = Vec::from_iter(wanted.iter().map(|&range| (range, consumer)));
+        insert_all(&mut self.ranges, &own);
+        self.owned.insert(consumer, own);
         let change = |range| Change {
             range,
             old: None,
@@ -48,10 +53,10 @@ impl Sticky {
             old: Some(consumer),
             new: None,
         };
-        let own = self.ranges.iter().filter(|&&(_, owner)| owner == consumer);
-        let left = own.map(|&(range, _)| change(range)).collect();
-        self.ranges.retain(|&(_, owner)| owner != consumer);
-        left
+        let own = self.owned.remove(&consumer).unwrap_or_default();
+        let indexes = Vec::from_iter(own.iter().flat_map(|it| self.ranges.binary_search(it)));
+        remove_all(&mut self.ranges, &indexes);
+        own.into_iter().map(|(range, _)| change(range)).collect()
     }
 
     pub(super) fn owner(&self, hash: u16) -> Option<u32> {

@@ -21,6 +21,8 @@ pub(crate) struct Election {
     /// The time of the last join or leave.
     membership_ns: u64,
     active: Option<u32>,
+    /// The members that are or have been active. No other can hold entries.
+    served: Vec<u32>,
     takeover: Option<Takeover>,
     departures: Departures,
 }
@@ -99,6 +101,7 @@ impl Election {
             members: Vec::new(),
             membership_ns: 0,
             active: None,
+            served: Vec::new(),
             takeover: None,
             departures: Departures::default(),
         }
@@ -115,6 +118,10 @@ impl Election {
 
     pub(crate) fn active(&self) -> Option<u32> {
         self.active
+    }
+
+    pub(crate) fn served(&self) -> &[u32] {
+        &self.served
     }
 
     /// Adds a consumer. Lower `priority` numbers take precedence.
@@ -141,6 +148,7 @@ impl Election {
             return Step::Nothing;
         };
         let member = self.members.remove(at);
+        self.served.retain(|&other| other != slot);
         self.membership_ns = now_ns;
         self.report_unacked(slot, 0);
         if self.active != Some(slot) {
@@ -190,13 +198,12 @@ impl Election {
 
     /// Returns the consumers to notify, and whether each is active.
     pub(crate) fn notices(&self, step: Step) -> impl Iterator<Item = (u32, bool)> {
-        let notified = move |slot| match step {
-            Step::Nothing => false,
-            Step::NotElected(newcomer) => newcomer == slot,
-            Step::Changed { .. } => true,
+        let (newcomer, all) = match step {
+            Step::Nothing => (None, &[][..]),
+            Step::NotElected(slot) => (Some(slot), &[][..]),
+            Step::Changed { .. } => (None, &self.members[..]),
         };
-        let slots = self.members.iter().map(|member| member.slot);
-        let notified = slots.filter(move |&slot| notified(slot));
+        let notified = all.iter().map(|member| member.slot).chain(newcomer);
         notified.map(|slot| (slot, self.active == Some(slot)))
     }
 
@@ -241,6 +248,8 @@ impl Election {
 
     fn change(&mut self, old: Option<u32>, new: Option<u32>) -> Step {
         self.active = new;
+        self.served
+            .extend(new.filter(|slot| !self.served.contains(slot)));
         // The wait ends if the previous consumer is active again, or none is.
         self.takeover = self
             .takeover

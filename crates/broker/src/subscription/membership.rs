@@ -76,9 +76,9 @@ impl Subscription {
         cx.consumers.insert(port, consumer);
         self.members.add(port);
         self.seeks.end_grace();
-        self.backpressure
-            .apply_caps(&self.members, &self.policy, &mut cx.consumers);
         if is_first {
+            self.backpressure
+                .apply_caps(&self.members, &self.policy, &mut cx.consumers);
             self.release_delayed_if_disabled(cx);
         }
         let step = self.selector.join(&cx.consumers[port], cx.now.mono_ns);
@@ -166,8 +166,11 @@ impl Subscription {
 
     #[inline(never)]
     fn take_over(&mut self, active: Port, cx: &mut Ctx) {
-        for at in 0..self.ports().len() {
-            let port = self.ports()[at];
+        let mut at = 0;
+        while let Selector::Failover(election) = &self.selector
+            && let Some(port) = election.served().get(at).copied().map(Port)
+        {
+            at += 1;
             self.collect_acks(port, cx);
             if port != active && cx.consumers[port].unacked() > 0 {
                 self.take_back_all(Some(port), Return::Rewound, cx);

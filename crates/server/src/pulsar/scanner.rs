@@ -148,8 +148,12 @@ struct Watched {
     known: Option<BTreeSet<String>>,
 }
 
+/// The names in each namespace that is watched.
+type Topics = BTreeMap<String, BTreeSet<String>>;
+
 fn run(shared: &Shared, clock: Clock, requests: &Receiver<Request>) {
     let (mut all, mut due_ns) = (Vec::<Watched>::new(), 0_u64);
+    let mut topics = Topics::new();
     loop {
         let received = match due_ns.saturating_sub(clock.now_ns()) {
             _ if all.is_empty() => requests.recv().map_err(RecvTimeoutError::from),
@@ -170,10 +174,10 @@ fn run(shared: &Shared, clock: Clock, requests: &Receiver<Request>) {
                 }),
                 Err(refusal) => request.send(Err(refusal)),
             },
-            Err(RecvTimeoutError::Timeout) if all.is_empty() => {}
+            Err(RecvTimeoutError::Timeout) if all.is_empty() => topics.clear(),
             Err(RecvTimeoutError::Timeout) => {
                 let start_ns = clock.now_ns();
-                scan(shared, &mut all);
+                scan(shared, &mut all, &mut topics);
                 let end_ns = clock.now_ns();
                 let pause_ns = end_ns.saturating_sub(start_ns) * PAUSE_FACTOR;
                 due_ns = end_ns + pause_ns.clamp(PAUSE_MIN_NS, PAUSE_MAX_NS);
@@ -183,7 +187,7 @@ fn run(shared: &Shared, clock: Clock, requests: &Receiver<Request>) {
     }
 }
 
-fn scan(shared: &Shared, all: &mut Vec<Watched>) {
+fn scan(shared: &Shared, all: &mut Vec<Watched>, previous: &mut Topics) {
     let namespaces = all
         .iter()
         .map(|it| (it.request.namespace.clone(), BTreeSet::new()));
@@ -196,6 +200,11 @@ fn scan(shared: &Shared, all: &mut Vec<Watched>) {
     if block_on(listed) != Ok(true) {
         return;
     }
+    // Only these are matched against the patterns of existing watchers.
+    let changed = Topics::from_iter(topics.iter().map(|(namespace, names)| {
+        let before = previous.remove(namespace).unwrap_or_default();
+        (namespace.clone(), names ^ &before)
+    }));
     let mut names = 0;
     // The watchers are oldest first.
     all.retain_mut(|watched| {
@@ -206,23 +215,28 @@ fn scan(shared: &Shared, all: &mut Vec<Watched>) {
         }
         // Connections must not keep a stopping server waiting for their patterns.
         if !shared.is_draining() {
-            watched.update(&topics[&watched.request.namespace]);
+            let namespace = &watched.request.namespace;
+            let (names, changed) = (&topics[namespace], &changed[namespace]);
+            watched.update(names, changed);
         }
         names += watched.known.as_ref().map_or(0, BTreeSet::len);
         true
     });
+    *previous = topics;
 }
 
 impl Watched {
-    fn update(&mut self, names: &BTreeSet<String>) {
+    fn update(&mut self, names: &BTreeSet<String>, changed: &BTreeSet<String>) {
         let is_first = self.known.is_none();
         let known = self.known.get_or_insert_default();
-        let removed = Vec::from_iter(known.extract_if(.., |name| !names.contains(name)));
-        let added = names
-            .difference(known)
-            .filter(|name| matches(&self.regex, name));
-        let added = Vec::from_iter(added.cloned());
-        known.extend(added.iter().cloned());
+        let (mut added, mut removed) = (Vec::new(), Vec::new());
+        for name in if is_first { names } else { changed } {
+            if !names.contains(name) {
+                removed.extend(known.take(name));
+            } else if matches(&self.regex, name) && known.insert(name.clone()) {
+                added.push(name.clone());
+            }
+        }
         if is_first || !added.is_empty() || !removed.is_empty() {
             self.request.send(Ok(Change { added, removed }));
         }

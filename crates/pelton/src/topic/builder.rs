@@ -11,6 +11,9 @@ use crate::pending::Pending;
 use crate::port::partition::{self, CountError, Inherited};
 use crate::port::{Request, ShardCall};
 
+/// Lookups of partitions that share a round trip, and that another request may wait behind.
+const LOOKUPS_IN_FLIGHT: usize = 64;
+
 /// Configures and opens a [`Topic`]. Created by [`Engine::topic`](crate::Engine::topic).
 #[derive(Debug)]
 #[must_use = "a builder does nothing until it is opened"]
@@ -105,6 +108,7 @@ impl TopicBuilder {
             partitions.push(self.create_partition(name, &inherited).await?);
         }
         if let Some(first_new) = before.iter().position(Option::is_none) {
+            // Any partition may have got a subscription or a policy in the meantime.
             let after = self.find_partitions(count).await?;
             let inherited = Inherited::from_iter(after.iter().flatten().cloned());
             for index in first_new..after.len() {
@@ -224,8 +228,11 @@ impl TopicBuilder {
         count: u32,
     ) -> Result<Vec<Option<Box<FoundTopic>>>, TopicError> {
         let mut found = Vec::new();
-        for index in 0..count {
-            found.push(self.find_partition(index).await?);
+        for first in (0..count).step_by(LOOKUPS_IN_FLIGHT) {
+            let indexes = (first..count).take(LOOKUPS_IN_FLIGHT);
+            for lookup in Vec::from_iter(indexes.map(|index| self.find_partition(index))) {
+                found.push(lookup.await?);
+            }
         }
         Ok(found)
     }

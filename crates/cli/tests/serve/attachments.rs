@@ -177,3 +177,39 @@ fn a_seek_with_a_batch_index_resumes_at_that_message() {
     });
     assert_eq!(still, [0b1100]);
 }
+
+#[test]
+fn many_idle_endpoints_of_a_connection_get_receipts_messages_and_closes() {
+    let server = Server::start(&[]);
+    let mut client = Client::connected(&server);
+    for id in 0..70 {
+        client.produce("t", id, "").unwrap();
+        client.subscribe("t", "s", SubType::Shared, id).unwrap();
+    }
+    let mut other = Client::connected(&server);
+    other.produce("t", 0, "").unwrap();
+    for id in (0..70).rev() {
+        client.publish(id, id, b"own");
+        client.receipt(id);
+        client.flow(id, 2);
+        assert_eq!(client.receive(), b"own");
+        other.publish(0, 70 - id, b"other");
+        assert_eq!(client.receive(), b"other");
+    }
+    client.send(Seek {
+        message_publish_time: Some(0),
+        ..Seek::default()
+    });
+    let mut closes = 0;
+    client.expect("the seek's response", |command| {
+        closes += u32::from(matches!(command, Command::CloseConsumer(_)));
+        matches!(command, Command::Success(_)).then_some(())
+    });
+    assert_eq!(closes, 70);
+    server.post("/admin/v2/persistent/public/default/t/terminate", "");
+    for _ in 0..70 {
+        client.expect("a close", |it| {
+            matches!(it, Command::CloseProducer(_)).then_some(())
+        });
+    }
+}

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use pelton_shard::Sleepers;
+
 use super::follower::Follower;
 use super::partitioned::PartitionedTopic;
 use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder};
@@ -80,6 +82,7 @@ impl PartitionedTopic {
                 follower: follower.await,
                 consumers,
                 last: 0,
+                sleepers: Sleepers::default(),
                 wait,
                 waiter: Waiter::new(wait),
                 coop,
@@ -97,6 +100,7 @@ pub struct PartitionedConsumer {
     consumers: Vec<Consumer>,
     follower: Arc<Follower>,
     last: usize,
+    sleepers: Sleepers,
     wait: WaitPolicy,
     waiter: Waiter,
     coop: Coop,
@@ -110,6 +114,8 @@ impl PartitionedConsumer {
     pub fn partitions(&mut self) -> &mut [Consumer] {
         // The next receive reports a failure.
         let _ = self.follower.collect(&mut self.consumers, None);
+        // The caller may register wakers of its own.
+        self.sleepers.wake_all();
         &mut self.consumers
     }
 
@@ -140,8 +146,7 @@ impl PartitionedConsumer {
     /// # Errors
     /// Same as [`PartitionedConsumer::recv`].
     pub fn try_recv(&mut self) -> Result<Option<(usize, Delivery)>, RecvError> {
-        self.poll_partitions(None, Consumer::take_or_end)
-            .transpose()
+        self.try_take(Consumer::take_or_end)
     }
 
     /// Receives the next entry asynchronously. It is cancel safe, like [`Consumer::recv_async`].
@@ -189,8 +194,7 @@ impl PartitionedConsumer {
     /// # Errors
     /// Same as [`PartitionedConsumer::recv`].
     pub fn try_recv_message(&mut self) -> Result<Option<(usize, ReceivedMessage)>, RecvError> {
-        self.poll_partitions(None, Consumer::take_message_or_end)
-            .transpose()
+        self.try_take(Consumer::take_message_or_end)
     }
 
     /// Receives the next message asynchronously. It is cancel safe, like
@@ -242,6 +246,12 @@ impl PartitionedConsumer {
         self.begin_flush_acks().await
     }
 
+    fn try_take<T>(&mut self, take: Take<T>) -> Result<Option<(usize, T)>, RecvError> {
+        // An entry is queued before its wake-up, for which this caller does not wait.
+        self.sleepers.wake_all();
+        self.poll_partitions(None, take).transpose()
+    }
+
     fn poll<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -272,7 +282,8 @@ impl PartitionedConsumer {
         found
     }
 
-    /// Polls each partition once, starting after the one that delivered last.
+    /// Polls each partition once, starting after the one that delivered last. Skips those that were
+    /// empty before an earlier wait and have had no wake-up since.
     fn poll_partitions<T>(
         &mut self,
         waker: Option<&Waker>,
@@ -281,17 +292,31 @@ impl PartitionedConsumer {
         if let Err(error) = self.follower.collect(&mut self.consumers, waker) {
             return Some(Err(error));
         }
-        let (mut end, mut all_ended) = (None, true);
-        for _ in 0..self.consumers.len() {
-            self.last = (self.last + 1) % self.consumers.len();
-            match take(&mut self.consumers[self.last], waker) {
-                Some(Ok(item)) => return Some(Ok((self.last, item))),
-                Some(Err(error @ RecvError::Undecodable { .. })) => return Some(Err(error)),
-                Some(Err(error)) => end = Some(Err(error)),
-                None => all_ended = false,
+        if let Some(waker) = waker {
+            self.sleepers.register(waker);
+        }
+        let (mut end, mut ended, mut any_open) = (None, 0, false);
+        for (from, to) in [(self.last + 1, self.consumers.len()), (0, self.last + 1)] {
+            let mut index = self.sleepers.next_awake(from);
+            while index < to {
+                let own = waker.map(|task| self.sleepers.sleep(index, task));
+                match take(&mut self.consumers[index], own).inspect(|_| self.sleepers.wake(index)) {
+                    Some(found @ (Ok(_) | Err(RecvError::Undecodable { .. }))) => {
+                        self.last = index;
+                        return Some(found.map(|item| (index, item)));
+                    }
+                    Some(Err(error)) => (end, ended) = (Some(Err(error)), ended + 1),
+                    None => any_open = true,
+                }
+                index = self.sleepers.next_awake(index + 1);
             }
         }
-        end.filter(|_| all_ended && !self.follower.is_attaching())
+        if ended > 0 && !any_open && ended < self.consumers.len() {
+            // A fork ends the partitions without a wake-up.
+            self.sleepers.wake_all();
+            return self.poll_partitions(waker, take);
+        }
+        end.filter(|_| !any_open && !self.follower.is_attaching())
     }
 }
 

@@ -1,10 +1,12 @@
 //! Routing, consumption and growth of partitioned topics.
 
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pelton::{DispatchRate, Durability, Engine, Message, Policy, RecvError, TopicError};
 
-use crate::common::{LONG, memory};
+use crate::common::{LONG, Wakes, memory};
 
 #[test]
 fn keys_keep_their_partition_and_their_order_across_shards() {
@@ -196,4 +198,34 @@ fn a_topic_that_already_had_the_name_of_a_new_partition_gets_the_subscriptions()
     engine.topic("t-partition-3").open().unwrap();
     engine.topic("t").open_partitioned(4).unwrap();
     assert_eq!(stray.subscriptions().unwrap().len(), 1);
+}
+
+#[test]
+fn each_of_many_idle_partitions_wakes_its_consumer() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(70).unwrap();
+    let mut consumer = topic.subscribe("s", |it| it).unwrap();
+    for index in [69, 0, 63, 64, 8, 69] {
+        let mut producer = topic.partitions()[index].producer().open().unwrap();
+        for _ in 0..3 {
+            let wakes = Arc::new(Wakes::default());
+            let waker = Waker::from(Arc::clone(&wakes));
+            assert!(
+                consumer
+                    .poll_recv(&mut Context::from_waker(&waker))
+                    .is_pending()
+            );
+            producer.send("m").unwrap();
+            let deadline_ns = engine.clock().now_ns() + LONG.as_nanos() as u64;
+            while wakes.take() == 0 {
+                assert!(engine.clock().now_ns() < deadline_ns, "no wake-up");
+                std::thread::yield_now();
+            }
+            let (from, delivery) = consumer.recv_timeout(LONG).unwrap().unwrap();
+            assert_eq!(from, index);
+            delivery.ack();
+        }
+    }
+    engine.shutdown(LONG);
+    assert!(consumer.recv_timeout(LONG).is_err());
 }

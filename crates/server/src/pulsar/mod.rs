@@ -16,12 +16,13 @@
 //! | `topic`, `transport` | opening topics; socket I/O |
 //! | `context` | per-shard state |
 //! | `scanner` | topic lists, and the thread that finds their changes |
-//! | `tasks`, `close` | requests in flight and close reasons |
+//! | `endpoints`, `tasks`, `close` | open producers or consumers, requests in flight and close reasons |
 
 mod close;
 mod connection;
 mod consumer;
 mod context;
+mod endpoints;
 pub(crate) mod entry_format;
 mod frontend;
 mod lookup;

@@ -1,29 +1,32 @@
 //! A lock-free multimap from a name within a topic to its owners.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use pelton_shard::broker::producer_number;
+use rpds::RedBlackTreeMapSync;
 
 use super::ids::Owner;
 use crate::properties::Properties;
 
-/// Every change copies one bucket.
-const BUCKETS: usize = 1_024;
+/// A topic, a name and the serial of the claim.
+type Key = (String, String, u64);
 
-type Bucket = Arc<ArcSwap<Vec<Arc<Registration>>>>;
+/// A persistent map: a change copies only the path to its key.
+type Map = RedBlackTreeMapSync<Key, Arc<Registration>>;
 
 /// Claimed names. A registration is listed for exactly as long as its [`Claim`] lives.
 #[derive(Debug)]
-pub(crate) struct Claims(Vec<Bucket>);
+pub(crate) struct Claims {
+    map: Arc<ArcSwap<Map>>,
+    serials: AtomicU64,
+}
 
 /// One owner's entry for a name.
 #[derive(Debug)]
 pub(crate) struct Registration {
-    topic: String,
-    name: String,
+    key: Key,
     owner: Option<Owner>,
     client: OnceLock<Attached>,
     properties: OnceLock<Properties>,
@@ -42,13 +45,16 @@ pub(crate) struct Attached {
 /// A guard that releases its name when dropped.
 #[derive(Debug)]
 pub(crate) struct Claim {
-    bucket: Bucket,
+    map: Arc<ArcSwap<Map>>,
     registration: Arc<Registration>,
 }
 
 impl Default for Claims {
     fn default() -> Claims {
-        Claims((0..BUCKETS).map(|_| Bucket::default()).collect())
+        Claims {
+            map: Arc::new(ArcSwap::from_pointee(Map::new_sync())),
+            serials: AtomicU64::new(0),
+        }
     }
 }
 
@@ -61,55 +67,49 @@ impl Claims {
         owner: Option<Owner>,
     ) -> (Claim, Option<Arc<Registration>>) {
         let registration = Arc::new(Registration {
-            topic: topic.to_owned(),
-            name: name.to_owned(),
+            key: key(topic, name, self.serials.fetch_add(1, Ordering::Relaxed)),
             owner,
             client: OnceLock::new(),
             properties: OnceLock::new(),
             is_released: AtomicBool::new(false),
         });
-        let bucket = Arc::clone(self.bucket(topic, name));
-        let before = bucket.rcu(|all| {
-            all.iter()
-                .chain([&registration])
-                .cloned()
-                .collect::<Vec<_>>()
-        });
-        let oldest = before.iter().find(|it| it.matches(topic, name)).cloned();
-        (
-            Claim {
-                bucket,
-                registration,
-            },
-            oldest,
-        )
+        let map = Arc::clone(&self.map);
+        let before = map.rcu(|all| all.insert(registration.key.clone(), Arc::clone(&registration)));
+        let oldest = named(&before, topic, name).next();
+        (Claim { map, registration }, oldest)
     }
 
     /// Returns the registrations of a name, oldest first.
     pub(crate) fn of(&self, topic: &str, name: &str) -> Vec<Arc<Registration>> {
-        let all = self.bucket(topic, name).load();
-        let found = all.iter().filter(|it| it.matches(topic, name));
-        found.cloned().collect()
+        named(&self.map.load(), topic, name).collect()
     }
 
-    /// Returns all registrations of a topic. Scans every bucket.
+    pub(crate) fn newest(&self, topic: &str, name: &str) -> Option<Arc<Registration>> {
+        named(&self.map.load(), topic, name).next_back()
+    }
+
+    /// Returns all registrations of a topic, by name.
     pub(crate) fn of_topic(&self, topic: &str) -> Vec<Arc<Registration>> {
-        let mut found = Vec::new();
-        for bucket in &self.0 {
-            found.extend(bucket.load().iter().filter(|it| it.topic == topic).cloned());
-        }
-        found
+        let map = self.map.load();
+        let found = map
+            .range(key(topic, "", 0)..)
+            .take_while(|(key, _)| key.0 == topic);
+        found.map(|(_, it)| Arc::clone(it)).collect()
     }
+}
 
-    fn bucket(&self, topic: &str, name: &str) -> &Bucket {
-        let hash = producer_number(topic).wrapping_add(producer_number(name));
-        &self.0[hash as usize % BUCKETS]
-    }
+fn key(topic: &str, name: &str, serial: u64) -> Key {
+    (topic.to_owned(), name.to_owned(), serial)
+}
+
+fn named(map: &Map, topic: &str, name: &str) -> impl DoubleEndedIterator<Item = Arc<Registration>> {
+    let found = map.range(key(topic, name, 0)..=key(topic, name, u64::MAX));
+    found.map(|(_, it)| Arc::clone(it))
 }
 
 impl Registration {
     pub(crate) fn name(&self) -> &str {
-        &self.name
+        &self.key.1
     }
 
     /// Returns `None` if the server itself holds the claim.
@@ -134,10 +134,6 @@ impl Registration {
     pub(crate) fn shard(&self) -> Option<u32> {
         self.owner.map(|owner| owner.connection.shard)
     }
-
-    fn matches(&self, topic: &str, name: &str) -> bool {
-        self.name == name && self.topic == topic
-    }
 }
 
 impl Claim {
@@ -156,10 +152,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.bucket.rcu(|all| {
-            let others = all.iter().filter(|it| !Arc::ptr_eq(it, &self.registration));
-            others.cloned().collect::<Vec<_>>()
-        });
+        self.map.rcu(|all| all.remove(&self.registration.key));
         self.registration.is_released.store(true, Ordering::Release);
     }
 }

@@ -172,6 +172,15 @@ impl Consumer {
         count
     }
 
+    /// Returns `true` if [`Consumer::deliver`] has left runs in the ring. No wake-up comes for those.
+    pub(super) fn has_queued(&mut self) -> bool {
+        !self.handle.is_empty()
+    }
+
+    pub(super) fn is_reset_pending(&self) -> bool {
+        self.handle.is_reset_pending()
+    }
+
     fn is_paused(&self) -> bool {
         (self.drain.is_active() || self.epoch.is_rewinding()) && !self.handle.is_reset_pending()
     }

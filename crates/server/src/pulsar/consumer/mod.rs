@@ -10,7 +10,7 @@ mod position;
 mod responses;
 mod subscribe;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
@@ -27,6 +27,7 @@ use pelton_wire::commands::{
 };
 
 use super::context::Context;
+use super::endpoints::Endpoints;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call};
 use super::topic::{OpenOptions, Role, Topic, declared_schema};
@@ -53,7 +54,7 @@ const FLOW_WARNING_NS: u64 = 60_000_000_000;
 /// A key is in at most one of `open` and `closed`, and every consumer with an active drain is in
 /// `draining`.
 pub(crate) struct Consumers {
-    open: BTreeMap<ConsumerKey, Consumer>,
+    open: Endpoints<ConsumerKey, Consumer>,
     /// Closed consumers whose acks still apply, because clients flush acks after a close.
     closed: Recent<ConsumerKey, (Subscription, ConsumerId), CONSUMERS_MAX>,
     draining: BTreeSet<ConsumerKey>,
@@ -104,7 +105,7 @@ enum Event {
 impl Consumers {
     pub(crate) fn new(waker: &Waker) -> Consumers {
         Consumers {
-            open: BTreeMap::new(),
+            open: Endpoints::new(),
             closed: Recent::new(),
             draining: BTreeSet::new(),
             tasks: Tasks::new(waker),
@@ -145,17 +146,17 @@ impl Consumers {
             reports_end: is_running && session.client().supports_end_of_topic(),
             now_ns,
         };
-        self.deliver_with(delivery, session)
-    }
-
-    fn deliver_with(&mut self, delivery: Delivery, session: &mut Session) -> usize {
-        let (all, waker) = (self.open.values_mut(), self.tasks.waker());
-        all.map(|it| it.deliver(delivery, waker, session)).sum()
+        let mut work = 0;
+        self.open.poll(self.tasks.waker(), |_, consumer, waker| {
+            work += consumer.deliver(delivery, waker, session);
+            consumer.has_queued()
+        });
+        work
     }
 
     /// Makes dispatch skip these consumers, or with 0 resume.
     pub(crate) fn set_backpressure(&self, queued_bytes: usize, high_water: usize) {
-        for consumer in self.open.values() {
+        for (_, consumer) in self.open.iter() {
             consumer.set_backpressure(queued_bytes, high_water);
         }
     }
@@ -381,7 +382,10 @@ impl Consumers {
             reports_end: false,
             now_ns,
         };
-        self.deliver_with(delivery, session);
+        for key in self.keys_where(Consumer::is_reset_pending) {
+            let consumer = self.open.get_mut(&key).expect("it is open");
+            consumer.deliver(delivery, self.tasks.waker(), session);
+        }
         if let Some(consumer) = self.open.get_mut(&key) {
             consumer.end_seek(session);
         }
@@ -451,9 +455,10 @@ impl Consumers {
 
     /// Evicts the next consumer, or deletes the subscription if none is left or an eviction failed.
     fn continue_unsubscribe(&mut self, state: Unsubscribing, may_evict: bool, cx: &Context) {
+        let Subscription { topic, name, .. } = &state.subscription;
         if may_evict
             && state.fence.is_some()
-            && let Some(other) = state.subscription.consumers(cx).pop()
+            && let Some(other) = cx.shared.registry.consumers().newest(topic.name(), name)
         {
             let reply = cx.shared.registry.request(other, OwnerRequest::Close);
             return self.tasks.push(async {
@@ -461,7 +466,6 @@ impl Consumers {
                 Event::Evicted { state, is_closed }
             });
         }
-        let Subscription { topic, name, .. } = &state.subscription;
         let request = Request::Subscription(topic.id(), name.clone(), SubscriptionOp::Delete);
         let reply = call(topic.shard(), request);
         self.tasks
@@ -619,7 +623,7 @@ impl Consumers {
     pub(crate) fn follow_moves(&mut self, session: &mut Session, cx: &Context) -> bool {
         let mut any = false;
         for key in self.keys_where(|it| session.check_remote(&it.subscription().topic, cx)) {
-            let consumer = &self.open[&key];
+            let consumer = self.open.get(&key).expect("it is open");
             if consumer.is_parked() {
                 // Its client looks the topic up, and will subscribe at the new owner.
                 any |= self.detach(key, Closing::Quiet, session);
@@ -641,14 +645,14 @@ impl Consumers {
 
     /// Sends CLOSE_CONSUMER for all consumers, but keeps them attached for their last acks.
     pub(crate) fn announce_shutdown(&self, session: &mut Session) {
-        for &key in self.open.keys() {
+        for (key, _) in self.open.iter() {
             session.send_close_after_messages(key);
         }
     }
 
     /// Detaches all consumers, including those that unfinished requests will attach.
     pub(crate) fn abandon(&mut self, session: &mut Session, cx: &mut Context) {
-        for consumer in std::mem::take(&mut self.open).into_values() {
+        for (_, consumer) in self.open.drain() {
             cx.spawn_cleanup(consumer.detach(Closing::Quiet, session));
         }
         for task in self.tasks.drain() {
@@ -665,7 +669,7 @@ impl Consumers {
 
     fn keys_where(&self, mut predicate: impl FnMut(&Consumer) -> bool) -> Vec<ConsumerKey> {
         let found = self.open.iter().filter(|(_, it)| predicate(it));
-        found.map(|(&key, _)| key).collect()
+        found.map(|(key, _)| key).collect()
     }
 }
 

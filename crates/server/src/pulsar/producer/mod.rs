@@ -21,6 +21,7 @@ use pelton_wire::commands::{self, CloseProducer, Command, Send};
 
 use super::close::CloseReason;
 use super::context::Context;
+use super::endpoints::Endpoints;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call};
 use super::topic::{OpenOptions, Role, Topic, declared_schema};
@@ -52,7 +53,9 @@ const REPLICATED_IN_FLIGHT_MAX: usize = 16_000;
 ///
 /// A closing producer accepts no SENDs, and is detached only after its last receipt.
 pub(crate) struct Producers {
-    open: BTreeMap<ProducerKey, Producer>,
+    open: Endpoints<ProducerKey, Producer>,
+    /// The closing producers that have all their receipts.
+    finished: Vec<ProducerKey>,
     /// SENDs of all producers that await a response, and their bytes.
     in_flight: usize,
     in_flight_bytes: usize,
@@ -106,7 +109,8 @@ enum Event {
 impl Producers {
     pub(crate) fn new(waker: &Waker, is_replicated: bool) -> Producers {
         Producers {
-            open: BTreeMap::new(),
+            open: Endpoints::new(),
+            finished: Vec::new(),
             in_flight: 0,
             in_flight_bytes: 0,
             in_flight_max: match is_replicated {
@@ -240,7 +244,7 @@ impl Producers {
             return 0;
         }
         let mut count = 0;
-        for producer in self.open.values_mut() {
+        self.open.poll(self.tasks.waker(), |_, producer, _| {
             let publisher = &mut producer.publisher;
             count += producer.overflow.pop_while(|send, body| {
                 let has_room = publisher.poll_room(self.tasks.waker());
@@ -249,7 +253,8 @@ impl Producers {
                 }
                 has_room
             });
-        }
+            true
+        });
         self.overflowed -= count;
         count
     }
@@ -257,15 +262,19 @@ impl Producers {
     /// Writes the receipts that are ready, and returns their number.
     pub(crate) fn poll_receipts(&mut self, out: &mut Outbox) -> usize {
         let before = self.in_flight;
-        for (&key, producer) in &mut self.open {
+        self.open.poll(self.tasks.waker(), |key, producer, waker| {
             let (publisher, topic) = (&mut producer.publisher, &producer.topic);
-            let (count, bytes) = publisher.poll_receipts(key, topic, self.tasks.waker(), out);
+            let (count, bytes) = publisher.poll_receipts(key, topic, waker, out);
             self.in_flight -= count;
             self.in_flight_bytes -= bytes;
             if publisher.must_close() {
                 producer.closing.get_or_insert(Closing::Server);
             }
-        }
+            if producer.is_finished() {
+                self.finished.push(key);
+            }
+            !producer.overflow.is_empty()
+        });
         before - self.in_flight
     }
 
@@ -474,14 +483,14 @@ impl Producers {
     }
 
     pub(crate) fn close_all(&mut self, closing: Closing) {
-        for producer in self.open.values_mut() {
+        for (_, producer) in self.open.iter_mut() {
             producer.closing.get_or_insert(closing);
         }
     }
 
     /// Stops counting the producers toward their topics' limits. They must be closing.
     pub(crate) fn release_permits(&mut self) {
-        for producer in self.open.values_mut() {
+        for (_, producer) in self.open.iter_mut() {
             producer.permit = ProducerPermit::default();
         }
     }
@@ -489,7 +498,7 @@ impl Producers {
     /// Redirects the producers whose topics have moved. Returns `true` if there were any.
     pub(crate) fn follow_moves(&mut self, session: &mut Session, cx: &Context) -> bool {
         let mut any = false;
-        for (&key, producer) in &mut self.open {
+        for (key, producer) in self.open.iter_mut() {
             // An exclusive producer stays, or another could take the topic while it reconnects.
             if session.check_remote(&producer.topic, cx)
                 && producer.access == ProducerAccess::Shared
@@ -503,9 +512,10 @@ impl Producers {
         any
     }
 
-    /// Detaches the closing producers that have all their receipts.
+    /// Detaches the producers that [`Producers::poll_receipts`] has just found finished.
     pub(crate) fn detach_finished(&mut self, session: &mut Session) {
-        for (key, producer) in self.open.extract_if(.., |_, it| it.is_finished()) {
+        for key in self.finished.drain(..) {
+            let producer = self.open.remove(&key).expect("it is open");
             if !matches!(producer.closing, Some(Closing::Client(_))) {
                 self.closed.insert(key, ());
             }
@@ -515,7 +525,7 @@ impl Producers {
 
     /// Detaches all producers without waiting for receipts.
     pub(crate) fn detach_all(&mut self, session: &mut Session) {
-        for (key, producer) in std::mem::take(&mut self.open) {
+        for (key, producer) in self.open.drain() {
             self.tasks.push(producer.detach(key, session));
         }
     }

@@ -37,6 +37,7 @@ impl BenchLog {
         let options = Options {
             log_id: 1,
             segment_bytes: 4 << 20,
+            first_segment_bytes: 4 << 20,
             ..Options::default()
         };
         let recovered = Log::recover(options, &segments, &mut |segment, offset, buffer| {

@@ -27,6 +27,16 @@ fn packs(root: &Path) -> Vec<PathBuf> {
     Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == "pack")))
 }
 
+fn fill_except(root: &Path, free_bytes: u64) {
+    let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
+    let balloon = balloon.expect("it exists");
+    let bytes = balloon.metadata().expect("it exists").len() - free_bytes;
+    balloon
+        .set_len(bytes)
+        .and_then(|()| balloon.sync_all())
+        .expect("it shrinks");
+}
+
 /// The messages that the checked subscription must have.
 #[derive(Default)]
 struct Backlog {
@@ -170,16 +180,9 @@ fn everything_but_publishing_works_on_a_disk_that_another_program_fills() {
 #[test]
 #[ignore = "run by tests/full_disk.sh"]
 fn a_backlog_that_fills_the_disk_can_be_drained_repeatedly() {
-    const FREE_BYTES: u64 = 20 << 20;
     let folder = folder();
     let root = folder.path();
-    let balloon = std::fs::OpenOptions::new().write(true).open(fill(root));
-    let balloon = balloon.expect("it exists");
-    let bytes = balloon.metadata().expect("it exists").len() - FREE_BYTES;
-    balloon
-        .set_len(bytes)
-        .and_then(|()| balloon.sync_all())
-        .expect("it shrinks");
+    fill_except(root, 20 << 20);
     let mut backlog = Backlog::default();
     for round in 0..3 {
         let engine = open(root, 2 * SEGMENT_BYTES);
@@ -203,4 +206,23 @@ fn a_backlog_that_fills_the_disk_can_be_drained_repeatedly() {
         engine.abort();
     }
     backlog.consume(&open(root, 2 * SEGMENT_BYTES), None, |_| false);
+}
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_disk_that_fills_while_segments_grow_can_be_drained_repeatedly() {
+    for free_mib in [10, 16, 23, 36] {
+        let (folder, mut backlog) = (folder(), Backlog::default());
+        fill_except(folder.path(), free_mib << 20);
+        for _ in 0..3 {
+            let engine = Engine::builder(folder.path().join("data")).open();
+            let engine = engine.expect("it opens");
+            drop(subscribe(&engine));
+            backlog.send_until_refused(&engine);
+            let consumer = backlog.consume(&engine, Some(20), |number| number % 100 != 0);
+            consumer.close().expect("space is reserved for acks");
+            backlog.await_room(&mut producer(&engine));
+            engine.abort();
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Configuration of a log.
 
+use std::ops::RangeInclusive;
+
 use crate::cache::pool::{CLASSES, class_bytes, class_charge};
 use crate::page::PAGE_BYTES;
 
@@ -19,8 +21,10 @@ pub type PublishTime = fn(&[u8]) -> Option<u64>;
 /// Sizes and limits of one shard's log.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Length of a new segment; at least 64 KiB, a multiple of 4 KiB, below 4 GiB.
+    /// Length that segments grow to; at least 64 KiB, a multiple of 4 KiB, below 4 GiB.
     pub segment_bytes: u64,
+    /// Length of the first segments, unless `segment_bytes` is less. A power of two from 64 KiB on.
+    pub first_segment_bytes: u64,
     /// A segment's live entries are moved to packs once this many bytes of newer segments are
     /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
     /// With `u64::MAX` nothing is moved, not even on a full disk.
@@ -77,6 +81,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             segment_bytes: 64 << 20,
+            first_segment_bytes: 1 << 20,
             log_bytes: 128 << 20,
             tail_bytes: 32 << 20,
             read_buffers: 64,
@@ -110,6 +115,10 @@ impl Options {
         let fits = |class: &u8| class_charge(*class) <= self.memory_backlog_bytes;
         let largest = (0..CLASSES as u8).rev().find(fits);
         largest.map_or(0, class_bytes)
+    }
+
+    pub(crate) fn segment_sizes(&self) -> RangeInclusive<u64> {
+        self.first_segment_bytes.min(self.segment_bytes)..=self.segment_bytes
     }
 
     /// Returns the first new ledger id of a log whose files show only ids below `next`.

@@ -14,7 +14,8 @@ use crate::queue::{OpClass, OpId};
 use crate::read::Fetcher;
 use crate::read::plan::Demand;
 use crate::segment::Io;
-use crate::segment::allocator::{Allocator, block_bytes_max};
+use crate::segment::allocator::Allocator;
+use crate::segment::size::block_bytes_max;
 use crate::segment::table::Segments;
 use crate::stats::LogStats;
 use crate::topic::TopicState;
@@ -28,10 +29,12 @@ const STARVED_POLL_NS: u64 = 1_000_000;
 
 /// Limits on appends. Every refusal for lack of memory or space is followed by one event when it
 /// ends.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Admission {
+    /// A block up to this size is known to have space on the disk.
     block_bytes_max: usize,
     unsynced_bytes_max: u64,
+    gather_bytes_max: u64,
     /// An append was refused with `NoMemory`.
     starved: bool,
     /// The value of the last `DiskFull` event.
@@ -41,6 +44,24 @@ struct Admission {
 }
 
 impl Admission {
+    /// Admits no more than the existing segments hold. Small ones fill before the failure to create
+    /// the next is known, and the entries beyond them would get no receipt while the disk is full.
+    fn fit(&mut self, allocator: &Allocator, segments: &Segments) {
+        let size = allocator.size();
+        self.unsynced_bytes_max = match size.can_grow() {
+            true => self.gather_bytes_max.min(size.current() / 2),
+            false => self.gather_bytes_max,
+        };
+        let is_tight = allocator.is_full()
+            || size.can_grow()
+                && segments.active().is_some()
+                && !allocator.has_spare_for_entries(segments);
+        self.block_bytes_max = match is_tight {
+            true => 0,
+            false => block_bytes_max(size.current()),
+        };
+    }
+
     fn report_disk_full(&mut self, full: bool, events: &mut Events) {
         if std::mem::replace(&mut self.disk_full, full) != full {
             events.push_back(LogEvent::DiskFull(full));
@@ -78,6 +99,12 @@ impl Store {
         segments: Segments,
         writer: Writer,
     ) -> Store {
+        let allocator = Allocator::new(options, log_id, &segments);
+        let mut admission = Admission {
+            gather_bytes_max: options.gather_bytes_max,
+            ..Admission::default()
+        };
+        admission.fit(&allocator, &segments);
         Store {
             collector: Collector::new(options, &segments),
             evictor: Evictor::new(options.index_bytes),
@@ -87,16 +114,10 @@ impl Store {
                 segments,
                 ..Io::default()
             },
-            allocator: Allocator::new(options, log_id),
+            allocator,
             writer,
             fetcher: Fetcher::new(options),
-            admission: Admission {
-                block_bytes_max: block_bytes_max(options),
-                unsynced_bytes_max: options.gather_bytes_max,
-                starved: false,
-                disk_full: false,
-                refused_bytes: 0,
-            },
+            admission,
         }
     }
 
@@ -133,7 +154,10 @@ impl Store {
         if self.io.ops.is_poisoned() {
             return self.io.ops.is_idle();
         }
-        self.writer.is_idle() && self.fetcher.in_flight() == 0 && self.links.is_idle()
+        self.writer.is_idle()
+            && self.fetcher.in_flight() == 0
+            && self.links.is_idle()
+            && !self.allocator.is_awaited()
     }
 
     pub(crate) fn on_topic_opened(&mut self, durability: Durability) {
@@ -160,7 +184,7 @@ impl Store {
         let bytes = entry.stored_bytes();
         let block_bytes = BLOCK_HEADER_BYTES + SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES + bytes;
         if block_bytes > self.admission.block_bytes_max {
-            return Err(Refused::TooLarge);
+            self.check_space(block_bytes, now_ns, events)?;
         }
         let unsynced = self.writer.unsynced_bytes();
         let is_gathered =
@@ -169,16 +193,35 @@ impl Store {
             self.admission.starved = true;
             return Err(Refused::NoMemory);
         }
-        if self.allocator.is_full()
-            && !self
-                .writer
-                .has_room_for(block_bytes, &self.allocator, &self.io.segments)
-        {
-            self.admission.refused_bytes = self.admission.refused_bytes.max(block_bytes);
-            self.admission.report_disk_full(true, events);
-            return Err(Refused::DiskFull);
-        }
         Ok(self.writer.append(topics, slot, entry, now_ns))
+    }
+
+    /// Refuses a block of `bytes` unless the existing segments have room for it.
+    #[inline(never)]
+    fn check_space(
+        &mut self,
+        bytes: usize,
+        now_ns: u64,
+        events: &mut Events,
+    ) -> Result<(), Refused> {
+        let allocator = &mut self.allocator;
+        if bytes > block_bytes_max(allocator.size().max()) {
+            return Err(Refused::TooLarge);
+        }
+        if allocator.size().holds(bytes)
+            && self
+                .writer
+                .has_room_for(bytes, allocator, &self.io.segments)
+        {
+            return Ok(());
+        }
+        if allocator.request_spare(bytes, now_ns, &self.io.segments) {
+            self.admission.starved = true;
+            return Err(Refused::NoMemory);
+        }
+        self.admission.refused_bytes = self.admission.refused_bytes.max(bytes);
+        self.admission.report_disk_full(true, events);
+        Err(Refused::DiskFull)
     }
 
     /// Records an ack. Returns `None` if there is no such cursor.
@@ -308,6 +351,11 @@ impl Store {
         if !io.ops.is_poisoned() {
             writer.free_consumed(allocator, io);
             allocator.replenish(io);
+            // Nothing else may sync the `Written` entries that a refused append waits for.
+            writer.set_sync_bytes(match self.admission.starved {
+                true => 0,
+                false => self.admission.unsynced_bytes_max / 4,
+            });
             let disk_full = writer.flush(allocator, topics, io, events);
             if writer.is_open() {
                 allocator.zero_ahead(writer.position(), io);
@@ -318,6 +366,7 @@ impl Store {
         }
         let state = (self.io.stats.segments_sealed, self.allocator.is_full());
         if std::mem::replace(&mut self.observed, state) != state {
+            self.admission.fit(&self.allocator, &self.io.segments);
             self.collector.on_roll(&self.io.segments, state.1);
         }
         if self.io.segments.packs_mut().take_changed() {
@@ -329,6 +378,7 @@ impl Store {
         // Reads must not wait for appends: on a full disk, only acks of what is read free space.
         let can_append = self.admission.starved
             && !self.holds_appends()
+            && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
             && self.admission.poll_room(self.writer.unsynced_bytes());
         let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
         if can_append || can_read {
@@ -410,6 +460,7 @@ impl Store {
             OpClass::Link => self.links.on_done(done, &mut self.writer, io),
             OpClass::Allocation => {
                 let result = self.allocator.on_done(done, io);
+                self.admission.fit(&self.allocator, &io.segments);
                 // Without any segment, accepted entries could wait indefinitely.
                 if self.writer.unsynced_bytes() > 0 {
                     result?;

@@ -162,8 +162,8 @@ pub(crate) struct Serve {
     #[serde(skip)]
     pub(crate) is_backlog_given: bool,
 
-    /// Size of a log segment, bytes or e.g. 64MiB; each shard preallocates four and a half. In a
-    /// cluster the default is 8MiB
+    /// Size to which log segments grow, bytes or e.g. 64MiB; each shard preallocates four and a
+    /// half. In a cluster the default is 8MiB
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20, value_parser = segment_bytes, allow_negative_numbers = true)]
     pub(crate) segment_bytes: u32,
 

@@ -129,7 +129,7 @@ impl Builder {
         self
     }
 
-    /// Sets the size of a log segment file. The default is 64 MiB.
+    /// Sets the size to which log segments grow with use, from 1 MiB. The default is 64 MiB.
     ///
     /// It must be a multiple of 4 KiB, at least 64 KiB and less than 4 GiB. An entry must fit in
     /// one segment.

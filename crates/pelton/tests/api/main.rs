@@ -24,6 +24,7 @@ mod errors;
 mod event_loop;
 mod explain;
 mod flight_recorder;
+mod footprint;
 mod forwarding;
 mod handlers;
 mod lone_messages;

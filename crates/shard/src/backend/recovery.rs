@@ -10,7 +10,7 @@ use pelton_broker::storage::{
     DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
 };
 use pelton_sys::{
-    Access, Disk, FileId, Reserve, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range,
+    Access, Disk, FileId, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range,
 };
 
 use crate::backend::layout::list_segments;
@@ -144,11 +144,8 @@ pub(crate) fn open_segments(
 ) -> Result<(), OpenError> {
     let mut segments = list_segments(dir)?;
     segments.retain(|info| !info.id.is_pack());
-    let reserves = Reserves {
-        // On a full disk, the log writes packs of at most a third of a segment.
-        appends: Reserve::new(dir, segment_bytes / 2),
-        metadata: Reserve::for_metadata(dir.parent().unwrap_or(dir)),
-    };
+    let largest = segments.iter().map(|info| info.bytes).max().unwrap_or(0);
+    let reserves = Reserves::new(dir, largest.min(segment_bytes));
     // A shard without durable topics takes no space.
     if !segments.is_empty() {
         reserves.restore();

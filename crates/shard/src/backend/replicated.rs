@@ -43,7 +43,9 @@ pub(crate) struct ReplicatedDisk {
 }
 
 /// Recovers the log of a volume and applies its repairs in order.
-pub(crate) fn recover(replica: &Replica, options: LogOptions) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(replica: &Replica, mut options: LogOptions) -> Result<Recovered, OpenError> {
+    // A volume stores only what is written, so small segments would save nothing.
+    options.first_segment_bytes = options.segment_bytes.next_power_of_two();
     let (volume, dir) = (&replica.volume, || PathBuf::from("the replicated log"));
     let mut read = |file, offset, into: &mut [u8]| volume.read(file, offset, into);
     let recovered = Log::recover(options, &volume.files(), &mut read)

@@ -89,7 +89,7 @@ pub(crate) fn rebuild(
         state.add_chained(file, end, &plan)?;
     }
     for file in others {
-        state.add_spare(file, successor, options.segment_bytes);
+        state.add_spare(file, successor, options);
     }
     let lost = plan.lost.iter().map(|id| id.0);
     for id in lost.chain(plan.freed).chain(successor) {
@@ -230,19 +230,22 @@ impl Rebuilder {
     }
 
     /// Adds a file outside the chain as the active segment or a spare, or discards it.
-    fn add_spare(&mut self, file: &ScannedFile, successor: Option<u64>, bytes: u64) {
+    fn add_spare(&mut self, file: &ScannedFile, successor: Option<u64>, options: &Options) {
         let id = file.info.id;
         self.truncate(file, false);
         if file.scan.has_blocks() {
             self.repairs.push(Repair::Sync(id));
         }
-        let (bytes, state) = match &file.header {
-            Some(header) if successor == Some(id.0) => (header.bytes, SegmentState::Active),
-            Some(header) if header.bytes == bytes && file.info.bytes >= bytes => {
+        let bytes = file.header.map_or(file.info.bytes, |it| it.bytes);
+        let is_usable = bytes == options.segment_bytes
+            || bytes.is_power_of_two() && options.segment_sizes().contains(&bytes);
+        let state = match &file.header {
+            Some(_) if successor == Some(id.0) => SegmentState::Active,
+            Some(_) if is_usable && file.info.bytes >= bytes => {
                 self.report.spares += 1;
-                (bytes, SegmentState::Ready)
+                SegmentState::Ready
             }
-            None if file.info.bytes == bytes => (bytes, SegmentState::Freed(1)),
+            None if is_usable => SegmentState::Freed(1),
             _ => {
                 self.repairs.push(Repair::Unlink(id));
                 return self.segments.reserve_id(id);

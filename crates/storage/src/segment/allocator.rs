@@ -8,6 +8,7 @@ use crate::page::{PAGE_BYTES, PageBuf};
 use crate::queue::{OpId, take_op};
 use crate::segment::Io;
 use crate::segment::prezero::{PREZERO_BYTES, Prezero, WritePosition};
+use crate::segment::size::{SegmentSize, block_bytes_max};
 use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 
 /// Delay after a failure to create a segment.
@@ -27,8 +28,10 @@ enum Job {
 /// spares are reserved for records, so that acks can still free space.
 #[derive(Debug)]
 pub(crate) struct Allocator {
-    /// Template for the headers of new segments.
-    header: SegmentHeader,
+    log_id: u128,
+    size: SegmentSize,
+    /// The size of the largest block whose append waits for a spare.
+    awaited: Option<usize>,
     spares_min: usize,
     spares_max: usize,
     /// False until a durable topic needs the disk.
@@ -40,14 +43,11 @@ pub(crate) struct Allocator {
 }
 
 impl Allocator {
-    pub(crate) fn new(options: &Options, log_id: u128) -> Allocator {
+    pub(crate) fn new(options: &Options, log_id: u128, segments: &Segments) -> Allocator {
         Allocator {
-            header: SegmentHeader {
-                log_id,
-                segment: 0,
-                bytes: options.segment_bytes,
-                block_bytes_max: block_bytes_max(options) as u64,
-            },
+            log_id,
+            size: SegmentSize::new(&options.segment_sizes(), segments),
+            awaited: None,
             spares_min: options.spares_min as usize,
             spares_max: options.spares_max as usize,
             enabled: false,
@@ -59,6 +59,23 @@ impl Allocator {
 
     pub(crate) fn enable(&mut self) {
         self.enabled = true;
+    }
+
+    pub(crate) fn size(&self) -> &SegmentSize {
+        &self.size
+    }
+
+    /// Asks for a spare that holds a block of `bytes`. Returns false if the disk has no room for it.
+    pub(crate) fn request_spare(&mut self, bytes: usize, now_ns: u64, segments: &Segments) -> bool {
+        let is_coming = (!self.is_full() || self.has_spare_for_entries(segments))
+            && (self.size.holds(bytes) || self.size.request(2 * bytes as u64, now_ns));
+        self.awaited = self.awaited.max(is_coming.then_some(bytes));
+        is_coming
+    }
+
+    /// Returns whether [`Allocator::request_spare`] is still without a result.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.awaited.is_some()
     }
 
     /// Returns whether segments cannot be created. Any failure counts as a full disk.
@@ -90,6 +107,9 @@ impl Allocator {
 
     /// Creates missing spares, one at a time.
     pub(crate) fn replenish(&mut self, io: &mut Io) {
+        if self.size.can_grow() && !self.is_full() {
+            self.size.follow_use(io);
+        }
         let backs_off = self.retry_ns.is_some_and(|at| io.now_ns < at);
         if !backs_off && self.needs_spare(&io.segments) {
             self.create(self.fill(), io);
@@ -123,8 +143,9 @@ impl Allocator {
         }
         while let Some(from) = io.segments.reclaim_next(synced_seq) {
             let (segment, bytes) = (io.segments.id(from), io.segments.bytes(from));
-            if bytes == self.header.bytes && io.segments.count_spares() < self.spares_max {
-                let (to, header) = self.prepare(&mut io.segments);
+            let is_usable = (self.size.current()..=self.size.max()).contains(&bytes);
+            if is_usable && io.segments.count_spares() < self.spares_max {
+                let (to, header) = self.prepare(bytes, &mut io.segments);
                 let op = io.ops.push(DiskOpKind::Recycle {
                     from: segment,
                     to: io.segments.id(to),
@@ -132,8 +153,7 @@ impl Allocator {
                 });
                 self.jobs.push((op, Job::Recycle { from, to }));
             } else {
-                let op = io.ops.push(DiskOpKind::Unlink { segment });
-                self.jobs.push((op, Job::Unlink(from)));
+                self.unlink(from, io);
             }
         }
     }
@@ -167,9 +187,16 @@ impl Allocator {
                 io.stats.segments_created += 1;
                 self.retry_ns = None;
             }
+            // There may still be room for a segment of the current size.
+            (Job::Create(slot, _), Err(_)) if segments.bytes(slot) > self.size.current() => {
+                segments.remove(slot);
+                self.size.abandon_goal(io.now_ns);
+                self.awaited.take_if(|bytes| !self.size.holds(*bytes));
+            }
             (Job::Create(slot, _), Err(error)) => {
                 segments.remove(slot);
                 segments.request_scan();
+                self.awaited = None;
                 self.retry_ns = Some(io.now_ns.saturating_add(CREATE_RETRY_NS));
                 if has_no_segment(segments) {
                     return Err(error);
@@ -195,34 +222,66 @@ impl Allocator {
             }
             (Job::Zero, result) => self.prezero.complete(result.is_ok(), segments),
         }
+        self.replace_small_spares(io);
+        if self.has_spare_for_entries(&io.segments) {
+            self.awaited.take_if(|bytes| self.size.holds(*bytes));
+        }
         Ok(())
     }
 
+    fn replace_small_spares(&mut self, io: &mut Io) {
+        // The zeros in flight may be for one of them.
+        if self.size.is_growing()
+            && self.count_grown_spares(&io.segments) >= self.spares_min
+            && !self.jobs.iter().any(|(_, job)| matches!(job, Job::Zero))
+        {
+            self.size.reach_goal();
+        }
+        while let Some(slot) = io.segments.discard_spare_below(self.size.current()) {
+            self.unlink(slot, io);
+        }
+    }
+
+    fn count_grown_spares(&self, segments: &Segments) -> usize {
+        let is_grown = |slot: &SegmentSlot| segments.bytes(*slot) >= self.size.goal();
+        segments.spares().filter(is_grown).count()
+    }
+
+    fn unlink(&mut self, slot: SegmentSlot, io: &mut Io) {
+        let segment = io.segments.id(slot);
+        let op = io.ops.push(DiskOpKind::Unlink { segment });
+        self.jobs.push((op, Job::Unlink(slot)));
+    }
+
     fn needs_spare(&self, segments: &Segments) -> bool {
+        let is_creating = || (self.jobs.iter()).any(|(_, job)| matches!(job, Job::Create(..)));
+        if self.is_awaited() || self.size.is_growing() {
+            // Both end with the completion of a job, so there has to be one.
+            let is_short = self.count_grown_spares(segments) < self.spares_min;
+            return self.jobs.is_empty() || is_short && !is_creating();
+        }
         let target = self.spares_min + usize::from(segments.active().is_none());
         let ready = segments.count(SegmentState::Ready);
         // A backup delays recycling until it ends, which must not use up the spares for records.
-        let is_short = || {
-            let mut jobs = self.jobs.iter();
-            ready + 1 < self.spares_min && !jobs.any(|(_, job)| matches!(job, Job::Create(..)))
-        };
+        let is_short = || ready + 1 < self.spares_min && !is_creating();
         self.enabled
             && ready < target
             && (segments.count(SegmentState::Preparing) == 0 || is_short())
     }
 
     fn fill(&self) -> Fill {
-        match self.header.bytes {
+        match self.size.goal() {
             ..=PREZERO_BYTES => Fill::Zeros,
             _ => Fill::Allocate,
         }
     }
 
     fn create(&mut self, fill: Fill, io: &mut Io) -> SegmentSlot {
-        let (slot, header) = self.prepare(&mut io.segments);
+        let bytes = self.size.goal();
+        let (slot, header) = self.prepare(bytes, &mut io.segments);
         let op = io.ops.push(DiskOpKind::Create {
             segment: io.segments.id(slot),
-            bytes: self.header.bytes,
+            bytes,
             header,
             fill,
         });
@@ -231,18 +290,17 @@ impl Allocator {
     }
 
     /// Adds a segment to the table and encodes its header page.
-    fn prepare(&self, segments: &mut Segments) -> (SegmentSlot, PageBuf) {
-        let slot = segments.prepare(self.header.bytes);
-        let (mut header, mut page) = (self.header, PageBuf::new(PAGE_BYTES));
-        header.segment = segments.id(slot).0;
+    fn prepare(&self, bytes: u64, segments: &mut Segments) -> (SegmentSlot, PageBuf) {
+        let (slot, mut page) = (segments.prepare(bytes), PageBuf::new(PAGE_BYTES));
+        let header = SegmentHeader {
+            log_id: self.log_id,
+            segment: segments.id(slot).0,
+            bytes,
+            block_bytes_max: block_bytes_max(bytes) as u64,
+        };
         header.encode(page.as_mut_slice());
         (slot, page)
     }
-}
-
-/// Returns the largest block that fits an empty segment beside its header, footer and trailer.
-pub(crate) fn block_bytes_max(options: &Options) -> usize {
-    options.segment_bytes as usize - 4 * PAGE_BYTES
 }
 
 fn has_no_segment(segments: &Segments) -> bool {
@@ -256,7 +314,8 @@ mod tests {
     #[test]
     fn a_delayed_recycle_does_not_use_up_the_spares() {
         for (ready, creates) in [(2, false), (1, true)] {
-            let (mut allocator, mut io) = (Allocator::new(&Options::default(), 1), Io::default());
+            let mut io = Io::default();
+            let mut allocator = Allocator::new(&Options::default(), 1, &io.segments);
             allocator.enable();
             (io.segments).insert(crate::SegmentId(1), 1 << 16, SegmentState::Active);
             io.segments.prepare(1 << 16);
@@ -273,7 +332,8 @@ mod tests {
 
     #[test]
     fn a_failed_creation_is_retried_after_a_delay() {
-        let (mut allocator, mut io) = (Allocator::new(&Options::default(), 1), Io::default());
+        let mut io = Io::default();
+        let mut allocator = Allocator::new(&Options::default(), 1, &io.segments);
         allocator.enable();
         allocator.replenish(&mut io);
         let done = DiskDone {

@@ -3,6 +3,7 @@
 pub(crate) mod allocator;
 pub(crate) mod packs;
 pub(crate) mod prezero;
+pub(crate) mod size;
 pub(crate) mod slot;
 pub(crate) mod table;
 

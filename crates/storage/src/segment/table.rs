@@ -230,6 +230,29 @@ impl Segments {
         self.iter().filter(|(_, it)| is_spare(it.state)).count()
     }
 
+    /// Returns the spares that are ready.
+    pub(super) fn spares(&self) -> impl Iterator<Item = SegmentSlot> {
+        self.in_state(SegmentState::Ready).map(|(slot, _)| slot)
+    }
+
+    /// Starts removing a spare of less than `bytes`. Nothing in the log refers to a spare.
+    pub(super) fn discard_spare_below(&mut self, bytes: u64) -> Option<SegmentSlot> {
+        let slot = self.find(|it| it.state == SegmentState::Ready && it.bytes < bytes)?;
+        self.get_mut(slot).state = SegmentState::Removing;
+        Some(slot)
+    }
+
+    /// Returns the size of the live entries in segments and packs.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.live_bytes
+    }
+
+    /// Returns the size of the sealed segments that are not freed.
+    pub(super) fn sealed_bytes_kept(&self) -> u64 {
+        let sealed = self.in_state(SegmentState::Sealed);
+        sealed.map(|(_, it)| it.bytes).sum()
+    }
+
     /// Returns the ready spare with the lowest id.
     pub(crate) fn next_spare(&self) -> Option<SegmentSlot> {
         let spares = self.in_state(SegmentState::Ready);

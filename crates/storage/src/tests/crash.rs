@@ -64,6 +64,7 @@ fn options(rng: &mut Rng) -> Options {
     Options {
         // The larger segments are zeroed in the background.
         segment_bytes: if rng.one_in(4) { 1 << 20 } else { 64 << 10 },
+        first_segment_bytes: 64 << 10 << rng.below(5),
         tail_bytes: 16 << 10 << rng.below(3),
         read_buffers: 2 + rng.below(6) as u32,
         // The model expects no holes. The simulator covers collection.

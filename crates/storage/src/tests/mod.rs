@@ -11,6 +11,7 @@ mod partial_acks;
 mod reads;
 mod salvage;
 mod segment_corruption;
+mod segment_sizes;
 mod sequences;
 mod trace;
 

@@ -196,6 +196,10 @@ impl Chain {
     ) -> PendingBlock {
         let segment = io.segments.active().expect("a segment is active");
         let id = io.segments.id(segment);
+        if self.page == 1 {
+            // The segment was too small for its first block, so the footer takes that place.
+            self.footer.note_block(self.next_seq, self.prev_crc);
+        }
         footer.set_len(pages(BLOCK_HEADER_BYTES + self.footer.bytes_with(0, 0)) * PAGE_BYTES);
         let mut out = BlockBuilder::new(footer.as_mut_slice());
         self.footer.encode(io.segments.id(next).0, &mut out);

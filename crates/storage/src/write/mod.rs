@@ -28,8 +28,9 @@ use crate::op::{DiskDone, DiskError};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::segment::Io;
-use crate::segment::allocator::{Allocator, block_bytes_max};
+use crate::segment::allocator::Allocator;
 use crate::segment::prezero::WritePosition;
+use crate::segment::size::block_bytes_max;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
@@ -99,7 +100,8 @@ pub(crate) struct Writer {
 impl Writer {
     pub(crate) fn new(options: &Options, chain: Chain, checkpoint: Checkpoint) -> Writer {
         // A batch of many small groups needs a footer of up to four fifths of its own size.
-        let batch_bytes = (options.block_bytes as usize).min(block_bytes_max(options) / 2);
+        let room = block_bytes_max(*options.segment_sizes().start());
+        let batch_bytes = (options.block_bytes as usize).min(room / 2);
         Writer {
             batches: Batches::new(batch_bytes),
             chain,
@@ -115,7 +117,7 @@ impl Writer {
                 needs_segment: false,
                 last_block_ns: 0,
                 ack_delay_ns: options.ack_delay_ns,
-                sync_bytes: options.gather_bytes_max / 4,
+                sync_bytes: 0,
             },
         }
     }
@@ -124,6 +126,13 @@ impl Writer {
     pub(crate) fn use_page_cache(&mut self, io: &mut Io) {
         io.uses_page_cache = true;
         self.batches.limit_bytes(self.buffered.limit_to_slices());
+    }
+
+    /// Sets the unsynced bytes above which a sync starts although no block requires one.
+    pub(crate) fn set_sync_bytes(&mut self, bytes: u64) {
+        if self.is_open() {
+            self.schedule.sync_bytes = bytes;
+        }
     }
 
     pub(crate) fn request_barrier(&mut self) {

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use crate::disk::op::{FileTask, Fill};
@@ -26,17 +26,46 @@ static ZEROS: LazyLock<Memory> = LazyLock::new(|| Memory::new(CHUNK_BYTES as usi
 /// removed.
 #[derive(Debug)]
 pub struct Reserves {
-    /// Used by [`FileTask::Append`].
-    pub appends: Reserve,
-    /// See [`Reserve::for_metadata`].
-    pub metadata: Reserve,
+    dir: PathBuf,
+    /// The size of the largest segment so far.
+    segment_bytes: AtomicU64,
 }
 
 impl Reserves {
+    /// Returns the reserves of the log in `dir` and of the metadata in its parent, without creating
+    /// them. The former grows when a segment of more than `segment_bytes` is created.
+    #[must_use]
+    pub fn new(dir: &Path, segment_bytes: u64) -> Reserves {
+        Reserves {
+            dir: dir.to_owned(),
+            segment_bytes: segment_bytes.into(),
+        }
+    }
+
     /// Restores both; see [`Reserve::restore`].
     pub fn restore(&self) {
-        self.metadata.restore();
-        self.appends.restore();
+        Reserve::for_metadata(parent(&self.dir)).restore();
+        self.appends().restore();
+    }
+
+    /// Returns the reserve of [`FileTask::Append`].
+    pub(crate) fn appends(&self) -> Reserve {
+        // On a full disk, the log writes packs of at most a third of a segment.
+        Reserve::new(&self.dir, self.segment_bytes.load(Ordering::Relaxed) / 2)
+    }
+
+    /// Sets aside the reserve for a segment of `bytes`, and keeps it if `create` then succeeds.
+    fn cover(&self, bytes: u64, create: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
+        let covered = self.segment_bytes.load(Ordering::Relaxed);
+        Reserves::new(&self.dir, covered.max(bytes)).restore();
+        let result = create();
+        if result.is_ok() {
+            self.segment_bytes.fetch_max(bytes, Ordering::Relaxed);
+        }
+        if bytes > covered {
+            self.restore();
+        }
+        result
     }
 }
 
@@ -59,8 +88,8 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             header,
             fill,
         } => {
-            restore();
-            let result = take_space(|| create(&path, bytes, &header, fill, closing));
+            let create = || take_space(|| create(&path, bytes, &header, fill, closing));
+            let result = reserves.map_or_else(create, |it| it.cover(bytes, create));
             (result, Some(header))
         }
         FileTask::Recycle {
@@ -85,8 +114,8 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             offset,
             memory,
         } => {
-            let reserve = reserves.map(|it| &it.appends);
-            let result = append(&path, offset, memory.as_slice(), reserve, closing);
+            let reserve = reserves.map(Reserves::appends);
+            let result = append(&path, offset, memory.as_slice(), reserve.as_ref(), closing);
             (result, Some(memory))
         }
         FileTask::Link { paths } => (link_all(&paths, closing).map(|()| 0), None),
@@ -159,7 +188,7 @@ fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
 /// Space that moved from the reserve into appended files would never return if every freed file
 /// were recycled. Neither would the files from before copy-on-write was disabled go away.
 fn is_better_removed(path: &Path, reserves: Option<&Reserves>) -> bool {
-    reserves.is_some_and(|it| it.appends.is_low())
+    reserves.is_some_and(|it| it.appends().is_low())
         || is_copied_on_write(path) && !is_copied_on_write(parent(path))
 }
 

@@ -214,11 +214,15 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         let [log, old, new, pack] =
             ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
         fs::create_dir(&log).expect("a directory");
-        let (appends, metadata) = (Reserve::new(&log, 512 << 10), Reserve::for_metadata(dir));
-        let reserves = Arc::new(Reserves { appends, metadata });
+        let reserves = Arc::new(Reserves::new(&log, 0));
         let run = |task| run_with(task, Some(reserves.clone()));
         let kv = Kv::open(&dir.join("kv")).expect("a store");
         run(create(&old, 1 << 20, Fill::Allocate)).expect("created");
+        run(create(&new, 4 << 20, Fill::Allocate)).expect_err("its reserve comes first");
+        assert_eq!(
+            log.join(".reserve").metadata().expect("there").len(),
+            512 << 10
+        );
         fs::write(dir.join("filler"), vec![1; 8 << 20]).expect_err("the disk is full");
 
         let write = |key: u32, value| {
@@ -242,12 +246,12 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
             is_optional,
         };
         run(recycle(&old, &new, false)).expect("the log needs it");
-        assert!(reserves.appends.is_low());
+        assert!(reserves.appends().is_low());
         run(recycle(&new, &old, true)).expect_err("the reserves need it");
         assert!(!old.exists() && !new.exists());
         fs::remove_file(dir.join("filler")).expect("removed");
         run(FileTask::Unlink { path: pack }).expect("removed");
-        assert!(!reserves.appends.is_low() && !reserves.metadata.is_low());
+        assert!(!reserves.appends().is_low() && !Reserve::for_metadata(dir).is_low());
     });
 }
 

@@ -1,0 +1,149 @@
+//! Segments that grow with the use of the log.
+use super::World;
+use crate::fake::Rng;
+use crate::{Durability, Options, Refused, TopicKey, TopicSlot};
+
+const FIRST: usize = 64 << 10;
+const MAX: usize = 1 << 20;
+
+fn growing() -> Options {
+    Options {
+        first_segment_bytes: FIRST as u64,
+        segment_bytes: MAX as u64,
+        log_id: 77,
+        ..Options::default()
+    }
+}
+
+fn started(options: Options) -> (World, TopicSlot) {
+    let mut world = World::new(options);
+    let slot = world.topic(1);
+    world.publish(slot, b"first");
+    (world, slot)
+}
+
+fn sizes(world: &World) -> Vec<usize> {
+    Vec::from_iter(world.disk.files.values().map(|it| it.cached.len()))
+}
+
+#[test]
+fn space_grows_with_the_backlog_and_survives_restarts() {
+    let (mut world, slot) = started(growing());
+    assert_eq!(sizes(&world), [FIRST; 4]);
+    for count in 1..=200 {
+        world.publish(slot, &[1; 16_000]);
+        let before = sizes(&world);
+        assert!(before.iter().sum::<usize>() <= 5 * FIRST + 4 * count * 16_000);
+        if count % 20 == 0 {
+            world = World::open(world.kill(), growing()).unwrap().0;
+            assert_eq!((world.topic(1), sizes(&world)), (slot, before));
+        }
+    }
+    assert!(sizes(&world).ends_with(&[MAX; 3]));
+    assert_eq!(world.bodies(slot, 0).len(), 201);
+}
+
+#[test]
+fn without_a_backlog_only_a_fast_writer_gets_large_segments() {
+    for (pause_ns, expected) in [(10_000_000_000, FIRST), (0, MAX)] {
+        let (mut world, slot) = started(growing());
+        for _ in 0..300 {
+            world.now_ns += pause_ns;
+            world.publish(slot, &[1; 16_000]);
+            world.log.trim(slot, world.log.end(slot));
+        }
+        assert_eq!(sizes(&world).last(), Some(&expected));
+    }
+}
+
+#[test]
+fn a_log_that_began_with_large_segments_keeps_them() {
+    let (world, slot) = started(Options {
+        first_segment_bytes: MAX as u64,
+        ..growing()
+    });
+    let mut world = World::open(world.kill(), growing()).unwrap().0;
+    world.topic(1);
+    world.publish(slot, &[1; MAX / 2]);
+    assert_eq!(sizes(&world), [MAX; 4]);
+}
+
+#[test]
+fn a_large_entry_waits_for_larger_spares_or_is_refused_without_losing_the_small_ones() {
+    for files_max in 4..7 {
+        let (mut world, slot) = started(growing());
+        assert_eq!(world.append(slot, &[1; MAX]), Err(Refused::TooLarge));
+        world.disk.files_max = Some(files_max);
+        for refusal in [Refused::NoMemory, Refused::DiskFull] {
+            assert_eq!(world.append(slot, &[1; FIRST]), Err(refusal));
+            world.settle();
+        }
+        assert!(sizes(&world).starts_with(&[FIRST; 4]));
+        world.publish(slot, b"small");
+        world.disk.files_max = None;
+        world.now_ns += 2_000_000_000;
+        assert_eq!(world.append(slot, &[1; FIRST]), Err(Refused::NoMemory));
+        world.settle();
+        world.publish(slot, &[1; FIRST]);
+        assert_eq!(sizes(&world)[1..], [4 * FIRST; 4]);
+    }
+}
+
+#[test]
+fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
+    let (mut world, slot) = started(growing());
+    world.disk.files_max = Some(4);
+    loop {
+        match world.append(slot, &[1; 1_000]) {
+            Ok(_) => {}
+            Err(Refused::NoMemory) => {
+                world.turn();
+                // Creations are slower than commits.
+                world.complete(world.find_in_flight(super::is_sync).unwrap_or(0));
+            }
+            Err(refused) => break assert_eq!(refused, Refused::DiskFull),
+        }
+    }
+    world.settle();
+    assert_eq!(world.log.ready_end(slot), world.log.end(slot));
+    assert_eq!(world.log.stats().spares_ready, 2);
+}
+
+#[test]
+fn written_entries_are_synced_when_an_append_waits_for_them() {
+    let (mut world, _) = started(growing());
+    let slot = world.log.open_topic(TopicKey(2), Durability::Written);
+    world.append(slot, b"small").unwrap();
+    world.settle();
+    assert_eq!(world.append(slot, &[1; FIRST / 2]), Err(Refused::NoMemory));
+    world.settle();
+    world.append(slot, &[1; FIRST / 2]).unwrap();
+}
+
+/// Some of these crashes leave an empty segment that is too small for the entry after the restart.
+#[test]
+fn a_crash_at_any_step_of_growing_loses_nothing() {
+    for steps in 0..100 {
+        let (mut world, slot) = started(growing());
+        let mut rng = Rng(steps);
+        for step in 0..steps {
+            let _may_wait = world.append(slot, &vec![1; 20_000 + 1_500 * step as usize]);
+            world.turn();
+            world.complete(rng.below(2) as usize);
+        }
+        let receipts = world.log.ready_end(slot);
+        world = World::open(world.kill(), growing()).unwrap().0;
+        world.topic(1);
+        let body = vec![2; sizes(&world).last().unwrap() / 2];
+        while world.append(slot, &body) == Err(Refused::NoMemory) {
+            world.settle();
+        }
+        world.settle();
+        world.publish(slot, b"last");
+        let bodies = world.bodies(slot, 0);
+        assert!(bodies.len() as u64 >= receipts + 2);
+        world = World::open(world.kill(), growing()).unwrap().0;
+        world.topic(1);
+        assert!(world.bodies(slot, 0) == bodies, "{steps} steps");
+    }
+}

@@ -11,7 +11,7 @@ use pelton_wire::commands::{
 };
 use serde_json::{Value, json};
 
-use super::run::{Run, SMALL};
+use super::run::{Run, SMALL, await_idle, send};
 use super::served::Served;
 
 const TOPICS: &str = "persistent/public/default";
@@ -44,6 +44,8 @@ impl Subject {
         served.phase(run, "list", || expect(&world, run.size));
         served.phase(run, "disconnect", || {
             drop(world);
+            // Listing those that are still closing would cost more than the closes.
+            await_idle();
             if !self.is_stored {
                 expect(&World::new(&served, run.size), 0);
             }
@@ -103,7 +105,7 @@ impl World<'_> {
 
     fn send_to(&self, topic: String) {
         let topic = self.served.engine.topic(topic).open().unwrap();
-        super::run::send(&mut topic.producer().open().unwrap(), SMALL, 1);
+        send(&mut topic.producer().open().unwrap(), SMALL, 1);
     }
 
     fn ack_next(&mut self) {

@@ -58,6 +58,15 @@ fn cpu_seconds() -> f64 {
     (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
 }
 
+/// Waits until the process uses less than a quarter of a CPU.
+pub(super) fn await_idle() {
+    pelton_testkit::wait_until(|| {
+        let before = cpu_seconds();
+        thread::sleep(Duration::from_millis(40));
+        cpu_seconds() - before < 0.01
+    });
+}
+
 /// Counts all files, which the engine's counters do not.
 fn written_mib() -> f64 {
     let io = std::fs::read_to_string("/proc/self/io").unwrap();

@@ -213,3 +213,20 @@ fn many_idle_endpoints_of_a_connection_get_receipts_messages_and_closes() {
         });
     }
 }
+
+#[test]
+fn a_lost_connection_with_many_consumers_returns_a_message_once() {
+    let server = Server::start(&[]);
+    let mut client = server.backlog(SubType::Shared, 1);
+    client.flow(2, 1);
+    client.receive();
+    for id in 3..200 {
+        client.subscribe("t", "s", SubType::Shared, id).unwrap();
+        client.flow(id, 1);
+    }
+    client.ping();
+    drop(client);
+    pelton_testkit::wait_until(|| server.stat("consumers") == serde_json::json!([]));
+    assert_eq!(server.stat("msgOutCounter"), 1);
+    assert_eq!(server.stat("msgBacklog"), 1);
+}

@@ -364,6 +364,15 @@ impl Consumer {
         }
     }
 
+    /// Sends the close for a client that has gone. The claim lasts until the reply.
+    pub(super) fn abandon(self) -> impl Future<Output = ()> {
+        let (reply, claim) = (self.call(self.handle.close_request()), self.claim);
+        async move {
+            let _ = reply.await;
+            drop(claim);
+        }
+    }
+
     pub(super) fn detach(
         self,
         closing: Closing,

@@ -1,5 +1,6 @@
 //! The consumers of a connection: SUBSCRIBE, FLOW, ACK, redelivery, SEEK, queries and closes.
 
+mod abandoned;
 mod acks;
 mod attached;
 mod drain;
@@ -652,8 +653,12 @@ impl Consumers {
 
     /// Detaches all consumers, including those that unfinished requests will attach.
     pub(crate) fn abandon(&mut self, session: &mut Session, cx: &mut Context) {
-        for (_, consumer) in self.open.drain() {
-            cx.spawn_cleanup(consumer.detach(Closing::Quiet, session));
+        if !self.open.is_empty() {
+            let all = self.open.drain().map(|(key, consumer)| {
+                session.out().revoke(key);
+                consumer
+            });
+            cx.spawn_cleanup(abandoned::detach_all(all.collect()));
         }
         for task in self.tasks.drain() {
             let shared = Arc::clone(&cx.shared);

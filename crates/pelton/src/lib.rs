@@ -262,10 +262,10 @@ pub use pelton_shard::broker::keys::KeyRange;
 pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
-    DeadlineAction, Explanation, InitialPosition, KeyStats, MESSAGES_PER_ENTRY_MAX, MemoryPart,
-    Obstacle, PausedBy, Policy, ProducerAccess, Properties, Reason, Retention, SeekTo,
-    StorageStats, SubscriptionKind, SubscriptionStats, Timestamps, Tokens, TopicStats,
-    TopicSummary, Waited, Why,
+    DeadlineAction, DeduplicationLimits, Explanation, InitialPosition, KeyStats,
+    MESSAGES_PER_ENTRY_MAX, MemoryPart, Obstacle, PausedBy, Policy, ProducerAccess, Properties,
+    Reason, Retention, SeekTo, StorageStats, SubscriptionKind, SubscriptionStats, Timestamps,
+    Tokens, TopicStats, TopicSummary, Waited, Why,
 };
 // The machine baselines of `pelton bench`.
 #[doc(hidden)]

@@ -199,7 +199,8 @@ impl EntryMeta {
             key_hash: self.key_hash,
             producer: self.producer,
             sequence: self.sequence,
-            is_numbered: self.is_numbered,
+            // Sequences are copied separately. An entry would bring back one that is forgotten.
+            is_numbered: false,
             publish_ms: self.publish_ms,
             arrived_ns: self.arrived_ns,
             deliver_at_ms: self.deliver_at_ms,

@@ -118,6 +118,8 @@ pub(super) fn producer_names(run: &Run) {
     topic
         .update_policy(|it| it.deduplication_enabled = true)
         .unwrap();
+    let limits = pelton::DeduplicationLimits::default();
+    topic.set_deduplication_limits(Some(limits)).unwrap();
     run.phase("use", || {
         for mut group in in_groups(run.size, |index| {
             topic.producer().name(format!("p{index}")).begin()

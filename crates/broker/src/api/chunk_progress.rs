@@ -94,6 +94,12 @@ impl RecentChunks {
         }
     }
 
+    /// Returns the producer numbers of all records that the producer has used.
+    pub(crate) fn keys(self) -> impl Iterator<Item = u64> {
+        let pairs = 0..self.pair + u64::from(self.records != [0; 2]);
+        pairs.flat_map(move |pair| [0, 1].map(|side| record_key(self.producer, pair, side)))
+    }
+
     /// Whether `chunk` has the name of one of these messages.
     #[must_use]
     pub fn contains(&self, chunk: Chunk) -> bool {

@@ -8,13 +8,15 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::Policy;
+use super::{DeduplicationLimits, Policy};
 
 /// The policy that a new partition gets from the existing ones.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InheritedPolicy {
     /// A valid policy.
     pub policy: Policy,
+    /// The limits, if the program has set them.
+    pub deduplication_limits: Option<DeduplicationLimits>,
     /// The JSON names of its overridden fields.
     pub overridden: BTreeSet<String>,
 }

@@ -25,6 +25,10 @@ const DISCARDING_FIELDS: [&str; 4] = [
     "deadLetter",
 ];
 
+/// Ends the durability of a topic with deduplication limits. Releases without them then refuse the
+/// record. They would recover forgotten sequences, and drop new messages as duplicates.
+const FORGETS_NAMES: &str = " with deduplicationLimits";
+
 /// A durable topic, as stored in JSON under [`TOPIC_PREFIX`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TopicRecord {
@@ -34,7 +38,7 @@ pub struct TopicRecord {
     pub key: u64,
     /// The shard whose log holds it.
     pub shard: u32,
-    /// "written" or "synced".
+    /// Starts with "written" or "synced".
     pub durability: String,
     /// The policy, or `None` for the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,6 +145,10 @@ impl TopicRecord {
     pub(crate) fn set_settings(&mut self, settings: &Settings) {
         self.policy = Some(settings.policy.clone());
         self.settings = settings.stored();
+        self.durability = self.durability.replace(FORGETS_NAMES, "");
+        if settings.deduplication_limits.is_some() {
+            self.durability += FORGETS_NAMES;
+        }
     }
 
     pub(crate) fn set_overridden(&mut self, overridden: &BTreeSet<String>) {
@@ -186,7 +194,7 @@ impl TopicRecord {
     }
 
     pub(crate) fn durable(&self) -> Option<Durability> {
-        match self.durability.as_str() {
+        match self.durability.trim_end_matches(FORGETS_NAMES) {
             "written" => Some(Durability::Written),
             "synced" => Some(Durability::Synced),
             _ => None,

@@ -23,6 +23,35 @@ pub struct Settings {
     /// applies while the policy has a backlog quota. The server sets it again at startup.
     #[serde(skip)]
     pub age_quota: Option<BacklogQuota>,
+    /// Without limits, deduplication never forgets a producer name.
+    pub deduplication_limits: Option<DeduplicationLimits>,
+}
+
+/// The JSON name of [`Settings::deduplication_limits`].
+pub const DEDUPLICATION_LIMITS: &str = "deduplicationLimits";
+
+/// Limits on the idle producer names that a topic with deduplication remembers.
+///
+/// A name is idle while it has no open producer. Once it is forgotten, a message that is resent
+/// under it is stored again. The defaults are Pulsar's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DeduplicationLimits {
+    /// The most idle names, or 0 for no limit. The longest idle goes first. Default: 10,000.
+    pub max_idle_names: u32,
+    /// How long a name may be idle, or 0 for no limit. The time starts again with the engine.
+    /// Default: 6 hours.
+    pub max_idle_seconds: u32,
+}
+
+impl Default for DeduplicationLimits {
+    fn default() -> Self {
+        Self {
+            max_idle_names: 10_000,
+            max_idle_seconds: 6 * 60 * 60,
+        }
+    }
 }
 
 /// The stored fields of [`Settings`] that differ from their defaults, by their JSON names.

@@ -61,6 +61,9 @@ impl Broker {
                     false => self.policy(topic),
                 }
             }
+            TopicOp::SetDeduplicationLimits(limits) => {
+                self.set_deduplication_limits(id, topic, limits)
+            }
             TopicOp::ApplySettings { settings, revert } => {
                 self.apply_settings(id, topic, *settings, &revert)
             }

@@ -8,9 +8,9 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
-    ConsumerId, InheritedPolicy, Letter, NamedOp, OpenProducer, Policy, ProducerId, Reply, Request,
-    RequestError, RequestId, Resource, Response, Settings, SubscriptionRecord, TopicId, TopicOp,
-    TopicRecord, check_name,
+    ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, InheritedPolicy, Letter, NamedOp,
+    OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource, Response,
+    Settings, SubscriptionRecord, TopicId, TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -54,7 +54,11 @@ impl Broker {
         record.is_partition = is_partition;
         if let Some(inherited) = policy {
             record.set_overridden(&inherited.overridden);
-            record.policy = Some(inherited.policy);
+            record.set_settings(&Settings {
+                policy: inherited.policy,
+                deduplication_limits: inherited.deduplication_limits,
+                ..Settings::default()
+            });
         }
         for name in subscriptions {
             check_name(Resource::Subscription, &name)?;
@@ -132,6 +136,20 @@ impl Broker {
         self.change_settings(id, topic, is_stored, settings, overridden)
     }
 
+    pub(super) fn set_deduplication_limits(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        limits: Option<DeduplicationLimits>,
+    ) -> Response {
+        let current = self.topics.find(topic)?;
+        let (mut settings, mut overridden) =
+            (current.settings().clone(), current.overridden().clone());
+        settings.deduplication_limits = limits;
+        overridden.insert(DEDUPLICATION_LIMITS.to_owned());
+        self.change_settings(id, topic, current.is_stored(), settings, overridden)
+    }
+
     pub(super) fn apply_settings(
         &mut self,
         id: RequestId,
@@ -144,6 +162,9 @@ impl Broker {
         let overridden = current.overridden() - revert;
         if !overridden.is_empty() {
             settings.policy = settings.with_fields_of(current.policy(), &overridden);
+        }
+        if overridden.contains(DEDUPLICATION_LIMITS) {
+            settings.deduplication_limits = current.settings().deduplication_limits;
         }
         // A setting that the record omits is applied at every start, which must not need a write.
         let keeps_record = overridden == *current.overridden()
@@ -229,13 +250,14 @@ impl Broker {
 
     pub(super) fn attach_producer(&mut self, request: &OpenProducer) -> Response {
         let (topic, serial) = (&mut self.topics[request.topic], self.serials.issue());
-        let opened = topic.attach_producer(request, serial, &mut self.producers, &self.cx.log);
+        let opened = topic.attach_producer(request, serial, &mut self.producers, &mut self.cx.log);
         Ok(Some(Reply::Producer(opened)))
     }
 
     pub(super) fn close_producer(&mut self, id: ProducerId) {
         if let Some(producer) = self.producers.remove(id) {
             let topic = &mut self.topics[producer.topic()];
+            topic.close_name(&producer, &mut self.cx);
             if topic.detach_producer(&producer) && !self.metadata.is_busy(&topic.info().name) {
                 self.admit_waiting_producer(producer.topic());
             }

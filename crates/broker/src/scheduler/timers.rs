@@ -36,6 +36,7 @@ pub(crate) enum WallTimer {
     Expiry(TopicId),
     Retention(TopicId),
     Quota(TopicId),
+    IdleNames(TopicId),
 }
 
 /// The time for which a timer is set, stored by the timer's owner. `u64::MAX` means never.

@@ -5,8 +5,8 @@ use pelton_storage::Durability;
 use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
-    BacklogPolicy, NamedOp, Numbered, OpenProducer, OpenedProducer, Outcome, Policy,
-    ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
+    BacklogPolicy, DeduplicationLimits, NamedOp, Numbered, OpenProducer, OpenedProducer, Outcome,
+    Policy, ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
 };
 
 impl World {
@@ -408,5 +408,63 @@ fn a_producer_that_ignores_receipts_resumes_and_late_resends_are_stored_once() {
             Outcome::Stored(_)
         ));
         assert_eq!(publish_unaware(world, sequence), Outcome::Duplicate);
+    }
+}
+
+impl World {
+    fn with_name_limits(max_idle_names: u32) -> World {
+        let mut world = World::with(Durability::Synced);
+        world.policy(deduplicates());
+        let limits = DeduplicationLimits {
+            max_idle_names,
+            ..DeduplicationLimits::default()
+        };
+        let set = TopicOp::SetDeduplicationLimits(Some(limits));
+        world.ask(Request::Topic(world.topic, set)).unwrap();
+        world
+    }
+
+    /// Publishes under a name, and leaves its producer open.
+    fn publish_as(&mut self, name: &str, sequence: u64) -> OpenedProducer {
+        let open = OpenProducer {
+            slot: 1,
+            ..OpenProducer::shared(self.topic, name)
+        };
+        let opened = producer(self.ask(open.into()).unwrap());
+        self.publish_by(opened.id, one(sequence));
+        opened
+    }
+}
+
+#[test]
+fn a_name_is_forgotten_six_hours_after_its_producer_has_closed() {
+    const MINUTE_NS: u64 = 60_000_000_000;
+    let mut world = World::with_name_limits(0);
+    world.publish_as("a", 7);
+    for (idle_minutes, expected) in [(359, Some(7)), (359, Some(7)), (360, None)] {
+        world.pass_ns(1_000 * MINUTE_NS);
+        world.close_producer(world.producer);
+        world.pass_ns(idle_minutes * MINUTE_NS);
+        assert_eq!(world.publish_as("a", 7).last_sequence, expected);
+    }
+}
+
+#[test]
+fn the_most_recent_names_are_remembered_across_crashes() {
+    let mut random = pelton_storage::fake::Rng(1);
+    let (mut world, mut recent) = (World::with_name_limits(3), Vec::<(u64, u64)>::new());
+    for step in 0..600 {
+        let (name, sequence) = (random.below(6), random.below(100));
+        let known = recent.iter().position(|it| it.0 == name);
+        let known = known.map(|at| recent.remove(at).1);
+        let opened = world.publish_as(&name.to_string(), sequence);
+        assert_eq!(opened.last_sequence, known, "step {step}");
+        recent.insert(0, (name, sequence.max(known.unwrap_or(0))));
+        recent.truncate(3);
+        if Some(sequence) > known && random.below(10) == 0 {
+            world = World::reopen(world.disk, Durability::Synced);
+        } else {
+            world.close_producer(opened.id);
+        }
     }
 }

@@ -187,7 +187,7 @@ impl Topic {
         request: &OpenProducer,
         serial: u32,
         producers: &mut Producers,
-        log: &Log,
+        log: &mut Log,
     ) -> OpenedProducer {
         let id = ProducerId {
             slot: request.slot,
@@ -195,6 +195,7 @@ impl Topic {
         };
         let producer = Producer::new(id, self.info.id, request);
         let name_hash = producer.name_hash();
+        self.open_name(&producer, log);
         producers.insert(producer, self.info.id);
         self.access.attached += 1;
         let last_sequence = |key| log.last_sequence(self.info.slot, key);

@@ -8,6 +8,7 @@ mod dedup;
 mod expiry;
 mod export;
 mod load;
+mod names;
 mod packed;
 mod producer;
 mod publish;
@@ -28,6 +29,7 @@ use self::access::Access;
 use self::expiry::Expiry;
 use self::export::Export;
 use self::load::Load;
+use self::names::Names;
 use self::publish::Starved;
 use self::quota::Quota;
 use self::refusals::RefusedSequences;
@@ -64,6 +66,7 @@ pub(crate) struct Topic {
     tail: Option<Box<Tail>>,
     gate: Gate,
     access: Access,
+    names: Names,
     /// Present once an entry or the policy has a time limit.
     expiry: Option<Box<Expiry>>,
     retained: Retained,
@@ -107,6 +110,7 @@ impl Topic {
             tail: None,
             gate: Gate::default(),
             access: Access::default(),
+            names: Names::default(),
             expiry: None,
             retained: Retained::default(),
             quota: Quota::default(),
@@ -241,11 +245,12 @@ impl Topic {
         self.recheck_entries(subs, cx);
     }
 
-    /// Applies expiry, retention and the quota to all entries again.
+    /// Applies expiry, retention, the quota and the limits on producer names again.
     fn recheck_entries(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.rebuild_expiry(subs, cx);
         self.schedule_trim(cx);
         self.recheck_quota(cx);
+        self.apply_name_limits(cx);
     }
 
     fn insert_sub<'a>(

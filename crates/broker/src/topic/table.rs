@@ -130,6 +130,7 @@ impl Topics {
         self.trimmer.remove(&mut topic, cx);
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
+        topic.set_name_timer(u64::MAX, cx);
         topic.load.leave_shard(id, cx);
         topic.entries.wake_queued = false;
         topic.unschedule_tail();
@@ -182,6 +183,7 @@ impl Topics {
         topic.mark_active(cx);
         topic.schedule_trim(cx);
         topic.recheck_quota(cx);
+        topic.forget_names(cx);
         self.insert(topic)
     }
 
@@ -246,6 +248,7 @@ impl Topics {
                     self[id].sweep(subs, cx);
                 }
                 WallTimer::Retention(id) => self[id].on_retention_timer(cx),
+                WallTimer::IdleNames(id) => self[id].forget_names(cx),
                 WallTimer::Quota(id) => self[id].on_quota_timer(cx),
             }
         }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use pelton_testkit::{Client, Server, TIMEOUT, send_frame, send_frame_with};
-use pelton_wire::commands::{AccessMode, Command, Producer, SubType};
+use pelton_wire::commands::{AccessMode, CloseProducer, Command, Producer, SubType};
 use pelton_wire::{MessageId, MessageMetadata, NO_ID, ServerError};
 
 /// Opens producer `id` with the name `p`, and returns its last stored sequence id.
@@ -58,6 +58,34 @@ fn a_resent_message_is_receipted_and_stored_once() {
     drop(client);
     assert_eq!(produce(&mut again, 2), 7);
     assert!(!is_stored(&mut again, 2, 7) && is_stored(&mut again, 2, 8));
+}
+
+#[test]
+fn a_name_that_the_limits_have_displaced_starts_anew_also_after_a_kill() {
+    let start = |dir| Server::start_in(dir, &["--durability=synced"]);
+    let server = start(tempfile::tempdir().unwrap());
+    server.post("/admin/v2/namespaces/public/default/deduplication", "true");
+    let limits = "/admin/v2/namespaces/public/default/deduplicationLimits";
+    let (_, reason) = server.http("POST", limits, r#"{"names":1}"#);
+    assert!(reason.contains("unknown field `names`"), "{reason}");
+    server.post(limits, r#"{"maxIdleNames":1}"#);
+    assert_eq!(server.get(limits)["maxIdleSeconds"], 21_600);
+
+    let mut client = Client::connected(&server);
+    for (producer_id, name) in [(1, "p"), (2, "q")] {
+        assert_eq!(client.produce("t", producer_id, name), Ok(()));
+        assert!(is_stored(&mut client, producer_id, 100));
+        client.send(CloseProducer {
+            producer_id,
+            request_id: 9,
+            ..CloseProducer::default()
+        });
+        assert_eq!(client.response(9), Ok(()));
+    }
+    assert_eq!(produce(&mut client, 3), -1);
+    assert!(is_stored(&mut client, 3, 0));
+    let server = start(server.kill());
+    assert_eq!(produce(&mut Client::connected(&server), 1), 0);
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use crate::error::{Failure, PolicyError, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{ShardCall, TopicId, block_on, murmur3_32, partition};
 use crate::wait::WaitPolicy;
-use crate::{Durability, InitialPosition, Policy};
+use crate::{DeduplicationLimits, Durability, InitialPosition, Policy};
 
 /// A topic split into partitions, opened by
 /// [`TopicBuilder::open_partitioned`](crate::TopicBuilder::open_partitioned).
@@ -104,6 +104,27 @@ impl PartitionedTopic {
             index += 1;
         }
         Ok(())
+    }
+
+    /// Calls [`Topic::set_deduplication_limits`] on every partition.
+    ///
+    /// # Errors
+    /// Stops at the first partition that fails. Earlier partitions keep the new limits.
+    pub fn set_deduplication_limits(
+        &self,
+        limits: Option<DeduplicationLimits>,
+    ) -> Result<(), PolicyError> {
+        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
+        self.wait_policy()
+            .call(would_block, || self.begin_set_deduplication_limits(limits))
+    }
+
+    /// The non-blocking form of [`PartitionedTopic::set_deduplication_limits`].
+    pub fn begin_set_deduplication_limits(
+        &self,
+        limits: Option<DeduplicationLimits>,
+    ) -> Pending<Result<(), PolicyError>> {
+        self.begin_each(move |topic| topic.begin_set_deduplication_limits(limits))
     }
 
     /// Calls [`Topic::create_subscription`] on every partition.

@@ -3,10 +3,10 @@
 use std::convert::identity;
 
 use super::Topic;
-use crate::Policy;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
 use crate::port::{Request, ShardCall, TopicOp, block_on};
+use crate::{DeduplicationLimits, Policy};
 
 impl Topic {
     /// Returns the topic's policy. Blocks for the shard's reply.
@@ -103,6 +103,43 @@ impl Topic {
     pub fn begin_set_policy(&self, policy: &Policy) -> Pending<Result<(), PolicyError>> {
         let topic = self.inner.name.clone();
         let request = Request::Topic(self.inner.id, TopicOp::SetPolicy(Box::new(policy.clone())));
+        self.inner
+            .command(request, |failure| PolicyError::new(topic, failure))
+    }
+
+    /// Limits the producer names that [deduplication](Policy::deduplication_enabled) remembers. With
+    /// `None`, the default, it remembers all. Blocks until the change is durable.
+    ///
+    /// The limits cover the names that are open now or opened later, and no exactly-once stage.
+    ///
+    /// # Errors
+    /// Fails if the change cannot be stored. The previous limits then stay in effect.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let mut limits = pelton::DeduplicationLimits::default();
+    /// limits.max_idle_names = 50_000;
+    /// topic.set_deduplication_limits(Some(limits))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn set_deduplication_limits(
+        &self,
+        limits: Option<DeduplicationLimits>,
+    ) -> Result<(), PolicyError> {
+        let topic = self.inner.name.clone();
+        let begin = || self.begin_set_deduplication_limits(limits);
+        (self.inner.wait_policy()).call(PolicyError::WouldBlock { topic }, begin)
+    }
+
+    /// The non-blocking form of [`Topic::set_deduplication_limits`].
+    pub fn begin_set_deduplication_limits(
+        &self,
+        limits: Option<DeduplicationLimits>,
+    ) -> Pending<Result<(), PolicyError>> {
+        let topic = self.inner.name.clone();
+        let request = Request::Topic(self.inner.id, TopicOp::SetDeduplicationLimits(limits));
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))
     }

@@ -43,6 +43,7 @@ mod partitions_deleted;
 mod permits;
 mod policies;
 mod positions;
+mod producer_names;
 mod producers;
 mod rates;
 mod redelivery;

@@ -3,7 +3,9 @@
 //! An entry in [`POLICY_FIELDS`] gives a field of [`Settings`] its routes on namespaces and topics,
 //! persistence and inheritance. So does an entry for a policy that the catalog enforces itself.
 
-use pelton_shard::broker::{DeadLetter, FoundTopic, Resource, Settings, check_name};
+use pelton_shard::broker::{
+    DEDUPLICATION_LIMITS, DeadLetter, FoundTopic, Resource, Settings, check_name,
+};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -98,6 +100,7 @@ pub(crate) const POLICY_FIELDS: &[PolicyField] = &[
     field!("redeliveryBackoff", redelivery_backoff),
     field!("delayedDeliveryMaxEntriesPerSubscription", delayed_delivery_max_entries_per_subscription),
     field!("deduplicationEnabled", deduplication_enabled, "deduplication", "brokerDeduplicationEnabled").in_document("deduplicationEnabled"),
+    field!(DEDUPLICATION_LIMITS, deduplication_limits),
     field!("messageTTL", message_ttl_seconds).in_document("message_ttl_in_seconds"),
     field!("maxDeliveryLagMillis", max_delivery_lag_millis),
     field!("deadlineAction", deadline_action),

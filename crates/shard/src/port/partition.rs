@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{
-    FoundTopic, InheritedPolicy, InitialPosition, NamedOp, Policy, Request, RequestError, Resource,
-    SubscriptionOp, TopicId, TopicOp, check_name,
+    DEDUPLICATION_LIMITS, FoundTopic, InheritedPolicy, InitialPosition, NamedOp, Policy, Request,
+    RequestError, Resource, SubscriptionOp, TopicId, TopicOp, check_name,
 };
 pub use pelton_wire::split_partition as parse;
 
@@ -95,6 +95,12 @@ impl Inherited {
         if policy != *current {
             requests.push(Request::Topic(id, TopicOp::SetPolicy(Box::new(policy))));
         }
+        let limits = self.policy.deduplication_limits;
+        if self.policy.overridden.contains(DEDUPLICATION_LIMITS)
+            && limits != partition.settings.deduplication_limits
+        {
+            requests.push(Request::Topic(id, TopicOp::SetDeduplicationLimits(limits)));
+        }
         requests
     }
 
@@ -139,6 +145,8 @@ impl FromIterator<Box<FoundTopic>> for Inherited {
             } else {
                 inherited.policy = InheritedPolicy {
                     policy: found.settings.policy.clone(),
+                    deduplication_limits: (found.settings.deduplication_limits)
+                        .filter(|_| found.overridden.contains(DEDUPLICATION_LIMITS)),
                     overridden: found.overridden.clone(),
                 };
                 inherited.first = Some(found);

@@ -59,7 +59,7 @@
 //!                 footer, 4 u64 deliver-at, u64 deadline)
 //! 12 partial      u64 topic, u64 subscription, u64 ledger, u64 entry, u32 number of the first
 //!                 word, u32 words of the whole set, words x u64 bits: 1 is a message not acked
-//! 13 sequences    u64 topic, n x (u64 producer, u64 highest sequence): part of a checkpoint
+//! 13 sequences    u64 topic, n x (u64 producer, u64 highest sequence); see also `dedup::FORGET`
 //! 14 packs        n x (u64 pack, u64 crc of its directory, u64 a topic's key in the pack, u64 its
 //!                 key here): must exist. With keys other than 0, only that topic's entries count.
 //! 15 trimmed      u64 topic, u64 ledger, u64 entry: no entry up to here is live

@@ -7,6 +7,7 @@ pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;
 pub(crate) mod salvaged;
+mod sequences;
 mod shared_tail;
 mod upkeep;
 

@@ -9,16 +9,25 @@ use crate::recovery::scan::{Record, SegmentScan};
 use crate::topic::cursor::RecoveredCursor;
 use crate::topic::recovered::RecoveredTopics;
 
-/// Replays the records of a segment from block `floor_seq` on.
+/// Replays the sequences of a segment, and its other records from block `floor_seq` on.
+///
+/// A record that forgets a producer applies to the entries of earlier blocks only.
 pub(super) fn replay(scan: &SegmentScan, floor_seq: u64, topics: &mut RecoveredTopics) {
-    for &(topic, producer, sequence) in &scan.numbered {
-        let topic = topics.entry(TopicKey(topic)).or_default();
-        topic.restore_sequence(producer, sequence);
+    let mut numbered = scan.numbered.iter().peekable();
+    let mut restore_before = |seq, topics: &mut RecoveredTopics| {
+        while let Some(&(_, topic, producer, sequence)) = numbered.next_if(|it| it.0 < seq) {
+            let topic = topics.entry(TopicKey(topic)).or_default();
+            topic.restore_sequence(producer, sequence);
+        }
+    };
+    for record in &scan.records {
+        restore_before(record.seq, topics);
+        if record.seq >= floor_seq || record.kind == section::SEQUENCES {
+            // The scan has already validated the lengths.
+            let _ = apply(record, topics);
+        }
     }
-    for record in scan.records.iter().filter(|it| it.seq >= floor_seq) {
-        // The scan has already validated the lengths.
-        let _ = apply(record, topics);
-    }
+    restore_before(u64::MAX, topics);
 }
 
 /// Applies one record. Returns `None` if it is truncated.

@@ -108,9 +108,9 @@ pub(crate) struct SegmentScan {
     /// The index of its entries, kept encoded because most may turn out to be trimmed.
     pub(crate) footer: FooterBuilder,
     pub(crate) records: Vec<Record>,
-    /// Topic, producer, and the highest sequence of its numbered entries in a group. Not in the
-    /// footer.
-    pub(crate) numbered: Vec<(u64, u64, u64)>,
+    /// Block, topic, producer, and the highest sequence of its numbered entries in a group. Not in
+    /// the footer.
+    pub(crate) numbered: Vec<(u64, u64, u64, u64)>,
     /// Header of the first and last block of the chain.
     pub(crate) first: Option<BlockHeader>,
     pub(crate) last: Option<BlockHeader>,
@@ -361,7 +361,7 @@ impl SegmentScan {
             match section.kind {
                 section::ENTRIES => {
                     let at = base.checked_add(u32::try_from(section.at).ok()?)?;
-                    self.accept_entries(section.payload, at)?;
+                    self.accept_entries(block.seq, section.payload, at)?;
                 }
                 section::CHECKPOINT_START | section::CHECKPOINT_END => {
                     let number = Reader::new(section.payload).u64()?;
@@ -391,7 +391,7 @@ impl SegmentScan {
     }
 
     /// `at` is the payload's offset in the segment.
-    fn accept_entries(&mut self, payload: &[u8], at: u32) -> Option<()> {
+    fn accept_entries(&mut self, seq: u64, payload: &[u8], at: u32) -> Option<()> {
         let mut r = Reader::new(payload);
         let (topic, ledger, first_entry) = (r.u64()?, r.u64()?, r.u64()?);
         let (epoch, count) = (r.u32()?, r.u32()?);
@@ -434,7 +434,7 @@ impl SegmentScan {
         self.footer.end_group();
         let numbered = highest.into_iter();
         self.numbered
-            .extend(numbered.map(|(producer, sequence)| (topic, producer, sequence)));
+            .extend(numbered.map(|(producer, sequence)| (seq, topic, producer, sequence)));
         Some(())
     }
 

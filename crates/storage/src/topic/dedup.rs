@@ -6,6 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use crate::topic::TopicState;
+
+/// In a `sequences` section, the pair `(FORGET, producer)` erases that producer's sequence.
+pub(crate) const FORGET: u64 = u64::from_le_bytes(*b"\0forget\0");
+
 /// The highest sequences of one topic, by producer id.
 #[derive(Debug, Default)]
 pub(crate) struct Sequences {
@@ -35,8 +40,12 @@ impl Sequences {
         highest.appended = highest.appended.max(sequence);
     }
 
-    /// Records a sequence that was recovered or copied.
+    /// Applies a pair that was recovered, copied or recorded without an entry.
     pub(crate) fn restore(&mut self, producer: u64, sequence: u64) {
+        if producer == FORGET {
+            self.highest.remove(&sequence);
+            return;
+        }
         self.appended(producer, sequence);
         self.stored(producer, sequence);
     }
@@ -55,5 +64,11 @@ impl Sequences {
         self.highest
             .range(from..)
             .filter_map(|(&producer, highest)| Some((producer, highest.stored?)))
+    }
+}
+
+impl TopicState {
+    pub(crate) fn sequences_mut(&mut self) -> &mut Sequences {
+        &mut self.sequences
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pelton_storage::Position;
 
 use super::{Handling, Lookup, Needs};
-use crate::api::{Policy, Settings};
+use crate::api::{DeduplicationLimits, Policy, Settings};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -22,6 +22,8 @@ pub enum TopicOp {
         /// The complete policy.
         policy: Box<Policy>,
     },
+    /// Sets and overrides [`Settings::deduplication_limits`].
+    SetDeduplicationLimits(Option<DeduplicationLimits>),
     /// Replaces the settings, except for the [overridden](crate::FoundTopic::overridden) fields of the policy.
     ApplySettings {
         /// The new values.
@@ -63,6 +65,7 @@ impl TopicOp {
             Self::Policy => Handling::ordered(Needs::Nothing),
             Self::SetPolicy(_)
             | Self::ReplacePolicy { .. }
+            | Self::SetDeduplicationLimits(_)
             | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
             Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),

@@ -10,6 +10,7 @@ use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::metrics::{Metrics, Sampler};
 use crate::scheduler::Scheduler;
+use crate::tracking::Tracking;
 
 /// The log, the time, and the destinations for output.
 ///
@@ -23,6 +24,7 @@ pub(crate) struct Ctx {
     pub(crate) consumers: Consumers,
     pub(crate) dead_letters: DeadLetters,
     pub(crate) scheduler: Scheduler,
+    pub(crate) tracking: Tracking,
     pub(crate) metrics: Metrics,
     pub(crate) sampler: Sampler,
     /// Memory for the ranges of an ack counter. It is empty between calls.
@@ -34,6 +36,7 @@ pub(crate) struct Ctx {
 impl Ctx {
     pub(crate) fn new(log: Log) -> Self {
         Self {
+            tracking: Tracking::new(log.tracking_limit()),
             log,
             now: Now::default(),
             effects: VecDeque::new(),

@@ -42,6 +42,7 @@ mod scheduler;
 mod selector;
 mod subscription;
 mod topic;
+mod tracking;
 mod unacked_limit;
 mod warning;
 mod watchdog;

@@ -423,7 +423,7 @@ fn topic_log(key: TopicKey, record: Option<&TopicRecord>, cursors: &[CursorState
             key: cursor.sub.0,
             name: name_of(cursor.sub.0),
             mark_delete: cursor.mark_delete,
-            acked_beyond: cursor.acked.iter().map(|(_, count)| count).sum(),
+            acked_beyond: cursor.acked.ranges().map(|(_, count)| count).sum(),
             partly_acked: cursor.partial.len() as u64,
         });
     TopicLog {

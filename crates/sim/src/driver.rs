@@ -370,7 +370,7 @@ fn look(
                 topic: TopicKey(record.key),
                 sub: SubKey(sub.key),
                 mark_delete: Some(Position { ledger, entry }),
-                acked: Vec::new(),
+                acked: Default::default(),
                 partial: Vec::new(),
             };
             Some((sub.key, start))

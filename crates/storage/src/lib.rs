@@ -70,6 +70,8 @@ pub use shared_tail::{
     Appender, LeaseReader, ReadLease, SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };
 pub use stats::LogStats;
+pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
+pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
 pub use topic::{Settled, TailSize};

@@ -55,8 +55,13 @@ pub struct Options {
     pub memory_backlog_bytes: u64,
     /// Limit on released memory that deliveries still hold; see [`crate::Log::exceeds_lent_limit`].
     pub lent_bytes_max: u64,
-    /// Memory for the index pages of packs. Pages that subscriptions are using stay beyond it.
+    /// Memory for the index pages of packs. Records that subscriptions are using stay beyond it.
     pub index_bytes: u64,
+    /// Memory for the index of the entries in segments, with a `log_bytes` of up to its default. A
+    /// segment of small live entries is sealed before it is full, so that they are packed sooner.
+    pub log_index_bytes: u64,
+    /// Memory for what subscriptions know of their unacked and delayed entries.
+    pub tracking_bytes: u64,
     /// Size of the collector's buffer; a multiple of 4 KiB.
     pub collect_bytes: u32,
     /// Maximum size of an entry's body.
@@ -96,6 +101,8 @@ impl Default for Options {
             memory_backlog_bytes: 256 << 20,
             lent_bytes_max: 64 << 20,
             index_bytes: 16 << 20,
+            log_index_bytes: 48 << 20,
+            tracking_bytes: 64 << 20,
             collect_bytes: 8 << 20,
             entry_bytes_max: (5 << 20) + (16 << 10),
             ack_delay_ns: 100_000_000,

@@ -20,7 +20,6 @@ use crate::segment::table::Segments;
 use crate::stats::LogStats;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
-use crate::topic::index::Location;
 use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
@@ -307,10 +306,11 @@ impl Store {
         &mut self,
         slot: TopicSlot,
         ordinal: u64,
+        ahead: bool,
         topics: &mut Topics,
     ) -> Fetch {
         self.fetcher
-            .load_page(slot, ordinal, true, topics, &mut self.io)
+            .load_page(slot, ordinal, ahead, topics, &mut self.io)
     }
 
     pub(crate) fn fetch(
@@ -477,7 +477,7 @@ impl Store {
             disk_full: self.admission.disk_full.into(),
             ..self.io.stats
         };
-        (self.io.segments).fill_stats(&mut stats, size_of::<Location>() as u64);
+        self.io.segments.fill_stats(&mut stats);
         stats
     }
 }

@@ -64,8 +64,8 @@ pub struct Policy {
     pub delayed_delivery_enabled: bool,
     /// The maximum delivery delay; 0 means unlimited. Publishes beyond it are refused.
     pub delayed_delivery_max_delay_in_millis: u64,
-    /// The capacity of the delayed index. While it is full, reading stops at the next delayed
-    /// entry.
+    /// The most delivery times that a subscription keeps in memory, if the memory limit allows as
+    /// many. The others are read from the index when they are due.
     pub delayed_delivery_max_entries_per_subscription: u64,
     /// Whether to deduplicate by producer name and sequence id. Entries published while this was
     /// off are not tracked.

@@ -243,7 +243,7 @@ pub enum Why {
         /// When the first one is due, Unix milliseconds.
         next_due_unix_ms: u64,
     },
-    /// The delayed index is full. Ends when one of its entries is due or acked.
+    /// No longer reported: the delivery times that do not fit in memory stay on disk.
     DelayedIndexFull {
         /// Entries that wait.
         entries: u64,
@@ -338,6 +338,9 @@ pub enum MemoryPart {
     Queues,
     /// Entries that consumers have been given and have not read. Large deliveries wait.
     Deliveries,
+    /// The state of entries that are delivered and unacked, or wait for redelivery. A subscription
+    /// with many of them gets only redeliveries.
+    Tracking,
 }
 
 impl MemoryPart {
@@ -618,6 +621,9 @@ impl fmt::Display for Why {
                         "sends wait for memory: the backlog of memory topics takes"
                     }
                     MemoryPart::Queues => "sends wait for memory: the queues of producers take",
+                    MemoryPart::Tracking => {
+                        "new entries wait for acks: the tracking of unacked ones takes"
+                    }
                     MemoryPart::Deliveries => {
                         "large entries wait for memory: unread deliveries take"
                     }

@@ -9,6 +9,7 @@ macro_rules! waits {
     ($($id:ident = $name:literal,)+) => {
         /// The kinds of [`crate::Why`] at which a pass can stop.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[expect(dead_code, reason = "`Waited` still lists a kind that no longer occurs")]
         pub(crate) enum Wait {
             $($id,)+
         }
@@ -45,6 +46,7 @@ waits! {
     Moving = "moving",
     LogPoisoned = "log_poisoned",
     ShardBehind = "shard_behind",
+    MemoryFull = "memory_full",
 }
 
 /// Time waited since the subscription's creation or the engine's start, by the `kind` of

@@ -23,6 +23,15 @@ impl Broker {
         Some(&self.topics.find(id).ok()?.info().name)
     }
 
+    /// Estimates the memory with which subscriptions track unacked and delayed entries.
+    #[must_use]
+    pub fn tracking_bytes(&self) -> u64 {
+        self.subs
+            .iter()
+            .map(|it| it.tracking_bytes(&self.cx.log))
+            .sum()
+    }
+
     /// Adds to the result of [`Broker::explain`] why the sends of each topic wait, if they do.
     pub fn explain_sends<'a>(
         &self,

@@ -33,6 +33,11 @@ impl Readers for Needs<'_> {
             .is_none_or(|topic| topic.uses_page(&ordinals, self.subs))
     }
 
+    fn pinned(&self, slot: TopicSlot, ordinals: Range<u64>) -> Vec<Range<u64>> {
+        let topic = self.topics.of_slot(slot);
+        topic.map_or_else(Vec::new, |it| it.pinned(&ordinals, self.subs))
+    }
+
     fn release(&self, extent: &AckedExtent) -> bool {
         self.settled(extent.slot)
             .is_some_and(|topic| topic.releases(extent, self.subs, self.now_ms))

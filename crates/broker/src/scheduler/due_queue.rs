@@ -11,7 +11,7 @@ pub(crate) struct DueQueue {
 }
 
 impl DueQueue {
-    /// Adds an ordinal, which must not be queued already.
+    /// Adds an ordinal, which must not be queued for another time.
     pub(crate) fn arm(&mut self, due: u64, ordinal: u64) {
         self.queue.insert((due, ordinal));
     }
@@ -32,11 +32,6 @@ impl DueQueue {
 
     pub(crate) fn len(&self) -> u64 {
         self.queue.len() as u64
-    }
-
-    /// Returns the memory used, excluding B-tree slack.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.len() * size_of::<(u64, u64)>() as u64
     }
 
     pub(crate) fn retain(&mut self, keeps: impl Fn(u64) -> bool) {

@@ -1,7 +1,7 @@
 //! A subscription, composed of parts that each own one aspect of its state.
 //!
 //! The cursor holds the one state of every entry. The replay set, the redelivery timers and the
-//! delayed index each list exactly the entries in the matching state.
+//! delayed index each cover exactly the entries in the matching state.
 //!
 //! Only a part's own methods change its fields. `Subscription` has the methods that join several
 //! parts, each in the file of the part that it is mostly about.
@@ -41,12 +41,13 @@ use self::dispatch::lease::Leased;
 use self::dispatch::memory::MemoryWait;
 use self::dispatch::reads::Reads;
 use self::dispatch::throttle::RateState;
+use self::dispatch::tracking::Tracked;
 use self::members::Members;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
 use self::observe::warnings::Warnings;
 use self::redelivery::Redeliveries;
-use self::redelivery::delayed::DelayedIndex;
+use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
@@ -82,6 +83,7 @@ pub(crate) struct Subscription {
     delayed: DelayedIndex,
     reads: Reads,
     memory: MemoryWait,
+    tracked: Tracked,
     estimates: Estimates,
     seeks: Seeks,
     rate: RateState,
@@ -113,6 +115,7 @@ impl Subscription {
             delayed: DelayedIndex::default(),
             reads: Reads::default(),
             memory: MemoryWait::default(),
+            tracked: Tracked::default(),
             estimates: Estimates::default(),
             seeks: Seeks::default(),
             rate: RateState::default(),
@@ -322,6 +325,7 @@ impl Subscription {
         self.wakeup.cancel(self.info.id, &mut cx.scheduler);
         self.delayed.cancel_timer(self.info.id, &mut cx.scheduler);
         self.reads.end_buffer_wait();
+        self.tracked.refund(cx);
         cx.dead_letters.cancel(self.info.id);
     }
 
@@ -347,7 +351,7 @@ impl Subscription {
             }
         }
         self.arm_timer(cx);
-        self.delayed.arm_timer(self.info.id, cx);
+        self.release_delayed(cx);
         self.schedule(cx);
     }
 }

@@ -231,10 +231,11 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let mut next = 0;
-        while let Some(waiting) = self.cursor.first_pending(next..u64::MAX) {
+        while let Some(waiting) = self.cursor.first_active(next..u64::MAX) {
             self.unlist(&cx.log, waiting, self.cursor.state(waiting));
             next = waiting + 1;
         }
+        self.delayed.clear();
         self.cursor.reset(ordinal, part);
         cx.dead_letters.cancel(self.info.id);
         self.chunks = Chunks::default();
@@ -244,7 +245,6 @@ impl Subscription {
         self.on_placed(appended, &mut cx.log);
         self.arm_timer(cx);
         self.check_ack_ranges(cx);
-        self.delayed.arm_timer(self.info.id, cx);
         self.schedule(cx);
     }
 

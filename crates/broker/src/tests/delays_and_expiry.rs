@@ -153,7 +153,7 @@ fn disabling_delayed_delivery_releases_waiting_entries() {
 }
 
 #[test]
-fn full_delay_index_pauses_reading_without_loss() {
+fn full_delay_index_does_not_stop_reading() {
     let mut world = shared();
     let c = world.attach(0);
     world.policy(Policy {
@@ -165,10 +165,10 @@ fn full_delay_index_pauses_reading_without_loss() {
         world.publish_with(at(deliver_at_ms));
     }
     world.settle();
-    assert_eq!(world.stats().delayed_entries, 2);
-    assert_eq!(entries(&mut world), [0; 0]);
+    assert_eq!(world.stats().delayed_entries, 3);
+    assert_eq!(entries(&mut world), [3]);
     world.pass_until_ms(2_000);
-    assert_eq!(entries(&mut world), [0, 3]);
+    assert_eq!(entries(&mut world), [0]);
     world.pass_until_ms(4_000);
     assert_eq!(entries(&mut world), [1, 2]);
 }

@@ -25,6 +25,8 @@ pub(super) struct FakeDisk {
     /// The next log opened on this disk packs early and keeps no page that is not in use. A body of
     /// eight bytes is its producer's publish time.
     pub(super) packs_early: bool,
+    /// The limit on tracking for the next log opened on this disk.
+    pub(super) tracking_bytes: Option<u64>,
     /// The next metadata operation fails and changes nothing.
     pub(super) fails_meta: bool,
     /// Metadata operations stay in flight.
@@ -41,6 +43,7 @@ impl FakeDisk {
             disk: self.disk,
             meta: self.meta,
             read_buffers: self.read_buffers,
+            tracking_bytes: self.tracking_bytes,
             packs_early: self.packs_early,
             ..FakeDisk::default()
         }
@@ -56,6 +59,7 @@ impl FakeDisk {
                 .unwrap_or(LogOptions::default().read_buffers),
             ..LogOptions::default()
         };
+        options.tracking_bytes = self.tracking_bytes.unwrap_or(options.tracking_bytes);
         if self.packs_early {
             (options.log_bytes, options.index_bytes) = (0, 0);
             options.publish_time = Some(|body| body.try_into().ok().map(u64::from_le_bytes));

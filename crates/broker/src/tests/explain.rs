@@ -247,16 +247,16 @@ fn delayed(due_ms: &[u64]) -> (World, crate::ConsumerId) {
 }
 
 #[test]
-fn a_full_index_of_delays_holds_the_next_entry_no_longer_than_its_own_time() {
+fn a_full_index_of_delays_holds_no_entry_longer_than_its_own_time() {
     let (mut world, _) = delayed(&[900, 800, 50, 0]);
     assert_eq!(
         whys(&mut world),
-        [Why::DelayedIndexFull {
-            entries: 2,
-            limit: 2
+        [Why::Delayed {
+            entries: 3,
+            next_due_unix_ms: 50
         }]
     );
-    assert_eq!((world.pass_until_ms(49), world.pass_until_ms(50)), (0, 2));
+    assert_eq!((world.pass_until_ms(49), world.pass_until_ms(50)), (0, 1));
     assert_eq!(
         whys(&mut world),
         [Why::Delayed {
@@ -269,12 +269,13 @@ fn a_full_index_of_delays_holds_the_next_entry_no_longer_than_its_own_time() {
 }
 
 #[test]
-fn an_ack_makes_room_in_a_full_index_of_delays() {
+fn an_ack_removes_an_entry_from_a_full_index_of_delays() {
     let (mut world, c) = delayed(&[0, 900, 900, 900, 0]);
     let mut position = world.got[0].1;
     position.entry = 1;
     world.ack(c, position);
-    assert_eq!(world.settle(), 1);
+    world.pass_until_ms(900);
+    assert_eq!(world.take_entries(), [(0, 0), (0, 4), (0, 2), (0, 3)]);
 }
 
 #[test]
@@ -544,5 +545,5 @@ fn a_running_producer_does_not_hide_an_unacked_cap() {
 #[test]
 fn a_running_producer_does_not_hide_delayed_entries() {
     assert_survives_a_publish(&mut delayed(&[900]).0, "delayed");
-    assert_survives_a_publish(&mut delayed(&[900, 800, 700]).0, "delayed_index_full");
+    assert_survives_a_publish(&mut delayed(&[900, 800, 700]).0, "delayed");
 }

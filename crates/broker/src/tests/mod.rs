@@ -39,6 +39,7 @@ mod seeks;
 mod stats;
 mod subscription_types;
 mod terminated_and_non_persistent;
+mod tracking;
 mod unreadable;
 mod world;
 

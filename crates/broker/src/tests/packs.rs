@@ -50,7 +50,7 @@ fn packed(edit: impl Fn(u64, &mut Publish<'_>)) -> World {
 
 impl World {
     /// Writes to another topic until all entries are packed.
-    fn pack(mut self) -> World {
+    pub(super) fn pack(mut self) -> World {
         let (name, durability) = ("u".to_owned(), Durability::Synced);
         let Ok(Reply::Topic(topic)) = self.ask(Request::open_topic(name, durability)) else {
             panic!("no topic")
@@ -75,7 +75,7 @@ impl World {
         self
     }
 
-    fn restart(self, options: Options) -> World {
+    pub(super) fn restart(self, options: Options) -> World {
         let mut world = World::reopen_with(self.disk, Durability::Synced, options);
         world.config.capped = true;
         world.at_ms(self.now.wall_ms + 1);

@@ -102,7 +102,7 @@ fn orphaned_cursor_id_is_not_reused() {
         topic: TopicKey(1),
         sub: SubKey(7),
         mark_delete: None,
-        acked: Vec::new(),
+        acked: Default::default(),
         partial: Vec::new(),
     };
     broker.restore(&[], &[orphan], Now::default()).unwrap();

@@ -17,14 +17,21 @@ use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscription, Subscriptio
 const SWEEP_MS: u64 = 1_000;
 /// The deadlines of trimmed entries are pruned once there are this many too many.
 const DEADLINES_SPARE: u64 = 1_024;
+/// Beyond this many deadlines, only the earliest of each [`RANGE_ENTRIES`] is kept in memory.
+const DEADLINES_MAX: u64 = if cfg!(test) { 64 } else { 8_192 };
+const RANGE_ENTRIES: u64 = 1_024;
 
 /// The sweep timer, set for the first entry that can expire but never before `not_before_ms`.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
     /// Entries that have a deadline of their own.
     deadlines: DueQueue,
-    /// Packed entries that are not in `deadlines` yet: their earliest deadline, start and end.
-    packed: BTreeSet<(u64, u64, u64)>,
+    /// Ranges of entries that are not in `deadlines` yet: their earliest deadline, start and end.
+    ranges: BTreeSet<(u64, u64, u64)>,
+    /// The range of the latest entry that did not fit.
+    last_range: (u64, u64, u64),
+    /// The number of ranges that the last pruning left.
+    pruned_ranges: usize,
     next_sweep: Deadline,
     not_before_ms: u64,
 }
@@ -38,28 +45,61 @@ impl Expiry {
     }
 
     fn next_deadline_ms(&self) -> Option<u64> {
-        let packed = self.packed.first().map(|&(due_ms, ..)| due_ms);
+        let packed = self.ranges.first().map(|&(due_ms, ..)| due_ms);
         packed.into_iter().chain(self.deadlines.next_due()).min()
     }
 
-    /// Reads the deadlines of some packed entries, of which one has passed. Returns true if there
+    /// Adds the deadline of a new entry, and prunes those of removed ones.
+    fn add(&mut self, ordinal: u64, due_ms: u64, slot: TopicSlot, log: &Log) {
+        let has_live =
+            |start: u64, end| log.live_from(slot, start.max(log.first(slot))).start < end;
+        if self.deadlines.len() > 2 * log.entries(slot) + DEADLINES_SPARE {
+            self.deadlines.retain(|at| has_live(at, at + 1));
+        }
+        if self.deadlines.len() < DEADLINES_MAX {
+            return self.deadlines.arm(due_ms, ordinal);
+        }
+        let (earliest_ms, start, _) = self.last_range;
+        if (start..start + RANGE_ENTRIES).contains(&ordinal) && self.ranges.remove(&self.last_range)
+        {
+            self.last_range = (earliest_ms.min(due_ms), start, ordinal + 1);
+        } else {
+            self.last_range = (due_ms, ordinal, ordinal + 1);
+            if self.ranges.len() > 2 * self.pruned_ranges {
+                self.ranges.retain(|&(_, start, end)| has_live(start, end));
+                self.pruned_ranges = self.ranges.len();
+            }
+        }
+        self.ranges.insert(self.last_range);
+    }
+
+    /// Reads the deadlines of some ranges, of which one has passed. Returns true if there
     /// may be more.
     fn unpack(&mut self, slot: TopicSlot, now_ms: u64, log: &mut Log) -> bool {
-        let mut budget = SWEEP_ENTRIES_MAX;
-        while let Some(&(due_ms, start, end)) = self.packed.first().filter(|it| it.0 <= now_ms) {
+        // One sweep has to be able to take all that are due.
+        let mut budget = SWEEP_ENTRIES_MAX - RANGE_ENTRIES;
+        while let Some(&(due_ms, start, end)) = self.ranges.first().filter(|it| it.0 <= now_ms) {
             let run = log.live_from(slot, start);
             if budget == 0 || run.start < end && !log.require_page(slot, run.start) {
                 return true;
             }
-            self.packed.pop_first();
+            self.ranges.pop_first();
+            let mut later_ms = u64::MAX;
             for ordinal in run.start..run.end.min(end) {
-                if let Some(hints) = log.hints(slot, ordinal).filter(|it| it.deadline_ms != 0) {
-                    self.deadlines.arm(hints.deadline_ms, ordinal);
+                match log.hints(slot, ordinal).map_or(0, |it| it.deadline_ms) {
+                    0 => {}
+                    at_ms if at_ms > now_ms && self.deadlines.len() >= DEADLINES_MAX => {
+                        later_ms = later_ms.min(at_ms)
+                    }
+                    at_ms => self.deadlines.arm(at_ms, ordinal),
                 }
                 budget = budget.saturating_sub(1);
             }
+            if later_ms != u64::MAX {
+                self.ranges.insert((later_ms, run.start, run.end.min(end)));
+            }
             if !run.is_empty() && run.end < end {
-                self.packed.insert((due_ms, run.end, end));
+                self.ranges.insert((due_ms, run.end, end));
             }
         }
         false
@@ -110,12 +150,7 @@ impl Topic {
             Box::default()
         });
         if hints.deadline_ms != 0 {
-            expiry.deadlines.arm(hints.deadline_ms, ordinal);
-            let (slot, log) = (self.info.slot, &cx.log);
-            if expiry.deadlines.len() > 2 * log.entries(slot) + DEADLINES_SPARE {
-                let is_live = |at| at >= log.first(slot) && log.live_from(slot, at).start == at;
-                expiry.deadlines.retain(is_live);
-            }
+            expiry.add(ordinal, hints.deadline_ms, self.info.slot, &cx.log);
         }
         let end_ms = Lifetime::of(hints, &self.policy).end_ms();
         if end_ms < expiry.next_sweep.at() {
@@ -137,14 +172,13 @@ impl Topic {
         }
         let expiry = self.expiry.get_or_insert_default();
         let packed = packed.into_iter().filter(|&(_, due_ms)| due_ms != u64::MAX);
-        expiry.packed = packed
+        expiry.ranges = packed
             .map(|(it, due_ms)| (due_ms, it.start, it.end))
             .collect();
-        expiry.deadlines = timed
-            .into_iter()
-            .filter(|(_, hints)| hints.deadline_ms != 0)
-            .map(|(ordinal, hints)| (hints.deadline_ms, ordinal))
-            .collect();
+        expiry.deadlines = DueQueue::default();
+        for (ordinal, hints) in timed.into_iter().filter(|it| it.1.deadline_ms != 0) {
+            expiry.add(ordinal, hints.deadline_ms, self.info.slot, &cx.log);
+        }
         for &id in &self.subs {
             subs[id].enable_timing();
             subs[id].restart_sweep();

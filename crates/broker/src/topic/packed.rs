@@ -15,6 +15,12 @@ impl Topic {
             .any(|sub| sub.uses_page(ordinals.clone()))
     }
 
+    /// Returns those of these entries whose index records must stay in memory.
+    pub(crate) fn pinned(&self, ordinals: &Range<u64>, subs: &Subscriptions) -> Vec<Range<u64>> {
+        let cursors = self.subs_in(subs).map(Subscription::cursor);
+        cursors.flat_map(|it| it.pinned(ordinals.clone())).collect()
+    }
+
     /// Returns whether the acked entries of an extent may be removed at Unix millisecond `now_ms`.
     pub(crate) fn releases(&self, extent: &AckedExtent, subs: &Subscriptions, now_ms: u64) -> bool {
         let retention = self.policy.retention;

@@ -19,6 +19,8 @@ const OUTPUT: u64 = 16;
 const FREE: u64 = 16;
 /// The backlog of memory topics where those are the rule.
 const BACKLOG: u64 = 256;
+/// The most that the tracking of unacked and delayed entries takes from the backlog and deliveries.
+const TRACKING: u64 = 64;
 
 // The parts that only durable topics use.
 const LOG_INDEX: u64 = 48;
@@ -152,6 +154,8 @@ impl Sizing<'_> {
             stored(WRITES / 2).min(default.gather_bytes_max)
         );
         derive!(index_bytes, false, stored(PACK_INDEX));
+        derive!(log_index_bytes, false, stored(LOG_INDEX));
+        derive!(tracking_bytes, false, part(TRACKING));
         derive!(collect_bytes, false, collector as u32);
         derive!(
             lent_bytes_max,

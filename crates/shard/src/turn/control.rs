@@ -82,6 +82,7 @@ impl Shard {
                     self.shared.index,
                     &self.shared.memory,
                     log,
+                    self.broker.tracking_bytes(),
                 ));
             }
             Control::Trace { spare, reply } => {

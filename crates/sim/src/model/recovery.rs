@@ -268,9 +268,5 @@ fn covers(left: &[u64], part: &[u64]) -> bool {
 }
 
 fn is_acked(cursor: &CursorState, position: Position) -> bool {
-    cursor.mark_delete.is_some_and(|mark| position <= mark)
-        || cursor.acked.iter().any(|&(first, count)| {
-            first.ledger == position.ledger
-                && (first.entry..first.entry + count).contains(&position.entry)
-        })
+    cursor.mark_delete.is_some_and(|mark| position <= mark) || cursor.acked.contains(position)
 }

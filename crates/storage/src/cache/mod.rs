@@ -98,6 +98,8 @@ pub(crate) struct Cache {
     held_bytes_max: u64,
     /// The part of `held_bytes_max` that deliveries have however large the backlog is.
     delivery_bytes_min: u64,
+    /// The part of `held_bytes_max` that subscriptions have taken.
+    tracking_bytes: u64,
     /// Deliveries that were refused for lack of memory.
     withheld: u64,
     /// An append was refused and waits for a `Room` event.
@@ -118,6 +120,7 @@ impl Cache {
             backlog_bytes_open: backlog_bytes_max - backlog_bytes_max / 8,
             held_bytes_max: u64::MAX,
             delivery_bytes_min: u64::MAX / 8,
+            tracking_bytes: 0,
             withheld: 0,
             starved: false,
             spare_bytes: 0,
@@ -129,6 +132,15 @@ impl Cache {
         self.pool.set_limits(limits);
         self.held_bytes_max = limits.held_bytes;
         self.delivery_bytes_min = limits.held_bytes / 8;
+    }
+
+    pub(crate) fn set_tracking_bytes(&mut self, bytes: u64) {
+        self.tracking_bytes = bytes;
+        let limit = self
+            .held_bytes_max
+            .saturating_sub(bytes)
+            .min(self.backlog_bytes_max);
+        self.backlog_bytes_open = limit - limit / 8;
     }
 
     #[inline]
@@ -303,7 +315,8 @@ impl Cache {
 
     /// Returns the size of the backlog and its limit, which falls while deliveries hold memory.
     pub(crate) fn backlog_memory(&self) -> (u64, u64) {
-        let left = (self.held_bytes_max).saturating_sub(self.pool.lent_stored_bytes());
+        let taken = self.pool.lent_stored_bytes() + self.tracking_bytes;
+        let left = self.held_bytes_max.saturating_sub(taken);
         let limit = left.max(self.held_bytes_max / 4);
         (self.backlog_bytes, limit.min(self.backlog_bytes_max))
     }
@@ -326,7 +339,8 @@ impl Cache {
 
     /// Returns the bytes of durable topics that only deliveries hold, and their limit.
     pub(crate) fn delivery_memory(&self) -> (u64, u64) {
-        let left = self.held_bytes_max.saturating_sub(self.backlog_bytes);
+        let taken = self.backlog_bytes + self.tracking_bytes;
+        let left = self.held_bytes_max.saturating_sub(taken);
         let limit = left.clamp(self.delivery_bytes_min, 5 * self.delivery_bytes_min);
         (self.pool.lent_stored_bytes(), limit)
     }

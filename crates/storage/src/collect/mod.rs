@@ -26,7 +26,7 @@ use crate::options::{Options, PublishTime};
 use crate::page::PageBuf;
 use crate::read::Fetcher;
 use crate::segment::Io;
-use crate::segment::table::{LiveSegment, SegmentSlot, Segments};
+use crate::segment::table::{LiveSegment, RECORD_BYTES, SegmentSlot, Segments};
 use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
@@ -48,6 +48,12 @@ const HOLD_AT: u64 = 4;
 pub trait Readers {
     /// Returns whether the index page of these ordinals must stay in memory.
     fn use_page(&self, slot: TopicSlot, ordinals: Range<u64>) -> bool;
+
+    /// Returns those of these ordinals whose sizes and hints must stay in memory without their page.
+    /// The ranges may overlap.
+    fn pinned(&self, _slot: TopicSlot, _ordinals: Range<u64>) -> Vec<Range<u64>> {
+        Vec::new()
+    }
 
     /// Returns whether entries of an extent may be removed if every cursor has acked them.
     fn release(&self, extent: &AckedExtent) -> bool;
@@ -105,6 +111,8 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Collector {
     log_bytes: u64,
+    /// The memory for the index pages of a merge, and for extents before short gaps are avoided.
+    index_bytes: u64,
     window_bytes: usize,
     publish_time: Option<PublishTime>,
     phase: Phase,
@@ -135,6 +143,7 @@ impl Collector {
         let mut collector = Collector {
             // The newest sealed segment is never collected.
             log_bytes: options.log_bytes.max(options.segment_bytes),
+            index_bytes: options.log_index_bytes / 2,
             window_bytes: options.collect_bytes as usize,
             publish_time: options.publish_time,
             phase: Phase::Idle,
@@ -297,7 +306,7 @@ impl Collector {
         if let Some(through) = through {
             segments.begin_read(through.slot);
         }
-        self.phase = Phase::Sweep(Sweep::new(through.map(|it| it.slot)));
+        self.phase = Phase::Sweep(Sweep::new(through.map(|it| it.slot), self.index_bytes));
     }
 
     fn begin_gather(&mut self, through: Option<SegmentSlot>, parts: &mut Parts<'_>) {
@@ -308,7 +317,11 @@ impl Collector {
             let bytes_max = |slot| segments.bytes(slot) / 3;
             let sparsest = swept.min_by_key(|it| it.live_bytes);
             let room = segments.active().map_or(pack_bytes, bytes_max);
-            (sparsest.filter(|it| it.live_bytes <= room), room, 0)
+            (
+                sparsest.filter(|it| it.live_bytes <= room.min(bytes_max(it.slot))),
+                room,
+                0,
+            )
         } else {
             (swept.max_by_key(|it| it.age), pack_bytes, pack_bytes / 2)
         };
@@ -316,7 +329,10 @@ impl Collector {
         let may_merge = segment.is_none() || self.lag < HURRY_AT && !self.is_stuck;
         // Recovery relies on a block preceding the log's own packs.
         if may_merge && parts.writer.synced_seq() > 0 {
-            self.sources = segments.packs().to_merge(pack_bytes, slack_bytes);
+            let entries_max = self.index_bytes / (2 * RECORD_BYTES);
+            self.sources = segments
+                .packs()
+                .to_merge(pack_bytes, entries_max, slack_bytes);
         }
         if self.sources.is_empty() {
             self.sources.extend(segment.map(|it| it.slot));

@@ -7,6 +7,9 @@ use crate::entry::TopicSlot;
 use crate::event::Fetch;
 use crate::segment::slot::SegmentSlot;
 
+/// Each gap in an extent takes memory. While that is short, a new one has to free this much disk.
+const GAP_BYTES_MIN: u64 = 16 << 10;
+
 /// An extent with acked entries beyond the first unacked one.
 #[derive(Clone, Copy, Debug)]
 pub struct AckedExtent {
@@ -31,14 +34,20 @@ pub struct Removal {
 pub(super) struct Sweep {
     /// The newest segment whose entries leave the index tails.
     through: Option<SegmentSlot>,
+    /// The memory of all extents from which [`GAP_BYTES_MIN`] applies.
+    summary_bytes_max: u64,
     walk: Walk,
 }
 
 impl Sweep {
     /// `through` must keep a reference during the sweep.
-    pub(super) fn new(through: Option<SegmentSlot>) -> Sweep {
+    pub(super) fn new(through: Option<SegmentSlot>, summary_bytes_max: u64) -> Sweep {
         let walk = Walk::default();
-        Sweep { through, walk }
+        Sweep {
+            through,
+            summary_bytes_max,
+            walk,
+        }
     }
 
     pub(super) fn through(&self) -> Option<SegmentSlot> {
@@ -80,11 +89,19 @@ impl Sweep {
                 later_bytes: topic.index().totals_from(end).bytes,
             };
             work += 32;
-            for mut run in extent.runs().filter(|_| readers.release(&acked)) {
+            let is_short = parts.io.segments.extent_memory().summaries > self.summary_bytes_max;
+            let gap_min = match is_short && !parts.is_disk_full {
+                true => GAP_BYTES_MIN * extent.live().entries / extent.live().bytes,
+                false => 0,
+            };
+            for run in extent.runs().filter(|_| readers.release(&acked)) {
                 work += 16;
-                while let Some(acked) = topic.cursors().acked_by_all(run.clone()) {
-                    run.start = acked.end;
-                    ordinals.push(acked);
+                let mut next = run.start;
+                while let Some(acked) = topic.cursors().acked_by_all(next..run.end) {
+                    (next, work) = (acked.end, work + 4);
+                    if acked == run || acked.end - acked.start >= gap_min {
+                        ordinals.push(acked);
+                    }
                 }
             }
             if !ordinals.is_empty() && extent.is_loaded() {

@@ -98,8 +98,8 @@ impl Log {
     #[must_use]
     pub fn messages(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
         let topic = self.topics.get(slot)?;
-        match topic.index().get(ordinal) {
-            Some(location) => Some(location.messages),
+        match topic.index().size(ordinal) {
+            Some((messages, _)) => Some(messages),
             None if ordinal < topic.index().tail().first() => None,
             None => topic.meta(ordinal).map(|meta| meta.messages),
         }
@@ -109,8 +109,8 @@ impl Log {
     #[must_use]
     pub fn bytes(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
         let topic = self.topics.get(slot)?;
-        match topic.index().get(ordinal) {
-            Some(location) => Some(location.bytes),
+        match topic.index().size(ordinal) {
+            Some((_, bytes)) => Some(bytes),
             None if ordinal < topic.index().tail().first() => None,
             None => topic.meta(ordinal).map(|meta| meta.payload_bytes()),
         }

@@ -12,6 +12,17 @@ impl Log {
         self.topics.cache_mut().set_limits(limits);
     }
 
+    /// Returns [`crate::Options::tracking_bytes`].
+    #[must_use]
+    pub fn tracking_limit(&self) -> u64 {
+        self.options.tracking_bytes
+    }
+
+    /// Takes the memory with which subscriptions track entries out of [`MemoryLimits::held_bytes`].
+    pub fn set_tracking_bytes(&mut self, bytes: u64) {
+        self.topics.cache_mut().set_tracking_bytes(bytes);
+    }
+
     /// Returns the memory of entries by use.
     #[must_use]
     pub fn memory_use(&self) -> MemoryUse {

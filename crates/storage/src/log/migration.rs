@@ -170,13 +170,8 @@ impl Log {
             return CopyState::default();
         };
         let subs = topic.cursors().keys();
-        let most = if topic.index().has_loaded() {
-            usize::MAX
-        } else {
-            1
-        };
-        let extents = topic.index().extents_from(0).take(most).enumerate();
-        let extents = extents.filter(|(at, extent)| *at == 0 || extent.is_loaded());
+        let extents = topic.index().extents_from(0).enumerate();
+        let extents = extents.filter(|(at, extent)| *at == 0 || extent.has_records());
         CopyState {
             packed_from: topic.first().min(topic.index().tail().first()),
             extents: extents.map(|(_, extent)| extent.clone()).collect(),
@@ -252,7 +247,9 @@ impl Log {
             let sub = cursor.sub;
             self.open_sub(slot, sub, None);
             self.ack_record(slot, sub, AckDelta::Reset(cursor.mark_delete));
-            self.ack_record(slot, sub, AckDelta::Ranges(&cursor.acked));
+            for range in cursor.acked.ranges() {
+                self.ack_record(slot, sub, AckDelta::Ranges(&[range]));
+            }
             let sets = cursor.partial.iter();
             let sets: Vec<_> = sets.map(|(at, words)| (*at, &words[..])).collect();
             self.ack_record(slot, sub, AckDelta::Batch(&sets));

@@ -1,8 +1,8 @@
 //! Collection, and the index pages of packs.
 //!
 //! The record of a packed entry is in memory only while its page is loaded. Without the page,
-//! [`Log::messages`], [`Log::bytes`] and [`Log::hints`] return `None`, and sums that start within it
-//! are estimates.
+//! [`Log::messages`], [`Log::bytes`] and [`Log::hints`] return `None` unless the entry is
+//! [pinned](Readers::pinned), and sums that start within the page are estimates.
 
 use std::ops::Range;
 
@@ -56,10 +56,24 @@ impl Log {
         Some(self.index(slot)?.unloaded(ordinal)?.ordinals())
     }
 
-    /// Starts loading the page of an entry. [`crate::LogEvent::Fetched`] follows.
+    /// Returns the ordinals of each page of a pack that is loaded.
+    pub fn loaded_pages(&self, slot: TopicSlot) -> impl Iterator<Item = Range<u64>> {
+        let extents = self
+            .index(slot)
+            .into_iter()
+            .flat_map(|it| it.loaded_from(0));
+        extents.map(|it| it.ordinals())
+    }
+
+    /// Starts loading the page of an entry and some that follow. [`crate::LogEvent::Fetched`] follows.
     pub fn load_page(&mut self, slot: TopicSlot, ordinal: u64) -> Fetch {
+        self.load_pages(slot, ordinal, true)
+    }
+
+    /// Like [`Log::load_page`], but without `ahead` only for the one page.
+    pub fn load_pages(&mut self, slot: TopicSlot, ordinal: u64, ahead: bool) -> Fetch {
         match &mut self.store {
-            Some(store) => store.load_page(slot, ordinal, &mut self.topics),
+            Some(store) => store.load_page(slot, ordinal, ahead, &mut self.topics),
             None => Fetch::NotNeeded,
         }
     }

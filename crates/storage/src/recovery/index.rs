@@ -81,6 +81,9 @@ impl IndexBuilder {
         (ordinal == self.index.end()).then_some(())?;
         self.index.push(location, hints);
         segments.acquire(location.segment, Live::new(1, location.bytes.into()));
+        if hints.is_timed() {
+            segments.note_timed(location.segment, 1);
+        }
         self.entries += 1;
         Some(())
     }

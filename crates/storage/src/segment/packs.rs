@@ -186,7 +186,13 @@ impl Packs {
     /// Sparse packs are merged once all packs together waste a third of their live size plus
     /// `slack_bytes`, so one that is being drained in order is left alone. Small ones are merged
     /// when there are many.
-    pub(crate) fn to_merge(&self, pack_bytes: u64, slack_bytes: u64) -> Vec<SegmentSlot> {
+    /// Several packs have at most `entries_max` live entries together.
+    pub(crate) fn to_merge(
+        &self,
+        pack_bytes: u64,
+        entries_max: u64,
+        slack_bytes: u64,
+    ) -> Vec<SegmentSlot> {
         let is_usable = |pack: &Pack| pack.is_listed && !pack.quarantined && pack.live.entries > 0;
         let mut packs = Vec::from_iter(self.slab.iter().filter(|(_, pack)| is_usable(pack)));
         let used: u64 = packs.iter().map(|(_, pack)| pack.used_bytes()).sum();
@@ -196,16 +202,19 @@ impl Packs {
             packs.retain(|(_, pack)| percent_used(pack) <= 75 && pack.used_bytes() <= pack_bytes);
             packs.sort_by_cached_key(|(_, pack)| percent_used(pack));
         } else {
-            packs.retain(|(_, pack)| pack.file.bytes <= pack_bytes / 8);
+            packs.retain(|(_, pack)| {
+                pack.file.bytes <= pack_bytes / 8 && pack.live.entries <= entries_max / 8
+            });
             if packs.len() < SMALL_PACKS_MAX {
                 return Vec::new();
             }
             packs.sort_by_key(|(_, pack)| pack.file.bytes);
         }
-        let mut total = 0;
+        let (mut total, mut entries) = (0, 0);
         let fitting = packs.iter().take_while(|(_, pack)| {
             total += pack.used_bytes();
-            total <= pack_bytes
+            entries += pack.live.entries;
+            total <= pack_bytes && entries <= entries_max.max(pack.live.entries)
         });
         fitting
             .map(|&(index, _)| SegmentSlot::pack(index))

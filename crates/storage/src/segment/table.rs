@@ -8,6 +8,9 @@ use crate::segment::slot::Live;
 pub(crate) use crate::segment::slot::SegmentSlot;
 use crate::stats::LogStats;
 
+/// The memory of an entry's index record. A delivery time or deadline takes as much again.
+pub(crate) const RECORD_BYTES: u64 = 24;
+
 /// The life cycle of a segment, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SegmentState {
@@ -35,6 +38,8 @@ struct Segment {
     /// The offset below which nothing is left to zero. Recovery does not know it, and assumes 0.
     zeroed: u64,
     live: Live,
+    /// The entries with a delivery time or deadline, whether live or trimmed.
+    timed: u64,
     /// The total size of all segments that were sealed up to and including this one.
     sealed_at: u64,
     /// The index has moved some of its entries to extents, which should be packed soon.
@@ -53,6 +58,10 @@ struct Segment {
 }
 
 impl Segment {
+    fn index_bytes(&self) -> u64 {
+        (self.live.entries + self.timed.min(self.live.entries)) * RECORD_BYTES
+    }
+
     fn is_consumed(&self) -> bool {
         self.state == SegmentState::Sealed
             && self.live.entries == 0
@@ -78,6 +87,8 @@ pub(crate) struct ExtentMemory {
     pub(crate) summaries: u64,
     /// Pages that can be read again from a pack.
     pub(crate) pages: u64,
+    /// Records that have stayed of evicted pages.
+    pub(crate) pinned: u64,
 }
 
 /// All segments of a log, and its packs.
@@ -109,6 +120,7 @@ impl Segments {
             state,
             zeroed: 0,
             live: Live::default(),
+            timed: 0,
             sealed_at: self.sealed_bytes,
             has_extents: false,
             is_skipped: false,
@@ -305,6 +317,20 @@ impl Segments {
         }
     }
 
+    /// Records that entries of a segment have a delivery time or deadline.
+    pub(crate) fn note_timed(&mut self, segment: SegmentSlot, entries: u64) {
+        self.get_mut(segment).timed += entries;
+    }
+
+    /// Returns whether the index of the active segment takes more than its share of `index_bytes` in
+    /// a log of `log_bytes`. A log whose whole index is small may exceed that share.
+    pub(crate) fn exceeds_index_share(&self, index_bytes: u64, log_bytes: u64) -> bool {
+        let times = |a: u64, b: u64| u128::from(a) * u128::from(b);
+        let active = self.active.map(|slot| self.get(slot));
+        active.is_some_and(|it| times(it.index_bytes(), log_bytes) > times(index_bytes, it.bytes))
+            && self.iter().map(|(_, it)| it.index_bytes()).sum::<u64>() > index_bytes / 5
+    }
+
     pub(crate) fn note_extent(&mut self, segment: SegmentSlot) {
         self.get_mut(segment).has_extents = true;
     }
@@ -419,12 +445,13 @@ impl Segments {
         Some(slot)
     }
 
-    pub(crate) fn fill_stats(&self, stats: &mut LogStats, index_bytes_per_entry: u64) {
+    pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
         (stats.packs, stats.pack_bytes) = self.packs.usage();
         (stats.disk_bytes, stats.live_bytes) = (stats.pack_bytes, self.live_bytes);
-        stats.index_bytes = self.extent_memory.summaries + self.extent_memory.pages;
+        let extents = self.extent_memory;
+        stats.index_bytes = extents.summaries + extents.pages + extents.pinned;
         for (_, segment) in self.iter() {
-            stats.index_bytes += segment.live.entries * index_bytes_per_entry;
+            stats.index_bytes += segment.index_bytes();
             if segment.state != SegmentState::Removing {
                 stats.disk_bytes += segment.bytes;
             }

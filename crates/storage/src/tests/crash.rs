@@ -431,7 +431,7 @@ impl Model {
             let state = log.cursor(slot, key).unwrap();
             let is_acked = |at: Position| {
                 state.mark_delete.is_some_and(|mark| at <= mark)
-                    || state.acked.iter().any(|&(first, count)| {
+                    || state.acked.ranges().any(|(first, count)| {
                         first.ledger == at.ledger
                             && (first.entry..first.entry + count).contains(&at.entry)
                     })

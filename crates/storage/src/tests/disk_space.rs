@@ -535,7 +535,7 @@ fn unacked_after_delete_trimming_advances_every_cursor() {
     world.log.trim(slot, 7);
     let cursor = world.log.cursor(slot, SUB).unwrap();
     assert_eq!(cursor.mark_delete, Some(positions[6]));
-    assert_eq!(cursor.acked, [(positions[8], 1)]);
+    assert_eq!(Vec::from_iter(cursor.acked.ranges()), [(positions[8], 1)]);
 }
 
 #[test]
@@ -617,7 +617,10 @@ fn a_reset_replaces_only_earlier_acks() {
     world.log.ack_record(slot, SUB, AckDelta::MarkDelete(at[2]));
     let expected = world.log.cursor(slot, SUB).unwrap();
     assert_eq!(
-        (expected.mark_delete, &expected.acked[..]),
+        (
+            expected.mark_delete,
+            &Vec::from_iter(expected.acked.ranges())[..]
+        ),
         (Some(at[2]), &[(at[4], 2)][..])
     );
     world.log.commit_soon();

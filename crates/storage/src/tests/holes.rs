@@ -63,7 +63,7 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
     log.open_sub(slot, SUB, None);
     let state = log.cursor(slot, SUB).unwrap();
     let expected = (0..HOLES).map(|hole| (at(2 * hole + 1), 1));
-    assert!(state.acked.iter().copied().eq(expected));
+    assert!(state.acked.ranges().eq(expected));
     assert_eq!(cursors, [state]);
 
     println!("{HOLES} holes over {} entries", 2 * HOLES);
@@ -99,15 +99,15 @@ fn storm_ack_ranges_acked_to_the_end_in_reverse_leave_nothing_behind() {
     world.log.open_sub(slot, SUB, None);
     let cursor = world.log.cursor(slot, SUB).unwrap();
     assert_eq!(
-        (cursor.mark_delete, cursor.acked.len() as u64),
+        (cursor.mark_delete, cursor.acked.ranges().count() as u64),
         (None, N / 2)
     );
     assert!(
         cursor
             .acked
-            .iter()
+            .ranges()
             .zip((1..N).step_by(2))
-            .all(|(ack, n)| *ack == (at(n), 1))
+            .all(|(ack, n)| ack == (at(n), 1))
     );
     for entry in (0..N).step_by(2).collect::<Vec<_>>().into_iter().rev() {
         world
@@ -124,5 +124,8 @@ fn storm_ack_ranges_acked_to_the_end_in_reverse_leave_nothing_behind() {
         world.log.ordinal_after(slot, cursor.mark_delete.unwrap()),
         N
     );
-    assert!(cursor.acked.is_empty(), "the floor is the end");
+    assert!(
+        cursor.acked.ranges().next().is_none(),
+        "the floor is the end"
+    );
 }

@@ -58,7 +58,7 @@ fn ack_set_words_survive_a_restart_until_a_full_ack_mark_delete_or_reset() {
         let state = world.log.cursor(slot, SUB).unwrap();
         assert_eq!(state.partial, sets);
         assert_eq!(
-            (state.mark_delete, &state.acked[..]),
+            (state.mark_delete, &Vec::from_iter(state.acked.ranges())[..]),
             (None, &[(at[4], 1)][..])
         );
         let (again, new_slot, recovered) = reopen(world, &small());
@@ -194,7 +194,7 @@ fn an_incomplete_checkpoint_loses_no_acks() {
         world.settle();
     }
     let state = world.log.cursor(slot, SUB).unwrap();
-    assert_eq!(state.acked.len(), 20_000);
+    assert_eq!(state.acked.ranges().count(), 20_000);
     world.log.start_checkpoint();
     let (mut cuts, done) = (0, world.log.stats().checkpoints);
     while world.log.stats().checkpoints == done {
@@ -248,7 +248,7 @@ fn a_checkpoint_between_an_ack_and_a_reset_is_consistent() {
     }
     found.dedup();
     let nothing = CursorState {
-        acked: Vec::new(),
+        acked: Default::default(),
         ..acked.clone()
     };
     assert!(

@@ -211,8 +211,8 @@ impl Model {
                 assert!(*body == entry.body && !is_listed, "{key} {at:?}");
                 last_sequence = Some(index as u64);
                 for (cursor, was_acked) in cursors.iter().zip(entry.is_acked) {
-                    let is_acked =
-                        cursor.is_some_and(|it| it.mark_delete >= Some(at) || has(&it.acked, at));
+                    let is_acked = cursor
+                        .is_some_and(|it| it.mark_delete >= Some(at) || it.acked.contains(at));
                     assert!(
                         is_acked == was_acked || was_acked && result.has_lost_records,
                         "ack of {key} {at:?}"

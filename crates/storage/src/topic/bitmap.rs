@@ -7,9 +7,11 @@ const WORDS: usize = 8;
 /// Ordinals per chunk.
 const CHUNK: u64 = 64 * WORDS as u64;
 
+/// A set of ordinals.
+///
 /// Each chunk is full, mixed or absent, so the size follows the number of runs and not their length.
-#[derive(Debug, Default)]
-pub(super) struct Bitmap {
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bitmap {
     /// Maps the first of consecutive full chunks to their end. The ranges do not touch.
     full: BTreeMap<u64, u64>,
     /// Chunks that are neither full nor empty.
@@ -36,7 +38,14 @@ impl Bitmap {
         }
     }
 
-    pub(super) fn insert(&mut self, Range { mut start, end }: Range<u64>) {
+    /// Returns whether `ordinal` is a member.
+    #[must_use]
+    pub fn contains(&self, ordinal: u64) -> bool {
+        self.word(ordinal / 64) >> (ordinal % 64) & 1 == 1
+    }
+
+    /// Adds members.
+    pub fn insert(&mut self, Range { mut start, end }: Range<u64>) {
         while start < end {
             let chunk = start / CHUNK;
             if start.is_multiple_of(CHUNK) && end / CHUNK > chunk {
@@ -69,6 +78,43 @@ impl Bitmap {
         self.full.insert(start, end);
     }
 
+    /// Removes members.
+    pub fn remove(&mut self, Range { start, end }: Range<u64>) {
+        while let Some(first) = self.next_set(start).filter(|&first| first < end) {
+            let chunk = first / CHUNK;
+            if let Some(words) = self.mixed.get_mut(&chunk) {
+                let stop = end.min((chunk + 1) * CHUNK);
+                for_each_mask(first..stop, |word, mask| words[word] &= !mask);
+                if *words == [0; WORDS] {
+                    self.mixed.remove(&chunk);
+                }
+            } else if let Some((&from, &to)) = self.full.range(..=chunk).next_back() {
+                self.full.remove(&from);
+                self.insert(from * CHUNK..first);
+                self.insert(end..to * CHUNK);
+            }
+        }
+    }
+
+    /// Returns the highest member below `end`.
+    #[must_use]
+    pub fn last_before(&self, end: u64) -> Option<u64> {
+        let chunks = ..end.div_ceil(CHUNK);
+        let mixed = self.mixed.range(chunks).rev().find_map(|(&chunk, words)| {
+            let is_set = |at: &u64| words[(at % CHUNK / 64) as usize] >> (at % 64) & 1 == 1;
+            (chunk * CHUNK..end.min((chunk + 1) * CHUNK)).rfind(is_set)
+        });
+        let full = self.full.range(chunks).next_back();
+        mixed.max(full.map(|(_, to)| end.min(to * CHUNK) - 1))
+    }
+
+    /// Returns the first run of members from `from` on.
+    #[must_use]
+    pub fn next_run(&self, from: u64) -> Option<Range<u64>> {
+        let first = self.next_set(from)?;
+        Some(first..self.next_clear(first))
+    }
+
     /// Frees the chunks below the one that holds `ordinal`.
     pub(super) fn forget_below(&mut self, ordinal: u64) {
         let chunk = ordinal / CHUNK;
@@ -84,7 +130,8 @@ impl Bitmap {
     }
 
     /// Returns the first member from `from` on.
-    pub(super) fn next_set(&self, from: u64) -> Option<u64> {
+    #[must_use]
+    pub fn next_set(&self, from: u64) -> Option<u64> {
         let chunk = from / CHUNK;
         if self.full_end(chunk).is_some() {
             return Some(from);
@@ -110,8 +157,9 @@ impl Bitmap {
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn bytes(&self) -> usize {
+    /// Returns the size of the bits and ranges, without the slack of their B-trees.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
         self.mixed.len() * 8 * WORDS + self.full.len() * 16
     }
 }
@@ -157,20 +205,25 @@ mod tests {
     proptest! {
         #[test]
         fn matches_a_list(
-            ranges in prop::collection::vec((0..3_000usize, prop_oneof![1..5usize, 1..1_500usize]), 1..12),
+            ranges in prop::collection::vec((0..3_000usize, prop_oneof![1..5usize, 1..1_500usize], any::<bool>()), 1..20),
             below in 0..3_000usize,
         ) {
             let (mut bitmap, mut model) = (Bitmap::default(), [false; 5_000]);
-            for (start, len) in ranges {
-                bitmap.insert(start as u64..(start + len) as u64);
-                model[start..start + len].fill(true);
+            for (start, len, is_member) in ranges {
+                let change = if is_member { Bitmap::insert } else { Bitmap::remove };
+                change(&mut bitmap, start as u64..(start + len) as u64);
+                model[start..start + len].fill(is_member);
+            }
+            for end in (0..4_600).step_by(32) {
+                let last = (0..end).rfind(|&at| model[at as usize]);
+                prop_assert_eq!(bitmap.last_before(end), last);
             }
             bitmap.forget_below(below as u64);
             for from in (below..4_600).step_by(7) {
                 let next = |wanted| (from..5_000).find(|&at| model[at] == wanted).map(|at| at as u64);
                 prop_assert_eq!(bitmap.next_set(from as u64), next(true));
                 prop_assert_eq!(Some(bitmap.next_clear(from as u64)), next(false));
-                prop_assert_eq!(bitmap.word(from as u64 / 64) >> (from % 64) & 1 == 1, model[from]);
+                prop_assert_eq!(bitmap.contains(from as u64), model[from]);
             }
         }
     }

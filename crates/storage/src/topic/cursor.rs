@@ -9,6 +9,7 @@ use crate::position::Position;
 use crate::topic::BatchSlot;
 use crate::topic::bitmap::Bitmap;
 use crate::topic::ledgers::LedgerList;
+use crate::topic::positions::Positions;
 
 /// A change of a subscription's ack state, as the broker reports it.
 #[derive(Clone, Copy, Debug)]
@@ -37,8 +38,8 @@ pub struct CursorState {
     pub sub: SubKey,
     /// Everything up to and including this is acked; `None` if nothing is.
     pub mark_delete: Option<Position>,
-    /// Acked ranges above it, each a first position and a count within one ledger.
-    pub acked: Vec<(Position, u64)>,
+    /// Acked positions above it.
+    pub acked: Positions,
     /// Partly acked entries above it, with ack sets as in [`AckDelta::Batch`].
     pub partial: Vec<(Position, Vec<u64>)>,
 }
@@ -47,8 +48,8 @@ impl CursorState {
     /// Returns every position in the acked ranges, including those of removed entries.
     pub fn acked_positions(&self) -> impl Iterator<Item = Position> {
         self.acked
-            .iter()
-            .flat_map(|&(first, count)| (0..count).map(move |by| first.nth(by)))
+            .ranges()
+            .flat_map(|(first, count)| (0..count).map(move |by| first.nth(by)))
     }
 }
 
@@ -208,11 +209,11 @@ impl Cursor {
 
     /// Returns the ack state by position.
     pub(super) fn snapshot(&self, topic: TopicKey, ledgers: &LedgerList) -> CursorState {
-        let (mut acked, mut next) = (Vec::new(), 0);
+        let (mut acked, mut next) = (Positions::default(), 0);
         while let Some((first, count)) = self.next_acked(next) {
             next = first + count;
             for (span, first, count) in ledgers.split(first, next) {
-                acked.push((span.position(first), count));
+                acked.insert(span.position(first), count);
             }
         }
         CursorState {
@@ -317,7 +318,6 @@ impl Cursor {
         self.acked.word(index) >> shift | self.acked.word(index + 1).unbounded_shl(64 - shift)
     }
 
-    #[cfg(test)]
     pub(crate) fn bitmap_bytes(&self) -> usize {
         self.acked.bytes()
     }
@@ -334,8 +334,7 @@ fn remove_range<K: Ord + Copy, V>(map: &mut BTreeMap<K, V>, from: K, to: K) {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RecoveredCursor {
     mark: Option<Position>,
-    /// Maps `(ledger, first entry)` to the exclusive end. Ranges neither overlap nor touch.
-    acked: BTreeMap<(u64, u64), u64>,
+    acked: Positions,
     /// Ack sets by `(ledger, entry)`.
     partial: BTreeMap<(u64, u64), RecoveredSet>,
 }
@@ -347,16 +346,14 @@ impl RecoveredCursor {
 
     pub(crate) fn reset(&mut self, mark: Option<Position>) {
         self.mark = mark;
-        self.acked.clear();
+        self.acked = Positions::default();
         self.partial.clear();
     }
 
     /// Merges a fragment of an ack set.
     pub(crate) fn ack_part(&mut self, fragment: &Fragment<'_>) {
         let Position { ledger, entry } = fragment.at;
-        let below = self.acked.range(..=(ledger, entry)).next_back();
-        let is_acked = below.is_some_and(|(&(same, _), &end)| same == ledger && entry < end);
-        if is_acked || self.mark >= Some(fragment.at) {
+        if self.acked.contains(fragment.at) || self.mark >= Some(fragment.at) {
             return;
         }
         let set = self.partial.entry((ledger, entry));
@@ -394,20 +391,12 @@ impl RecoveredCursor {
         self.mark = Some(at);
         let key = (at.ledger, at.entry.saturating_add(1));
         remove_range(&mut self.partial, (0, 0), key);
-        let above = self.acked.split_off(&key);
-        let cut = self.acked.last_key_value().map(|(&key, &end)| (key, end));
-        self.acked = above;
-        if let Some(((ledger, _), end)) = cut
-            && ledger == at.ledger
-            && end > key.1
-        {
-            self.acked.insert(key, end);
-        }
+        self.acked.remove_through(at);
     }
 
     pub(crate) fn ack(&mut self, first: Position, count: u64) {
         let Position { ledger, mut entry } = first;
-        let mut end = entry.saturating_add(count);
+        let end = entry.saturating_add(count);
         if let Some(mark) = self.mark {
             if ledger < mark.ledger || (ledger == mark.ledger && end <= mark.entry + 1) {
                 return;
@@ -420,37 +409,23 @@ impl RecoveredCursor {
             return;
         }
         remove_range(&mut self.partial, (ledger, entry), (ledger, end));
-        if let Some((&(same, before), &before_end)) =
-            self.acked.range(..=(ledger, entry)).next_back()
-            && same == ledger
-            && before_end >= entry
-        {
-            if before_end >= end {
-                return;
-            }
-            entry = before;
-        }
-        while let Some((&(_, next), &next_end)) =
-            self.acked.range((ledger, entry)..=(ledger, end)).next()
-        {
-            self.acked.remove(&(ledger, next));
-            end = end.max(next_end);
-        }
-        self.acked.insert((ledger, entry), end);
+        self.acked.insert(Position { ledger, entry }, end - entry);
+    }
+
+    pub(crate) fn acked_set(&self) -> &Positions {
+        &self.acked
     }
 
     pub(crate) fn acked(&self) -> impl Iterator<Item = (Position, u64)> + '_ {
         self.acked_from((0, 0))
     }
 
-    /// Returns the ranges that start at or after `(ledger, entry)`.
+    /// Returns the ranges from `(ledger, entry)` on.
     pub(crate) fn acked_from(
         &self,
-        from: (u64, u64),
+        (ledger, entry): (u64, u64),
     ) -> impl Iterator<Item = (Position, u64)> + '_ {
-        self.acked
-            .range(from..)
-            .map(|(&(ledger, entry), &end)| (Position { ledger, entry }, end - entry))
+        self.acked.ranges_from(Position { ledger, entry })
     }
 }
 

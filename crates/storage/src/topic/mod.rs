@@ -1,11 +1,12 @@
 //! Per-topic state: entries in memory, the index of stored entries, cursors and producer sequences.
 
-mod bitmap;
+pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
 pub(crate) mod index;
 pub(crate) mod ledgers;
+pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;
 pub(crate) mod table;

@@ -89,7 +89,7 @@ impl RecoveredTopic {
             topic,
             sub,
             mark_delete: cursor.mark_position(),
-            acked: cursor.acked().collect(),
+            acked: cursor.acked_set().clone(),
             partial: cursor
                 .partial_from((0, 0), |at| self.messages(at))
                 .collect(),

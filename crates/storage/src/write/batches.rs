@@ -163,8 +163,8 @@ impl Batches {
                 changed = false;
                 for &(at, given) in sets {
                     if let Some(ordinal) = ledgers.ordinal(at, end)
-                        && let Some(location) = index.get(ordinal)
-                        && let Some(words) = cursor.ack_part(ordinal, given, location.messages)
+                        && let Some((messages, _)) = index.size(ordinal)
+                        && let Some(words) = cursor.ack_part(ordinal, given, messages)
                     {
                         changed = true;
                         let batch = self.reserve(PARTIAL_HEAD_BYTES + words.len() * 8);

@@ -126,6 +126,9 @@ impl Chain {
             if let Some(topic) = topics.resolve(group.topic) {
                 entries += u64::from(group.count);
                 payload_bytes += self.put_group(&mut out, group, key, topic, segment);
+                if let timed @ 1.. = topic.index().tail().count_timed(group.first..group.end()) {
+                    io.segments.note_timed(segment, timed);
+                }
             }
         }
         self.footer.note_block(self.next_seq, self.prev_crc);

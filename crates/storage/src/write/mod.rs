@@ -95,6 +95,8 @@ pub(crate) struct Writer {
     buffered: BufferedWriter,
     syncs: SyncTracker,
     schedule: Schedule,
+    /// The memory for the index of the segments, and the length of the log that it has to cover.
+    index_budget: (u64, u64),
 }
 
 impl Writer {
@@ -102,7 +104,19 @@ impl Writer {
         // A batch of many small groups needs a footer of up to four fifths of its own size.
         let room = block_bytes_max(*options.segment_sizes().start());
         let batch_bytes = (options.block_bytes as usize).min(room / 2);
+        // The log is longest while the collector hurries. Without collection, sealing frees nothing.
+        let longest = match options.log_bytes {
+            u64::MAX => 0,
+            bytes => {
+                bytes
+                    .min(Options::default().log_bytes)
+                    .max(options.segment_bytes)
+                    / 2
+                    * 5
+            }
+        };
         Writer {
+            index_budget: (options.log_index_bytes, longest),
             batches: Batches::new(batch_bytes),
             chain,
             checkpoint,
@@ -494,7 +508,11 @@ impl Writer {
             io.segments.activate(spare.ok_or(Wait::Segment)?);
             self.checkpoint.on_roll();
         }
-        let fits = self.chain.fits(size, reserve, &io.segments);
+        let (index_bytes, log_bytes) = self.index_budget;
+        let rolls_early = io.segments.exceeds_index_share(index_bytes, log_bytes)
+            && batch.has_entries()
+            && allocator.has_spare_for_entries(&io.segments);
+        let fits = !rolls_early && self.chain.fits(size, reserve, &io.segments);
         let writable = allocator.writable_pages(self.position(), io);
         if writable.is_some_and(|pages| !fits || size.pages > pages) {
             return Err(Wait::Completion);

@@ -112,6 +112,7 @@ impl Subscription {
                 State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
                 waiting => {
                     self.backpressure.request_pass();
+                    self.unlist(&cx.log, ordinal, waiting);
                     let Some(unacked) = self.cursor.unacked_in(ordinal, self.slot(), &cx.log)
                     else {
                         let (end, messages) = self.estimates.count_unloaded(
@@ -120,13 +121,14 @@ impl Subscription {
                             self.slot(),
                             &mut cx.log,
                         );
+                        self.redeliveries.forget(ordinal);
+                        self.chunks.forget(ordinal);
                         self.cursor.ack_unread(ordinal..end);
                         self.stats.count_acked(messages);
                         ordinals.start = end;
                         continue;
                     };
                     messages = unacked;
-                    self.unlist(&cx.log, ordinal, waiting);
                 }
             }
             self.redeliveries.forget(ordinal);
@@ -149,8 +151,9 @@ impl Subscription {
             State::Replay => self.cancel_replay(log, ordinal),
             State::RedeliveryDelay => self.cancel_redelivery(log, ordinal),
             State::DeliveryDelay => {
-                let hints = log.hints(self.slot(), ordinal).unwrap_or_default();
-                self.delayed.remove(ordinal, hints.deliver_at_ms);
+                let due_ms = log.hints(self.slot(), ordinal).map(|it| it.deliver_at_ms);
+                let messages = self.cursor.unacked_in(ordinal, self.slot(), log);
+                self.delayed.remove(ordinal, due_ms.zip(messages));
             }
             State::Damaged => self.reads.forget_damaged(ordinal),
             State::Unread | State::Acked | State::DeadLettering | State::Held(_) => {}
@@ -215,10 +218,9 @@ impl Subscription {
         acked: u32,
         cx: &mut Ctx,
     ) {
-        let left = set.left();
         self.cursor.ack_partially(ordinal, set);
         match self.cursor.state(ordinal) {
-            State::DeliveryDelay => self.delayed.set_messages(ordinal, left),
+            State::DeliveryDelay => self.delayed.ack_part(ordinal, acked),
             State::Held(port) => self.release_held(port, ordinal, acked.into(), cx),
             _ => {}
         }
@@ -304,6 +306,7 @@ impl Subscription {
                 .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
         }
         self.cursor.clear_journal();
+        self.update_charged_tracking(cx);
         self.update_samples(cx);
         if self.rate.waits_for_tokens()
             && !self
@@ -328,7 +331,7 @@ impl Subscription {
     /// counts.
     fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
         self.samples.remove(&ordinals);
-        while let Some(ordinal) = self.cursor.first_pending(ordinals.clone()) {
+        while let Some(ordinal) = self.cursor.first_active(ordinals.clone()) {
             if let State::Held(port) = self.cursor.state(ordinal) {
                 cx.consumers[port].count_discarded(self.cursor.window().messages(ordinal));
             }
@@ -364,6 +367,7 @@ impl Subscription {
             rest.start = end;
         }
         self.cursor.forget(ordinals);
+        self.update_charged_tracking(cx);
         self.wake_unblocked(cx);
         self.arm_timer(cx);
     }

@@ -15,6 +15,8 @@ use crate::subscription::Subscription;
 
 /// The most delayed entries that one search for the oldest entry passes.
 const PASSED_MAX: u64 = 10_000;
+/// The most that it remembers.
+const REMEMBERED_MAX: usize = if cfg!(test) { 16 } else { 16_384 };
 
 /// Cached results of earlier backlog queries on a cursor.
 #[derive(Debug, Default)]
@@ -47,7 +49,7 @@ impl Backlog {
     fn settle(&self, window: &Window, slot: TopicSlot, log: &Log) {
         self.size.borrow_mut().take_if(|size| {
             !size.acked.is_empty()
-                && (window.acked_entries() == 0 || size.subtract_acked(slot, log).is_none())
+                && (window.acked_entries() == 0 || size.subtract_acked(window, slot, log).is_none())
         });
     }
 
@@ -119,6 +121,7 @@ impl Size {
             }
         }
         size.add(run, slot, log);
+        size.correct_within(0..end, window, slot, log);
         size
     }
 
@@ -146,36 +149,64 @@ impl Size {
     }
 
     /// Fails if the size of an entry is not in memory.
-    fn subtract_acked(&mut self, slot: TopicSlot, log: &Log) -> Option<()> {
+    fn subtract_acked(&mut self, window: &Window, slot: TopicSlot, log: &Log) -> Option<()> {
+        let mut estimated = Vec::new();
         for ordinal in self.acked.drain(..) {
             let bytes = log.bytes(slot, ordinal)?;
-            let page = self.estimates.range(ordinal + 1..).next();
-            if page.is_none_or(|(_, &(start, _))| ordinal < start) {
-                self.finished = self.finished.wrapping_add(bytes.into());
+            match self.estimates.range(ordinal + 1..).next() {
+                Some((&end, &(start, _))) if start <= ordinal => estimated.push(start..end),
+                _ => self.finished = self.finished.wrapping_add(bytes.into()),
             }
+        }
+        estimated.dedup();
+        for page in estimated {
+            self.correct_within(page, window, slot, log);
         }
         Some(())
     }
 
     /// Replaces the estimates of the pages that have been loaded.
     fn correct(&mut self, window: &Window, slot: TopicSlot, log: &Log) {
-        self.estimates.retain(|&end, &mut (start, estimate)| {
+        if !self.estimates.is_empty() {
+            for page in log.loaded_pages(slot) {
+                self.correct_within(page, window, slot, log);
+            }
+        }
+    }
+
+    /// Replaces the estimates that overlap `ordinals`, if the sizes of their unacked entries are known.
+    fn correct_within(
+        &mut self,
+        mut ordinals: Range<u64>,
+        window: &Window,
+        slot: TopicSlot,
+        log: &Log,
+    ) {
+        while let Some((&end, &(start, estimate))) =
+            self.estimates.range(ordinals.start + 1..).next()
+            && start < ordinals.end
+        {
             let unacked_from = |from| window.find(from..end, |_| true);
             let unacked = std::iter::successors(unacked_from(start), |at| unacked_from(at + 1));
             let sizes = unacked.map(|at| log.bytes(slot, at).map(u64::from));
-            let Some(exact) = sizes.sum::<Option<u64>>() else {
-                return true;
-            };
-            self.finished = self.finished.wrapping_add(estimate).wrapping_sub(exact);
-            false
-        });
+            if let Some(exact) = sizes.sum::<Option<u64>>() {
+                self.finished = self.finished.wrapping_add(estimate).wrapping_sub(exact);
+                self.estimates.remove(&end);
+            }
+            ordinals.start = end;
+        }
     }
 }
 
 fn bytes_in(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> u64 {
     // The sums scan up to a few hundred entries each.
     let is_short = ordinals.end - ordinals.start <= 32;
-    let each = (ordinals.clone()).map(|at| log.bytes(slot, at).map(u64::from));
+    // Pinned records are left out, so that the estimate of a page is the same in every range.
+    let loaded = |at| {
+        log.bytes(slot, at)
+            .filter(|_| log.unloaded(slot, at).is_none())
+    };
+    let each = (ordinals.clone()).map(|at| loaded(at).map(u64::from));
     let sum = is_short.then(|| each.sum::<Option<u64>>()).flatten();
     sum.unwrap_or_else(|| log.bytes_from(slot, ordinals.start) - log.bytes_from(slot, ordinals.end))
 }
@@ -191,10 +222,12 @@ pub(crate) struct Aging {
 /// one starts at its delivery time.
 #[derive(Debug, Default)]
 struct Ages {
-    /// Every unacked entry before this ordinal is in `delayed`.
+    /// Every unacked entry before this ordinal is in `delayed`, or no older than `forgotten`.
     next: u64,
     /// May still list entries that have been acked.
     delayed: BTreeSet<Aging>,
+    /// The oldest entry that did not fit. Once that may be too old, the search starts again.
+    forgotten: Option<Aging>,
     /// The last entry found to have no delay, which spares loading its page again.
     undelayed: Option<Aging>,
 }
@@ -209,6 +242,15 @@ impl Ages {
     ) -> Result<Aging, u64> {
         while (self.delayed.first()).is_some_and(|it| window.get(it.ordinal) == State::Acked) {
             self.delayed.pop_first();
+        }
+        if self.forgotten.is_some() || self.delayed.len() > REMEMBERED_MAX {
+            match self.delayed.first().filter(|it| is_old(it.since_ms)) {
+                Some(&old) => return Ok(old),
+                None if self.forgotten.is_some_and(|it| is_old(it.since_ms)) => {
+                    *self = Self::default()
+                }
+                None => {}
+            }
         }
         for _ in 0..PASSED_MAX {
             let ordinal = window.next_unacked(self.next);
@@ -225,6 +267,14 @@ impl Ages {
                         Some(since_ms) if is_old(next.since_ms) => {
                             self.delayed.insert(Aging { since_ms, ordinal });
                             self.next += 1;
+                            if self.delayed.len() > REMEMBERED_MAX {
+                                // Old entries are reported, or each few would take another search.
+                                if self.delayed.last().is_some_and(|it| is_old(it.since_ms)) {
+                                    break;
+                                }
+                                let last = self.delayed.pop_last();
+                                self.forgotten = self.forgotten.into_iter().chain(last).min();
+                            }
                             continue;
                         }
                         _ => {}
@@ -232,7 +282,8 @@ impl Ages {
                     next
                 }
             };
-            return Ok(self.delayed.first().map_or(next, |&it| it.min(next)));
+            let others = self.delayed.first().into_iter().chain(&self.forgotten);
+            return Ok(others.fold(next, |oldest, &it| it.min(oldest)));
         }
         let old = self.delayed.first().filter(|it| is_old(it.since_ms));
         old.copied().ok_or(self.next)

@@ -92,6 +92,15 @@ impl Cursor {
         self.window.set(ordinal, state, 0);
     }
 
+    /// Makes an entry that no consumer holds wait for its delivery time.
+    pub(crate) fn delay(&mut self, ordinal: u64) {
+        self.window.delay(ordinal);
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.window.shrink();
+    }
+
     /// Marks consecutive entries as held by the consumer at `port`.
     #[inline(always)]
     pub(crate) fn hold(
@@ -131,11 +140,22 @@ impl Cursor {
         self.window.find(ordinals, State::is_pending)
     }
 
-    /// Returns whether the index page of these entries is needed to handle acks and returns.
-    pub(crate) fn uses_page(&self, ordinals: Range<u64>) -> bool {
-        (ordinals.start + 1..ordinals.end).contains(&self.window.floor())
-            || self.partial.range(ordinals.clone()).next().is_some()
-            || self.first_pending(ordinals).is_some()
+    /// Like [`Cursor::first_pending`], without the delayed entries.
+    pub(crate) fn first_active(&self, ordinals: Range<u64>) -> Option<u64> {
+        self.window.find(ordinals, State::is_active)
+    }
+
+    /// Returns the entries among `ordinals` whose index records are needed to handle acks and returns.
+    pub(crate) fn pinned(&self, ordinals: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let partial = self
+            .partial
+            .range(ordinals.clone())
+            .map(|(&at, _)| at..at + 1);
+        partial.chain(self.window.runs(ordinals, State::is_active))
+    }
+
+    pub(crate) fn partial_entries(&self) -> u64 {
+        self.partial.len() as u64
     }
 
     #[inline]
@@ -325,7 +345,7 @@ impl Cursor {
             self.window
                 .ack_range(0..log.ordinal_after(slot, mark_delete));
         }
-        for &(first, entries) in &cursor.acked {
+        for (first, entries) in cursor.acked.ranges() {
             self.window.ack_range(log.ordinals(slot, first, entries));
         }
         for (position, words) in &cursor.partial {

@@ -1,7 +1,7 @@
 //! The subscription's side of packed entries, whose index pages are not always in memory.
 //!
-//! An entry is read only with its page, and keeps the page until it is acked. An unread entry can
-//! be acked without it; its messages are then estimated until the page has been read.
+//! An entry is read only with its page, and keeps its own record until it is acked. An unread or delayed
+//! entry can be acked without that; its messages are then estimated until the page has been read.
 
 use std::ops::Range;
 
@@ -71,9 +71,12 @@ impl Estimates {
 impl Subscription {
     /// Returns whether the page of these entries must stay in memory.
     pub(crate) fn uses_page(&self, ordinals: Range<u64>) -> bool {
+        let is_next = |ordinal| !self.ports().is_empty() && ordinals.contains(&ordinal);
         self.is_seeking()
-            || !self.ports().is_empty() && ordinals.contains(&self.cursor.read())
-            || self.cursor.uses_page(ordinals)
+            || (ordinals.start + 1..ordinals.end).contains(&self.floor())
+            || is_next(self.cursor.read())
+            || self.next_replay().is_some_and(is_next)
+            || self.delayed.uses_page(&ordinals)
     }
 
     /// Limits a candidate to its page. If that is not loaded, returns `None` and has a later pass
@@ -90,12 +93,18 @@ impl Subscription {
             return Some(Candidate { end, ..candidate });
         }
         if !self.ports().is_empty() {
-            self.reads.begin_wait(cx.now.mono_ns);
-            if cx.log.load_page(slot, ordinal) == Fetch::NoBuffer {
-                self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
-            }
+            // Redeliveries may be far apart.
+            self.await_page(ordinal, candidate.state == State::Unread, cx);
         }
         None
+    }
+
+    /// Loads the page of an entry, and with `ahead` some that follow. That schedules a pass.
+    pub(in crate::subscription) fn await_page(&mut self, ordinal: u64, ahead: bool, cx: &mut Ctx) {
+        self.reads.begin_wait(cx.now.mono_ns);
+        if cx.log.load_pages(self.slot(), ordinal, ahead) == Fetch::NoBuffer {
+            self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
+        }
     }
 
     /// Corrects the backlog for the pages that have been loaded. The estimates of a page that is

@@ -4,7 +4,8 @@
 //! no lookup. Nothing is allocated once the deque has grown to the range in flight.
 //!
 //! Entries that acks have left far behind move to a map of runs, where acked ones take no space. One
-//! old entry therefore does not make the window grow with all that follow it.
+//! old entry therefore does not make the window grow with all that follow it. Delayed entries move
+//! there too, and take at most a few bits each.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -43,13 +44,18 @@ const DEAD_LETTERING: u64 = 5;
 const DAMAGED: u64 = 6;
 const HELD: u64 = 7;
 
-/// An ack this far from the start of the deque moves a quarter of it to the runs.
+/// An ack or a delay this far from the start of the deque moves a quarter of it to the runs.
 const RECENT_MAX: u64 = if cfg!(test) { 16 } else { 1 << 15 };
 
 impl State {
     /// Returns whether the entry has been read and is not acked.
     pub(crate) fn is_pending(self) -> bool {
         !matches!(self, State::Unread | State::Acked)
+    }
+
+    /// Returns whether the entry is pending and needs its index record, which a delayed one does not.
+    pub(crate) fn is_active(self) -> bool {
+        self.is_pending() && self != State::DeliveryDelay
     }
 
     #[inline]
@@ -90,7 +96,7 @@ pub(crate) struct Window {
     /// First entry that is not acked: one past the mark-delete.
     floor: u64,
     /// The unacked entries of `floor..base`.
-    old: Runs,
+    old: Runs<UNREAD, { DELIVERY_DELAY << STATE_SHIFT }>,
     /// The ordinal of the first of `states`. It is usually the floor.
     base: u64,
     states: VecDeque<u64>,
@@ -128,6 +134,23 @@ impl Window {
         self.ranges
     }
 
+    /// Returns the number of runs of active entries that have left the deque.
+    pub(crate) fn old_runs(&self) -> u64 {
+        self.old.len() as u64
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.states.capacity() * size_of::<u64>() + self.old.bytes()) as u64
+    }
+
+    /// Frees the capacity that many unacked entries have left behind.
+    pub(crate) fn shrink(&mut self) {
+        let needed = 2 * self.states.len().max(RECENT_MAX as usize);
+        if self.states.capacity() > 2 * needed {
+            self.states.shrink_to(needed);
+        }
+    }
+
     #[inline]
     pub(crate) fn get(&self, ordinal: u64) -> State {
         State::unpack(self.word(ordinal))
@@ -142,13 +165,37 @@ impl Window {
     ) -> Option<u64> {
         let selects = |word| word != State::Acked.pack(0) && selects(State::unpack(word));
         let Range { start, end } = ordinals;
-        let mut old = self.old.from(start).take_while(|(run, _)| run.start < end);
-        if let Some((run, _)) = old.find(|&(_, word)| selects(word)) {
+        if start < self.base
+            && let Some(run) = self.old.find(start..end, selects)
+        {
             return Some(run.start);
         }
         // The first entry after the deque stands for all that follow.
         let from = start.max(self.base);
         (from..end.min(from.max(self.end()) + 1)).find(|&at| selects(self.word(at)))
+    }
+
+    /// Returns the unacked entries among `ordinals` and before [`Window::end`] whose state is selected,
+    /// as ranges that may touch.
+    pub(crate) fn runs(
+        &self,
+        Range { start, end }: Range<u64>,
+        selects: impl Fn(State) -> bool + Copy,
+    ) -> impl Iterator<Item = Range<u64>> {
+        let end = end.min(self.end());
+        let selects = move |word| word != State::Acked.pack(0) && selects(State::unpack(word));
+        let next = move |from: u64| {
+            self.old.find(from..end, selects).or_else(|| {
+                let first = (from.max(self.base)..end).find(|&at| selects(self.word(at)))?;
+                Some(
+                    first
+                        ..(first..end)
+                            .find(|&at| !selects(self.word(at)))
+                            .unwrap_or(end),
+                )
+            })
+        };
+        std::iter::successors(next(start), move |run| next(run.end))
     }
 
     /// Returns the first unacked ordinal from `ordinal` on, which may not exist yet.
@@ -165,12 +212,8 @@ impl Window {
 
     /// Returns the unacked entries before `end`, as ranges that may touch.
     pub(crate) fn unacked(&self, end: u64) -> impl Iterator<Item = Range<u64>> {
-        let recent = (self.base..self.end()).filter(|&at| self.get(at) != State::Acked);
-        (self.old.from(0).map(|(run, _)| run))
-            .chain(recent.map(|at| at..at + 1))
-            .chain(std::iter::once(self.end()..end))
-            .map(move |run| run.start..run.end.min(end))
-            .take_while(|run| !run.is_empty())
+        let unread = (self.end() < end).then(|| self.end()..end);
+        self.runs(0..end, |_| true).chain(unread)
     }
 
     /// Counts up to `most` consecutive entries in `state` from `ordinal`, which must not be below
@@ -231,6 +274,12 @@ impl Window {
     pub(crate) fn set(&mut self, ordinal: u64, state: State, messages: u32) {
         debug_assert!(ordinal >= self.floor && state != State::Acked);
         self.put(ordinal, state.pack(messages));
+    }
+
+    /// Puts an unacked entry in [`State::DeliveryDelay`].
+    pub(crate) fn delay(&mut self, ordinal: u64) {
+        self.set(ordinal, State::DeliveryDelay, 0);
+        self.spill_behind(ordinal.max(self.base));
     }
 
     /// Returns the unacked messages of a held entry.
@@ -330,7 +379,7 @@ impl Window {
         word
     }
 
-    /// Shortens the deque if the ack of `ordinal` is far from its start.
+    /// Shortens the deque if `ordinal` is far from its start.
     #[inline(always)]
     fn spill_behind(&mut self, ordinal: u64) {
         if ordinal - self.base >= RECENT_MAX {
@@ -353,9 +402,8 @@ impl Window {
                 }
                 self.spill(end);
             }
-            let run = self.old.from(start).next();
-            if let Some((run, _)) = run.filter(|_| length > 0) {
-                self.ack_old(start..run.end.min(end));
+            if let Some(run) = self.old.find(start..end, |_| true) {
+                self.ack_old(run);
             }
         }
     }
@@ -396,8 +444,8 @@ impl Window {
     /// Moves the floor past the acked range that starts there.
     #[inline(never)]
     fn pass_range(&mut self) {
-        let old = (self.floor < self.base).then(|| self.old.from(0).next());
-        let floor = old.flatten().map(|(run, _)| run.start).unwrap_or_else(|| {
+        let old = (self.floor < self.base).then(|| self.old.find(0..self.base, |_| true));
+        let floor = old.flatten().map(|run| run.start).unwrap_or_else(|| {
             while self.states.front() == Some(&State::Acked.pack(0)) {
                 self.states.pop_front();
                 self.base += 1;
@@ -496,7 +544,11 @@ mod tests {
             window.ack(ordinal);
         }
         window.ack_range(1 << 40..1 << 41);
-        assert_eq!((window.old.len(), window.acked_ranges()), (2, 2));
+        assert_eq!(
+            (window.unacked(1 << 41).count(), window.acked_ranges()),
+            (2, 2)
+        );
+        assert!(window.old.bytes() < 512);
         assert!(window.states.capacity() as u64 <= 2 * RECENT_MAX);
         assert_eq!(window.ack(0).0, State::DeliveryDelay);
         assert_eq!(window.floor(), 10_000);
@@ -524,7 +576,7 @@ mod tests {
         }
 
         #[test]
-        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..7), 1..300)) {
+        fn matches_a_map(ops in prop::collection::vec((0u64..40, 0u8..9), 1..300)) {
             let (mut window, mut model) = (Window::new(0), BTreeMap::new());
             for (ordinal, op) in ops {
                 if op == 0 {
@@ -543,6 +595,11 @@ mod tests {
                     prop_assert_eq!(window.ack_held_ahead(range), expected);
                     let acked = expected.map_or(0, |_| held);
                     model.extend((ordinal..ordinal + acked).map(|at| (at, State::Acked)));
+                } else if op >= 7 {
+                    if model.get(&ordinal) != Some(&State::Acked) {
+                        window.delay(ordinal);
+                        model.insert(ordinal, State::DeliveryDelay);
+                    }
                 } else if op == 6 {
                     for at in ordinal..(ordinal + 4).min(40) {
                         if model.get(&at) != Some(&State::Acked) {

@@ -1,8 +1,8 @@
 //! Unacked-message caps, holds and pausing.
 //!
 //! Caps are checked with every delivery. Holds come from limits that are checked periodically: the
-//! number of ack ranges and the engine's unacked messages. A blocked subscription reads no new
-//! entries, but still redelivers.
+//! number of ack ranges, the engine's unacked messages and their memory. A blocked subscription reads
+//! no new entries, but still redelivers.
 
 use super::key_shared::hash_of;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
@@ -38,13 +38,14 @@ pub(crate) struct Backpressure {
 struct Holds {
     ranges_ns: Option<u64>,
     engine_ns: Option<u64>,
+    memory_ns: Option<u64>,
     /// Whether the cap was reached when the holds last changed.
     was_at_cap: bool,
 }
 
 impl Holds {
     fn any(&self) -> bool {
-        self.ranges_ns.is_some() || self.engine_ns.is_some()
+        self.ranges_ns.is_some() || self.engine_ns.is_some() || self.memory_ns.is_some()
     }
 }
 
@@ -206,26 +207,37 @@ impl Backpressure {
         self.unblocked.pop()
     }
 
-    /// Starts or ends the hold for too many ack ranges. Returns whether that is a change.
-    fn set_ranges_hold(&mut self, held: bool, now_ns: u64) -> bool {
-        let is_change = held != self.has_too_many_ranges();
+    /// Starts a hold at `since_ns`, or ends it. Returns whether that is a change.
+    fn set_hold(
+        &mut self,
+        hold: fn(&mut Holds) -> &mut Option<u64>,
+        since_ns: Option<u64>,
+    ) -> bool {
+        let is_change = since_ns.is_some() != hold(&mut self.holds).is_some();
         if is_change {
-            self.change_holds(|holds| holds.ranges_ns = held.then_some(now_ns));
+            self.change_holds(|holds| *hold(holds) = since_ns);
         }
         is_change
+    }
+
+    fn set_ranges_hold(&mut self, held: bool, now_ns: u64) -> bool {
+        self.set_hold(|it| &mut it.ranges_ns, held.then_some(now_ns))
     }
 
     pub(crate) fn has_engine_hold(&self) -> bool {
         self.holds.engine_ns.is_some()
     }
 
-    /// Returns whether this is a change.
     fn set_engine_hold(&mut self, held: bool, now_ns: u64) -> bool {
-        let is_change = held != self.has_engine_hold();
-        if is_change {
-            self.change_holds(|holds| holds.engine_ns = held.then_some(now_ns));
-        }
-        is_change
+        self.set_hold(|it| &mut it.engine_ns, held.then_some(now_ns))
+    }
+
+    pub(crate) fn has_memory_hold(&self) -> bool {
+        self.holds.memory_ns.is_some()
+    }
+
+    pub(super) fn set_memory_hold(&mut self, held: bool, now_ns: u64) -> bool {
+        self.set_hold(|it| &mut it.memory_ns, held.then_some(now_ns))
     }
 
     fn set_paused_by_operator(&mut self, paused: bool) {
@@ -237,12 +249,13 @@ impl Backpressure {
         self.paused_ns = paused.then(|| self.paused_ns.unwrap_or(now_ns));
     }
 
-    /// `engine_cap` and `ranges` describe the limits behind the holds. `sent_ns` is the time of the last
-    /// delivery.
+    /// `engine_cap`, `ranges` and `memory` describe the limits behind the holds. `sent_ns` is the time of
+    /// the last delivery.
     pub(crate) fn reasons(
         &self,
         engine_cap: Option<Why>,
         ranges: Why,
+        memory: Why,
         sent_ns: u64,
         now: Now,
     ) -> impl Iterator<Item = Reason> {
@@ -251,6 +264,7 @@ impl Backpressure {
             self.is_at_cap().then_some((sent_ns, cap)),
             self.holds.engine_ns.zip(engine_cap),
             self.holds.ranges_ns.zip(Some(ranges)),
+            self.holds.memory_ns.zip(Some(memory)),
         ];
         active
             .into_iter()

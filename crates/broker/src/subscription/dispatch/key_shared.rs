@@ -144,7 +144,7 @@ impl Subscription {
             return;
         };
         let mut next = 0;
-        while let Some(ordinal) = self.cursor.first_pending(next..u64::MAX) {
+        while let Some(ordinal) = self.cursor.first_active(next..u64::MAX) {
             next = ordinal + 1;
             let hash = || hash_of(log, self.info.topic.slot, ordinal);
             match self.cursor.state(ordinal) {

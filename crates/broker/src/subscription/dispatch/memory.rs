@@ -4,6 +4,8 @@
 //! acked all that it can may use a reserve. So stalled consumers do not stop those that work. An
 //! application that asks for an entry always gets it: it may need more before it acks any.
 
+use pelton_storage::TopicSlot;
+
 use super::Pass;
 use crate::api::{MemoryPart, Reason};
 use crate::context::Ctx;
@@ -16,6 +18,15 @@ const PASS_BYTES_MAX: u64 = 64 << 10;
 
 /// The interval between attempts. Nothing signals that a consumer has dropped a buffer.
 const RETRY_NS: u64 = 5_000_000;
+
+/// Sets a timer that schedules a topic's subscriptions, and returns its time.
+pub(super) fn retry_soon(slot: TopicSlot, cx: &mut Ctx) -> u64 {
+    // Rounded, so that the subscriptions of a topic share a timer. No read has that ordinal.
+    let retry_ns = (cx.now.mono_ns + 1).next_multiple_of(RETRY_NS);
+    let timer = Timer::ReadRetry(slot, u64::MAX);
+    cx.scheduler.timers.insert(timer, retry_ns);
+    retry_ns
+}
 
 /// The entry that waits for memory, if any.
 #[derive(Debug, Default)]
@@ -51,10 +62,7 @@ impl MemoryWait {
             pass.limit_bytes(PASS_BYTES_MAX);
             return true;
         }
-        // Rounded, so that the subscriptions of a topic share a timer. No read has that ordinal.
-        let retry_ns = (now_ns + 1).next_multiple_of(RETRY_NS);
-        let timer = Timer::ReadRetry(slot, u64::MAX);
-        cx.scheduler.timers.insert(timer, retry_ns);
+        let retry_ns = retry_soon(slot, cx);
         let earlier = earlier.filter(|it| it.ordinal == ordinal);
         self.0 = Some(Withheld {
             ordinal,

@@ -13,6 +13,7 @@ pub(super) mod memory;
 pub(super) mod non_persistent;
 pub(super) mod reads;
 pub(super) mod throttle;
+pub(super) mod tracking;
 
 use std::ops::Range;
 
@@ -182,8 +183,9 @@ impl Subscription {
         }
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
         if self.is_timed {
-            self.delayed.arm_timer(self.info.id, cx);
+            self.release_delayed(cx);
         }
+        self.check_tracking(cx);
     }
 
     /// Charges a delivery to the consumer's permits, and `capped` of its messages to the unacked
@@ -296,11 +298,14 @@ impl Subscription {
             return Screened::EndOfPass;
         }
         match self.timing(candidate.ordinal, cx) {
-            Timing::Due => Screened::Due,
-            Timing::NotBefore(at_ms) => match self.delay(&cx.log, candidate, at_ms) {
-                true => Screened::Removed,
-                false => Screened::EndOfPass,
-            },
+            Timing::Due if self.delayed.entries() == 0 => Screened::Due,
+            Timing::Due => self.follow_delayed(candidate, cx),
+            Timing::NotBefore(_) => {
+                // The entries of a run cost less than single ones.
+                let examined = self.delay(candidate, cx) / 4;
+                pass.examined_left = pass.examined_left.saturating_sub(examined);
+                Screened::Removed
+            }
             Timing::Undeliverable(why) => {
                 self.discard_undeliverable(candidate.ordinal, why, cx);
                 Screened::Removed

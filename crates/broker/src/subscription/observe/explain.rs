@@ -2,7 +2,7 @@
 //!
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
-use crate::api::{Explanation, Reason, Wait, Why};
+use crate::api::{Explanation, MemoryPart, Reason, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -11,7 +11,6 @@ use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::key_shared::hash_of;
 use crate::subscription::dispatch::reads::read_failed;
-use crate::subscription::redelivery::timing::Timing;
 
 /// The most keys listed for one kind of reason.
 const KEYS_LISTED_MAX: usize = 16;
@@ -38,12 +37,9 @@ impl Subscription {
     ) -> Vec<Reason> {
         let mut reasons = self.common_reasons(Some(engine_cap), rate_limits, cx);
         // Entries wait for their timers even while a newer entry is being stored or dispatched.
-        let is_index_full = |it: &Reason| matches!(it.why, Why::DelayedIndexFull { .. });
-        if !reasons.iter().any(is_index_full) {
-            for timer in self.timer_reasons(cx) {
-                if !reasons.contains(&timer) {
-                    reasons.push(timer);
-                }
+        for timer in self.timer_reasons(cx) {
+            if !reasons.contains(&timer) {
+                reasons.push(timer);
             }
         }
         let cap = self.backpressure.consumer_cap();
@@ -95,10 +91,11 @@ impl Subscription {
             ranges: self.cursor.ack_ranges(),
             limit: self.policy.managed_ledger_max_unacked_ranges_to_persist,
         };
+        let memory = MemoryPart::Tracking.full(cx.tracking.memory(), (None, None));
         let sent_ns = self.stats.sent_ns();
         reasons.extend(
             self.backpressure
-                .reasons(engine_cap, ranges, sent_ns, cx.now),
+                .reasons(engine_cap, ranges, memory, sent_ns, cx.now),
         );
         reasons.extend(rate_limits);
         reasons.extend(self.failover_wait(cx));
@@ -118,19 +115,16 @@ impl Subscription {
             let memory = self.memory.reason(ordinal, cx);
             memory.or_else(|| self.reads.reason(ordinal, self.slot(), cx))
         };
-        let replay = match &self.selector {
-            Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
-            _ => self.replay.first().map(|(ordinal, _)| ordinal),
-        };
-        if let Some(ordinal) = replay {
+        if let Some(reason) = self.delayed.awaited().and_then(read_reason) {
+            return Some(reason);
+        }
+        if let Some(ordinal) = self.next_replay() {
             return read_reason(ordinal);
         }
         let (ready_end, end) = (cx.log.ready_end(self.slot()), cx.log.end(self.slot()));
         let next = self.cursor.first_unread();
         if next < ready_end {
-            return self
-                .delayed_index_full(next, cx)
-                .or_else(|| read_reason(next));
+            return read_reason(next);
         }
         if next < end {
             let appended_ns = cx
@@ -156,26 +150,14 @@ impl Subscription {
 
     fn timer_reasons(&self, cx: &Ctx) -> impl Iterator<Item = Reason> {
         let redelivery = self.redeliveries.reason(self.stats.sent_ns(), cx.now);
-        let delayed = self.delayed.queue().next_due().map(|next_due_unix_ms| {
+        let delayed = self.delayed.next_due_ms().map(|next_due_unix_ms| {
             let why = Why::Delayed {
-                entries: self.delayed.queue().len(),
+                entries: self.delayed.entries(),
                 next_due_unix_ms,
             };
             cx.now.reason(self.stats.stalled_ns(), why)
         });
         redelivery.into_iter().chain(delayed)
-    }
-
-    fn delayed_index_full(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
-        let limit = self.policy.delayed_delivery_max_entries_per_subscription;
-        let entries = self.delayed.queue().len();
-        let is_early = matches!(self.timing(ordinal, cx), Timing::NotBefore(_));
-        (is_early && entries >= limit).then(|| {
-            cx.now.reason(
-                self.stats.stalled_ns(),
-                Why::DelayedIndexFull { entries, limit },
-            )
-        })
     }
 
     fn failover_wait(&self, cx: &Ctx) -> Option<Reason> {

@@ -276,7 +276,9 @@ impl Subscription {
                 .selector
                 .active()
                 .map(|port| cx.consumers[port].name().to_owned()),
-            blocked: self.backpressure.is_at_cap() || self.backpressure.has_engine_hold(),
+            blocked: self.backpressure.is_at_cap()
+                || self.backpressure.has_engine_hold()
+                || self.backpressure.has_memory_hold(),
             paused: self.backpressure.is_paused(),
             ack_ranges: self.cursor.window().acked_ranges(),
             mark_delete: cx.log.position_before(self.slot(), floor),
@@ -286,7 +288,7 @@ impl Subscription {
             unacked_messages: self.unacked(),
             replay_entries: self.replay_entries(),
             draining_keys: keys.as_ref().map_or(0, |keys| keys.draining.len() as u64),
-            delayed_entries: self.delayed.queue().len() + self.redeliveries.delayed_entries(),
+            delayed_entries: self.delayed.entries() + self.redeliveries.delayed_entries(),
             delivered_messages: self.stats.delivered,
             delivered_bytes: self.stats.delivered_bytes,
             acked_messages: self.stats.acked,
@@ -306,7 +308,7 @@ impl Subscription {
             dispatch_rate: self.rate.own(),
             throttled,
             delayed_messages: self.delayed.messages(),
-            delayed_index_bytes: self.delayed.queue().bytes(),
+            delayed_index_bytes: self.delayed.bytes(),
             returned_messages: self.stats.history.returned_messages,
             chunked_messages: self.stats.history.chunked_messages,
             revoked_permits: self.stats.history.revoked_permits,

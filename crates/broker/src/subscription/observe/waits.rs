@@ -52,6 +52,8 @@ impl Subscription {
             Wait::ShardBehind
         } else if self.backpressure.has_too_many_ranges() {
             Wait::AckRangesFull
+        } else if self.backpressure.has_memory_hold() {
+            Wait::MemoryFull
         } else if self.backpressure.blocked() {
             Wait::UnackedCap
         } else if takes_over {
@@ -67,7 +69,6 @@ impl Subscription {
             Some(Why::AwaitDisk { .. }) => Wait::AwaitDisk,
             Some(Why::ReadFailed { .. }) => Wait::ReadFailed,
             Some(Why::ReadMemoryFull { .. } | Why::MemoryFull { .. }) => Wait::ReadMemoryFull,
-            Some(Why::DelayedIndexFull { .. }) => Wait::DelayedIndexFull,
             _ if !self.reads.unreadable().is_empty() => Wait::ReadFailed,
             None => self.wait_for_consumer(cx),
             Some(_) if has_replay => self.wait_for_consumer(cx),

@@ -1,96 +1,31 @@
 //! Delayed delivery: entries that wait for the time their producer set.
-
-use std::collections::BTreeMap;
+//!
+//! A delayed entry needs no index record. When it is due, it is *released*: its page is read, and it
+//! joins the replay set. Releases stay only a little ahead of the consumers.
 
 use pelton_metrics::Lapse;
-use pelton_storage::Log;
+use pelton_storage::{Log, TopicSlot};
 
+use super::delayed_index::{Delay, group_of};
 use crate::context::Ctx;
-use crate::ids::SubId;
-use crate::scheduler::{Deadline, DueQueue, Scheduler, WallTimer};
+use crate::selector::Selector;
 use crate::subscription::Subscription;
+use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
-use crate::subscription::dispatch::Candidate;
+use crate::subscription::dispatch::{Candidate, Screened};
 
-/// The entries in [`State::DeliveryDelay`]. `batch_extra_sum` is the sum of `batch_extra`.
-#[derive(Debug, Default)]
-pub(crate) struct DelayedIndex {
-    queue: DueQueue,
-    /// Messages beyond the first in each batch, so single messages take no space here.
-    batch_extra: BTreeMap<u64, u32>,
-    batch_extra_sum: u64,
-    /// The delivery time of the last entry that did not fit.
-    overflow_ms: u64,
-    deadline: Deadline,
-}
+/// No page is read while this many entries can be redelivered, or it would be evicted before its turn.
+const READ_AHEAD_ENTRIES: u64 = 16;
+/// The entries that one call examines, to keep the turn short.
+const RELEASE_WORK_MAX: usize = 4_096;
 
-impl DelayedIndex {
-    pub(crate) fn queue(&self) -> &DueQueue {
-        &self.queue
-    }
-
-    pub(crate) fn messages(&self) -> u64 {
-        self.queue.len() + self.batch_extra_sum
-    }
-
-    fn insert(&mut self, ordinal: u64, at_ms: u64, messages: u32) {
-        self.queue.arm(at_ms, ordinal);
-        self.set_messages(ordinal, messages);
-    }
-
-    pub(crate) fn remove(&mut self, ordinal: u64, at_ms: u64) {
-        self.queue.disarm(at_ms, ordinal);
-        self.set_messages(ordinal, 0);
-    }
-
-    pub(crate) fn set_messages(&mut self, ordinal: u64, messages: u32) {
-        self.batch_extra_sum -= u64::from(self.batch_extra.remove(&ordinal).unwrap_or(0));
-        if messages > 1 {
-            self.batch_extra.insert(ordinal, messages - 1);
-            self.batch_extra_sum += u64::from(messages - 1);
-        }
-    }
-
-    pub(crate) fn cancel_timer(&mut self, id: SubId, scheduler: &mut Scheduler) {
-        scheduler
-            .wall_timers
-            .cancel(WallTimer::DelayedDelivery(id), &mut self.deadline);
-    }
-
-    pub(crate) fn arm_timer(&mut self, id: SubId, cx: &mut Ctx) {
-        let mut at_ms = self.queue.next_due().unwrap_or(u64::MAX);
-        if self.overflow_ms > cx.now.wall_ms {
-            at_ms = at_ms.min(self.overflow_ms);
-        }
-        let timer = WallTimer::DelayedDelivery(id);
-        cx.scheduler
-            .wall_timers
-            .set(timer, &mut self.deadline, at_ms);
-    }
-
-    fn on_timer(&mut self) {
-        self.deadline.clear();
-    }
-
-    /// Returns whether another entry fits. If not, the timer also fires at its time, `at_ms`.
-    fn admit(&mut self, at_ms: u64, limit: u64) -> bool {
-        let has_room = self.queue.len() < limit;
-        if !has_room {
-            self.overflow_ms = at_ms;
-        }
-        has_room
-    }
-
-    /// Removes the first entry that is due at `at_ms`, and records how late it is.
-    fn pop_due(&mut self, at_ms: u64, cx: &mut Ctx) -> Option<u64> {
-        let due_ms = self.queue.next_due()?;
-        let ordinal = self.queue.pop_due(at_ms)?;
-        if let Some(late_ms) = cx.now.wall_ms.checked_sub(due_ms) {
-            cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
-        }
-        self.set_messages(ordinal, 0);
-        Some(ordinal)
-    }
+/// Returns `None` if the entry's record is not in memory.
+fn delay_of(ordinal: u64, cursor: &Cursor, slot: TopicSlot, log: &Log) -> Option<Delay> {
+    Some(Delay {
+        due_ms: log.hints(slot, ordinal)?.deliver_at_ms,
+        ordinal,
+        messages: cursor.unacked_in(ordinal, slot, log)?,
+    })
 }
 
 impl Subscription {
@@ -98,62 +33,152 @@ impl Subscription {
         self.members.reorders().delays && self.policy.delayed_delivery_enabled
     }
 
-    /// Parks a candidate until `at_ms`. Returns false if the index is full.
-    pub(in crate::subscription) fn delay(
-        &mut self,
-        log: &Log,
-        Candidate { ordinal, state, .. }: Candidate,
-        at_ms: u64,
-    ) -> bool {
-        let limit = self.policy.delayed_delivery_max_entries_per_subscription;
-        if state == State::Replay {
-            self.cancel_replay(log, ordinal);
-        } else if !self.delayed.admit(at_ms, limit) {
-            return false;
+    /// Parks a candidate until its delivery time, with the early entries that follow an unread one.
+    /// Returns their number.
+    pub(in crate::subscription) fn delay(&mut self, candidate: Candidate, cx: &Ctx) -> u64 {
+        let (first, slot, listed_max) = (candidate.ordinal, self.slot(), self.listed_max(cx));
+        let (group, mut end) = (group_of(first), first + 1);
+        if candidate.state == State::Replay {
+            self.cancel_replay(&cx.log, first);
         } else {
-            self.cursor.read_to(ordinal + 1);
+            let is_early =
+                |&at: &u64| self.cursor.state(at) == State::Unread && self.is_early(at, cx);
+            end += (end..candidate.end.min(group.end))
+                .take_while(is_early)
+                .count() as u64;
+            self.cursor.read_to(end);
         }
-        self.cursor.set_state(ordinal, State::DeliveryDelay);
-        let messages = self
-            .cursor
-            .unacked_in(ordinal, self.slot(), log)
-            .unwrap_or(0);
-        self.delayed.insert(ordinal, at_ms, messages);
-        true
+        let delays = (first..end).map(|ordinal| {
+            self.cursor.delay(ordinal);
+            delay_of(ordinal, &self.cursor, slot, &cx.log).expect("its time was just read")
+        });
+        self.delayed.insert(group.start, delays, listed_max);
+        end - first
+    }
+
+    /// Keeps a due candidate from overtaking due entries that are not released yet, where order matters.
+    pub(in crate::subscription) fn follow_delayed(
+        &mut self,
+        candidate: Candidate,
+        cx: &mut Ctx,
+    ) -> Screened {
+        let Candidate { ordinal, state, .. } = candidate;
+        if self.honors_delays() {
+            // It may be the next chunk of one of them.
+            let has_time = || {
+                cx.log
+                    .hints(self.slot(), ordinal)
+                    .is_some_and(|it| it.deliver_at_ms != 0)
+            };
+            if self.delayed.is_in_round() && state == State::Unread && has_time() {
+                self.delay(candidate, cx);
+                return Screened::Removed;
+            }
+        } else if self.members.kind().is_single()
+            && let Some(start) = self.delayed.first_group().filter(|&it| it <= ordinal)
+        {
+            // A cumulative ack of the candidate would cover them.
+            return match self.release_group(start, u64::MAX, true, cx) {
+                Some(_) => Screened::Removed,
+                None => Screened::EndOfPass,
+            };
+        }
+        Screened::Due
     }
 
     pub(crate) fn on_delivery_timer(&mut self, cx: &mut Ctx) {
         self.delayed.on_timer();
-        self.release_delayed(cx.now.wall_ms, cx);
+        self.release_delayed(cx);
     }
 
     pub(in crate::subscription) fn release_delayed_if_disabled(&mut self, cx: &mut Ctx) {
         if !self.honors_delays() {
-            self.release_delayed(u64::MAX, cx);
+            self.release_delayed(cx);
         }
     }
 
-    fn release_delayed(&mut self, at_ms: u64, cx: &mut Ctx) {
-        while let Some(ordinal) = self.delayed.pop_due(at_ms, cx) {
-            self.queue_replay(&cx.log, ordinal);
+    /// Releases some due entries and sets the timer. Whatever stops it ends with a pass, which calls it
+    /// again.
+    #[inline(never)]
+    pub(in crate::subscription) fn release_delayed(&mut self, cx: &mut Ctx) {
+        let mut work = 0;
+        while let Some((start, until_ms)) = self.next_due_group(cx.now.wall_ms)
+            && work < RELEASE_WORK_MAX
+            && self.may_release(cx)
+        {
+            let may_read =
+                self.replay.entries() < READ_AHEAD_ENTRIES || self.next_replay().is_none();
+            let Some(examined) = self.release_group(start, until_ms, may_read, cx) else {
+                break;
+            };
+            work += examined + 8;
+            self.schedule(cx);
         }
-        self.delayed.arm_timer(self.info.id, cx);
-        self.schedule(cx);
+        self.delayed.arm_timer(self.info.id, &mut cx.scheduler);
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn next_due_group(&mut self, now_ms: u64) -> Option<(u64, u64)> {
+        let due = self.delayed.next_in_round(now_ms);
+        match self.honors_delays() {
+            true => due,
+            false => self.delayed.first_group().zip(Some(u64::MAX)),
+        }
+    }
 
-    #[test]
-    fn message_count_follows_partial_acks_and_removals() {
-        let mut index = DelayedIndex::default();
-        index.insert(0, 50, 10);
-        index.insert(1, 60, 1);
-        index.set_messages(0, 4);
-        assert_eq!(index.messages(), 5);
-        index.remove(0, 50);
-        assert_eq!((index.messages(), index.queue.next_due()), (1, Some(60)));
+    fn may_release(&self, cx: &Ctx) -> bool {
+        // Entries that wait for their keys must not hold up the others.
+        let waiting = match self.selector {
+            Selector::KeyShared(_) => self.look_ahead(),
+            _ => 0,
+        };
+        !self.backpressure.has_memory_hold()
+            && self.replay.entries().saturating_sub(waiting) <= cx.tracking.queued_max()
+    }
+
+    /// Releases a group's entries that are due by `until_ms`. Returns how many it has examined, or `None`
+    /// if a page is missing.
+    fn release_group(
+        &mut self,
+        start: u64,
+        until_ms: u64,
+        may_read: bool,
+        cx: &mut Ctx,
+    ) -> Option<usize> {
+        let (cursor, is_delayed) = (&self.cursor, |state| state == State::DeliveryDelay);
+        let read = |ordinal| delay_of(ordinal, cursor, self.slot(), &cx.log).ok_or(ordinal);
+        // Every pass comes here while a page is missing, so that one is tried first.
+        let is_missing = |&at: &u64| {
+            group_of(at).start == start && is_delayed(cursor.state(at)) && read(at).is_err()
+        };
+        let missing = self.delayed.awaited().filter(is_missing);
+        let delays: Result<Vec<_>, _> = match (missing, self.delayed.listed_until(start, until_ms))
+        {
+            (Some(ordinal), _) => Err(ordinal),
+            (_, Some(listed)) => listed
+                .filter(|&at| is_delayed(cursor.state(at)))
+                .map(read)
+                .collect(),
+            (_, None) => cursor
+                .window()
+                .runs(group_of(start), is_delayed)
+                .flatten()
+                .map(read)
+                .collect(),
+        };
+        self.delayed.set_awaited(delays.as_ref().err().copied());
+        if may_read && let Err(ordinal) = delays {
+            self.await_page(ordinal, false, cx);
+        }
+        let mut delays = delays.ok()?;
+        let examined = delays.len();
+        self.delayed
+            .release(start, until_ms, &mut delays, self.listed_max(cx));
+        for delay in delays {
+            if let Some(late_ms) = cx.now.wall_ms.checked_sub(delay.due_ms) {
+                cx.metrics.lapse_ms(Lapse::DelayedLate, late_ms);
+            }
+            self.queue_replay(&cx.log, delay.ordinal);
+        }
+        Some(examined)
     }
 }

@@ -2,6 +2,7 @@
 
 pub(super) mod dead_letter;
 pub(super) mod delayed;
+pub(super) mod delayed_index;
 pub(super) mod expiry;
 pub(super) mod replay;
 pub(super) mod timing;
@@ -18,6 +19,7 @@ use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::scheduler::DueQueue;
+use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 
@@ -59,6 +61,11 @@ impl Redeliveries {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Returns the number of entries that have a history.
+    pub(crate) fn len(&self) -> u64 {
+        self.entries.len() as u64
     }
 
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
@@ -216,7 +223,9 @@ impl Subscription {
     }
 
     fn take_back_from(&mut self, mut next: u64, port: Option<Port>, why: Return, cx: &mut Ctx) {
-        while let Some(ordinal) = self.cursor.first_pending(next..u64::MAX) {
+        while port.is_none_or(|port| cx.consumers[port].unacked() > 0)
+            && let Some(ordinal) = self.cursor.first_active(next..u64::MAX)
+        {
             next = ordinal + 1;
             if let State::Held(holder) = self.cursor.state(ordinal)
                 && port.is_none_or(|port| port == holder)
@@ -316,6 +325,14 @@ impl Subscription {
             self.retry_unreadable(log);
         }
         self.update_key(log, ordinal, KeyOrder::remove);
+    }
+
+    /// Returns the entry that a pass would redeliver first.
+    pub(in crate::subscription) fn next_replay(&self) -> Option<u64> {
+        match &self.selector {
+            Selector::KeyShared(order) => order.next_ready().map(|(ordinal, ..)| ordinal),
+            _ => self.replay.first().map(|(ordinal, _)| ordinal),
+        }
     }
 
     /// Counts the entries in [`State::Replay`], including parked ones.

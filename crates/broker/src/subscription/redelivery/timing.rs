@@ -98,6 +98,10 @@ impl Subscription {
         Timing::of(&hints, &self.policy, cx.now.wall_ms, self.honors_delays())
     }
 
+    pub(super) fn is_early(&self, ordinal: u64, cx: &Ctx) -> bool {
+        matches!(self.timing(ordinal, cx), Timing::NotBefore(_))
+    }
+
     /// Returns whether the consumer is a reader whose key ranges exclude the entry.
     #[inline]
     pub(in crate::subscription) fn is_other_key(&self, ordinal: u64, log: &Log) -> bool {

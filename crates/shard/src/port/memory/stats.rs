@@ -37,12 +37,19 @@ pub struct MemoryStats {
     pub deliveries: u64,
     /// The index of durable topics, and the buffer for writing packs.
     pub index: u64,
+    /// What subscriptions know of their unacked and delayed entries, and of the acks between them.
+    pub tracking: u64,
     /// Empty buffers that are kept for reuse.
     pub free: u64,
 }
 
 impl MemoryStats {
-    pub(crate) fn new(shard: u32, clients: &ClientMemory, log: MemoryUse) -> MemoryStats {
+    pub(crate) fn new(
+        shard: u32,
+        clients: &ClientMemory,
+        log: MemoryUse,
+        tracking: u64,
+    ) -> MemoryStats {
         let socket_input = clients.input.load(Relaxed);
         MemoryStats {
             shard,
@@ -57,6 +64,7 @@ impl MemoryStats {
             reads: log.reads,
             deliveries: log.deliveries,
             index: log.index,
+            tracking,
             free: log.free + clients.pool.bytes(),
         }
     }
@@ -75,6 +83,7 @@ impl MemoryStats {
             ("deliveries", self.deliveries),
             ("index", self.index),
             ("free", self.free),
+            ("tracking", self.tracking),
         ]
         .into_iter()
     }

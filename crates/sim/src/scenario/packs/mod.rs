@@ -11,8 +11,8 @@ use std::cell::Cell;
 use pelton_broker::fake::{Disk, Rng};
 use pelton_broker::storage::{Durability, LogStats, Options as LogOptions, Position};
 use pelton_broker::{
-    ConsumerOp, InitialPosition, KeyShared, Now, Outcome, ProducerId, Publish, Reply, Request,
-    Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats,
+    ConsumerOp, InitialPosition, KeyShared, MemoryPart, Now, Outcome, ProducerId, Publish, Reply,
+    Request, Settlement, SkipTo, SubscriptionKind, SubscriptionOp, TopicStats, Why,
 };
 
 use self::model::{Due, Entry, READER, SUBS};
@@ -73,6 +73,8 @@ fn log_options(rng: &mut Rng) -> LogOptions {
         read_buffer_bytes: 16 << 10,
         entry_bytes_max: 24 << 10,
         ack_delay_ns: [20_000, 100_000_000][rng.below(2) as usize],
+        log_index_bytes: [16 << 10, 48 << 20][rng.below(2) as usize],
+        tracking_bytes: [1 << 10, 8 << 10, 64 << 20][rng.below(3) as usize],
         log_id: 0x9AC5,
         ..LogOptions::default()
     }
@@ -254,10 +256,10 @@ impl World {
     /// `mix` chooses the batch size, key and delay.
     fn publish(&mut self, topic: usize, body_bytes: usize, mix: u8) {
         let (now, state) = (self.shards.now, &mut self.topics[topic]);
-        let deliver_at_ms = if mix % 32 == 31 {
-            now.wall_ms + DELAY_MS
-        } else {
-            0
+        let deliver_at_ms = match mix % 32 {
+            31 => now.wall_ms + DELAY_MS,
+            24.. => now.wall_ms + u64::from(mix) * 7_919 % (DELAY_MS / 4),
+            _ => 0,
         };
         let entry = Entry::new(1 + u32::from(mix % 4), body_bytes, deliver_at_ms);
         let publish = Publish {
@@ -531,6 +533,14 @@ impl World {
             self.grant(sub, 1 << 20);
             self.pass_ms(DELAY_MS)?;
             self.rest()?;
+            while self.waits_for_acks(sub) {
+                let held = self.numbers(sub, |it| it.due[at] == Due::Held);
+                ensure("held with nothing to ack", !held.is_empty(), || {
+                    format!("{sub:?}")
+                })?;
+                self.ack(sub, held);
+                self.rest()?;
+            }
             let (owed, now) = (
                 self.numbers(sub, |it| it.due[at] == Due::Owed),
                 self.shards.now,
@@ -565,6 +575,28 @@ impl World {
             stats.packs + stats.live_bytes + stats.index_bytes == 0
         })?;
         self.crash(End::Kill, 0)
+    }
+
+    /// Returns whether a subscription is held for the memory of its unacked entries.
+    fn waits_for_acks(&mut self, (topic, at): Sub) -> bool {
+        let now = self.shards.now;
+        let all = self
+            .shards
+            .owner(TOPICS[topic])
+            .broker()
+            .explain(None, now, |_| Vec::new());
+        let own = all
+            .iter()
+            .filter(|it| it.topic == TOPICS[topic] && it.subscription == SUB_NAMES[at]);
+        own.flat_map(|it| &it.reasons).any(|it| {
+            matches!(
+                it.why,
+                Why::MemoryFull {
+                    part: MemoryPart::Tracking,
+                    ..
+                }
+            )
+        })
     }
 
     /// Gives the collectors and waiting reads time to finish.

@@ -90,6 +90,7 @@ fn policy(rng: &mut Rng) -> Policy {
             max_ms: 100,
         },
         delayed_delivery_enabled: one_of(&[0, 1, 1, 1]) == 1,
+        delayed_delivery_max_entries_per_subscription: one_of(&[0, 2, 8, 1_000]),
         message_ttl_seconds: one_of(&[0, 0, 1, 3]),
         max_delivery_lag_millis: one_of(&[0, 0, 700]),
         deadline_action: match one_of(&[0, 1]) {

@@ -148,6 +148,7 @@ impl Dense {
     pub(super) fn shrink(&mut self) {
         if self.locations.len() < self.locations.capacity() / 8 {
             self.locations.shrink_to(self.locations.len() * 2);
+            self.timed.shrink_to(self.timed.len() * 2);
         }
     }
 
@@ -234,7 +235,25 @@ impl Dense {
         self.timed.iter().map(|timed| timed.ordinal)
     }
 
+    #[inline]
+    pub(crate) fn count_timed(&self, ordinals: Range<u64>) -> u64 {
+        if self.timed.is_empty() {
+            return 0;
+        }
+        let before = |ordinal| self.timed.partition_point(|it| it.ordinal < ordinal) as u64;
+        before(ordinals.end) - before(ordinals.start)
+    }
+
     fn times(&self, ordinal: u64) -> Option<&Timed> {
+        // No search is needed if all entries are timed.
+        let offset = ordinal.checked_sub(self.timed.front()?.ordinal)?;
+        if let Some(timed) = self
+            .timed
+            .get(offset as usize)
+            .filter(|it| it.ordinal == ordinal)
+        {
+            return Some(timed);
+        }
         let at = self
             .timed
             .binary_search_by_key(&ordinal, |timed| timed.ordinal);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::entry::Hints;
 use crate::format::pack::{Region, Summary, Times, decode_page};
 use crate::segment::slot::{Live, SegmentSlot};
+use crate::segment::table::ExtentMemory;
 use crate::topic::index::dense::{Dense, Location, Totals};
 
 /// Consecutive live ordinals.
@@ -14,6 +15,15 @@ struct Run {
     start: u64,
     /// The live entries of the extent from `start` on.
     left: u32,
+}
+
+/// What stays known of an unacked entry without its page.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pinned {
+    ordinal: u64,
+    pub(super) messages: u32,
+    pub(super) bytes: u32,
+    pub(super) hints: Hints,
 }
 
 /// A summary that is always in memory, and a page of per-entry records that may not be.
@@ -29,6 +39,8 @@ pub(crate) struct Extent {
     totals: Totals,
     times: Times,
     page: Option<Arc<Dense>>,
+    /// In order. They outlast the page, and take precedence over the placeholder of a damaged one.
+    pinned: Box<[Pinned]>,
     loaded_ns: u64,
     /// A running sum in its index: the difference between two extents' is what lies between their
     /// ends.
@@ -56,6 +68,7 @@ impl Extent {
             totals: page.totals_from(0),
             times: times.expect("an extent has entries"),
             page: Some(Arc::new(page)),
+            pinned: Box::default(),
             loaded_ns: 0,
             through: Totals::default(),
         }
@@ -75,6 +88,7 @@ impl Extent {
             totals: Totals { messages, bytes },
             times: summary.times,
             page: None,
+            pinned: Box::default(),
             loaded_ns: 0,
             through: Totals::default(),
         }
@@ -93,6 +107,7 @@ impl Extent {
                 ..times.expect("there is a part")
             },
             page: None,
+            pinned: parts.iter().flat_map(|it| &it.pinned).copied().collect(),
             loaded_ns: 0,
             through: parts[parts.len() - 1].through,
         }
@@ -167,6 +182,22 @@ impl Extent {
         self.page.is_some()
     }
 
+    /// Returns whether it has its page or pinned records.
+    pub(crate) fn has_records(&self) -> bool {
+        self.is_loaded() || !self.pinned.is_empty()
+    }
+
+    pub(super) fn pinned(&self, ordinal: u64) -> Option<&Pinned> {
+        let at = self.pinned.binary_search_by_key(&ordinal, |it| it.ordinal);
+        self.pinned.get(at.ok()?)
+    }
+
+    /// Returns whether keeping only this many pinned records would save memory.
+    pub(crate) fn shrinks_to(&self, entries: u64) -> bool {
+        let memory = self.memory();
+        entries * (size_of::<Pinned>() as u64) < memory.pages + memory.pinned
+    }
+
     /// Returns whether the messages in any part of it can be counted exactly.
     pub(crate) fn is_countable(&self) -> bool {
         self.is_loaded() || self.totals.messages == u64::from(self.entries())
@@ -190,11 +221,15 @@ impl Extent {
     }
 
     /// Returns the memory of the summary, and of the page if it can be evicted.
-    pub(super) fn memory(&self) -> (u64, u64) {
+    pub(super) fn memory(&self) -> ExtentMemory {
         let page = self.page.as_ref().filter(|_| self.file.is_pack());
         let summary = size_of::<Extent>() + self.runs.len() * size_of::<Run>();
         let page = page.map_or(0, |page| size_of::<Dense>() + page.state_bytes());
-        (summary as u64, page as u64)
+        ExtentMemory {
+            summaries: summary as u64,
+            pages: page as u64,
+            pinned: size_of_val(&*self.pinned) as u64,
+        }
     }
 
     /// Sums the entries from `ordinal` on. Without the page, entries count as equal in size.
@@ -255,6 +290,8 @@ impl Extent {
             page.entries(at..at + (run.end - run.start))
         });
         let mut extent = Extent::new(self.file, kept.iter().cloned(), entries);
+        let is_live = |it: &Pinned| extent.contains(it.ordinal);
+        extent.pinned = self.pinned.iter().copied().filter(is_live).collect();
         extent.times.produced_ms = self.times.produced_ms;
         (extent.region, extent.through) = (self.region, self.through);
         Some(extent)
@@ -281,6 +318,7 @@ impl Extent {
             is_inside && decoded.is_some() && (page.end(), page.totals_from(0)) == expected;
         if agrees {
             (self.page, self.loaded_ns) = (Some(Arc::new(page)), now_ns);
+            self.pinned = Box::default();
         }
         agrees
     }
@@ -308,7 +346,30 @@ impl Extent {
         first.is_some_and(|it| it.offset == 0)
     }
 
-    pub(super) fn unload(&mut self) {
+    /// Frees all records but those of the ascending ranges in `pinned`.
+    pub(super) fn unload(&mut self, pinned: &[Range<u64>]) {
+        let from_page = |ordinal| {
+            let (page, at) = self.record(ordinal)?;
+            let (
+                &Location {
+                    messages, bytes, ..
+                },
+                hints,
+            ) = page.get(at).zip(page.hints(at))?;
+            Some(Pinned {
+                ordinal,
+                messages,
+                bytes,
+                hints,
+            })
+        };
+        let record = |ordinal| self.pinned(ordinal).copied().or_else(|| from_page(ordinal));
+        self.pinned = pinned
+            .iter()
+            .cloned()
+            .flatten()
+            .filter_map(record)
+            .collect();
         self.page = None;
     }
 
@@ -324,6 +385,7 @@ impl Extent {
     pub(crate) fn summary(&self) -> Extent {
         Extent {
             page: None,
+            pinned: Box::default(),
             runs: self.runs.clone(),
             ..*self
         }
@@ -343,5 +405,6 @@ fn runs_of(ordinals: impl Iterator<Item = Range<u64>>) -> Vec<Run> {
         before += (end - start) as u32;
     }
     runs.iter_mut().for_each(|run| run.left = before - run.left);
+    runs.shrink_to_fit();
     runs
 }

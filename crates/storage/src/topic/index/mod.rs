@@ -8,13 +8,13 @@ pub(crate) mod dense;
 pub(crate) mod extent;
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 pub(crate) use self::dense::{Location, Totals};
 
 use self::dense::Dense;
-use self::extent::Extent;
+use self::extent::{Extent, Pinned};
 use crate::entry::Hints;
 use crate::format::pack::{EXTENT_ENTRIES_MAX, Summary};
 use crate::position::Position;
@@ -34,8 +34,8 @@ pub(crate) struct Index {
     recent: Cell<usize>,
     /// The number of extents that are still in a segment.
     unpacked: u32,
-    /// The number of extents in packs that have their page.
-    loaded: u32,
+    /// The ends of the extents in packs that have their page.
+    loaded: BTreeSet<u64>,
     /// The live entries in all extents.
     extent_entries: u64,
 }
@@ -69,8 +69,10 @@ impl Index {
         self.unpacked > 0
     }
 
-    pub(crate) fn has_loaded(&self) -> bool {
-        self.loaded > 0
+    /// Returns the extents in packs that have their page and end after `ordinal`.
+    pub(crate) fn loaded_from(&self, ordinal: u64) -> impl Iterator<Item = &Extent> {
+        let ends = self.loaded.range(ordinal + 1..);
+        ends.filter_map(|end| self.extent_from(end - 1))
     }
 
     /// Returns the number of holes, given the first live ordinal.
@@ -129,7 +131,26 @@ impl Index {
         Some(location)
     }
 
+    #[inline]
+    fn pinned(&self, ordinal: u64) -> Option<&Pinned> {
+        if ordinal >= self.tail.first() {
+            return None;
+        }
+        self.extent_from(ordinal)?.pinned(ordinal)
+    }
+
+    /// Returns the messages and bytes of an entry. A pinned one needs no page.
+    #[inline]
+    pub(crate) fn size(&self, ordinal: u64) -> Option<(u32, u32)> {
+        let pinned = self.pinned(ordinal).map(|it| (it.messages, it.bytes));
+        pinned.or_else(|| self.get(ordinal).map(|it| (it.messages, it.bytes)))
+    }
+
+    /// Returns the hints of an entry. A pinned one needs no page.
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {
+        if let Some(pinned) = self.pinned(ordinal) {
+            return Some(pinned.hints);
+        }
         let (records, at) = self.record(ordinal)?;
         records.hints(at)
     }
@@ -229,7 +250,7 @@ impl Index {
         self.tail = Dense::starting_at(ordinal.max(self.end()));
     }
 
-    /// Adds an extent after all others.
+    /// Adds an extent after all others. One in a pack must be without its page.
     pub(crate) fn append(&mut self, mut extent: Extent, segments: &mut Segments) {
         let before = self.extents.back().map(|it| it.through);
         extent.through = before.unwrap_or_default() + extent.totals();
@@ -239,10 +260,10 @@ impl Index {
 
     fn count(&mut self, extent: &Extent, segments: &mut Segments) {
         segments.acquire(extent.file(), extent.live());
-        let ((summary, page), memory) = (extent.memory(), segments.extent_memory_mut());
-        memory.summaries += summary;
-        memory.pages += page;
-        self.loaded += u32::from(page > 0);
+        let (own, memory) = (extent.memory(), segments.extent_memory_mut());
+        memory.summaries += own.summaries;
+        memory.pages += own.pages;
+        memory.pinned += own.pinned;
         self.extent_entries += u64::from(extent.entries());
         if !extent.file().is_pack() {
             self.unpacked += 1;
@@ -252,10 +273,11 @@ impl Index {
 
     fn uncount(&mut self, extent: &Extent, segments: &mut Segments) {
         segments.release(extent.file(), extent.live());
-        let ((summary, page), memory) = (extent.memory(), segments.extent_memory_mut());
-        memory.summaries -= summary;
-        memory.pages -= page;
-        self.loaded -= u32::from(page > 0);
+        let (own, memory) = (extent.memory(), segments.extent_memory_mut());
+        memory.summaries -= own.summaries;
+        memory.pages -= own.pages;
+        memory.pinned -= own.pinned;
+        self.loaded.remove(&extent.end());
         self.extent_entries -= u64::from(extent.entries());
         self.unpacked -= u32::from(!extent.file().is_pack());
     }
@@ -264,8 +286,10 @@ impl Index {
     /// never looks consumed.
     fn set(&mut self, index: usize, extent: Extent, segments: &mut Segments) {
         self.count(&extent, segments);
+        let loaded = (extent.memory().pages > 0).then(|| extent.end());
         let old = std::mem::replace(&mut self.extents[index], extent);
         self.uncount(&old, segments);
+        self.loaded.extend(loaded);
     }
 
     /// Applies `change` to the extent that holds `ordinal`.
@@ -408,9 +432,9 @@ impl Index {
         segments.quarantine(file);
     }
 
-    /// Frees the page of the packed extent at `ordinal`.
-    pub(crate) fn unload(&mut self, ordinal: u64, segments: &mut Segments) {
-        self.update(ordinal, segments, Extent::unload);
+    /// Frees the page of the packed extent at `ordinal`, except for the records of `pinned`.
+    pub(crate) fn unload(&mut self, ordinal: u64, pinned: &[Range<u64>], segments: &mut Segments) {
+        self.update(ordinal, segments, |it| it.unload(pinned));
     }
 
     /// Takes the page and the trimmed start of an extent from the log that this index was copied

@@ -1,0 +1,130 @@
+//! Holds a subscription whose unacked entries take too much memory.
+//!
+//! The memory is estimated from counts after a pass, so nothing is done for each message. Only entries
+//! that consumers can ack lead to a hold, and those are still redelivered.
+
+use pelton_storage::Log;
+
+use super::memory::retry_soon;
+use crate::api::SubscriptionKind;
+use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::redelivery::delayed_index::LISTED_BYTES;
+use crate::tracking::Charge;
+
+// The sizes allow for deques and B-trees that are half full.
+const STATE_BYTES: u64 = 16;
+/// An index record. It is twice as large with a time, or if it is pinned alone.
+const RECORD_BYTES: u64 = 24;
+/// A run of entries between acked ones.
+const RUN_BYTES: u64 = 48 + RECORD_BYTES;
+/// An ack set, a redelivery count with its timer, or a place in the queue of a key.
+const DETAIL_BYTES: u64 = 80;
+
+/// A subscription's part of the shard's [`crate::tracking::Tracking`].
+#[derive(Debug, Default)]
+pub(crate) struct Tracked {
+    charge: Charge,
+    /// A shorter window needs no estimate. It is 0 while there is a charge.
+    window_min: u64,
+}
+
+impl Tracked {
+    fn set(&mut self, charge: Charge, cx: &mut Ctx) {
+        let old = std::mem::replace(&mut self.charge, charge);
+        if old != charge {
+            for slot in cx.tracking.replace(old, charge) {
+                retry_soon(slot, cx);
+            }
+            cx.log.set_tracking_bytes(cx.tracking.memory().0);
+        }
+        self.window_min = match charge == Charge::default() {
+            true => cx.tracking.free_entries(),
+            false => 0,
+        };
+    }
+
+    /// Returns the charge to the shard. The next pass estimates it again.
+    pub(crate) fn refund(&mut self, cx: &mut Ctx) {
+        self.set(Charge::default(), cx);
+        self.window_min = 0;
+    }
+}
+
+impl Subscription {
+    /// Follows anything that can add entries.
+    #[inline(always)]
+    pub(in crate::subscription) fn check_tracking(&mut self, cx: &mut Ctx) {
+        if self.cursor.window().end().wrapping_sub(self.floor()) >= self.tracked.window_min {
+            self.update_tracking(cx);
+        }
+    }
+
+    /// Follows anything that can remove entries.
+    #[inline(always)]
+    pub(in crate::subscription) fn update_charged_tracking(&mut self, cx: &mut Ctx) {
+        if self.tracked.window_min == 0 {
+            self.update_tracking(cx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn update_tracking(&mut self, cx: &mut Ctx) {
+        self.cursor.shrink();
+        let charge = Charge {
+            active: Some(self.active_bytes())
+                .filter(|&it| it > cx.tracking.free_bytes())
+                .unwrap_or(0),
+            listed: self.delayed.listed_entries() * LISTED_BYTES,
+        };
+        self.tracked.set(charge, cx);
+        // A lessee needs no pass. The backlog of its memory topic limits what it can hold.
+        let held = !self.is_leased() && !cx.tracking.admit(charge, self.slot());
+        if self.backpressure.set_memory_hold(held, cx.now.mono_ns) {
+            self.schedule(cx);
+        }
+    }
+
+    /// Estimates the memory of the entries that are delivered or wait for redelivery.
+    fn active_bytes(&self) -> u64 {
+        let window = self.cursor.window();
+        let unacked = window.end() - window.floor() - window.acked_entries();
+        // The first bound counts the messages of batches, and the second unread entries between acks.
+        let entries =
+            (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
+                .min(unacked - self.delayed.entries());
+        let record = match self.info.topic.durability.is_stored() {
+            true => RECORD_BYTES << u32::from(self.is_timed),
+            false => 0,
+        };
+        entries * (STATE_BYTES + record)
+            + window.old_runs().min(entries) * RUN_BYTES
+            + self.details().min(3 * entries) * DETAIL_BYTES
+    }
+
+    fn details(&self) -> u64 {
+        let keyed = match self.members.kind() {
+            SubscriptionKind::KeyShared => {
+                self.replay_entries() + self.redeliveries.delayed_entries()
+            }
+            _ => 0,
+        };
+        self.cursor.partial_entries() + self.redeliveries.len() + keyed
+    }
+
+    /// Estimates the memory of all state for single entries, without their index records.
+    pub(crate) fn tracking_bytes(&self, log: &Log) -> u64 {
+        self.cursor.window().bytes()
+            + log.cursor_bytes(self.slot(), self.info.key)
+            + self.delayed.bytes()
+            + self.details() * DETAIL_BYTES
+    }
+
+    /// Returns how many delivery times may be kept in memory.
+    pub(in crate::subscription) fn listed_max(&self, cx: &Ctx) -> u64 {
+        let entries = cx.tracking.listed_max(self.tracked.charge) / LISTED_BYTES;
+        let limit = self.policy.delayed_delivery_max_entries_per_subscription;
+        entries.max(cx.tracking.free_entries()).min(limit)
+    }
+}

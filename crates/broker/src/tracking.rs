@@ -1,0 +1,91 @@
+//! The memory with which a shard's subscriptions track single entries.
+
+use std::collections::BTreeSet;
+
+use pelton_storage::{SharedLimit, TopicSlot};
+
+/// The most that the tracking of one entry is taken to cost.
+const ENTRY_BYTES_MAX: u64 = 384;
+
+/// The bytes that count towards the limit, of one subscription or of all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Charge {
+    /// Entries that are delivered or wait for redelivery.
+    pub(crate) active: u64,
+    /// The delivery times that are in memory.
+    pub(crate) listed: u64,
+}
+
+/// A subscription that uses little is neither charged nor held, so no other can stop it.
+#[derive(Debug)]
+pub(crate) struct Tracking {
+    limit: u64,
+    used: Charge,
+    /// Topics with a subscription that waits for room.
+    waiting: BTreeSet<TopicSlot>,
+}
+
+impl Tracking {
+    pub(crate) fn new(limit: u64) -> Self {
+        Self {
+            limit,
+            used: Charge::default(),
+            waiting: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the bytes in use and their limit.
+    pub(crate) fn memory(&self) -> (u64, u64) {
+        (self.used.active + self.used.listed, self.limit)
+    }
+
+    /// Returns the bytes that a subscription may use without being charged.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        self.limit / 128
+    }
+
+    /// Returns a number of entries that always fit [`Self::free_bytes`].
+    pub(crate) fn free_entries(&self) -> u64 {
+        self.free_bytes() / ENTRY_BYTES_MAX
+    }
+
+    /// Returns how many due entries a subscription may queue ahead of its consumers.
+    pub(crate) fn queued_max(&self) -> u64 {
+        self.free_entries()
+            * if self.used.active < self.limit / 8 {
+                16
+            } else {
+                1
+            }
+    }
+
+    /// Returns the bytes of delivery times that a subscription may keep: half of what the others have
+    /// left of a quarter of the limit.
+    pub(crate) fn listed_max(&self, own: Charge) -> u64 {
+        (self.limit / 4).saturating_sub(self.used.listed - own.listed) / 2
+    }
+
+    /// Replaces a subscription's charge. Returns the topics that may have room now.
+    pub(crate) fn replace(&mut self, old: Charge, new: Charge) -> BTreeSet<TopicSlot> {
+        self.used.active = self.used.active + new.active - old.active;
+        self.used.listed = self.used.listed + new.listed - old.listed;
+        match new.active + new.listed < old.active + old.listed {
+            true => std::mem::take(&mut self.waiting),
+            false => BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether a subscription may take on more entries. If not, its topic waits for room.
+    pub(crate) fn admit(&mut self, own: Charge, slot: TopicSlot) -> bool {
+        let (used, bytes) = self.memory();
+        let limit = SharedLimit {
+            bytes,
+            reserve: bytes / 2,
+        };
+        let has_room = own.active == 0 || limit.has_room(used, own.active, 0);
+        if !has_room {
+            self.waiting.insert(slot);
+        }
+        has_room
+    }
+}

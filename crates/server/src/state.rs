@@ -1,5 +1,6 @@
 //! State shared by the admin API and all connections.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -22,6 +23,8 @@ pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
     pub(crate) backups: Backups,
+    /// Where temporary files go.
+    pub(crate) scratch_dir: PathBuf,
     /// The default listener's URLs, starting with shard 0; empty if only the admin API is served.
     pub(crate) urls: Vec<String>,
     pub(crate) advertised: Advertised,

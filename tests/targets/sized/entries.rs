@@ -267,14 +267,22 @@ pub(super) fn compaction(run: &Run) {
     };
     let compact = || {
         it.admin("PUT", PATH, "");
-        while it.admin("GET", PATH, "")["status"] == "RUNNING" {
+        let mut longest = Duration::ZERO;
+        loop {
             thread::sleep(Duration::from_millis(50));
+            let start = std::time::Instant::now();
+            let status = it.admin("GET", PATH, "");
+            longest = longest.max(start.elapsed());
+            if status["status"] != "RUNNING" {
+                assert_eq!(status["status"], "SUCCESS");
+                return longest;
+            }
         }
-        assert_eq!(it.admin("GET", PATH, "")["status"], "SUCCESS");
     };
     let end = run.size + run.size / 10 + 10;
     write(0..end - 10);
-    it.phase(run, "compact", compact);
+    let longest = it.phase(run, "compact", compact);
+    run.target("admin_wait_ms", longest.as_secs_f64() * 1e3, 100.0);
     write(end - 10..end);
     run.phase("rerun", compact);
     let share = run.cpu_seconds_of("rerun") / run.cpu_seconds_of("compact");

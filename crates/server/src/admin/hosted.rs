@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 
 use pelton_shard::Clock;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::task::{self, JoinSet};
 
-use super::compaction::Compactor;
+use super::compaction::{Compactor, Turns};
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
 use super::request::Request;
@@ -24,7 +24,7 @@ pub(super) struct Hosted {
     servers: watch::Receiver<ShardServers>,
     clock: Clock,
     detail: MetricsDetail,
-    compaction_turn: Rc<Mutex<()>>,
+    compaction_turns: Rc<Turns>,
     shards: RefCell<BTreeMap<u32, Shard>>,
     /// The samples of the whole node, and the servers that they are valid for: a new one counts from zero.
     samples: RefCell<Option<Samples>>,
@@ -51,7 +51,7 @@ impl Hosted {
             servers: servers.clone(),
             clock,
             detail,
-            compaction_turn: Rc::default(),
+            compaction_turns: Rc::default(),
             shards: RefCell::default(),
             samples: RefCell::default(),
         });
@@ -138,7 +138,7 @@ impl Hosted {
     }
 
     fn admin_of(&self, shared: &Arc<Shared>) -> (Rc<Admin>, Rc<Compactor>) {
-        let compactor = Compactor::new(Arc::clone(shared), Rc::clone(&self.compaction_turn));
+        let compactor = Compactor::new(Arc::clone(shared), Rc::clone(&self.compaction_turns));
         (
             Rc::new(Admin::new(self.detail, Rc::clone(&compactor))),
             compactor,

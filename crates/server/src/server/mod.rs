@@ -206,6 +206,7 @@ impl BoundServer {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
             backups: runtime.backups().clone(),
+            scratch_dir: runtime.dir().map_or_else(std::env::temp_dir, Into::into),
             urls: self.advertised.urls().plain.clone(),
             advertised: self.advertised,
             security: self.security,

@@ -87,6 +87,20 @@ fn the_view_survives_kills_and_moves_also_during_a_compaction() {
 }
 
 #[test]
+fn jobs_build_on_each_other_across_moves() {
+    let it = Fixture::start();
+    let (mut random, mut history) = (fastrand::Rng::with_seed(21), vec![]);
+    it.update("PUT", "t", "");
+    it.compact("t");
+    for count in [2_500, 1, 10, 2_500, 0, 100] {
+        publish(&it, &entries(&mut random, count), &mut history);
+        it.compact("t");
+        assert!(it.view("t") == model(&history), "after {count}");
+        move_topic(&it);
+    }
+}
+
+#[test]
 fn superseded_entries_leave_the_disk_although_an_older_one_stays() {
     let it = Fixture::start();
     let mut writer = it.writer("t");
@@ -107,7 +121,7 @@ fn superseded_entries_leave_the_disk_although_an_older_one_stays() {
 }
 
 #[test]
-fn more_keys_than_one_table_holds_are_compacted() {
+fn more_keys_than_fit_in_memory_are_compacted() {
     const KEYS: usize = (1 << 19) + 5_000;
     let it = Fixture::start();
     let mut writer = it.writer("t");
@@ -117,6 +131,7 @@ fn more_keys_than_one_table_holds_are_compacted() {
     };
     writer.send(&batch(&keys[..2_000], 1));
     keys.chunks(2_000).for_each(|it| writer.send(&batch(it, 2)));
+    writer.send(&batch(&keys[1_000..3_000], 2));
     it.update("PUT", "t/compaction", "");
     // One request follows the other at once, so sooner or later one finds a job.
     wait_until(|| it.http("PUT", "t/compaction", "").0 == 409);

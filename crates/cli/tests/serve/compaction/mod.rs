@@ -214,6 +214,14 @@ fn an_unreadable_batch_stays_whole_and_so_do_the_tombstones_after_it() {
         writer.send("a=3 a=");
         it.compact(topic);
         assert_eq!(it.view(topic), [kept[0], kept[1], "a="]);
+        it.update(
+            "POST",
+            &format!("{topic}/subscription/__compaction/skip/2"),
+            "",
+        );
+        assert_eq!(it.view(topic), ["a="]);
+        it.compact(topic);
+        assert_eq!(it.view(topic), NOTHING);
     }
 }
 
@@ -242,6 +250,9 @@ fn a_chunked_message_stays_or_goes_whole_and_counts_only_when_complete() {
     first.send("c=");
     it.compact("t");
     assert_eq!(it.view("t"), ["a=y0", "b=1", "a=y1", "b=z0", "c="]);
+    first.send("a=2");
+    it.compact("t");
+    assert_eq!(it.view("t"), ["b=1", "b=z0", "a=2"]);
 }
 
 #[test]
@@ -392,6 +403,8 @@ fn deleting_the_subscription_ends_compaction() {
     it.update("DELETE", "t/subscription/__compaction", "");
     assert_eq!(it.status("t"), "NOT_RUN");
     assert_eq!(it.view("t"), ["a=1", "a=2"]);
+    it.compact("t");
+    assert_eq!(it.view("t"), ["a=2"]);
 }
 
 #[test]

@@ -1,30 +1,24 @@
 //! Compacts one topic.
 //!
-//! A pass walks the compacted view twice: first to find the last message of each key, and then to
-//! remove the others. Every step leaves a valid view, so a job can stop anywhere.
+//! A job reads the entries that are new to it, and then removes what they supersede. Every step leaves
+//! a valid view, so a job can stop anywhere.
 
-use std::mem::take;
+use std::io;
 
-use pelton_codec::Stored;
 use pelton_shard::broker::storage::Position;
-use pelton_shard::broker::{AckSet, FoundTopic, Request, Run, TopicId, TopicOp};
+use pelton_shard::broker::{AckSet, FoundTopic, Request, TopicId, TopicOp};
 use pelton_shard::{ShardCall, ShardHandle};
 use tokio::task;
 
-use super::table::KeyTable;
-use super::updates::{Parsed, Parser};
+use super::record::{Record, remainders};
+use super::scan::{Progress, Scan};
+use super::sort::Sorted;
 use crate::admin::call::call;
-use crate::admin::response::Result;
+use crate::admin::response::{HttpError, Result};
 use crate::state::Shared;
 
-/// The keys of one pass. Each takes 40 bytes, in a tree whose nodes are at least half full.
-const KEYS_MAX: usize = 1 << 19;
-
-/// The entries that one request removes, to keep the shard's turn short.
+/// The messages that one request removes, to keep the shard's turn short.
 const REMOVALS_MAX: usize = 2_048;
-
-/// Entries, each with its messages that stay.
-type Removals = Vec<(Position, Box<[u64]>)>;
 
 /// A topic, on whichever shard it is at the time of each request.
 #[derive(Clone, Copy)]
@@ -50,121 +44,105 @@ impl Target<'_> {
         let shard = self.shared.owner(self.name);
         call(shard, request(self.find_on(shard).await?.id)).await
     }
+
+    /// Returns whether the view has the message `index` of an entry.
+    pub(super) async fn has(self, position: Position, index: u32) -> Result<bool> {
+        let read = |topic| ShardCall::read_compacted(topic, Some(position));
+        Ok(self.call(read).await?.runs.first().is_some_and(|run| {
+            let meta = run.block.meta(run.first_slot);
+            meta.position == position
+                && (run.still.as_ref())
+                    .is_none_or(|it| AckSet::of(meta.messages, it).contains(index))
+        }))
+    }
+
+    async fn remove(self, records: &[Record], are_tombstones: bool) -> Result<()> {
+        let compact = TopicOp::Compact {
+            entries: remainders(records),
+            are_tombstones,
+        };
+        self.call(|topic| Request::Topic(topic, compact))
+            .await
+            .map(drop)
+    }
 }
 
 /// Compacts the entries up to and including `horizon`.
-pub(super) async fn compact(target: Target<'_>, horizon: Position) -> Result<()> {
-    let mut next = Some(KeyTable::new(KEYS_MAX));
-    while let Some(mut table) = next {
-        let mut walk = Walk::new(target, horizon);
-        while let Some((position, _, parsed)) = walk.next().await? {
-            for update in parsed.updates {
-                table.record(update.key, (position, update.index));
-            }
-        }
-        sweep(Walk::new(target, horizon), &table).await?;
-        next = table.next_pass();
-    }
-    Ok(())
-}
-
-/// Removes the superseded messages and the tombstones of the keys in `table`.
-async fn sweep(mut walk: Walk<'_>, table: &KeyTable) -> Result<()> {
-    let (mut superseded, mut tombstones) = (Removals::new(), Removals::new());
-    while let Some((position, kept, parsed)) = walk.next().await? {
-        // A tombstone may delete a key that could not be read. And readers wait for the topic's last
-        // entry, which therefore must not become the chunk of an incomplete message.
-        let keeps_tombstones = walk.parser.has_unknown_keys()
-            || walk.parser.has_open_chunks() && position == walk.horizon;
-        let (mut current, mut values) = (kept.clone(), kept.clone());
-        for update in parsed.updates {
-            let (id, latest) = ((position, update.index), table.latest(update.key));
-            if latest > Some(id) {
-                current.ack(update.index);
-            } else if latest == Some(id) && update.is_tombstone && !keeps_tombstones {
-                values.ack(update.index);
-            }
-        }
-        for (removals, rest) in [(&mut superseded, current), (&mut tombstones, values)] {
-            if rest.left() < kept.left() {
-                removals.push((position, rest.words().into()));
-                removals.extend(parsed.chunks.iter().map(|&it| (it, Box::default())));
-            }
-        }
-        if superseded.len() + tombstones.len() >= REMOVALS_MAX {
-            remove(walk.target, take(&mut superseded), take(&mut tombstones)).await?;
-        }
-    }
-    remove(walk.target, superseded, tombstones).await
-}
-
-/// A tombstone goes only once the values that it deletes are durably gone.
-async fn remove(target: Target<'_>, superseded: Removals, tombstones: Removals) -> Result<()> {
-    for (entries, are_tombstones) in [(superseded, false), (tombstones, true)] {
-        if !entries.is_empty() {
-            let compact = TopicOp::Compact {
-                entries,
-                are_tombstones,
-            };
-            let request = |topic| Request::Topic(topic, compact);
-            target.call(request).await?;
-        }
-    }
-    Ok(())
-}
-
-/// Reads the compacted view from its start through `horizon`.
-struct Walk<'a> {
-    target: Target<'a>,
+pub(super) async fn compact(
+    target: Target<'_>,
+    progress: Progress,
     horizon: Position,
-    parser: Parser,
-    /// The unprocessed runs of the last read, in reverse order.
-    runs: Vec<Run>,
-    /// The start of the next read, if there is one.
-    next_read: Option<Option<Position>>,
+) -> Result<Progress> {
+    let mut from = progress.last_read().map(|it| it.nth(1));
+    let mut scan = Scan::new(progress, horizon, &target.shared.scratch_dir);
+    while from <= Some(horizon) {
+        let entries = target
+            .call(|topic| ShardCall::read_compacted(topic, from))
+            .await?;
+        from = entries.next.or(Some(horizon.nth(1)));
+        scan.add(entries.runs);
+        loop {
+            let superseded;
+            (superseded, scan) = unblock(move || Ok((scan.advance()?, scan))).await?;
+            match superseded {
+                Some(superseded) => remove_superseded(target, superseded).await?,
+                None => break,
+            }
+        }
+    }
+    let (progress, superseded, tombstones) = unblock(|| scan.finish()).await?;
+    // A tombstone goes only once the values that it deletes are durably gone.
+    remove_superseded(target, superseded).await?;
+    remove_tombstones(target, tombstones, progress).await
 }
 
-impl<'a> Walk<'a> {
-    fn new(target: Target<'a>, horizon: Position) -> Walk<'a> {
-        Walk {
-            target,
-            horizon,
-            parser: Parser::default(),
-            runs: Vec::new(),
-            next_read: Some(None),
-        }
+async fn remove_superseded(target: Target<'_>, mut rest: Sorted) -> Result<()> {
+    while rest.peek().is_some() {
+        let records;
+        (records, rest) = next_removals(rest).await?;
+        target.remove(&records, false).await?;
     }
+    Ok(())
+}
 
-    /// Returns the next entry, its messages that are in the view, and their meaning.
-    async fn next(&mut self) -> Result<Option<(Position, AckSet, Parsed)>> {
-        while self.runs.is_empty()
-            && let Some(from) = self.next_read
-        {
-            let read = |topic| ShardCall::read_compacted(topic, from);
-            let entries = self.target.call(read).await?;
-            self.next_read = entries.next.map(Some);
-            self.runs = entries.runs;
-            self.runs.reverse();
+/// Removes tombstones up to the first that a reader needs, and postpones the others.
+async fn remove_tombstones(
+    target: Target<'_>,
+    mut rest: Sorted,
+    mut progress: Progress,
+) -> Result<Progress> {
+    let mut are_needed = false;
+    while rest.peek().is_some() {
+        let mut records;
+        (records, rest) = next_removals(rest).await?;
+        let count = records.partition_point(|it| !are_needed && !progress.must_stay(it));
+        if let Some(last) = records[..count].last() {
+            target.remove(&records[..count], true).await?;
+            are_needed = target.has(last.position, last.index).await?;
         }
-        let Some(run) = self.runs.last_mut() else {
-            return Ok(None);
+        if !are_needed {
+            records.drain(..count);
+        }
+        let postpone = move || {
+            progress.postpone(&records);
+            Ok(progress)
         };
-        let stored = Stored::at(&run.block, run.first_slot);
-        let (position, messages) = (stored.meta.position, stored.meta.messages);
-        if position > self.horizon {
-            return Ok(None);
-        }
-        let kept = match &run.still {
-            Some(words) => AckSet::of(messages, words),
-            None => AckSet::full(messages),
-        };
-        let parsed = self.parser.parse(stored, &kept);
-        (run.first_slot, run.count) = (run.first_slot + 1, run.count - 1);
-        self.runs.pop_if(|run| run.count == 0);
-        if messages > 1 {
-            // Decompression takes time, and this thread also answers health probes.
-            task::yield_now().await;
-        }
-        Ok(Some((position, kept, parsed)))
+        progress = unblock(postpone).await?;
     }
+    Ok(progress)
+}
+
+async fn next_removals(mut rest: Sorted) -> Result<(Vec<Record>, Sorted)> {
+    unblock(move || Ok((rest.next_messages(REMOVALS_MAX)?, rest))).await
+}
+
+/// Runs `work` on another thread, so that this one goes on answering requests.
+async fn unblock<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T> {
+    let result = task::spawn_blocking(work).await;
+    let result = result.map_err(|error| HttpError::internal(error.to_string()))?;
+    result.map_err(|error| {
+        HttpError::internal(format!("cannot use a temporary file for the keys: {error}"))
+    })
 }

@@ -1,16 +1,21 @@
 //! Key compaction: starts jobs on request or at a topic's threshold, and knows how they ended.
 //!
-//! Jobs run on the admin thread, one at a time, so a shard only reads entries and records acks. The
-//! outcome of the last job is stored in the properties of [`COMPACTION_SUBSCRIPTION`].
+//! The admin thread drives the jobs and other threads compute for them, so a shard only reads entries
+//! and records acks. The outcome of the last job is stored in the properties of
+//! [`COMPACTION_SUBSCRIPTION`].
 
 mod job;
+mod record;
+mod scan;
+mod scratch;
+mod sort;
 mod table;
 mod updates;
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pelton_shard::broker::storage::Position;
@@ -24,6 +29,8 @@ use tokio::{task, time};
 use super::response::{HttpError, Result};
 use crate::state::Shared;
 use job::Target;
+use scan::Progress;
+use scratch::Scratch;
 
 /// The property with the last entry that a finished job covered, as `ledger:entry`.
 const HORIZON: &str = "compactedThrough";
@@ -36,6 +43,19 @@ const INTERRUPTED: &str = "the compaction was interrupted; start it again";
 /// The shortest pause between checks of the thresholds, and that after a failure.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+
+/// How often the key tables of deleted views are dropped.
+const PRUNE_PAUSE: Duration = Duration::from_secs(60);
+
+/// A job that has at most this much to read is a short one.
+const SHORT_JOB_BYTES: u64 = 4 << 20;
+
+/// One short and one long job run at a time, which bounds their memory. The servers of a node share this.
+#[derive(Default)]
+pub(super) struct Turns {
+    short: Mutex<()>,
+    long: Mutex<()>,
+}
 
 /// The state of a topic's last job. The order matters: a partitioned topic reports the last variant
 /// that any of its partitions has.
@@ -52,8 +72,11 @@ pub(super) struct Compactor {
     shared: Arc<Shared>,
     /// The topics whose job is running or waits for its turn.
     running: RefCell<BTreeSet<String>>,
-    /// Held by the job that has a key table. The servers of a node share it.
-    turn: Rc<Mutex<()>>,
+    turns: Rc<Turns>,
+    /// The result of each topic's last job. It is valid while the view has this [`HORIZON`].
+    finished: RefCell<BTreeMap<String, (Position, Progress)>>,
+    /// The file of all key tables, while there are any.
+    tables: RefCell<Weak<Scratch>>,
 }
 
 /// Lists a topic as running until it is dropped.
@@ -63,11 +86,13 @@ struct Job {
 }
 
 impl Compactor {
-    pub(super) fn new(shared: Arc<Shared>, turn: Rc<Mutex<()>>) -> Rc<Compactor> {
+    pub(super) fn new(shared: Arc<Shared>, turns: Rc<Turns>) -> Rc<Compactor> {
         Rc::new(Compactor {
             shared,
             running: RefCell::default(),
-            turn,
+            turns,
+            finished: RefCell::default(),
+            tables: RefCell::default(),
         })
     }
 
@@ -86,28 +111,58 @@ impl Compactor {
     pub(super) async fn start(self: &Rc<Self>, topics: Vec<String>) -> Result<()> {
         let jobs = topics.into_iter().map(|topic| self.claim(topic));
         for job in jobs.collect::<Result<Vec<_>>>()? {
-            job.prepare().await?;
-            task::spawn_local(job.run());
+            let progress = job.prepare().await?;
+            task::spawn_local(job.run(progress));
         }
         Ok(())
     }
 
     /// Compacts the topics that have grown by their threshold. Never returns.
     pub(super) async fn enforce_thresholds(self: Rc<Self>, clock: Clock) {
-        let mut pause = CHECK_PAUSE;
+        let (mut pause, mut tasks) = (CHECK_PAUSE, task::JoinSet::new());
+        tasks.spawn_local(Rc::clone(&self).prune());
         loop {
             time::sleep(pause).await;
+            let ended = std::iter::from_fn(|| tasks.try_join_next());
+            if ended.filter(|it| !matches!(it, Ok(true))).count() > 0 {
+                time::sleep(FAILURE_PAUSE).await;
+            }
             let began_ns = clock.now_ns();
             let due = self.due_topics().await.unwrap_or_default();
             // However many topics there are, checking them takes 1% of the time.
             pause = CHECK_PAUSE.max(100 * Duration::from_nanos(clock.now_ns() - began_ns));
             pause = pause.min(FAILURE_PAUSE);
             for job in due.into_iter().filter_map(|it| self.claim(it).ok()) {
-                if job.prepare().await.is_err() || !job.run().await {
-                    pause = FAILURE_PAUSE;
+                match job.prepare().await {
+                    Ok(progress) => drop(tasks.spawn_local(job.run(progress))),
+                    Err(_) => pause = FAILURE_PAUSE,
                 }
             }
         }
+    }
+
+    /// Drops the key tables of deleted topics and views. Never returns.
+    async fn prune(self: Rc<Self>) -> bool {
+        loop {
+            time::sleep(PRUNE_PAUSE).await;
+            let topics = Vec::from_iter(self.finished.borrow().keys().cloned());
+            for topic in topics {
+                let is_gone = match self.target(&topic).find().await {
+                    Ok(found) => !found.properties.contains_key(COMPACTION_SUBSCRIPTION),
+                    Err(error) => error.is_not_found(),
+                };
+                if is_gone {
+                    self.finished.borrow_mut().remove(&topic);
+                }
+            }
+        }
+    }
+
+    fn no_progress(&self) -> Progress {
+        let scratch = self.tables.borrow().upgrade();
+        let scratch = scratch.unwrap_or_else(|| Scratch::new(&self.shared.scratch_dir));
+        self.tables.replace(Arc::downgrade(&scratch));
+        Progress::new(scratch)
     }
 
     async fn due_topics(&self) -> Result<Vec<String>> {
@@ -115,7 +170,9 @@ impl Compactor {
         if self.shared.catalog.any_policies() {
             for (topic, threshold) in self.shared.catalog.compaction_thresholds().await?? {
                 // A topic that was deleted meanwhile must not hold up the others.
-                if self.new_bytes(&topic).await.is_ok_and(|it| it > threshold) {
+                if !self.is_running(&topic)
+                    && self.new_bytes(&topic).await.is_ok_and(|it| it > threshold)
+                {
                     due.push(topic);
                 }
             }
@@ -156,16 +213,25 @@ impl Job {
         self.compactor.target(&self.topic)
     }
 
-    /// From here on, the topic keeps its messages for the job.
-    async fn prepare(&self) -> Result<()> {
+    /// From here on, the topic keeps its messages for the job. Returns where the job can start.
+    async fn prepare(&self) -> Result<Progress> {
         self.change_view(SubscriptionOp::Create(InitialPosition::Earliest))
             .await?;
-        self.record(ERROR, INTERRUPTED.to_owned()).await
+        let horizon = property(&self.target().find().await?, HORIZON).and_then(parse_position);
+        self.record(ERROR, INTERRUPTED.to_owned()).await?;
+        let finished = self.compactor.finished.borrow_mut().remove(&self.topic);
+        if let Some((_, progress)) = finished.filter(|it| Some(it.0) == horizon) {
+            match progress.relies_on() {
+                Some(entry) if !self.target().has(entry, 0).await? => {}
+                _ => return Ok(progress),
+            }
+        }
+        Ok(self.compactor.no_progress())
     }
 
     /// Returns whether it succeeded.
-    async fn run(self) -> bool {
-        let Err(error) = self.compact().await else {
+    async fn run(self, progress: Progress) -> bool {
+        let Err(error) = self.compact(progress).await else {
             return true;
         };
         let (topic, reason) = (&self.topic, error.into_reason());
@@ -179,14 +245,36 @@ impl Job {
         false
     }
 
-    async fn compact(&self) -> Result<()> {
-        let _turn = self.compactor.turn.lock().await;
-        let Some(horizon) = self.target().find().await?.last else {
+    async fn compact(&self, progress: Progress) -> Result<()> {
+        let unread = |topic| ShardCall::bytes_after(topic, progress.last_read());
+        let _turn = match self.target().call(unread).await? {
+            ..=SHORT_JOB_BYTES => self.compactor.turns.short.lock().await,
+            _ => self.compactor.turns.long.lock().await,
+        };
+        let Some(horizon) = self.find_prepared().await?.last else {
             return self.record(HORIZON, "-1:-1".to_owned()).await;
         };
-        job::compact(self.target(), horizon).await?;
+        let progress = job::compact(self.target(), progress, horizon).await?;
+        self.find_prepared().await?;
         let Position { ledger, entry } = horizon;
-        self.record(HORIZON, format!("{ledger}:{entry}")).await
+        self.record(HORIZON, format!("{ledger}:{entry}")).await?;
+        if progress.can_be_kept() {
+            let mut finished = self.compactor.finished.borrow_mut();
+            finished.insert(self.topic.clone(), (horizon, progress));
+        }
+        Ok(())
+    }
+
+    /// Fails unless the topic still has the view that was prepared. A new one can have messages that
+    /// the job takes for removed.
+    async fn find_prepared(&self) -> Result<FoundTopic> {
+        let found = self.target().find().await?;
+        match property(&found, ERROR) {
+            Some(_) => Ok(found),
+            None => Err(HttpError::conflict(
+                "the view was deleted during the compaction",
+            )),
+        }
     }
 
     /// Replaces the properties by this one.

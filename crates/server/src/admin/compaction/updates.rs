@@ -32,13 +32,14 @@ pub(super) struct Parsed {
     pub(super) chunks: Vec<Position>,
 }
 
-/// Parses the entries of one walk over a topic, in order.
+/// Parses the entries of a topic, in order.
 #[derive(Default)]
 pub(super) struct Parser {
     /// Incomplete chunked messages, by the digest of their UUID and their publish time.
     open: BTreeMap<(Digest, u64), Open>,
     open_chunks: usize,
-    has_unknown_keys: bool,
+    /// The first entry that may set keys which could not be read.
+    first_unknown: Option<Position>,
 }
 
 #[derive(Default)]
@@ -51,17 +52,25 @@ struct Open {
 impl Parser {
     /// Returns whether an earlier entry may set keys that could not be read.
     pub(super) fn has_unknown_keys(&self) -> bool {
-        self.has_unknown_keys
+        self.first_unknown.is_some()
     }
 
-    pub(super) fn has_open_chunks(&self) -> bool {
-        !self.open.is_empty()
+    pub(super) fn open_chunks(&self) -> usize {
+        self.open_chunks
+    }
+
+    /// Returns the first entry that affects how later ones are understood.
+    pub(super) fn first_remembered(&self) -> Option<Position> {
+        let chunks = self.open.values().map(|it| it.chunks[0]);
+        chunks.chain(self.first_unknown).min()
     }
 
     /// Parses those messages of an entry that are in `kept`.
     pub(super) fn parse(&mut self, stored: Stored<'_>, kept: &AckSet) -> Parsed {
         let parsed = self.try_parse(stored);
-        self.has_unknown_keys |= parsed.is_none();
+        if parsed.is_none() {
+            self.first_unknown.get_or_insert(stored.meta.position);
+        }
         let mut parsed = parsed.unwrap_or_default();
         parsed.updates.retain(|it| kept.contains(it.index));
         parsed
@@ -108,8 +117,10 @@ impl Parser {
         position: Position,
     ) -> Option<Vec<Position>> {
         if self.open_chunks == OPEN_CHUNKS_MAX {
-            *self = Parser::default();
-            self.has_unknown_keys = true;
+            *self = Parser {
+                first_unknown: self.first_remembered(),
+                ..Parser::default()
+            };
         }
         let id = (digest_of(chunk.uuid.as_bytes()), metadata.publish_time);
         let open = self.open.entry(id).or_default();

@@ -281,6 +281,7 @@ pub(super) fn compaction(run: &Run) {
     };
     let end = run.size + run.size / 10 + 10;
     write(0..end - 10);
+    run.note("memory_mib_before", memory_mib("VmHWM"));
     let longest = it.phase(run, "compact", compact);
     run.target("admin_wait_ms", longest.as_secs_f64() * 1e3, 100.0);
     write(end - 10..end);

@@ -6,6 +6,7 @@ mod compacted_data;
 mod generate;
 mod interface;
 mod library_data;
+mod names_data;
 mod server_data;
 mod shared_data;
 

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use pelton::{Clock, Consumer, Delivery, Engine, Message, SubscriptionKind, Why};
-use pelton_wire::commands::{InitialPosition, Subscribe};
+use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 
 use super::run::{LONG, MIB, Run, SMALL, backlog, backlogged, memory_mib, send, subscribe};
 use super::served::Served;
@@ -302,6 +302,17 @@ pub(super) fn compaction(run: &Run) {
         if index % 10_000 == 0 {
             reader.flow(0, 10_000);
         }
-        assert_eq!(number_in(&reader.receive()), number);
+        let id = reader.expect_entry("a message", |command, content| {
+            let Command::Message(it) = command else {
+                return None;
+            };
+            let entry = pelton_wire::Entry::decode(content).unwrap();
+            assert_eq!(number_in(entry.payload), number);
+            Some((it.message_id.ledger_id, it.message_id.entry_id))
+        });
+        // Dispatch waits for acks once too many entries lack them.
+        if index % 10_000 == 9_999 {
+            assert_eq!(reader.try_ack(0, AckType::Cumulative, &[id]), None);
+        }
     }
 }

@@ -1,42 +1,36 @@
-//! Head and tail of a single-producer, single-consumer ring, shared by `spsc` and `slots`.
+//! The positions and buffers of a single-producer, single-consumer ring, shared by `spsc` and `slots`.
 //!
 //! Positions run freely and wrap: `tail - head` (wrapping) is the length, so all `capacity` slots
 //! are usable. Each side caches the other's position and reloads it only when the ring appears full
 //! or empty.
+//!
+//! A ring may start with a buffer that is smaller than its capacity. A producer that finds it full
+//! links a new one and continues there. The consumer follows once it has emptied the old one, which
+//! frees that.
 
-use crate::sync::{AtomicBool, AtomicUsize, CachePadded, Ordering};
+use crate::sync::{
+    Arc, AtomicBool, AtomicUsize, CachePadded, Ordering, UnsafeCell, check_capacity,
+};
+
+/// A new buffer has about this fraction of the slots of all earlier ones. One burst therefore leaves
+/// a small buffer behind, and a ring that keeps overflowing stops allocating after a few laps.
+const GROWTH_DIVISOR: usize = 8;
+
+/// The slots of a buffer, with the means to publish them.
+pub(crate) trait Slots {
+    /// Creates `len` slots for the positions from `start` on.
+    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Self;
+}
 
 /// The shared part. Each field is written by one side (`closed` by either, once).
 pub(crate) struct Positions {
-    /// Next position to push, in `spsc` only. Written by the producer; Release pairs with
-    /// `Reader::waiting`.
-    tail: CachePadded<AtomicUsize>,
     /// Next position to pop. Written by the consumer; Release pairs with `Writer::refresh`.
     head: CachePadded<AtomicUsize>,
     /// Set when either end is dropped.
-    closed: CachePadded<AtomicBool>,
+    closed: AtomicBool,
 }
 
 impl Positions {
-    /// Creates an empty ring whose positions begin at `start`, and its two sides.
-    pub(crate) fn new(capacity: usize, start: usize) -> (Positions, Writer, Reader) {
-        let positions = Positions {
-            tail: CachePadded::new(AtomicUsize::new(start)),
-            head: CachePadded::new(AtomicUsize::new(start)),
-            closed: CachePadded::new(AtomicBool::new(false)),
-        };
-        let writer = Writer {
-            next: start,
-            cached_head: start,
-            capacity,
-        };
-        let reader = Reader {
-            next: start,
-            cached_tail: start,
-        };
-        (positions, writer, reader)
-    }
-
     pub(crate) fn close(&self) {
         // Release: a thread that sees the close also sees all earlier writes.
         self.closed.store(true, Ordering::Release);
@@ -46,111 +40,253 @@ impl Positions {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Returns head and tail. Call only after both ends are dropped.
-    pub(crate) fn left(&self) -> (usize, usize) {
-        // Relaxed: dropping the last handle has synchronised with both sides.
-        (
-            self.head.load(Ordering::Relaxed),
-            self.tail.load(Ordering::Relaxed),
-        )
+    pub(crate) fn head(&self) -> usize {
+        // Acquire: the consumer is done with the slots it gives back.
+        self.head.load(Ordering::Acquire)
     }
 }
 
-/// The producer's side: one per ring, never cloned.
-pub(crate) struct Writer {
-    next: usize,
-    cached_head: usize,
-    capacity: usize,
+/// Holds the positions from `start` up to the start of the next buffer.
+struct Buffer<S> {
+    slots: S,
+    len: usize,
+    start: usize,
+    /// The producer writes `next` once, and then sets this.
+    has_next: AtomicBool,
+    next: UnsafeCell<Option<Arc<Buffer<S>>>>,
 }
 
-impl Writer {
+// SAFETY: `next` is written before `has_next` is set and only read afterwards. Either thread may
+// drop the next buffer, which S: Send allows.
+unsafe impl<S: Send + Sync> Sync for Buffer<S> {}
+// SAFETY: as above.
+unsafe impl<S: Send + Sync> Send for Buffer<S> {}
+
+impl<S: Slots> Buffer<S> {
+    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Arc<Buffer<S>> {
+        check_capacity(len);
+        Arc::new(Buffer {
+            slots: S::new(len, start, positions),
+            len,
+            start,
+            has_next: AtomicBool::new(false),
+            next: UnsafeCell::new(None),
+        })
+    }
+}
+
+impl<S> Buffer<S> {
+    #[inline(always)]
+    fn next(&self) -> Option<&Arc<Buffer<S>>> {
+        // Acquire: makes the next buffer visible, and all that was published in this one.
+        if !self.has_next.load(Ordering::Acquire) {
+            return None;
+        }
+        // SAFETY: it is never written again.
+        self.next.with(|next| unsafe { &*next }).as_ref()
+    }
+}
+
+/// Creates the two sides of an empty ring with `initial` slots, whose positions begin at `start`.
+pub(crate) fn sides<S: Slots>(
+    initial: usize,
+    capacity: usize,
+    start: usize,
+) -> (Writer<S>, Reader<S>) {
+    check_capacity(capacity);
+    let positions = Arc::new(Positions {
+        head: CachePadded::new(AtomicUsize::new(start)),
+        closed: AtomicBool::new(false),
+    });
+    let buffer = Buffer::new(initial.min(capacity), start, &positions);
+    let writer = Writer {
+        next: start,
+        limit: start.wrapping_add(buffer.len),
+        capacity,
+        outgrown: 0,
+        buffer: Arc::clone(&buffer),
+        positions: Arc::clone(&positions),
+    };
+    let reader = Reader {
+        next: start,
+        cached_tail: start,
+        capacity,
+        buffer,
+        positions,
+    };
+    (writer, reader)
+}
+
+/// The producer's side: one per ring, never cloned.
+pub(crate) struct Writer<S> {
+    next: usize,
+    /// The slots of `buffer` from `next` up to here are known to be free.
+    limit: usize,
+    capacity: usize,
+    /// The slots of all earlier buffers.
+    outgrown: usize,
+    buffer: Arc<Buffer<S>>,
+    positions: Arc<Positions>,
+}
+
+impl<S: Slots> Writer<S> {
+    /// Returns whether the slot at `next` is free, after moving to a new buffer if necessary. Before
+    /// such a move, `publish` must publish the given slots up to the given position.
+    #[inline(always)]
+    pub(crate) fn make_room(&mut self, publish: impl FnOnce(&S, usize)) -> bool {
+        self.next != self.limit || self.find_room(publish)
+    }
+
+    #[inline(never)]
+    fn find_room(&mut self, publish: impl FnOnce(&S, usize)) -> bool {
+        let free = self.refresh();
+        if free > 0 && self.next == self.limit {
+            publish(&self.buffer.slots, self.next);
+            self.grow();
+        }
+        free > 0
+    }
+
+    #[cold]
+    fn grow(&mut self) {
+        self.outgrown += self.buffer.len;
+        let len = (self.outgrown / GROWTH_DIVISOR).next_power_of_two();
+        let new = Buffer::new(
+            len.clamp(self.buffer.len, self.capacity),
+            self.next,
+            &self.positions,
+        );
+        let old = std::mem::replace(&mut self.buffer, Arc::clone(&new));
+        // SAFETY: nobody reads it before `has_next` is set, and the only writer leaves a buffer once.
+        old.next.with_mut(|next| unsafe { *next = Some(new) });
+        old.has_next.store(true, Ordering::Release);
+        self.refresh();
+    }
+}
+
+impl<S> Writer<S> {
     #[inline(always)]
     pub(crate) fn next(&self) -> usize {
         self.next
+    }
+
+    #[inline(always)]
+    pub(crate) fn slots(&self) -> &S {
+        &self.buffer.slots
+    }
+
+    #[inline(always)]
+    pub(crate) fn positions(&self) -> &Positions {
+        &self.positions
     }
 
     pub(crate) fn capacity(&self) -> usize {
         self.capacity
     }
 
-    /// Returns the number of free slots, reloading head only if the ring appears full.
-    #[inline(always)]
-    pub(crate) fn room(&mut self, positions: &Positions) -> usize {
-        let room = self.cached_room();
-        if room == 0 {
-            self.refresh(positions)
-        } else {
-            room
-        }
+    /// Reloads head and returns the number of values that the ring still takes.
+    pub(crate) fn refresh(&mut self) -> usize {
+        let used = self.next.wrapping_sub(self.positions.head());
+        let used_here = used.min(self.next.wrapping_sub(self.buffer.start));
+        let free = self.capacity.wrapping_sub(used);
+        let free_here = self.buffer.len.wrapping_sub(used_here);
+        self.limit = self.next.wrapping_add(free.min(free_here));
+        free
     }
 
-    /// Reloads head and returns the number of free slots.
-    pub(crate) fn refresh(&mut self, positions: &Positions) -> usize {
-        // Acquire: the consumer is done with the slots it gives back.
-        self.cached_head = positions.head.load(Ordering::Acquire);
-        self.cached_room()
-    }
-
-    /// Moves past a written slot, which the next `publish` makes visible.
+    /// Moves past a written slot.
     #[inline(always)]
     pub(crate) fn advance(&mut self) {
         self.next = self.next.wrapping_add(1);
     }
 
-    #[inline(always)]
-    pub(crate) fn publish(&self, positions: &Positions) {
-        // Release: the slots are written before the tail publishes them.
-        positions.tail.store(self.next, Ordering::Release);
-    }
-
+    /// Returns the number of slots in the current buffer that are known to be free.
     #[inline(always)]
     pub(crate) fn cached_room(&self) -> usize {
-        self.capacity
-            .wrapping_sub(self.next.wrapping_sub(self.cached_head))
+        self.limit.wrapping_sub(self.next)
     }
 }
 
 /// The consumer's side: one per ring, never cloned.
-pub(crate) struct Reader {
+pub(crate) struct Reader<S> {
     next: usize,
+    /// The slots of `buffer` from `next` up to here are known to be published.
     cached_tail: usize,
+    capacity: usize,
+    buffer: Arc<Buffer<S>>,
+    positions: Arc<Positions>,
 }
 
-impl Reader {
+impl<S> Reader<S> {
     #[inline(always)]
     pub(crate) fn next(&self) -> usize {
         self.next
     }
 
-    /// Returns the number of published values, reloading tail only if the ring appears empty.
     #[inline(always)]
-    pub(crate) fn waiting(&mut self, positions: &Positions) -> usize {
-        if self.cached_tail == self.next {
-            // Acquire: makes the published values visible.
-            self.cached_tail = positions.tail.load(Ordering::Acquire);
+    pub(crate) fn slots(&self) -> &S {
+        &self.buffer.slots
+    }
+
+    #[inline(always)]
+    pub(crate) fn positions(&self) -> &Positions {
+        &self.positions
+    }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
+    /// Returns whether the producer has moved on to another buffer.
+    #[inline(always)]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.buffer.has_next.load(Ordering::Acquire)
+    }
+
+    /// Returns the producer's slots, and the first position in them that is not known to be published.
+    /// All positions before it are.
+    #[inline(always)]
+    pub(crate) fn newest(&self) -> (&S, usize) {
+        let (mut buffer, mut position) = (&self.buffer, self.cached_tail);
+        while let Some(next) = buffer.next() {
+            (buffer, position) = (next, next.start);
         }
-        self.cached_tail.wrapping_sub(self.next)
+        (&buffer.slots, position)
     }
 
-    /// Returns the tail as it was last seen.
+    /// Returns whether the slot at `next` is published. If that is not known, `poll` must return the
+    /// end of what the given slots have published from the given position on, if anything.
     #[inline(always)]
-    pub(crate) fn known_tail(&self) -> usize {
-        self.cached_tail
+    pub(crate) fn has_value(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
+        self.cached_tail != self.next
+            || self.observe(&poll)
+            || self.is_behind() && self.follow(poll)
     }
 
-    /// Records a tail that was published through a slot.
     #[inline(always)]
-    pub(crate) fn observe(&mut self, tail: usize) {
+    fn observe(&mut self, poll: &impl Fn(&S, usize) -> Option<usize>) -> bool {
+        let Some(tail) = poll(&self.buffer.slots, self.next) else {
+            return false;
+        };
         self.cached_tail = tail;
+        true
     }
 
-    /// Returns the current number of published values.
-    #[inline]
-    pub(crate) fn len(&self, positions: &Positions) -> usize {
-        positions
-            .tail
-            .load(Ordering::Acquire)
-            .wrapping_sub(self.next)
+    /// Moves to the next buffer, unless this one has received values since it was polled.
+    #[cold]
+    fn follow(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
+        if let Some(next) = self.buffer.next().filter(|it| it.start == self.next) {
+            // Dropping a buffer drops its values from head on.
+            self.release();
+            self.buffer = Arc::clone(next);
+        }
+        self.observe(&poll)
+    }
+
+    /// Returns the number of values that are known to be published.
+    #[inline(always)]
+    pub(crate) fn known(&self) -> usize {
+        self.cached_tail.wrapping_sub(self.next)
     }
 
     /// Moves past a consumed slot, which the next `release` returns to the producer.
@@ -160,8 +296,8 @@ impl Reader {
     }
 
     #[inline(always)]
-    pub(crate) fn release(&self, positions: &Positions) {
+    pub(crate) fn release(&self) {
         // Release: we are done with the slots before the producer may write them.
-        positions.head.store(self.next, Ordering::Release);
+        self.positions.head.store(self.next, Ordering::Release);
     }
 }

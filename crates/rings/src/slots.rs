@@ -7,8 +7,8 @@
 
 use std::fmt;
 
-use crate::positions::{Positions, Reader, Writer};
-use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell, check_capacity};
+use crate::positions::{Positions, Reader, Slots, Writer, sides};
+use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
 /// Creates a ring of `capacity` slots, each `T::default()` at first, and its two ends.
@@ -20,29 +20,29 @@ use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 ///
 /// If `capacity` is not a power of two from 1 to 2^30.
 pub fn slots<T: Default>(capacity: usize) -> (SlotSender<T>, SlotReceiver<T>) {
-    starting_at(capacity, 0)
+    growing_slots(capacity, capacity)
+}
+
+/// Like [`slots`], but allocates only `initial` slots, and replaces them when values do not fit. That
+/// publishes the staged ones.
+///
+/// # Panics
+///
+/// If either is not a power of two from 1 to 2^30.
+pub fn growing_slots<T: Default>(
+    initial: usize,
+    capacity: usize,
+) -> (SlotSender<T>, SlotReceiver<T>) {
+    starting_at(initial, capacity, 0)
 }
 
 pub(crate) fn starting_at<T: Default>(
+    initial: usize,
     capacity: usize,
     start: usize,
 ) -> (SlotSender<T>, SlotReceiver<T>) {
-    check_capacity(capacity);
-    let (positions, writer, reader) = Positions::new(capacity, start);
-    let slot = |_| Slot {
-        value: UnsafeCell::new(T::default()),
-        tail: AtomicUsize::new(start),
-    };
-    let slots = (0..capacity).map(slot).collect();
-    let ring = Arc::new(Ring { slots, positions });
-    (
-        SlotSender {
-            ring: Arc::clone(&ring),
-            writer,
-            published: start,
-        },
-        SlotReceiver { ring, reader },
-    )
+    let ((writer, reader), published) = (sides(initial, capacity, start), start);
+    (SlotSender { writer, published }, SlotReceiver { reader })
 }
 
 const _: () = assert!(usize::BITS >= 64, "see `Slot::tail`");
@@ -51,7 +51,17 @@ const _: () = assert!(usize::BITS >= 64, "see `Slot::tail`");
 /// initialised.
 struct Ring<T> {
     slots: Box<[Slot<T>]>,
-    positions: Positions,
+}
+
+impl<T: Default> Slots for Ring<T> {
+    fn new(len: usize, start: usize, _: &Arc<Positions>) -> Ring<T> {
+        let slot = |_| Slot {
+            value: UnsafeCell::new(T::default()),
+            tail: AtomicUsize::new(start),
+        };
+        let slots = (0..len).map(slot).collect();
+        Ring { slots }
+    }
 }
 
 /// `tail` comes last, so that the sender is done with the other cache lines when it takes the
@@ -87,6 +97,29 @@ impl<T> Ring<T> {
         (tail.wrapping_sub(position).cast_signed() > 0).then_some(tail)
     }
 
+    /// Like [`Ring::burst_at`], for the position that the receiver waits for.
+    #[inline(always)]
+    fn poll(&self, position: usize) -> Option<usize> {
+        let tail = self.burst_at(position);
+        if tail.is_none() {
+            // A polling thread predicts this branch, so it takes it while the new tail is still on
+            // its way. The rest of the slot and the next word to poll then travel with the tail.
+            self.prefetch(position, Ring::<T>::SLOT_LINES - 1, prefetch_for_read);
+            prefetch_for_read(&raw const self.slot(position.wrapping_add(1)).tail);
+        }
+        tail
+    }
+
+    /// Advances `published` to `tail`.
+    #[inline(always)]
+    fn publish(&self, published: &mut usize, tail: usize) {
+        let first = std::mem::replace(published, tail);
+        if first != tail {
+            // Release: the slots are written before the tail publishes them.
+            self.slot(first).tail.store(tail, Ordering::Release);
+        }
+    }
+
     /// Calls `prefetch` on the first `lines` cache lines of the slot at `position`.
     #[inline(always)]
     fn prefetch(&self, position: usize, lines: usize, prefetch: impl Fn(*const u8)) {
@@ -99,13 +132,12 @@ impl<T> Ring<T> {
 
 /// The pushing end. Dropping it closes the ring; what was published can still be popped.
 pub struct SlotSender<T> {
-    ring: Arc<Ring<T>>,
-    writer: Writer,
+    writer: Writer<Ring<T>>,
     /// The slots from here up to the writer's position are staged.
     published: usize,
 }
 
-impl<T> SlotSender<T> {
+impl<T: Default> SlotSender<T> {
     /// Calls `f` on the next free slot, then publishes it. If `f` panics, nothing is published and
     /// the next push finds the slot as `f` left it.
     ///
@@ -134,12 +166,9 @@ impl<T> SlotSender<T> {
     /// Publishes the staged slots.
     #[inline(always)]
     pub fn publish(&mut self) {
-        let tail = self.writer.next();
-        let first = std::mem::replace(&mut self.published, tail);
-        if first != tail {
-            // Release: the slots are written before the tail publishes them.
-            self.ring.slot(first).tail.store(tail, Ordering::Release);
-        }
+        self.writer
+            .slots()
+            .publish(&mut self.published, self.writer.next());
     }
 
     /// Returns the slot that the next push uses, or `None` if the ring is full.
@@ -148,11 +177,17 @@ impl<T> SlotSender<T> {
         if !self.has_room() {
             return None;
         }
-        Some(self.ring.slot(self.writer.next()).value.with_mut(|slot| {
-            // SAFETY: the slot at `next` is the producer's: next - head < capacity, head was read
-            // with Acquire, and a SlotSender cannot be cloned. Publishing it ends the borrow.
-            unsafe { &mut *slot }
-        }))
+        Some(
+            self.writer
+                .slots()
+                .slot(self.writer.next())
+                .value
+                .with_mut(|slot| {
+                    // SAFETY: the slot at `next` is the producer's: `has_room` has found it free,
+                    // and a SlotSender cannot be cloned. Publishing it ends the borrow.
+                    unsafe { &mut *slot }
+                }),
+        )
     }
 
     /// Prefetches the slot `after` positions ahead for writing, if it is known to be free.
@@ -160,7 +195,8 @@ impl<T> SlotSender<T> {
     pub fn prefetch(&self, after: usize) {
         if after < self.writer.cached_room() {
             let position = self.writer.next().wrapping_add(after);
-            self.ring
+            self.writer
+                .slots()
                 .prefetch(position, Ring::<T>::SLOT_LINES, prefetch_for_write);
         }
     }
@@ -169,10 +205,13 @@ impl<T> SlotSender<T> {
     #[inline]
     pub fn peek_free(&mut self, after: usize, f: impl FnOnce(&T)) {
         if after < self.writer.cached_room() {
-            let slot = self.ring.slot(self.writer.next().wrapping_add(after));
+            let slot = self
+                .writer
+                .slots()
+                .slot(self.writer.next().wrapping_add(after));
             slot.value.with(|slot| {
-                // SAFETY: the slot is the producer's: next + after - head < capacity, head was read
-                // with Acquire, and a SlotSender cannot be cloned.
+                // SAFETY: the slot is the producer's: it is within the room that was found free,
+                // and a SlotSender cannot be cloned.
                 f(unsafe { &*slot });
             });
         }
@@ -182,44 +221,49 @@ impl<T> SlotSender<T> {
     /// that was seen there last is used up.
     #[inline(always)]
     pub fn has_room(&mut self) -> bool {
-        self.writer.room(&self.ring.positions) > 0
+        self.writer
+            .make_room(|ring, tail| ring.publish(&mut self.published, tail))
     }
 
     /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
     /// batch.
     pub fn free(&mut self) -> usize {
-        self.writer.refresh(&self.ring.positions)
+        self.writer.refresh()
     }
 
-    /// Returns the number of slots in the ring.
+    /// Returns the number of values that the ring takes.
     pub fn capacity(&self) -> usize {
         self.writer.capacity()
     }
 
+    /// Returns the number of slots in the newest buffer.
+    pub fn allocated(&self) -> usize {
+        self.writer.slots().slots.len()
+    }
+
     /// Returns whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
-        self.ring.positions.is_closed()
+        self.writer.positions().is_closed()
     }
 }
 
 impl<T> Drop for SlotSender<T> {
     fn drop(&mut self) {
-        self.ring.positions.close();
+        self.writer.positions().close();
     }
 }
 
 impl<T> fmt::Debug for SlotSender<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SlotSender")
-            .field("capacity", &self.capacity())
+            .field("capacity", &self.writer.capacity())
             .finish_non_exhaustive()
     }
 }
 
 /// The popping end. Dropping it closes the ring.
 pub struct SlotReceiver<T> {
-    ring: Arc<Ring<T>>,
-    reader: Reader,
+    reader: Reader<Ring<T>>,
 }
 
 impl<T> SlotReceiver<T> {
@@ -235,48 +279,40 @@ impl<T> SlotReceiver<T> {
     /// Frees the slot that [`SlotReceiver::front`] has returned. Does nothing if there is none.
     #[inline(always)]
     pub fn pop(&mut self) {
-        if self.reader.known_tail() != self.reader.next() {
+        if self.reader.known() > 0 {
             self.reader.advance();
-            self.reader.release(&self.ring.positions);
+            self.reader.release();
         }
     }
 
     /// Returns the oldest slot without popping it, or `None` if the ring is empty.
     #[inline(always)]
     pub fn front(&mut self) -> Option<&mut T> {
-        let next = self.reader.next();
-        if self.reader.known_tail() == next {
-            self.reader.observe(self.poll()?);
+        if !self.reader.has_value(Ring::poll) {
+            return None;
         }
-        Some(self.ring.slot(next).value.with_mut(|slot| {
-            // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
-            // and a SlotReceiver cannot be cloned. Popping it ends the borrow.
-            unsafe { &mut *slot }
-        }))
-    }
-
-    /// Returns the end of the next burst.
-    #[inline(always)]
-    fn poll(&self) -> Option<usize> {
-        let position = self.reader.known_tail();
-        let tail = self.ring.burst_at(position);
-        if tail.is_none() {
-            // A polling thread predicts this branch, so it takes it while the new tail is still on
-            // its way. The rest of the slot and the next word to poll then travel with the tail.
-            self.ring
-                .prefetch(position, Ring::<T>::SLOT_LINES - 1, prefetch_for_read);
-            prefetch_for_read(&raw const self.ring.slot(position.wrapping_add(1)).tail);
-        }
-        tail
+        Some(
+            self.reader
+                .slots()
+                .slot(self.reader.next())
+                .value
+                .with_mut(|slot| {
+                    // SAFETY: next < tail and tail was read with Acquire, so the slot is the consumer's,
+                    // and a SlotReceiver cannot be cloned. Popping it ends the borrow.
+                    unsafe { &mut *slot }
+                }),
+        )
     }
 
     /// Prefetches the slot `after` positions ahead, if it is known to be published.
     #[inline(always)]
     pub fn prefetch(&self, after: usize) {
         let next = self.reader.next();
-        if after < self.reader.known_tail().wrapping_sub(next) {
+        if after < self.reader.known() {
             let (position, lines) = (next.wrapping_add(after), Ring::<T>::SLOT_LINES);
-            self.ring.prefetch(position, lines, prefetch_for_read);
+            self.reader
+                .slots()
+                .prefetch(position, lines, prefetch_for_read);
         }
     }
 
@@ -284,33 +320,42 @@ impl<T> SlotReceiver<T> {
     /// sleeping).
     #[inline(always)]
     pub fn is_empty(&self) -> bool {
-        self.reader.known_tail() == self.reader.next() && self.poll().is_none()
+        let reader = &self.reader;
+        reader.known() == 0
+            && reader.slots().poll(reader.next()).is_none()
+            && (!reader.is_behind() || self.len() == 0)
     }
 
     /// Returns the number of slots published and not popped. Linear in the number of bursts.
+    #[inline(never)]
     pub fn len(&self) -> usize {
-        let mut tail = self.reader.known_tail();
-        while let Some(end) = self.ring.burst_at(tail) {
+        let (ring, mut tail) = self.reader.newest();
+        while let Some(end) = ring.burst_at(tail) {
             tail = end;
         }
         tail.wrapping_sub(self.reader.next())
     }
 
-    /// Returns the number of slots in the ring.
+    /// Returns the number of values that the ring takes.
     pub fn capacity(&self) -> usize {
-        self.ring.slots.len()
+        self.reader.capacity()
+    }
+
+    /// Returns the number of slots in the newest buffer.
+    pub fn allocated(&self) -> usize {
+        self.reader.newest().0.slots.len()
     }
 
     /// Returns whether the sender was dropped. Published values can still be popped: the ring is
     /// finished only if this was true **before** a pop that found nothing.
     pub fn is_closed(&self) -> bool {
-        self.ring.positions.is_closed()
+        self.reader.positions().is_closed()
     }
 }
 
 impl<T> Drop for SlotReceiver<T> {
     fn drop(&mut self) {
-        self.ring.positions.close();
+        self.reader.positions().close();
     }
 }
 

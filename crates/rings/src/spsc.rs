@@ -3,8 +3,8 @@
 use std::fmt;
 use std::mem::MaybeUninit;
 
-use crate::positions::{Positions, Reader, Writer};
-use crate::sync::{Arc, Full, UnsafeCell, check_capacity};
+use crate::positions::{Positions, Reader, Slots, Writer, sides};
+use crate::sync::{Arc, AtomicUsize, CachePadded, Full, Ordering, UnsafeCell};
 
 /// Pops between two publications of head inside [`Receiver::pop_chunk`]: a slow closure must not
 /// keep the producer from the slots already freed.
@@ -23,29 +23,45 @@ const RELEASE_EVERY: usize = 16;
 ///
 /// If `capacity` is not a power of two from 1 to 2^30.
 pub fn spsc<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
-    starting_at(capacity, 0)
+    growing_spsc(capacity, capacity)
 }
 
-pub(crate) fn starting_at<T>(capacity: usize, start: usize) -> (Sender<T>, Receiver<T>) {
-    check_capacity(capacity);
-    let (positions, writer, reader) = Positions::new(capacity, start);
-    let slots = (0..capacity)
-        .map(|_| UnsafeCell::new(MaybeUninit::uninit()))
-        .collect();
-    let ring = Arc::new(Ring { slots, positions });
-    (
-        Sender {
-            ring: Arc::clone(&ring),
-            writer,
-        },
-        Receiver { ring, reader },
-    )
+/// Like [`spsc`], but allocates only `initial` slots, and more when values do not fit them.
+///
+/// # Panics
+///
+/// If either is not a power of two from 1 to 2^30.
+pub fn growing_spsc<T>(initial: usize, capacity: usize) -> (Sender<T>, Receiver<T>) {
+    starting_at(initial, capacity, 0)
 }
 
-/// Slots from head up to tail hold a value; all others are uninitialised.
+pub(crate) fn starting_at<T>(
+    initial: usize,
+    capacity: usize,
+    start: usize,
+) -> (Sender<T>, Receiver<T>) {
+    let (writer, reader) = sides(initial, capacity, start);
+    (Sender { writer }, Receiver { reader })
+}
+
+/// Slots from the later of head and `start` up to `tail` hold a value; all others are uninitialised.
 struct Ring<T> {
     slots: Box<[UnsafeCell<MaybeUninit<T>>]>,
-    positions: Positions,
+    start: usize,
+    tail: CachePadded<AtomicUsize>,
+    positions: Arc<Positions>,
+}
+
+impl<T> Slots for Ring<T> {
+    fn new(len: usize, start: usize, positions: &Arc<Positions>) -> Ring<T> {
+        let slot = |_| UnsafeCell::new(MaybeUninit::uninit());
+        Ring {
+            slots: (0..len).map(slot).collect(),
+            start,
+            tail: CachePadded::new(AtomicUsize::new(start)),
+            positions: Arc::clone(positions),
+        }
+    }
 }
 
 // SAFETY: values move from the thread of the `Sender` to that of the `Receiver`, which T: Send
@@ -58,30 +74,51 @@ unsafe impl<T: Send> Sync for Ring<T> {}
 impl<T> Ring<T> {
     #[inline(always)]
     fn slot(&self, position: usize) -> &UnsafeCell<MaybeUninit<T>> {
-        // `len() - 1` is the mask, and tells the compiler that the index is in bounds.
-        &self.slots[position & (self.slots.len() - 1)]
+        let index = position & self.slots.len().wrapping_sub(1);
+        // SAFETY: the length is a power of two, so the mask keeps the index below it.
+        unsafe { self.slots.get_unchecked(index) }
+    }
+
+    #[inline(always)]
+    fn publish(&self, tail: usize) {
+        // Release: the slots are written before the tail publishes them.
+        self.tail.store(tail, Ordering::Release);
+    }
+
+    #[inline(always)]
+    fn tail(&self) -> usize {
+        // Acquire: makes the published values visible.
+        self.tail.load(Ordering::Acquire)
+    }
+
+    #[inline(always)]
+    fn poll(&self, position: usize) -> Option<usize> {
+        Some(self.tail()).filter(|&tail| tail != position)
     }
 }
 
 impl<T> Drop for Ring<T> {
     fn drop(&mut self) {
-        let (mut position, tail) = self.positions.left();
-        while position != tail {
-            self.slot(position).with_mut(|slot| {
-                // SAFETY: both ends are gone, so the slot is ours alone.
+        let tail = self.tail();
+        // Head is past the tail if the receiver has left before the sender.
+        let unread = tail
+            .wrapping_sub(self.positions.head())
+            .cast_signed()
+            .max(0);
+        for back in (1..=tail.wrapping_sub(self.start).min(unread.cast_unsigned())).rev() {
+            self.slot(tail.wrapping_sub(back)).with_mut(|slot| {
+                // SAFETY: both ends have left, so the slot is ours alone.
                 let slot = unsafe { &mut *slot };
                 // SAFETY: from head up to tail every slot was written and not read.
                 unsafe { slot.assume_init_drop() };
             });
-            position = position.wrapping_add(1);
         }
     }
 }
 
 /// The pushing end. Dropping it closes the ring; what was pushed can still be popped.
 pub struct Sender<T> {
-    ring: Arc<Ring<T>>,
-    writer: Writer,
+    writer: Writer<Ring<T>>,
 }
 
 impl<T> Sender<T> {
@@ -93,34 +130,34 @@ impl<T> Sender<T> {
     /// fills up too: check [`is_closed`](Sender::is_closed).
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), Full<T>> {
-        if self.writer.room(&self.ring.positions) == 0 {
+        if !self.writer.make_room(Ring::publish) {
             return Err(Full(value));
         }
         self.write(value);
-        self.writer.publish(&self.ring.positions);
+        self.publish();
         Ok(())
     }
 
-    /// Pushes from `values` until it ends or the ring is full, then publishes once. Returns the
-    /// number pushed; the rest stay in the iterator.
+    /// Pushes from `values` until it ends or the ring is full, then publishes, once unless the ring
+    /// grows. Returns the number pushed; the rest stay in the iterator.
     ///
     /// If the iterator panics, the values it yielded are published by the next push or on drop.
     pub fn push_chunk(&mut self, values: &mut impl Iterator<Item = T>) -> usize {
-        let room = self.writer.refresh(&self.ring.positions);
+        let room = self.writer.refresh();
         let mut count = 0;
-        while count < room {
+        while count < room && self.writer.make_room(Ring::publish) {
             let Some(value) = values.next() else { break };
             self.write(value);
             count += 1;
         }
-        self.writer.publish(&self.ring.positions);
+        self.publish();
         count
     }
 
     /// Returns the number of free slots. Reads the receiver's cache line, so call it once per
     /// batch.
     pub fn free(&mut self) -> usize {
-        self.writer.refresh(&self.ring.positions)
+        self.writer.refresh()
     }
 
     /// Returns the number of values ever pushed, wrapping.
@@ -136,16 +173,29 @@ impl<T> Sender<T> {
 
     /// Returns whether the receiver was dropped.
     pub fn is_closed(&self) -> bool {
-        self.ring.positions.is_closed()
+        self.writer.positions().is_closed()
+    }
+
+    /// Returns the number of slots in the newest buffer.
+    pub fn allocated(&self) -> usize {
+        self.writer.slots().slots.len()
+    }
+
+    #[inline(always)]
+    fn publish(&self) {
+        self.writer.slots().publish(self.writer.next());
     }
 
     #[inline(always)]
     fn write(&mut self, value: T) {
-        self.ring.slot(self.writer.next()).with_mut(|slot| {
-            // SAFETY: the slot at `next` is empty and ours: next - head < capacity, head was read
-            // with Acquire, and a Sender cannot be cloned.
-            unsafe { slot.write(MaybeUninit::new(value)) };
-        });
+        self.writer
+            .slots()
+            .slot(self.writer.next())
+            .with_mut(|slot| {
+                // SAFETY: the slot at `next` is empty and ours: `make_room` has found it free,
+                // and a Sender cannot be cloned.
+                unsafe { slot.write(MaybeUninit::new(value)) };
+            });
         self.writer.advance();
     }
 }
@@ -153,8 +203,8 @@ impl<T> Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         // Publish a chunk that a panic interrupted.
-        self.writer.publish(&self.ring.positions);
-        self.ring.positions.close();
+        self.publish();
+        self.writer.positions().close();
     }
 }
 
@@ -166,10 +216,9 @@ impl<T> fmt::Debug for Sender<T> {
     }
 }
 
-/// The popping end. Dropping it closes the ring; values left are dropped with the sender.
+/// The popping end. Dropping it closes the ring; values left are dropped with the sender at the latest.
 pub struct Receiver<T> {
-    ring: Arc<Ring<T>>,
-    reader: Reader,
+    reader: Reader<Ring<T>>,
 }
 
 impl<T> Receiver<T> {
@@ -180,11 +229,11 @@ impl<T> Receiver<T> {
     /// store goes to a line that the sender reads only when it believes the ring is full.
     #[inline]
     pub fn pop(&mut self) -> Option<T> {
-        if self.reader.waiting(&self.ring.positions) == 0 {
+        if !self.reader.has_value(Ring::poll) {
             return None;
         }
         let value = self.read();
-        self.reader.release(&self.ring.positions);
+        self.reader.release();
         Some(value)
     }
 
@@ -193,17 +242,13 @@ impl<T> Receiver<T> {
     /// If `f` panics, the value it was given is gone and all others are still in the ring.
     pub fn pop_chunk(&mut self, max: usize, mut f: impl FnMut(T)) -> usize {
         let mut count = 0;
-        while count < max {
-            let visit = self.reader.waiting(&self.ring.positions);
-            let visit = visit.min(max - count).min(RELEASE_EVERY);
-            if visit == 0 {
-                break;
-            }
+        while count < max && self.reader.has_value(Ring::poll) {
+            let visit = self.reader.known().min(max - count).min(RELEASE_EVERY);
             for _ in 0..visit {
                 let value = self.read();
                 f(value);
             }
-            self.reader.release(&self.ring.positions);
+            self.reader.release();
             count += visit;
         }
         count
@@ -211,10 +256,10 @@ impl<T> Receiver<T> {
 
     /// Returns the oldest value, left in place.
     pub fn peek(&mut self) -> Option<&T> {
-        if self.reader.waiting(&self.ring.positions) == 0 {
+        if !self.reader.has_value(Ring::poll) {
             return None;
         }
-        Some(self.ring.slot(self.reader.next()).with(|slot| {
+        Some(self.reader.slots().slot(self.reader.next()).with(|slot| {
             // SAFETY: published and not popped, so the sender leaves it alone until we pop, which
             // the borrow of `self` prevents.
             let slot = unsafe { &*slot };
@@ -233,7 +278,11 @@ impl<T> Receiver<T> {
     /// Returns the number of values published and not popped.
     #[inline]
     pub fn len(&self) -> usize {
-        self.reader.len(&self.ring.positions)
+        self.reader
+            .newest()
+            .0
+            .tail()
+            .wrapping_sub(self.reader.next())
     }
 
     /// Returns the number of values ever popped, wrapping.
@@ -244,18 +293,18 @@ impl<T> Receiver<T> {
 
     /// Returns the number of values the ring can hold.
     pub fn capacity(&self) -> usize {
-        self.ring.slots.len()
+        self.reader.capacity()
     }
 
     /// Returns whether the sender was dropped. Published values can still be popped: the ring is
     /// finished only if this was true **before** a pop that found nothing.
     pub fn is_closed(&self) -> bool {
-        self.ring.positions.is_closed()
+        self.reader.positions().is_closed()
     }
 
     #[inline(always)]
     fn read(&mut self) -> T {
-        let value = self.ring.slot(self.reader.next()).with(|slot| {
+        let value = self.reader.slots().slot(self.reader.next()).with(|slot| {
             // SAFETY: next < tail and tail was read with Acquire, so the slot is written and ours;
             // `advance` below sees to it that it is read once.
             let slot = unsafe { slot.read() };
@@ -270,8 +319,8 @@ impl<T> Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         // Release the slots of a chunk that a panic interrupted.
-        self.reader.release(&self.ring.positions);
-        self.ring.positions.close();
+        self.reader.release();
+        self.reader.positions().close();
     }
 }
 

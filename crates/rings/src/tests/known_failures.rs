@@ -51,7 +51,7 @@ fn wrap_around(
 #[test]
 fn queue_wrap_nonpow2() {
     for (capacity, start) in [1, 2, 8].into_iter().flat_map(|c| STARTS.map(|s| (c, s))) {
-        let (mut sender, receiver) = spsc::starting_at(capacity, start);
+        let (mut sender, receiver) = spsc::starting_at(capacity, capacity, start);
         assert_eq!(sender.capacity(), capacity);
         let receiver = std::cell::RefCell::new(receiver);
         let len = || receiver.borrow().len();
@@ -62,7 +62,7 @@ fn queue_wrap_nonpow2() {
             len,
         );
 
-        let (mut sender, receiver) = slots::starting_at(capacity, start);
+        let (mut sender, receiver) = slots::starting_at(capacity, capacity, start);
         assert_eq!(sender.capacity(), capacity);
         let receiver = std::cell::RefCell::new(receiver);
         let push = |value| sender.push_with(|slot| *slot = value).is_ok();
@@ -200,7 +200,7 @@ fn queue_stalled_producer_yielding_between_claim_and_publish() {
 fn queue_drop_leak() {
     for (start, receiver_first) in STARTS.into_iter().flat_map(|s| [(s, false), (s, true)]) {
         let token = Rc::new(());
-        let (mut sender, mut receiver) = spsc::starting_at(16, start);
+        let (mut sender, mut receiver) = spsc::starting_at(16, 16, start);
         (0..10).for_each(|_| sender.push(Rc::clone(&token)).unwrap());
         (0..3).for_each(|_| drop(receiver.pop().unwrap()));
         assert_eq!(Rc::strong_count(&token), 8);
@@ -215,7 +215,7 @@ fn queue_drop_leak() {
         drop_both(ring, receiver, receiver_first);
         assert_eq!(Rc::strong_count(&token), 1);
 
-        let (mut sender, mut receiver) = slots::starting_at::<Option<Rc<()>>>(16, start);
+        let (mut sender, mut receiver) = slots::starting_at::<Option<Rc<()>>>(16, 16, start);
         (0..10).for_each(|_| sender.push_with(|s| *s = Some(Rc::clone(&token))).unwrap());
         (0..3).for_each(|_| drop(receiver.pop_with(Option::take)));
         assert_eq!(Rc::strong_count(&token), 8);

@@ -21,10 +21,17 @@ pub(crate) fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static
     builder.check(model);
 }
 
+/// Checks `model` with the initial slots of a ring of two that does not grow, and of one that does.
+fn check_fixed_and_growing(model: fn(usize)) {
+    for initial in [2, 1] {
+        check(3, move || model(initial));
+    }
+}
+
 #[test]
 fn spsc_of_two_passes_values_in_order() {
-    check(3, || {
-        let (mut sender, mut receiver) = spsc::starting_at(2, START);
+    check_fixed_and_growing(|initial| {
+        let (mut sender, mut receiver) = spsc::starting_at(initial, 2, START);
         let producer = thread::spawn(move || {
             let mut refused = 0;
             for value in 0..4 {
@@ -55,7 +62,7 @@ fn spsc_of_two_passes_values_in_order() {
 #[test]
 fn spsc_of_one_passes_values_in_order() {
     check(3, || {
-        let (mut sender, mut receiver) = spsc::starting_at(1, START);
+        let (mut sender, mut receiver) = spsc::starting_at(1, 1, START);
         let producer = thread::spawn(move || {
             let first = sender.push(1).is_ok();
             assert!(first);
@@ -75,7 +82,7 @@ fn spsc_of_one_passes_values_in_order() {
 #[test]
 fn spsc_chunks_are_published_once_and_in_order() {
     check(3, || {
-        let (mut sender, mut receiver) = spsc::starting_at(2, START);
+        let (mut sender, mut receiver) = spsc::starting_at(2, 2, START);
         let producer = thread::spawn(move || {
             let mut values = 0..4;
             sender.push_chunk(&mut values) + sender.push_chunk(&mut values)
@@ -98,7 +105,7 @@ fn spsc_chunks_are_published_once_and_in_order() {
 #[test]
 fn spsc_closed_by_the_sender_is_drained_first() {
     check(3, || {
-        let (mut sender, mut receiver) = spsc::starting_at(2, START);
+        let (mut sender, mut receiver) = spsc::starting_at(2, 2, START);
         let producer = thread::spawn(move || sender.push(7).unwrap());
         let mut popped = 0;
         loop {
@@ -116,9 +123,9 @@ fn spsc_closed_by_the_sender_is_drained_first() {
 
 #[test]
 fn spsc_ends_dropped_at_any_time_drop_each_value_once() {
-    check(3, || {
+    check_fixed_and_growing(|initial| {
         let token = StdArc::new(());
-        let (mut sender, mut receiver) = spsc::starting_at(2, START);
+        let (mut sender, mut receiver) = spsc::starting_at(initial, 2, START);
         let values = [
             StdArc::clone(&token),
             StdArc::clone(&token),
@@ -138,8 +145,8 @@ fn spsc_ends_dropped_at_any_time_drop_each_value_once() {
 
 #[test]
 fn slots_are_used_by_one_side_at_a_time() {
-    check(3, || {
-        let (mut sender, mut receiver) = slots::starting_at::<Vec<u32>>(2, START);
+    check_fixed_and_growing(|initial| {
+        let (mut sender, mut receiver) = slots::starting_at::<Vec<u32>>(initial, 2, START);
         let producer = thread::spawn(move || {
             let mut pushed = 0;
             // A burst of two, then lone values.
@@ -157,11 +164,13 @@ fn slots_are_used_by_one_side_at_a_time() {
         });
         let mut expected = 0;
         let mut pop = |receiver: &mut SlotReceiver<Vec<u32>>| {
+            let has_value = !receiver.is_empty();
             let seen = receiver.pop_with(|slot| {
                 assert_eq!(*slot, [expected]);
                 slot.push(9);
                 expected += 1;
             });
+            assert!(seen.is_some() || !has_value);
             seen.is_some()
         };
         for _ in 0..2 {

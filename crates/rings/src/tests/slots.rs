@@ -29,7 +29,7 @@ fn peek_does_not_pop() {
 
 #[test]
 fn staged_slots_take_room_and_appear_together() {
-    let (mut sender, mut receiver) = starting_at::<u8>(4, usize::MAX - 1);
+    let (mut sender, mut receiver) = starting_at::<u8>(4, 4, usize::MAX - 1);
     for lap in 0..3 {
         sender.push_with(set(lap)).unwrap();
         (1..4).for_each(|value| sender.stage_with(set(value)).unwrap());
@@ -71,6 +71,20 @@ fn slots_keep_their_buffers_from_lap_to_lap() {
 }
 
 #[test]
+fn a_ring_grows_only_while_it_overflows() {
+    let (mut sender, mut receiver) = crate::growing_slots::<usize>(8, 1_024);
+    for (burst, rounds, allocated) in [(8, 1_000, 8), (1_024, 1, 128), (1_024, 8, 1_024)] {
+        for _ in 0..rounds {
+            (0..burst).for_each(|value| sender.stage_with(set(value)).unwrap());
+            sender.publish();
+            assert_eq!((sender.free(), receiver.len()), (1_024 - burst, burst));
+            assert!(std::iter::from_fn(|| receiver.pop_with(|value| *value)).eq(0..burst));
+        }
+        assert_eq!([sender.allocated(), receiver.allocated()], [allocated; 2]);
+    }
+}
+
+#[test]
 fn panicking_push_publishes_nothing() {
     let (mut sender, mut receiver) = slots::<u32>(1);
     let push = AssertUnwindSafe(|| sender.push_with(|_| panic!("injected panic")));
@@ -107,7 +121,7 @@ fn dropping_either_end_closes_the_ring() {
 #[test]
 fn two_threads_see_every_slot_once_and_in_order() {
     const COUNT: usize = 200_000;
-    let (mut sender, mut receiver) = starting_at::<Vec<usize>>(4, usize::MAX - 2);
+    let (mut sender, mut receiver) = starting_at::<Vec<usize>>(1, 4, usize::MAX - 2);
     std::thread::scope(|scope| {
         scope.spawn(move || {
             for value in 0..COUNT {
@@ -132,13 +146,14 @@ proptest! {
     #[test]
     fn a_ring_of_slots_behaves_like_a_deque(
         exponent in 0..4u32,
+        initial in 0..4u32,
         back in prop_oneof![Just(2usize), Just(10), 0..40usize],
         pushes in proptest::collection::vec(any::<bool>(), 1..300),
     ) {
         let capacity = 1usize << exponent;
         let token = Rc::new(());
         let (mut sender, mut receiver) =
-            starting_at::<Option<(usize, Rc<()>)>>(capacity, usize::MAX - back);
+            starting_at::<Option<(usize, Rc<()>)>>(1 << initial, capacity, usize::MAX - back);
         let mut model = VecDeque::new();
         for (serial, push) in pushes.into_iter().enumerate() {
             if push {
@@ -155,7 +170,7 @@ proptest! {
             prop_assert_eq!(receiver.len(), model.len());
             prop_assert_eq!(receiver.is_empty(), model.is_empty());
             prop_assert_eq!(sender.free(), capacity - model.len());
-            prop_assert!(Rc::strong_count(&token) <= capacity + 1);
+            prop_assert!(Rc::strong_count(&token) <= capacity * (1 + usize::from(initial < exponent)) + 1);
         }
         drop(receiver);
         drop(sender);

@@ -31,7 +31,7 @@ fn values_are_popped_in_fifo_order() {
 
 #[test]
 fn a_chunk_takes_from_the_iterator_only_what_fits() {
-    let (mut sender, mut receiver) = starting_at(4, usize::MAX - 2);
+    let (mut sender, mut receiver) = starting_at(4, 4, usize::MAX - 2);
     sender.push(0).unwrap();
     let mut values = 1..10;
     assert_eq!(sender.push_chunk(&mut values), 3);
@@ -108,7 +108,7 @@ fn ends_are_send_without_sync() {
 #[test]
 fn two_threads_see_every_value_once_and_in_order() {
     const COUNT: usize = 200_000;
-    let (mut sender, mut receiver) = starting_at(8, usize::MAX - 10);
+    let (mut sender, mut receiver) = starting_at(1, 8, usize::MAX - 10);
     std::thread::scope(|scope| {
         scope.spawn(move || {
             let mut values = (0..COUNT).peekable();
@@ -160,12 +160,13 @@ proptest! {
     #[test]
     fn a_ring_behaves_like_a_deque(
         exponent in 0..4u32,
+        initial in 0..4u32,
         back in prop_oneof![Just(2usize), Just(10), 0..40usize],
         ops in proptest::collection::vec(op(), 1..200),
     ) {
         let capacity = 1usize << exponent;
         let token = Rc::new(());
-        let (mut sender, mut receiver) = starting_at(capacity, usize::MAX - back);
+        let (mut sender, mut receiver) = starting_at(1 << initial, capacity, usize::MAX - back);
         let mut model = VecDeque::new();
         let mut serial = 0u32..;
         let mut value = || (serial.next().unwrap(), Rc::clone(&token));

@@ -118,7 +118,7 @@ fn wakes_for_peers(peers: usize, items: u32, preemptions: usize, with_one_fence:
         let mut receivers = Vec::new();
         let producers: Vec<_> = (0..peers)
             .map(|peer| {
-                let (mut sender, receiver) = spsc::starting_at(2, START);
+                let (mut sender, receiver) = spsc::starting_at(2, 2, START);
                 receivers.push((receiver, 0));
                 let (shared, owner) = (Arc::clone(&shared), owner.clone());
                 thread::spawn(move || {
@@ -169,7 +169,7 @@ fn no_wake_up_is_lost_when_polling_stops() {
     check(3, || {
         let shared = Arc::new((ReadyWords::new(64), Doorbell::new()));
         let owner = thread::current();
-        let (mut sender, mut receiver) = spsc::starting_at(2, START);
+        let (mut sender, mut receiver) = spsc::starting_at(2, 2, START);
         let producer = {
             let shared = Arc::clone(&shared);
             thread::spawn(move || {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use pelton_rings::{Wake, priority_ring, slots, spsc};
+use pelton_rings::{Wake, priority_ring, slots_from, spsc};
 
 /// About the capacity of a consumer's delivery ring.
 const CAPACITY: usize = 1_024;
@@ -40,7 +40,7 @@ fn one_thread(criterion: &mut Criterion) {
         });
     });
 
-    let (mut sender, mut receiver) = slots::<Vec<u8>>(CAPACITY);
+    let (mut sender, mut receiver) = slots_from::<Vec<u8>>(CAPACITY, CAPACITY);
     let write = |slot: &mut Vec<u8>| {
         slot.clear();
         slot.extend_from_slice(black_box(&BODY));

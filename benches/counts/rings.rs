@@ -5,7 +5,7 @@ use std::hint::black_box;
 use gungraun::prelude::*;
 use pelton_rings::{
     PriorityReceiver, PriorityRing, Receiver, Sender, SlotReceiver, SlotSender, priority_ring,
-    slots, spsc,
+    slots_from, spsc,
 };
 
 use crate::baseline::limit;
@@ -16,7 +16,7 @@ type Priority = (PriorityRing<u64, u64>, PriorityReceiver<u64, u64>);
 
 /// Returns a ring whose slots have already allocated their buffers.
 fn warm_slots() -> Slots {
-    let (mut sender, mut receiver) = slots::<Vec<u8>>(64);
+    let (mut sender, mut receiver) = slots_from::<Vec<u8>>(64, 64);
     for _ in 0..64 {
         assert!(sender.push_with(|slot| slot.resize(64, 1)).is_ok());
         assert!(receiver.pop_with(|_| ()).is_some());

@@ -36,7 +36,7 @@
 //! # Invariants
 //!
 //! - Nothing blocks, spins, makes a system call, or allocates after construction, except that
-//!   [`growing_spsc`] and [`growing_slots`] allocate until they are large enough. A full ring gives
+//!   [`growing_spsc`] and [`slots()`] allocate until they are large enough. A full ring gives
 //!   the value back ([`Full`]).
 //! - FIFO per source and lane. A ring of N takes exactly N.
 //! - Positions are `usize`, run freely and wrap.
@@ -75,6 +75,6 @@ pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };
 pub use ready::ReadyWords;
-pub use slots::{SlotReceiver, SlotSender, growing_slots, slots};
+pub use slots::{SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use sync::{CachePadded, Full, prefetch_for_write};

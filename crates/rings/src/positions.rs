@@ -13,8 +13,8 @@ use crate::sync::{
 };
 
 /// A new buffer has about this fraction of the slots of all earlier ones. One burst therefore leaves
-/// a small buffer behind, and a ring that keeps overflowing stops allocating after a few laps.
-const GROWTH_DIVISOR: usize = 8;
+/// a small buffer behind, and a ring that keeps overflowing stops allocating after some 16 laps.
+const GROWTH_DIVISOR: usize = 32;
 
 /// The slots of a buffer, with the means to publish them.
 pub(crate) trait Slots {

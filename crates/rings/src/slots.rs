@@ -11,7 +11,11 @@ use crate::positions::{Positions, Reader, Slots, Writer, sides};
 use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
-/// Creates a ring of `capacity` slots, each `T::default()` at first, and its two ends.
+/// Most of a large number of producers never get further ahead than this.
+const INITIAL_SLOTS: usize = 8;
+
+/// Creates a ring that takes `capacity` values, and its two ends. It starts with a few slots, each
+/// `T::default()` at first, and replaces them when values do not fit. That publishes the staged ones.
 ///
 /// A slot keeps whatever the two ends leave in it: the producer finds what the consumer left there
 /// one lap ago. It takes the size of `T` and one word, rounded up to whole cache lines.
@@ -20,19 +24,15 @@ use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 ///
 /// If `capacity` is not a power of two from 1 to 2^30.
 pub fn slots<T: Default>(capacity: usize) -> (SlotSender<T>, SlotReceiver<T>) {
-    growing_slots(capacity, capacity)
+    slots_from(INITIAL_SLOTS, capacity)
 }
 
-/// Like [`slots`], but allocates only `initial` slots, and replaces them when values do not fit. That
-/// publishes the staged ones.
+/// Like [`slots`], but starts with `initial` slots.
 ///
 /// # Panics
 ///
 /// If either is not a power of two from 1 to 2^30.
-pub fn growing_slots<T: Default>(
-    initial: usize,
-    capacity: usize,
-) -> (SlotSender<T>, SlotReceiver<T>) {
+pub fn slots_from<T: Default>(initial: usize, capacity: usize) -> (SlotSender<T>, SlotReceiver<T>) {
     starting_at(initial, capacity, 0)
 }
 

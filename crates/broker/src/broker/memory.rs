@@ -1,9 +1,16 @@
-//! Explains why sends wait for memory.
+//! Estimates memory, and explains why sends wait for it.
 
 use std::cell::LazyCell;
 
 use super::Broker;
 use crate::api::{Explanation, MemoryPart, Reason, TopicId, Why};
+use crate::subscription::Subscription;
+use crate::topic::Topic;
+
+/// The measured memory of the small allocations around a topic and a subscription in use: names, rows
+/// of tables, records, cursors and latency samples.
+const TOPIC_EXTRA_BYTES: usize = 1_024;
+const SUBSCRIPTION_EXTRA_BYTES: usize = 2_560;
 
 /// Sends to a topic that wait for room in the queues of producers.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +37,15 @@ impl Broker {
             .iter()
             .map(|it| it.tracking_bytes(&self.cx.log))
             .sum()
+    }
+
+    /// Estimates the memory of topics and subscriptions, without that of their entries.
+    #[must_use]
+    pub fn topic_bytes(&self) -> u64 {
+        let topics = self.topics.count() * (size_of::<Topic>() + TOPIC_EXTRA_BYTES);
+        let subs =
+            self.subs.iter().count() * (size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES);
+        (topics + subs + self.cx.log.topic_bytes()) as u64
     }
 
     /// Adds to the result of [`Broker::explain`] why the sends of each topic wait, if they do.

@@ -107,8 +107,8 @@ impl SubscribeBuilder {
 
     /// Sets the maximum number of messages granted but not yet received. The default is 1,000.
     ///
-    /// The value must be from 1 to [`WINDOW_MESSAGES_MAX`]. The consumer allocates a queue slot for
-    /// each message of the window.
+    /// The value must be from 1 to [`WINDOW_MESSAGES_MAX`]. The consumer's queue grows as needed, up
+    /// to a slot for each message of the window.
     pub fn window(mut self, messages: u32) -> SubscribeBuilder {
         self.window = messages;
         self

@@ -1,4 +1,4 @@
-//! The disk space of an engine with the default options.
+//! The disk space and memory of an engine with the default options.
 
 use std::path::Path;
 use std::time::Duration;
@@ -47,4 +47,34 @@ fn a_shutdown_stores_messages_that_wait_for_larger_segments() {
     drop((consumer, producer, engine));
     let (_engine, mut consumer, _) = open(dir.path());
     assert_eq!(sizes.map(|_| next_len(&mut consumer)), sizes);
+}
+
+#[test]
+fn handles_that_keep_up_stay_small_and_leave_the_report_when_dropped() {
+    let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let mut memory_after = |rounds, burst| {
+        for _ in 0..rounds {
+            // These are too large for the shared tail, so they pass through both rings.
+            let receipts = (0..burst).map(|_| producer.send([1; 20_000]).unwrap());
+            for receipt in Vec::from_iter(receipts) {
+                driver.run_until(receipt).unwrap();
+                driver.run_until(consumer.recv_async()).unwrap().ack();
+            }
+        }
+        driver.run_until(engine.begin_memory()).unwrap()[0]
+    };
+    let (calm, busy) = (memory_after(500, 4), memory_after(20, 500));
+    assert!(
+        calm.topics + calm.handles + calm.producer_slots < 200_000,
+        "{calm:?}"
+    );
+    assert!(calm.topics > 0 && calm.handles < 16 << 10, "{calm:?}");
+    assert!(busy.handles > 3 * calm.handles, "{busy:?}");
+    drop((producer, consumer));
+    while driver.run_once().items > 0 {}
+    let closed = driver.run_until(engine.begin_memory()).unwrap()[0];
+    assert_eq!((closed.handles, closed.producer_slots), (0, 0));
 }

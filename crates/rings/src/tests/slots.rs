@@ -72,8 +72,8 @@ fn slots_keep_their_buffers_from_lap_to_lap() {
 
 #[test]
 fn a_ring_grows_only_while_it_overflows() {
-    let (mut sender, mut receiver) = crate::growing_slots::<usize>(8, 1_024);
-    for (burst, rounds, allocated) in [(8, 1_000, 8), (1_024, 1, 128), (1_024, 8, 1_024)] {
+    let (mut sender, mut receiver) = crate::slots_from::<usize>(8, 1_024);
+    for (burst, rounds, allocated) in [(8, 1_000, 8), (1_024, 1, 32), (1_024, 32, 1_024)] {
         for _ in 0..rounds {
             (0..burst).for_each(|value| sender.stage_with(set(value)).unwrap());
             sender.publish();

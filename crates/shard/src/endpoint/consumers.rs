@@ -20,6 +20,10 @@ const QUEUED_RUNS_MAX: usize = 16;
 /// The same limit while deliveries fill their part of the budget.
 const QUEUED_RUNS_MAX_IF_FULL: usize = 2;
 
+/// The measured memory of a consumer beside its slots: its handle, its permits and ack counter, the
+/// positions of its ring and its rows in the shard and the broker.
+const FIXED_BYTES: usize = 3_584;
+
 /// How much memory unread deliveries hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pressure {
@@ -80,6 +84,17 @@ impl Consumers {
     /// Returns the number of grant bits that can be set.
     pub(crate) fn slot_bound(&self) -> usize {
         self.ports.bound()
+    }
+
+    /// Estimates the memory of the consumers, without the entries that they hold.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let slots = self.ports.values().map(|port| match &port.sink {
+            Sink::Ring { ring, spilled } => ring.allocated() + spilled.capacity(),
+            Sink::Handler(_) => 0,
+        });
+        slots
+            .map(|it| FIXED_BYTES + it * size_of::<Arrival>())
+            .sum()
     }
 
     /// Adds a consumer that the broker has yet to attach and returns its slot. Returns `None` if no

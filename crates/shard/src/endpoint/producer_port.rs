@@ -13,6 +13,10 @@ use crate::port::{ProducerSignal, ProducerState, Publish, Stamped};
 /// This many publishes take about as long as moving a cache line between cores.
 const PREFETCH_AHEAD: usize = 4;
 
+/// The measured memory of a producer beside its slots and receipts: its handle, its signal, the
+/// positions of its ring and its rows in the shard and the broker.
+const FIXED_BYTES: usize = 2_304;
+
 /// The result of offering a producer's next entry to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Popped {
@@ -48,6 +52,8 @@ pub(crate) struct ProducerPort {
     /// The close request, deferred until `remaining` reaches 0.
     deferred_close: Option<Stamped>,
     closed: bool,
+    /// The uncounted buffer of a recent entry, which stands for those of all slots.
+    buffer_bytes: usize,
 }
 
 /// What the shard must know about a new producer.
@@ -80,6 +86,7 @@ impl ProducerPort {
             remaining: None,
             deferred_close: None,
             closed: false,
+            buffer_bytes: 0,
         }
     }
 
@@ -127,6 +134,14 @@ impl ProducerPort {
 
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked
+    }
+
+    /// Estimates the memory of the producer that no budget counts.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let slots = self.ring.allocated();
+        let buffers = slots.min(self.next_sequence as usize) * self.buffer_bytes;
+        let receipts = self.signal.receipt_bytes.load(Ordering::Relaxed);
+        FIXED_BYTES + slots * size_of::<(Publish, usize)>() + buffers + receipts
     }
 
     /// Returns the number of entries waiting.
@@ -182,6 +197,7 @@ impl ProducerPort {
             return Popped::Empty;
         };
         self.pages.take_page(publish, sequence);
+        self.buffer_bytes = publish.body.uncounted_bytes();
         if !refuse {
             let appended = self.signal.appended.load(Ordering::Relaxed);
             let handled = sink(id, &publish.entry(sequence, appended));

@@ -62,6 +62,11 @@ impl Producers {
         self.ports.bound()
     }
 
+    /// Estimates the memory of the producers that no budget counts.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.ports.values().map(ProducerPort::memory_bytes).sum()
+    }
+
     /// Adds a handle that the broker has yet to attach. Returns its slot, if one is available.
     pub(crate) fn open(
         &mut self,

@@ -6,10 +6,13 @@ use std::task::Waker;
 use pelton_broker::flow::{Account, AckSender, Grant, Granter};
 use pelton_broker::storage::{Position, Taken};
 use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
-use pelton_rings::{Receiver, spsc};
+use pelton_rings::{Receiver, growing_spsc};
 
 use super::lease_holder::LeaseHolder;
 use super::{Arrival, ConsumerSignal, Data, Ports, Route, Settlement, ShardHandle};
+
+/// Most of a large number of consumers never fall further behind than this.
+const INITIAL_SLOTS: usize = 8;
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]
@@ -20,11 +23,11 @@ pub struct UnattachedConsumer {
 }
 
 impl UnattachedConsumer {
-    /// Creates a ring of at least `runs` slots and grants the initial `permits`. The [`Account`]
+    /// Creates a ring for at least `runs`, and grants the initial `permits`. The [`Account`]
     /// and [`Ports`] are sent with the request.
     #[must_use]
     pub fn new(runs: usize, permits: u32) -> (UnattachedConsumer, Account, Ports) {
-        let (sender, ring) = spsc(runs.next_power_of_two().max(2));
+        let (sender, ring) = growing_spsc(INITIAL_SLOTS, runs.next_power_of_two().max(2));
         let signal = Arc::new(ConsumerSignal::new());
         let (mut granter, account) = Granter::pair();
         if permits > 0 {

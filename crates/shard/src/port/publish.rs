@@ -6,7 +6,7 @@ use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
 use super::ReceiptPage;
-use super::memory::Reservation;
+use super::memory::{Reservation, SlotAccount, SlotCharge};
 
 /// The largest buffer that a slot retains.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
@@ -54,8 +54,7 @@ impl Publish {
         }
     }
 
-    /// Attaches the page for this and the following receipts. The first of every
-    /// [`super::RECEIPTS_PER_PAGE`] entries carries one.
+    /// Attaches the page for this and the following receipts.
     pub(crate) fn set_page(&mut self, page: Arc<ReceiptPage>) {
         self.rare.get_or_insert_default().page = Some(page);
     }
@@ -104,8 +103,8 @@ enum Storage {
         len: u8,
         bytes: [u8; INLINE_BYTES],
     },
-    /// The body follows this many bytes of padding.
-    Heap(u8, Vec<u8>, Option<Loan>),
+    /// The body follows this many bytes of padding. The charge is for the slot's own buffer.
+    Heap(u8, Vec<u8>, Option<Loan>, Option<SlotCharge>),
 }
 
 /// The reservation on a body's buffer, and the buffer that the slot has again afterwards.
@@ -141,10 +140,10 @@ impl Body {
     #[inline]
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         if let Storage::Inline { .. } = self.0 {
-            self.0 = Storage::Heap(0, Vec::new(), None);
+            self.0 = Storage::Heap(0, Vec::new(), None, None);
         }
         match &mut self.0 {
-            Storage::Heap(padding, buffer, _) => {
+            Storage::Heap(padding, buffer, ..) => {
                 *padding = 0;
                 buffer
             }
@@ -184,7 +183,7 @@ impl Body {
         }
         let buffer = self.buffer();
         buffer.reserve((len + Body::PADDING_MAX).saturating_sub(buffer.len()));
-        let Storage::Heap(padding, buffer, _) = &mut self.0 else {
+        let Storage::Heap(padding, buffer, ..) = &mut self.0 else {
             unreachable!("it has a buffer");
         };
         let start = padding_at(buffer.as_ptr());
@@ -198,7 +197,7 @@ impl Body {
     pub fn as_slice(&self) -> &[u8] {
         match &self.0 {
             Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
-            Storage::Heap(padding, buffer, _) => &buffer[usize::from(*padding)..],
+            Storage::Heap(padding, buffer, ..) => &buffer[usize::from(*padding)..],
         }
     }
 
@@ -207,7 +206,7 @@ impl Body {
     pub(super) fn capacity(&self) -> usize {
         match &self.0 {
             Storage::Inline { .. } => 0,
-            Storage::Heap(_, buffer, _) => buffer.capacity(),
+            Storage::Heap(_, buffer, ..) => buffer.capacity(),
         }
     }
 
@@ -224,15 +223,38 @@ impl Body {
 
     /// Uses a reserved buffer until [`Body::release`].
     pub(super) fn lend(&mut self, buffer: Vec<u8>, reservation: Reservation) {
-        let own = std::mem::take(self.buffer());
-        self.0 = Storage::Heap(0, buffer, Some(Loan { reservation, own }));
+        let own = std::mem::replace(self.buffer(), buffer);
+        if let Storage::Heap(_, _, loan, _) = &mut self.0 {
+            *loan = Some(Loan { reservation, own });
+        }
+    }
+
+    /// Gives the slot a buffer of its own, unless the budget for those has no room.
+    pub(super) fn try_keep(&mut self, capacity: usize, account: &Arc<SlotAccount>) -> bool {
+        let old = match &mut self.0 {
+            Storage::Inline { .. } => &mut None,
+            Storage::Heap(.., charge) => charge,
+        };
+        let Some(charge) = account.raise(old, capacity as u64) else {
+            return false;
+        };
+        self.0 = Storage::Heap(0, Vec::with_capacity(capacity), None, Some(charge));
+        true
+    }
+
+    /// Returns the size of a buffer that the budget does not count, or 0.
+    pub(crate) fn uncounted_bytes(&self) -> usize {
+        match &self.0 {
+            Storage::Heap(_, buffer, None, None) => buffer.capacity(),
+            _ => 0,
+        }
     }
 
     /// Sets whether a reserved buffer counts against the budget. It must not while the application
     /// can abandon it, because others would wait for it forever.
     #[inline]
     pub fn set_counted(&mut self, is_counted: bool) {
-        if let Storage::Heap(_, buffer, Some(loan)) = &mut self.0 {
+        if let Storage::Heap(_, buffer, Some(loan), _) = &mut self.0 {
             let bytes = if is_counted { buffer.capacity() } else { 0 };
             loan.reservation.resize(bytes as u64);
         }
@@ -241,7 +263,7 @@ impl Body {
     /// Gives up a buffer that is reserved, or larger than [`BODY_KEPT_MAX`].
     #[inline(always)]
     pub(crate) fn release(&mut self) {
-        if let Storage::Heap(_, buffer, loan) = &self.0
+        if let Storage::Heap(_, buffer, loan, _) = &self.0
             && (loan.is_some() || buffer.capacity() > BODY_KEPT_MAX)
         {
             self.release_buffer();
@@ -250,10 +272,12 @@ impl Body {
 
     #[inline(never)]
     fn release_buffer(&mut self) {
-        if let Storage::Heap(_, buffer, Some(Loan { reservation, own })) = std::mem::take(self).0 {
+        if let Storage::Heap(_, buffer, Some(Loan { reservation, own }), charge) =
+            std::mem::take(self).0
+        {
             reservation.recycle(buffer);
             if own.capacity() > 0 {
-                self.0 = Storage::Heap(0, own, None);
+                self.0 = Storage::Heap(0, own, None, charge);
             }
         }
     }
@@ -261,7 +285,7 @@ impl Body {
     /// Prefetches the start of the buffer for writing.
     #[inline]
     pub(crate) fn prefetch(&self) {
-        if let Storage::Heap(_, buffer, _) = &self.0 {
+        if let Storage::Heap(_, buffer, ..) = &self.0 {
             prefetch_for_write(buffer.as_ptr());
             prefetch_for_write(buffer.as_ptr().wrapping_add(64));
         }

@@ -1,7 +1,7 @@
 //! The pages that hold a producer's receipts.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
@@ -33,16 +33,26 @@ pub enum ReceiptState {
 /// Each slot is tagged with the page's generation, so a reset writes no slot, and unread cache
 /// lines stay on the shard's core.
 #[derive(Debug)]
-#[repr(align(128))]
+#[repr(C, align(128))]
 pub struct ReceiptPage {
-    slots: [ReceiptSlot; RECEIPTS_PER_PAGE],
-    /// The generation, in the bits above the outcome code.
-    generation: u32,
+    /// From the lowest bit: the entry, its ledger's distance from `ledger`, the outcome code and the
+    /// generation.
+    slots: [AtomicU64; RECEIPTS_PER_PAGE],
+    /// The generation, in its bits of a slot.
+    generation: u64,
+    /// The ledger of the first stored entry of this generation, or 0.
+    ledger: AtomicU64,
+    /// The ledgers and entries that do not fit a slot, as after a move to another shard.
+    far: OnceLock<Box<FarPositions>>,
     /// The sequence of the first receipt.
     pub first_sequence: u64,
     /// Whether any outcome of this generation is not `Stored`.
     failed: AtomicBool,
     waiting: AtomicBool,
+    /// Saves `wakers` as long as only one receipt at a time is awaited.
+    lone_waker: UserWaker,
+    /// The index of that receipt, [`VACANT`] or [`CHANGING`].
+    lone_index: AtomicUsize,
     wakers: OnceLock<Box<Wakers>>,
     /// The producer that owns this page.
     pub producer: Arc<ProducerSignal>,
@@ -62,29 +72,24 @@ impl Wakers {
     }
 }
 
-#[derive(Debug, Default)]
-struct ReceiptSlot {
-    state: AtomicU32,
-    ledger: AtomicU64,
-    entry: AtomicU64,
-}
+type FarPositions = [[AtomicU64; 2]; RECEIPTS_PER_PAGE];
 
-impl ReceiptSlot {
-    #[inline(always)]
-    fn set(&self, position: Position, state: u32) {
-        self.ledger.store(position.ledger, Ordering::Relaxed);
-        self.entry.store(position.entry, Ordering::Relaxed);
-        self.state.store(state, Ordering::Release);
-    }
-}
+const VACANT: usize = RECEIPTS_PER_PAGE;
+const CHANGING: usize = VACANT + 1;
 
-/// The width of the outcome code in a slot's state.
-const CODE_BITS: u32 = 8;
+const LEDGER_SHIFT: u32 = 32;
+const CODE_SHIFT: u32 = 52;
+const GENERATION_SHIFT: u32 = 58;
+const DISTANCE_LIMIT: u64 = 1 << (CODE_SHIFT - LEDGER_SHIFT);
+/// Leaves room for a whole page of consecutive entries.
+const ENTRY_LIMIT: u64 = 1 << (LEDGER_SHIFT - 1);
 
-const STORED: u32 = 1;
-const UNKNOWN: u32 = 2;
-const REFUSED: u32 = 3;
-const REFUSED_LAST: u32 = REFUSED + REFUSALS.len() as u32 - 1;
+const STORED: u64 = 1;
+const STORED_FAR: u64 = 2;
+const STORED_NOWHERE: u64 = 3;
+const UNKNOWN: u64 = 4;
+const REFUSED: u64 = 5;
+const REFUSED_LAST: u64 = REFUSED + REFUSALS.len() as u64 - 1;
 const REFUSALS: [Refusal; 11] = [
     Refusal::DiskFull,
     Refusal::NoSegment,
@@ -103,12 +108,19 @@ impl ReceiptPage {
     /// Creates a page of pending receipts.
     #[must_use]
     pub fn new(producer: Arc<ProducerSignal>) -> ReceiptPage {
+        producer
+            .receipt_bytes
+            .fetch_add(size_of::<ReceiptPage>(), Ordering::Relaxed);
         ReceiptPage {
-            slots: std::array::from_fn(|_| ReceiptSlot::default()),
+            slots: std::array::from_fn(|_| AtomicU64::new(0)),
             generation: 0,
+            ledger: AtomicU64::new(0),
+            far: OnceLock::new(),
             first_sequence: 0,
             failed: AtomicBool::new(false),
             waiting: AtomicBool::new(false),
+            lone_waker: UserWaker::default(),
+            lone_index: AtomicUsize::new(VACANT),
             wakers: OnceLock::new(),
             producer,
         }
@@ -159,18 +171,47 @@ impl ReceiptPage {
             ReceiptState::Pending => {}
             state => return state,
         }
-        let wakers = self.wakers.get_or_init(|| {
-            Box::new(Wakers {
-                slots: std::array::from_fn(|_| UserWaker::default()),
-                used: std::array::from_fn(|_| AtomicBool::new(false)),
-            })
-        });
-        wakers.slots[usize::from(index)].register(waker);
-        wakers.used[usize::from(index)].store(true, Ordering::Relaxed);
+        if !self.register_lone(index, waker) {
+            let wakers = self.wakers.get_or_init(|| {
+                self.producer
+                    .receipt_bytes
+                    .fetch_add(size_of::<Wakers>(), Ordering::Relaxed);
+                Box::new(Wakers {
+                    slots: std::array::from_fn(|_| UserWaker::default()),
+                    used: std::array::from_fn(|_| AtomicBool::new(false)),
+                })
+            });
+            wakers.slots[usize::from(index)].register(waker);
+            wakers.used[usize::from(index)].store(true, Ordering::Relaxed);
+        }
         self.waiting.store(true, Ordering::Release);
         // Pairs with the shard's fence before `wake`.
         fence(Ordering::SeqCst);
         self.get(index)
+    }
+
+    /// Registers the lone waker, unless another pending receipt has it.
+    fn register_lone(&self, index: u8, waker: &Waker) -> bool {
+        let take = |owner| {
+            let is_free = match u8::try_from(owner) {
+                Ok(owner) => owner == index || self.read(owner) != ReceiptState::Pending,
+                Err(_) => owner == VACANT,
+            };
+            is_free.then_some(CHANGING)
+        };
+        let Ok(owner) = self
+            .lone_index
+            .fetch_update(Ordering::Acquire, Ordering::Relaxed, take)
+        else {
+            return false;
+        };
+        if owner != usize::from(index) {
+            // The shard wakes some time after it completes, and would no longer find this one.
+            self.lone_waker.wake();
+        }
+        self.lone_waker.register(waker);
+        self.lone_index.store(index.into(), Ordering::Release);
+        true
     }
 
     /// Returns `true` if no receipt has failed and the producer is not closed.
@@ -181,9 +222,13 @@ impl ReceiptPage {
 
     /// Makes all receipts pending again.
     pub fn reset(&mut self) {
-        // A slot of an older generation reads as pending. Wrapping after 2^24 generations is
+        // A slot of an older generation reads as pending. Wrapping after 64 generations is
         // harmless, because each generation overwrites every slot.
-        self.generation = self.generation.wrapping_add(1 << CODE_BITS);
+        self.generation = self.generation.wrapping_add(1 << GENERATION_SHIFT);
+        *self.ledger.get_mut() = 0;
+        if std::mem::replace(self.lone_index.get_mut(), VACANT) != VACANT {
+            self.lone_waker.clear();
+        }
         *self.failed.get_mut() = false;
         if std::mem::take(self.waiting.get_mut())
             && let Some(wakers) = self.wakers.get_mut()
@@ -197,39 +242,75 @@ impl ReceiptPage {
     #[inline(always)]
     pub(crate) fn complete(&self, first: usize, count: usize, outcome: Outcome) {
         let slots = &self.slots[first..][..count];
-        let Outcome::Stored(Position { ledger, mut entry }) = outcome else {
+        let Outcome::Stored(Position { ledger, entry }) = outcome else {
             return self.complete_unstored(slots, outcome);
         };
+        let mut base = self.ledger.load(Ordering::Relaxed);
+        if base == 0 {
+            base = ledger.max(1);
+            self.ledger.store(base, Ordering::Relaxed);
+        }
+        let distance = ledger.wrapping_sub(base);
+        if distance >= DISTANCE_LIMIT || entry >= ENTRY_LIMIT {
+            return self.complete_far(first..first + count, Position { ledger, entry });
+        }
+        let mut word = self.tag(STORED) | distance << LEDGER_SHIFT | entry;
         for slot in slots {
-            slot.set(Position { ledger, entry }, self.generation | STORED);
-            entry = entry.wrapping_add(1);
+            slot.store(word, Ordering::Release);
+            word = word.wrapping_add(1);
+        }
+    }
+
+    #[inline(always)]
+    fn tag(&self, code: u64) -> u64 {
+        self.generation | code << CODE_SHIFT
+    }
+
+    #[cold]
+    fn complete_far(&self, indices: Range<usize>, first: Position) {
+        let far = self
+            .far
+            .get_or_init(|| Box::new(std::array::from_fn(|_| Default::default())));
+        for (index, nth) in indices.zip(0..) {
+            far[index][0].store(first.ledger, Ordering::Relaxed);
+            far[index][1].store(first.entry.wrapping_add(nth), Ordering::Relaxed);
+            self.slots[index].store(self.tag(STORED_FAR), Ordering::Release);
         }
     }
 
     #[inline(never)]
-    fn complete_unstored(&self, slots: &[ReceiptSlot], outcome: Outcome) {
+    fn complete_unstored(&self, slots: &[AtomicU64], outcome: Outcome) {
         self.failed.store(true, Ordering::Release);
         let code = match outcome {
-            Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => STORED,
+            Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => STORED_NOWHERE,
             Outcome::Unknown => UNKNOWN,
             Outcome::Refused(refusal) => {
                 let code = REFUSALS.iter().position(|&known| known == refusal);
-                REFUSED + u32::try_from(code.unwrap_or(0)).unwrap_or(0)
+                REFUSED + code.unwrap_or(0) as u64
             }
         };
         for slot in slots {
-            slot.set(Position::NOWHERE, self.generation | code);
+            slot.store(self.tag(code), Ordering::Release);
         }
     }
 
     fn read(&self, index: u8) -> ReceiptState {
-        let slot = &self.slots[usize::from(index)];
+        let word = self.slots[usize::from(index)].load(Ordering::Acquire);
         // The XOR leaves a valid code only if the generation matches.
-        match slot.state.load(Ordering::Acquire) ^ self.generation {
+        match (word ^ self.generation) >> CODE_SHIFT {
             STORED => ReceiptState::Stored(Position {
-                ledger: slot.ledger.load(Ordering::Relaxed),
-                entry: slot.entry.load(Ordering::Relaxed),
+                ledger: self
+                    .ledger
+                    .load(Ordering::Relaxed)
+                    .wrapping_add((word >> LEDGER_SHIFT) % DISTANCE_LIMIT),
+                entry: word % (1 << LEDGER_SHIFT),
             }),
+            STORED_FAR => {
+                let far = &self.far.get().expect("it was set before the slot")[usize::from(index)];
+                let [ledger, entry] = far.each_ref().map(|it| it.load(Ordering::Relaxed));
+                ReceiptState::Stored(Position { ledger, entry })
+            }
+            STORED_NOWHERE => ReceiptState::Stored(Position::NOWHERE),
             UNKNOWN => ReceiptState::Unknown,
             refused @ REFUSED..=REFUSED_LAST => {
                 ReceiptState::Refused(REFUSALS[(refused - REFUSED) as usize])
@@ -250,15 +331,26 @@ impl ReceiptPage {
         if !self.has_waiters() {
             return;
         }
+        if (first..first + count).contains(&self.lone_index.load(Ordering::Acquire)) {
+            self.lone_waker.wake();
+        }
         if let Some(wakers) = self.wakers.get() {
             wakers.used(first..first + count).for_each(UserWaker::wake);
         }
     }
 }
 
+impl Drop for ReceiptPage {
+    fn drop(&mut self) {
+        let bytes = size_of::<ReceiptPage>() + self.wakers.get().map_or(0, |_| size_of::<Wakers>());
+        self.producer
+            .receipt_bytes
+            .fetch_sub(bytes, Ordering::Relaxed);
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
     use std::task::Wake;
 
     use super::*;
@@ -301,6 +393,43 @@ mod tests {
                 entry: 11
             })
         );
+    }
+
+    #[test]
+    fn positions_round_trip_however_far_apart_they_are() {
+        let mut page = page();
+        for base in (1 << 50..).take(100) {
+            let ledgers = [
+                base,
+                base + DISTANCE_LIMIT - 1,
+                base + DISTANCE_LIMIT,
+                base - 1,
+            ];
+            let entries = [0, ENTRY_LIMIT - 1, ENTRY_LIMIT, 1 << 40];
+            let at = |index: usize| Position {
+                ledger: ledgers[index / 64],
+                entry: entries[index / 16 % 4] + index as u64 % 16,
+            };
+            for first in (0..256).step_by(16) {
+                assert_eq!(page.get(first as u8), ReceiptState::Pending);
+                page.complete(first, 16, Outcome::Stored(at(first)));
+            }
+            assert!((0..256).all(|it| page.get(it as u8) == ReceiptState::Stored(at(it))));
+            page.reset();
+        }
+    }
+
+    #[test]
+    fn waits_in_turn_share_one_waker_and_each_is_woken() {
+        let (page, counts) = (page(), [(); 3].map(|()| Arc::new(Count::default())));
+        for (index, count) in counts.iter().enumerate() {
+            let state = page.poll(index as u8, &Waker::from(Arc::clone(count)));
+            assert_eq!(state, ReceiptState::Pending);
+            page.complete(index, 1, Outcome::Unknown);
+        }
+        page.wake(0, 3);
+        assert_eq!(counts.map(|it| it.0.load(Ordering::SeqCst)), [1; 3]);
+        assert!(page.wakers.get().is_none());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! State and wake-ups that a shard shares with producers and consumers outside their rings.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::{Wake, Waker};
 
@@ -71,6 +71,8 @@ pub struct ProducerSignal {
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.
     pub(crate) appended: AtomicU64,
+    /// The memory of the producer's receipt pages.
+    pub(crate) receipt_bytes: AtomicUsize,
     /// The broker's answer to the first entry of the ring, as a [`Handled`].
     handled: AtomicU8,
     reason: OnceLock<String>,

@@ -1,8 +1,9 @@
 //! Finds the buffer for a producer's next entry within the memory budget.
 
+use std::sync::Arc;
 use std::task::Waker;
 
-use super::memory::{Borrower, Purpose};
+use super::memory::{Borrower, Purpose, SlotAccount};
 use super::publish::{BODY_KEPT_MAX, Body};
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
@@ -10,8 +11,7 @@ use super::publish::{BODY_KEPT_MAX, Body};
 #[derive(Debug)]
 pub(super) struct SlotMemory {
     borrower: Borrower,
-    /// The bytes by which this producer's slots have grown.
-    kept_bytes: u64,
+    kept: Arc<SlotAccount>,
     /// The size of the last entry that needed a reservation since [`SlotMemory::poll_ready`].
     reserved_bytes: usize,
     /// The next reservation is granted regardless of the limit.
@@ -21,8 +21,8 @@ pub(super) struct SlotMemory {
 impl SlotMemory {
     pub(super) fn new(borrower: Borrower) -> SlotMemory {
         SlotMemory {
+            kept: SlotAccount::new(Arc::clone(borrower.memory())),
             borrower,
-            kept_bytes: 0,
             reserved_bytes: 0,
             is_promised: false,
         }
@@ -45,10 +45,7 @@ impl SlotMemory {
         body.release();
         let is_admitted = std::mem::take(&mut self.is_promised) || is_admitted;
         let capacity = bytes.max(2 * body.capacity()).min(BODY_KEPT_MAX);
-        let growth = (capacity - body.capacity()) as u64;
-        if bytes <= capacity && self.borrower.memory().try_add_slot_bytes(growth) {
-            self.kept_bytes += growth;
-            *body.buffer() = Vec::with_capacity(capacity);
+        if bytes <= capacity && body.try_keep(capacity, &self.kept) {
             return true;
         }
         self.reserved_bytes = bytes;
@@ -80,6 +77,6 @@ impl SlotMemory {
 
 impl Drop for SlotMemory {
     fn drop(&mut self) {
-        self.borrower.memory().remove_slot_bytes(self.kept_bytes);
+        self.kept.close();
     }
 }

@@ -77,12 +77,12 @@ impl Shard {
             }
             Control::Memory(reply) => {
                 self.broker.settle_tails(now);
-                let log = self.broker.log().memory_use();
+                let handles = self.inbox.producers().memory_bytes() + self.consumers.memory_bytes();
                 reply.send(MemoryStats::new(
                     self.shared.index,
                     &self.shared.memory,
-                    log,
-                    self.broker.tracking_bytes(),
+                    &self.broker,
+                    handles as u64,
                 ));
             }
             Control::Trace { spare, reply } => {

@@ -202,6 +202,10 @@ impl Cache {
         }
     }
 
+    pub(crate) fn open_tails(&self) -> u64 {
+        self.open_tails
+    }
+
     pub(crate) fn count_tails(&mut self, change: i64) {
         self.open_tails = self.open_tails.strict_add_signed(change);
     }

@@ -34,6 +34,13 @@ impl Log {
         }
     }
 
+    /// Returns the memory of the topics' state that [`Log::memory_use`] does not include.
+    #[must_use]
+    pub fn topic_bytes(&self) -> usize {
+        let states = self.topics.iter_from(TopicSlot(0));
+        states.map(|(.., it)| size_of_val(it)).sum()
+    }
+
     /// Returns the bytes of the memory topics' backlog, and its limit.
     #[must_use]
     pub fn backlog_memory(&self) -> (u64, u64) {

@@ -37,7 +37,7 @@ impl Account {
         Arc::new(Account { memory, held })
     }
 
-    pub(super) fn memory(&self) -> &ClientMemory {
+    pub(super) fn memory(&self) -> &Arc<ClientMemory> {
         &self.memory
     }
 

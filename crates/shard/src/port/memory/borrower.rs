@@ -122,7 +122,7 @@ impl Borrower {
         &self.0.queue.account
     }
 
-    pub(crate) fn memory(&self) -> &ClientMemory {
+    pub(crate) fn memory(&self) -> &Arc<ClientMemory> {
         self.account().memory()
     }
 

@@ -7,10 +7,12 @@ mod account;
 mod borrower;
 mod client;
 mod pool;
+mod slots;
 mod stats;
 
 pub use account::{Purpose, Reservation};
 pub use borrower::{Borrower, WaitQueue};
 pub(crate) use borrower::{Lender, Waiter};
 pub use client::{Budget, ClientMemory};
+pub(crate) use slots::{SlotAccount, SlotCharge};
 pub use stats::MemoryStats;

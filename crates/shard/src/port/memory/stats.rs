@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use pelton_broker::storage::MemoryUse;
+use pelton_broker::Broker;
 
 use super::client::ClientMemory;
 
@@ -41,15 +41,21 @@ pub struct MemoryStats {
     pub tracking: u64,
     /// Empty buffers that are kept for reuse.
     pub free: u64,
+    /// An estimate of the state of topics and subscriptions. It is outside the limit.
+    pub topics: u64,
+    /// An estimate of the state of producers and consumers, with their queues and receipts. It is
+    /// outside the limit.
+    pub handles: u64,
 }
 
 impl MemoryStats {
     pub(crate) fn new(
         shard: u32,
         clients: &ClientMemory,
-        log: MemoryUse,
-        tracking: u64,
+        broker: &Broker,
+        handles: u64,
     ) -> MemoryStats {
+        let log = broker.log().memory_use();
         let socket_input = clients.input.load(Relaxed);
         MemoryStats {
             shard,
@@ -64,7 +70,9 @@ impl MemoryStats {
             reads: log.reads,
             deliveries: log.deliveries,
             index: log.index,
-            tracking,
+            tracking: broker.tracking_bytes(),
+            topics: broker.topic_bytes(),
+            handles,
             free: log.free + clients.pool.bytes(),
         }
     }
@@ -84,11 +92,13 @@ impl MemoryStats {
             ("index", self.index),
             ("free", self.free),
             ("tracking", self.tracking),
+            ("topics", self.topics),
+            ("handles", self.handles),
         ]
         .into_iter()
     }
 
-    /// Returns the sum of all uses.
+    /// Returns the sum of all uses, including those outside the limit.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.uses().map(|(_, bytes)| bytes).sum()

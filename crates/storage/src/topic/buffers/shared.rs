@@ -15,8 +15,13 @@ use crate::position::Position;
 use crate::shared_tail::{LeaseReader, SHARD, SharedTail, body_bytes_max};
 use crate::topic::index::Totals;
 
-/// The size of the smallest block, which is also the least that is kept spare.
+/// The size of a tail's first blocks, and the spare bytes that an idle one may keep.
 const BYTES_MIN: usize = 4 << 10;
+/// Few of this many tails can be busy. Further ones start with smaller blocks, and grow only after
+/// more quick refills than one burst causes.
+const CROWD_TAILS: u64 = 16;
+const CROWD_BYTES: usize = 1 << 10;
+const CROWD_REFILLS: u32 = 256;
 /// The most bytes that are kept spare: half a millisecond of the fastest stream.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 /// Blocks grow once there are this many spares.
@@ -41,6 +46,7 @@ pub(super) struct OpenTail {
     class: u8,
     spare_bytes: usize,
     refilled_ns: u64,
+    refills_before_growth: u32,
 }
 
 /// The entries that one call has counted into the log.
@@ -92,7 +98,11 @@ impl Buffers {
         cache: &mut Cache,
     ) -> bool {
         let fits = |class: &u8| body_bytes <= body_bytes_max(class_bytes(*class));
-        let Some(class) = (class_for(BYTES_MIN)..=CLASS_GROW_MAX).find(fits) else {
+        let (least, refills_before_growth) = match cache.open_tails() {
+            ..CROWD_TAILS => (BYTES_MIN, 0),
+            _ => (CROWD_BYTES, CROWD_REFILLS),
+        };
+        let Some(class) = (class_for(least)..=CLASS_GROW_MAX).find(fits) else {
             return false;
         };
         let tail = OpenTail {
@@ -107,6 +117,7 @@ impl Buffers {
             spare_bytes: class_bytes(class),
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(GROW_NS),
+            refills_before_growth,
         };
         let Some(block) = tail.new_block(cache) else {
             return false;
@@ -183,7 +194,10 @@ impl Buffers {
             return true;
         }
         if now_ns.wrapping_sub(tail.refilled_ns) < GROW_NS {
-            tail.grow(cache);
+            match tail.refills_before_growth {
+                0 => tail.grow(cache),
+                _ => tail.refills_before_growth -= 1,
+            }
         }
         tail.refilled_ns = now_ns;
         let mut is_awaited = false;

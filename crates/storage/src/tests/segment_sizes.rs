@@ -120,7 +120,28 @@ fn written_entries_are_synced_when_an_append_waits_for_them() {
     world.append(slot, &[1; FIRST / 2]).unwrap();
 }
 
-/// Some of these crashes leave an empty segment that is too small for the entry after the restart.
+#[test]
+fn an_empty_segment_that_is_too_small_for_the_next_entry_is_sealed() {
+    let (mut world, slot) = started(growing());
+    world.publish(slot, &[1; FIRST / 2]);
+    world.append(slot, &[2; FIRST / 2]).unwrap();
+    while world.log.stats().segments_sealed == 0 {
+        world.turn();
+    }
+    let larger = Options {
+        first_segment_bytes: MAX as u64,
+        ..growing()
+    };
+    world = World::open(world.kill(), larger).unwrap().0;
+    world.topic(1);
+    assert_eq!(world.log.stats().segments_in_use, 2);
+    world.publish(slot, &[3; FIRST]);
+    world = World::open(world.kill(), growing()).unwrap().0;
+    world.topic(1);
+    let lengths = Vec::from_iter(world.bodies(slot, 0).iter().map(Vec::len));
+    assert_eq!(lengths, [5, FIRST / 2, FIRST]);
+}
+
 #[test]
 fn a_crash_at_any_step_of_growing_loses_nothing() {
     for steps in 0..100 {

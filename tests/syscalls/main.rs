@@ -18,7 +18,7 @@ use pelton::{Clock, Engine, Idle, Verdict};
 use crate::calls::Calls;
 use crate::trace::traced;
 use crate::workloads::{
-    BURST, SEGMENT_BYTES, attach, bursts, measure, memory, receive, spares_ready,
+    BURST, FIRST_BYTES, SEGMENT_BYTES, attach, bursts, measure, memory, receive, spares_ready,
 };
 
 #[test]
@@ -79,7 +79,9 @@ fn durable_bursts(test: &str, burst: u64) -> Option<Calls> {
         let topic = driver.run_until(engine.topic("t").begin()).unwrap();
         let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
         let mut producer = driver.run_until(topic.producer().begin()).unwrap();
-        driver.run_until(producer.send([7; 64]).unwrap()).unwrap();
+        driver
+            .run_until(producer.send(vec![7; FIRST_BYTES]).unwrap())
+            .unwrap();
         while !spares_ready(dir.path()) {
             driver.run_once();
             std::thread::park_timeout(Duration::from_millis(20));

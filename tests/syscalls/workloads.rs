@@ -10,7 +10,9 @@ use crate::trace::mark;
 
 pub(crate) const BURST: u64 = 64;
 /// Large enough that no segment rolls during a workload.
-pub(crate) const SEGMENT_BYTES: u64 = 32 << 20;
+pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
+/// A first message of this size makes segments grow to [`SEGMENT_BYTES`] at once.
+pub(crate) const FIRST_BYTES: usize = 4 << 20;
 /// Segments that a log prepares beside the active one.
 const SPARES: usize = 3;
 const LONG: Duration = Duration::from_secs(60);
@@ -58,14 +60,16 @@ pub(crate) fn spares_ready(dir: &Path) -> bool {
     segments_made(&dir.join("shard-0")) > SPARES
 }
 
-/// Counts the segment files that have a header.
+/// Counts the segment files of full size that have a header.
 fn segments_made(dir: &Path) -> usize {
     let files = std::fs::read_dir(dir).expect("the folder of the shard");
     let made = files.filter(|file| {
         let path = file.as_ref().expect("a file").path();
+        let is_grown = path.metadata().is_ok_and(|it| it.len() == SEGMENT_BYTES);
         let file = std::fs::OpenOptions::new().read(true).open(path);
         let mut start = [0; 8];
-        file.is_ok_and(|mut file| file.read_exact(&mut start).is_ok() && start != [0; 8])
+        is_grown
+            && file.is_ok_and(|mut file| file.read_exact(&mut start).is_ok() && start != [0; 8])
     });
     made.count()
 }

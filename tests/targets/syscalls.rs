@@ -7,7 +7,9 @@ use pelton::{Engine, HandlerGuard, Idle, Producer, Verdict};
 
 use crate::calls::Calls;
 use crate::trace::traced;
-use crate::workloads::{BURST, SEGMENT_BYTES, attach, bursts, measure, memory, spares_ready};
+use crate::workloads::{
+    BURST, FIRST_BYTES, SEGMENT_BYTES, attach, bursts, measure, memory, spares_ready,
+};
 
 pub(crate) fn burst(name: &str) -> Option<f64> {
     let calls = traced(name, || {
@@ -45,6 +47,7 @@ fn trace_durable(name: &str, work: impl Fn(&mut Producer)) -> Option<Calls> {
         let builder = Engine::builder(dir.path()).segment_bytes(SEGMENT_BYTES);
         let engine = builder.open().unwrap();
         let (mut producer, _guard) = attach_handler(&engine);
+        producer.send(vec![7; FIRST_BYTES]).unwrap();
         stream(&mut producer, 1);
         while !spares_ready(dir.path()) {
             std::thread::sleep(Duration::from_millis(20));

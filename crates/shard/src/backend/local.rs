@@ -13,17 +13,18 @@ use std::time::Duration;
 use pelton_broker::storage::{
     DiskDone, DiskError, DiskOp, DiskOpKind, Fill as LogFill, PageBuf, SegmentId,
 };
-use pelton_broker::{MetaDone, MetaOp, probe};
+use pelton_broker::{MetaOp, probe};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
     Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv,
-    KvBatch, KvWrite, Memory, Op,
+    KvBatch, Memory, Op,
 };
 use slab::Slab;
 
 use crate::backend::BackendDone;
 use crate::backend::commit_route::CommitRouter;
 use crate::backend::layout::shard_dir;
+use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
 use crate::port::Monitor;
 
@@ -36,7 +37,7 @@ const READ_BYTES_PER_TURN: usize = 192 << 10;
 const ACK_SPARES: usize = 2;
 
 /// One shard's files. Operations reach the driver in submission order, and at most one metadata
-/// transaction is in flight.
+/// commit is in flight.
 #[derive(Debug)]
 pub(crate) struct LocalDisk {
     driver: Disk,
@@ -51,8 +52,7 @@ pub(crate) struct LocalDisk {
     operations: Slab<Operation>,
     /// Operations that the driver had no room for, oldest first.
     backlog: VecDeque<(u64, Op)>,
-    meta_queue: VecDeque<MetaOp>,
-    meta_in_flight: bool,
+    meta_queue: MetaQueue,
     /// Completions that the driver has returned and no turn has taken yet.
     reaped: VecDeque<Completion>,
     segment_error: Option<String>,
@@ -62,7 +62,7 @@ pub(crate) struct LocalDisk {
 
 #[derive(Debug)]
 struct Operation {
-    /// The log's operation id, or the token of a metadata transaction.
+    /// The log's operation id. A metadata commit has 0.
     id: u64,
     kind: Kind,
     submitted_ns: u64,
@@ -99,8 +99,7 @@ impl LocalDisk {
             monitor,
             operations: Slab::new(),
             backlog: VecDeque::new(),
-            meta_queue: VecDeque::new(),
-            meta_in_flight: false,
+            meta_queue: MetaQueue::default(),
             reaped: VecDeque::new(),
             segment_error: None,
             collected: [0; 3],
@@ -298,7 +297,7 @@ impl LocalDisk {
     }
 
     pub(super) fn submit_meta(&mut self, op: MetaOp, now_ns: u64) {
-        self.meta_queue.push_back(op);
+        self.meta_queue.push(op);
         self.start_meta(now_ns);
     }
 
@@ -405,22 +404,14 @@ impl LocalDisk {
     }
 
     fn start_meta(&mut self, now_ns: u64) {
-        if self.meta_in_flight {
-            return;
-        }
-        let Some(MetaOp { token, writes }) = self.meta_queue.pop_front() else {
+        let Some(writes) = self.meta_queue.begin() else {
             return;
         };
-        let writes = writes
-            .into_iter()
-            .map(|(key, value)| KvWrite { key, value })
-            .collect();
         let op = task(FileTask::Kv(KvBatch {
             kv: self.kv.clone(),
             writes,
         }));
-        self.meta_in_flight = true;
-        self.start(token, Kind::Meta, op, now_ns);
+        self.start(0, Kind::Meta, op, now_ns);
     }
 
     /// Completes the reaped operations, except for reads beyond `read_bytes_left`.
@@ -449,6 +440,11 @@ impl LocalDisk {
                 read_bytes_left = read_bytes_left.saturating_sub(bytes);
             }
             let operation = self.operations.remove(key);
+            if operation.kind == Kind::Meta {
+                let result = completion.result.map(drop).map_err(|it| it.to_string());
+                done.extend(self.meta_queue.finish(result).map(BackendDone::Meta));
+                continue;
+            }
             done.push_back(self.complete(operation, completion, now_ns, metrics));
         }
     }
@@ -476,11 +472,6 @@ impl LocalDisk {
             _ => {}
         }
         let result = match kind {
-            Kind::Meta => {
-                self.meta_in_flight = false;
-                let result = result.map(drop).map_err(|error| error.to_string());
-                return BackendDone::Meta(MetaDone { token: id, result });
-            }
             // The log decides whether a short read at the end of a file is an error.
             Kind::Read(_) => match result {
                 Err(error) => match IoFault::of(&error) {
@@ -496,7 +487,7 @@ impl LocalDisk {
                     .open_file(FileId(segment.0), &path, access, true)
                     .map(|()| bytes)
             }),
-            Kind::Commit(..) | Kind::Sync(_) | Kind::Store | Kind::Task => result,
+            Kind::Commit(..) | Kind::Sync(_) | Kind::Store | Kind::Task | Kind::Meta => result,
         };
         match (&result, kind) {
             (Ok(bytes), Kind::Read(_)) => {

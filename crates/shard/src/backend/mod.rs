@@ -5,6 +5,7 @@ mod gate;
 pub(crate) mod high_water;
 pub(crate) mod layout;
 pub(crate) mod local;
+mod meta_queue;
 mod open_packs;
 pub(crate) mod recovery;
 pub(crate) mod replicated;

@@ -153,7 +153,8 @@ fn namespace<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
             route,
             move |cx| async move { Scope::namespace(cx, ns) },
             name,
-        ),
+        )
+        .untimed(),
         _ => route.fail(unknown(path)),
     }
 }

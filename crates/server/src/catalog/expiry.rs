@@ -9,6 +9,7 @@ use pelton_shard::log;
 
 use super::Worker;
 use super::inactivity::{Expired, Timers};
+use super::queue::Reach;
 use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
@@ -76,20 +77,18 @@ impl Worker {
 
     fn begin_sweep(&mut self) -> Result<(), Refusal> {
         self.expiry.began_ns = self.shards.now_ns();
-        let mut timers = BTreeMap::new();
-        for topic in self.shards.topics()? {
-            if self.policies.expires(&topic) {
-                timers.extend(self.expiry.timers.remove_entry(&topic.name));
-                let is_partition = self.partitions.contains(&topic);
-                let name = if is_partition {
-                    topic.parent
-                } else {
-                    topic.name
-                };
-                self.expiry.queue.insert(name);
-            }
+        let mut gone = BTreeSet::from_iter(self.expiry.timers.keys().cloned());
+        for topic in self.list_topics(&Reach::Nothing, |it, topic| it.policies.expires(topic))? {
+            gone.remove(&topic.name);
+            self.expiry
+                .queue
+                .insert(match self.partitions.contains(&topic) {
+                    true => topic.parent,
+                    false => topic.name,
+                });
+            self.pause(Reach::Nothing);
         }
-        self.expiry.timers = timers;
+        self.expiry.timers.retain(|name, _| !gone.contains(name));
         Ok(())
     }
 
@@ -101,6 +100,7 @@ impl Worker {
         }
         let (members, mut is_inactive) = (topic.or_partitions(partitions), true);
         for member in &members {
+            self.pause(Reach::of(name));
             let expired = self.check_timers(member)?;
             is_inactive &= expired.is_topic;
             if !expired.subscriptions.is_empty() {
@@ -146,6 +146,7 @@ impl Worker {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
         let _fences: Vec<Claim> = members.iter().map(fence).collect();
         for member in members {
+            self.pause(Reach::of(&topic.name));
             if self.registry.has_clients(&member.name) || !self.check_timers(member)?.is_topic {
                 return Ok(());
             }

@@ -18,13 +18,14 @@ use super::namespaces::TenantChange;
 use super::policies::InitialPolicies;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
+use super::queue::{Job, Reach};
 use super::quotas::{QuotaType, Quotas};
 use super::replicated::Replicated;
 use super::rights::Rights;
 use super::schemas::{StoredSchema, VersionedSchema};
 use super::store::Store;
 use super::throttle::PUBLISH_RATE_POLICY;
-use super::{CatalogOptions, Job, Published, Worker};
+use super::{CatalogOptions, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::properties::Properties;
@@ -33,7 +34,7 @@ use crate::topic::TopicPath;
 /// The result of a queued request. Dropping it does not cancel the request.
 type Pending<T> = ReplyFrom<Result<T, Refusal>>;
 
-/// A handle to the catalog thread. Requests never block and run in the order they were made.
+/// A handle to the catalog thread. Requests never block, and those of one namespace run in order.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     jobs: Arc<Sender<Job>>,
@@ -92,7 +93,7 @@ impl Catalog {
         exists: bool,
         schema: Option<StoredSchema>,
     ) -> Pending<Option<u64>> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             worker.admit_client(&topic, exists)?;
             let strategy = worker.policies.schema_strategy(&topic);
             schema
@@ -114,7 +115,7 @@ impl Catalog {
         schema: Option<StoredSchema>,
         may_register: bool,
     ) -> Pending<()> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             worker.admit_client(&topic, exists)?;
             schema.map_or(Ok(()), |it| worker.admit_reader(&topic, it, may_register))
         })
@@ -125,7 +126,7 @@ impl Catalog {
     pub(crate) fn admit_producer(&self, topic: TopicPath) -> (ProducerPermit, Option<Pending<()>>) {
         let (permit, may_refuse) = (ProducerPermit::default(), self.any_policies());
         let weak = permit.downgrade();
-        let verdict = self.call(move |worker| {
+        let verdict = self.call(Reach::of(&topic.name), move |worker| {
             let now_ns = worker.shards.now_ns();
             (worker.producers).admit(&worker.policies, topic, weak, may_refuse, now_ns)
         });
@@ -134,7 +135,7 @@ impl Catalog {
 
     /// Returns the version of a schema, registering it if it is new.
     pub(crate) fn register_schema(&self, topic: TopicPath, schema: StoredSchema) -> Pending<u64> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             worker.check_namespace(topic.namespace())?;
             if worker.partitions.count(&topic.name) == 0 {
                 check_name(Resource::Topic, &topic.name)?;
@@ -153,7 +154,7 @@ impl Catalog {
         topic: TopicPath,
         schema: StoredSchema,
     ) -> Pending<(Strategy, Result<Option<u64>, Refusal>)> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             let strategy = worker.policies.schema_strategy(&topic);
             Ok((strategy, worker.schemas.check(&topic, &schema, strategy)))
         })
@@ -161,7 +162,7 @@ impl Catalog {
 
     /// Returns the versions of a topic's schema since its last deletion, newest first.
     pub(crate) fn schemas(&self, topic: TopicPath) -> Pending<Vec<(u64, StoredSchema)>> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             let versions = worker.schemas.live(&topic.parent);
             Ok(versions.map(|(n, schema)| (n, schema.clone())).collect())
         })
@@ -173,12 +174,14 @@ impl Catalog {
         topic: TopicPath,
         version: Option<u64>,
     ) -> Pending<Option<VersionedSchema>> {
-        self.call(move |worker| Ok(worker.schemas.find(&topic.parent, version)))
+        self.call(Reach::of(&topic.name), move |worker| {
+            Ok(worker.schemas.find(&topic.parent, version))
+        })
     }
 
     /// Deletes the current schema and returns its version. `purge` also erases earlier versions.
     pub(crate) fn delete_schema(&self, topic: TopicPath, purge: bool) -> Pending<Option<u64>> {
-        self.call(move |worker| match purge {
+        self.call(Reach::of(&topic.name), move |worker| match purge {
             true => worker.schemas.purge(&worker.store, &topic.parent),
             false => worker.schemas.delete(&worker.store, &topic.parent),
         })
@@ -186,31 +189,50 @@ impl Catalog {
 
     /// Returns the partition count, which is 0 if the topic is not partitioned.
     pub(crate) fn partition_count(&self, topic: TopicPath) -> Pending<u32> {
-        self.call(move |worker| Ok(worker.partitions.count(&topic.name)))
+        self.call(Reach::of(&topic.name), move |worker| {
+            Ok(worker.partitions.count(&topic.name))
+        })
     }
 
     /// Creates a missing topic with `count` partitions, unless its namespace sets another count. Returns
     /// the count that the topic has.
     pub(crate) fn auto_partition(&self, topic: TopicPath, count: u32) -> Pending<u32> {
-        self.call(move |worker| worker.auto_partition(&topic, count))
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker.auto_partition(&topic, count)
+        })
     }
 
     /// Returns the topics that have a compaction threshold, with that in bytes.
     pub(crate) fn compaction_thresholds(&self) -> Pending<Vec<(String, u64)>> {
-        self.call(|worker| worker.policies.compaction_thresholds())
+        self.call(Reach::Everything, |worker| {
+            if !worker.policies.any_compaction_threshold() {
+                return Ok(Vec::new());
+            }
+            let bytes = |worker: &Worker, it: &TopicPath| worker.policies.compaction_threshold(it);
+            let topics =
+                worker.list_topics(&Reach::Nothing, |worker, it| bytes(worker, it).is_some())?;
+            let with_bytes = |it: TopicPath| bytes(worker, &it).map(|bytes| (it.name, bytes));
+            Ok(topics.into_iter().filter_map(with_bytes).collect())
+        })
     }
 
     pub(crate) fn partitioned_topics(&self) -> Pending<Vec<String>> {
-        self.call(|worker| Ok(worker.partitions.topics().cloned().collect()))
+        self.call(Reach::Nothing, |worker| {
+            Ok(worker.partitions.topics().cloned().collect())
+        })
     }
 
     /// Returns the name of every partition of every topic.
     pub(crate) fn partition_names(&self) -> Pending<Vec<String>> {
-        self.call(|worker| Ok(worker.partitions.names().collect()))
+        self.call(Reach::Nothing, |worker| {
+            Ok(worker.partitions.names().collect())
+        })
     }
 
     pub(crate) fn operate(&self, topic: TopicPath, operation: Operation) -> Pending<Outcome> {
-        self.call(move |worker| worker.operate(&topic, operation))
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker.operate(&topic, operation)
+        })
     }
 
     /// Like [`Self::operate`], for an operation that creates the topic.
@@ -220,11 +242,15 @@ impl Catalog {
         operation: Operation,
         properties: Properties,
     ) -> Pending<Outcome> {
-        self.call(move |worker| worker.create_with_properties(&topic, operation, properties))
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker.create_with_properties(&topic, operation, properties)
+        })
     }
 
     pub(crate) fn properties(&self, topic: TopicPath) -> Pending<Properties> {
-        self.call(move |worker| Ok(worker.properties.get(&topic.name)))
+        self.call(Reach::of(&topic.name), move |worker| {
+            Ok(worker.properties.get(&topic.name))
+        })
     }
 
     pub(crate) fn change_properties(
@@ -232,12 +258,15 @@ impl Catalog {
         topic: TopicPath,
         change: impl FnOnce(&mut Properties) + Send + 'static,
     ) -> Pending<()> {
-        self.call(move |worker| worker.change_properties(&topic, change))
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker.change_properties(&topic, change)
+        })
     }
 
     /// Restarts the expiry timers of a subscription.
     pub(crate) fn reset_expiry(&self, topics: Vec<TopicPath>, subscription: String) {
-        drop(self.call(move |worker| {
+        let reach = (topics.first()).map_or(Reach::Nothing, |it| Reach::of(&it.name));
+        drop(self.call(reach, move |worker| {
             worker.reset_expiry(&topics, &subscription);
             Ok(())
         }));
@@ -249,7 +278,9 @@ impl Catalog {
         scope: String,
         field: &'static PolicyField,
     ) -> Pending<Option<Value>> {
-        self.call(move |worker| Ok(worker.policies.get(&scope, field)))
+        self.call(Reach::of(&scope), move |worker| {
+            Ok(worker.policies.get(&scope, field))
+        })
     }
 
     /// Sets or unsets a field on a namespace or topic.
@@ -259,19 +290,24 @@ impl Catalog {
         field: &'static PolicyField,
         value: Option<Value>,
     ) -> Pending<()> {
-        self.call(move |worker| {
+        let reach = match field.name() {
+            // Its target may be in another namespace, and about to get partitions.
+            DEAD_LETTER_POLICY => Reach::Everything,
+            _ => Reach::of(&scope),
+        };
+        self.call(reach, move |worker| {
             if let Some(policy) = &value
                 && field.name() == DEAD_LETTER_POLICY
             {
                 worker.check_dead_letter(&scope, policy)?;
             }
             worker.announce_policies();
-            let result = worker.policies.set(&worker.store, &scope, field, value);
+            worker.policies.set(&worker.store, &scope, field, value)?;
             if field.name() == PUBLISH_RATE_POLICY {
-                worker.producers.apply_rates(&worker.policies);
+                worker.producers.apply_rates(&worker.policies, &scope);
             }
             worker.update_admission();
-            result
+            worker.spread_policies(&scope)
         })
     }
 
@@ -282,17 +318,18 @@ impl Catalog {
         only: Option<QuotaType>,
         quotas: Quotas,
     ) -> Pending<()> {
-        self.call(move |worker| {
+        self.call(Reach::of(&scope), move |worker| {
             worker.announce_policies();
             worker
                 .policies
-                .set_quotas(&worker.store, &scope, only, quotas)
+                .set_quotas(&worker.store, &scope, only, quotas)?;
+            worker.spread_policies(&scope)
         })
     }
 
     /// Applies the stored policies to a topic that a client opens, and may have just created.
     pub(crate) fn apply_policies(&self, topic: TopicPath) -> Pending<()> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             worker.postpone_expiry(&topic);
             worker.policies.apply(&[topic])
         })
@@ -300,7 +337,7 @@ impl Catalog {
 
     /// Applies the changes that other servers of the cluster have made.
     pub(crate) fn reload(&self) -> Pending<()> {
-        self.call(|worker| {
+        self.call(Reach::Everything, |worker| {
             if let Err(error) = worker.reload() {
                 worker.store.cluster().inspect(|it| it.invalidate());
                 log!(ERROR, "catalog_not_reloaded", "{error}");
@@ -311,16 +348,18 @@ impl Catalog {
 
     /// Returns the open `server.redb`, for a backup.
     pub(crate) fn database(&self) -> Pending<Option<Kv>> {
-        self.call(|worker| Ok(worker.store.database()))
+        self.call(Reach::Everything, |worker| Ok(worker.store.database()))
     }
 
     /// Returns the server-wide limit on unacked messages.
     pub(crate) fn unacked_limit(&self) -> Pending<Option<u64>> {
-        self.call(|worker| Ok(worker.policies.unacked_limit()))
+        self.call(Reach::Nothing, |worker| Ok(worker.policies.unacked_limit()))
     }
 
     pub(crate) fn set_unacked_limit(&self, limit: Option<u64>) -> Pending<()> {
-        self.call(move |worker| worker.policies.set_unacked_limit(&worker.store, limit))
+        self.call(Reach::Everything, move |worker| {
+            worker.policies.set_unacked_limit(&worker.store, limit)
+        })
     }
 
     /// Replaces a role's rights in a namespace or topic.
@@ -330,19 +369,21 @@ impl Catalog {
         role: String,
         rights: BTreeSet<Right>,
     ) -> Pending<()> {
-        self.call(move |worker| {
+        self.call(Reach::of(&scope), move |worker| {
             worker.change_rights(|all, store| all.grant(store, &scope, role, rights))
         })
     }
 
     /// Returns the namespaces that exist even without topics.
     pub(crate) fn stored_namespaces(&self) -> Pending<BTreeSet<String>> {
-        self.call(|worker| Ok(worker.stored_namespaces()))
+        self.call(Reach::Nothing, |worker| Ok(worker.stored_namespaces()))
     }
 
     /// Fails if namespaces must be created, and this one has not been.
     pub(crate) fn check_namespace(&self, name: String) -> Pending<()> {
-        self.call(move |worker| worker.check_namespace(&name))
+        self.call(Reach::of(&name), move |worker| {
+            worker.check_namespace(&name)
+        })
     }
 
     /// Here and below, `elsewhere` has the topics of the other servers of a cluster.
@@ -352,7 +393,9 @@ impl Catalog {
         change: TenantChange,
         elsewhere: Vec<String>,
     ) -> Pending<Outcome> {
-        self.call(move |worker| worker.change_tenant(&name, change, elsewhere))
+        self.call(Reach::of(&name), move |worker| {
+            worker.change_tenant(&name, change, elsewhere)
+        })
     }
 
     pub(crate) fn create_namespace(
@@ -361,7 +404,9 @@ impl Catalog {
         settings: InitialPolicies,
         elsewhere: Vec<String>,
     ) -> Pending<Outcome> {
-        self.call(move |worker| worker.create_namespace(&name, settings, elsewhere))
+        self.call(Reach::of(&name), move |worker| {
+            worker.create_namespace(&name, settings, elsewhere)
+        })
     }
 
     pub(crate) fn delete_namespace(
@@ -369,24 +414,31 @@ impl Catalog {
         name: String,
         elsewhere: Vec<String>,
     ) -> Pending<Outcome> {
-        self.call(move |worker| worker.delete_namespace(&name, elsewhere))
+        self.call(Reach::of(&name), move |worker| {
+            worker.delete_namespace(&name, elsewhere)
+        })
     }
 
     /// Removes the records of a namespace's topics, unless one of those exists.
     pub(crate) fn purge_namespace(&self, name: String) -> Pending<()> {
-        self.call(move |worker| match worker.topic_in(&name, Vec::new())? {
-            Some(_) => Ok(()),
-            None => worker.purge_topic_records(&name, false),
+        self.call(Reach::of(&name), move |worker| {
+            match worker.topic_in(&name, Vec::new())? {
+                Some(_) => Ok(()),
+                None => worker.purge_topic_records(&name, false),
+            }
         })
     }
 
     pub(super) fn call<T: Send + 'static>(
         &self,
+        reach: Reach,
         job: impl FnOnce(&mut Worker) -> Result<T, Refusal> + Send + 'static,
     ) -> Pending<T> {
         let (to, from) = reply();
         // If the thread has exited, `to` is dropped and the caller sees a closed channel.
-        let _ = self.jobs.send(Box::new(|worker| to.send(job(worker))));
+        let _ = self
+            .jobs
+            .send((reach, Box::new(|worker| to.send(job(worker)))));
         from
     }
 }

@@ -3,6 +3,7 @@
 use pelton_shard::ReplyFrom;
 
 use super::evolution::Strategy;
+use super::queue::Reach;
 use super::{Catalog, StoredSchema};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -15,7 +16,7 @@ impl Catalog {
         topic: TopicPath,
         schema: StoredSchema,
     ) -> ReplyFrom<Result<u64, Refusal>> {
-        self.call(move |worker| {
+        self.call(Reach::of(&topic.name), move |worker| {
             (worker.schemas).register(&worker.store, &topic, schema, Strategy::AlwaysCompatible)
         })
     }

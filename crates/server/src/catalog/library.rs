@@ -6,6 +6,7 @@
 use pelton_shard::broker::FoundTopic;
 
 use super::Worker;
+use super::queue::Reach;
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -14,6 +15,7 @@ impl Worker {
         if let Some(adopted) = &mut self.adopted_namespaces {
             adopted.insert(topic.namespace().to_owned());
         }
+        self.partitions.note(topic);
         self.count_partitions(&topic.parent)?;
         if !self.policies.any() {
             return Ok(());
@@ -21,7 +23,7 @@ impl Worker {
         let mut topics = topic.partitions(0..self.partitions.count(&topic.name));
         topics.push(topic.clone());
         topics.iter().for_each(|it| self.postpone_expiry(it));
-        self.policies.apply(&topics)
+        self.apply_policies(&topics)
     }
 
     pub(super) fn on_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
@@ -75,11 +77,14 @@ impl Worker {
         let stored = self.partitions.stored_count(&topic.name);
         let mut count = 0;
         for next in stored + 1.. {
-            match self.shards.find(&topic.partitions(next - 1..next))?.pop() {
+            let partition = topic.partitions(next - 1..next);
+            match self.shards.find(&partition)?.pop() {
                 Some((_, found)) if is_library_partition(&found) => count = next,
                 Some(_) => {}
                 None => break,
             }
+            self.partitions.note(&partition[0]);
+            self.pause(Reach::of(&topic.name));
         }
         // Clients that have a plain topic of this name must not lose sight of it.
         if stored == 0

@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::auto_creation::AutoCreation;
 use super::intents::Intent;
 use super::policies::is_dead_letter_target;
+use super::queue::Reach;
 use super::{Worker, unfinished};
 use crate::error::Refusal;
 use crate::registry::Claim;
@@ -112,6 +113,7 @@ impl Worker {
                     Err(it) if it.code == ServerError::TopicNotFound && !has_count => {}
                     admitted => admitted?,
                 }
+                self.partitions.note(topic);
                 self.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
                 Ok(Outcome::Done)
             }
@@ -193,7 +195,7 @@ impl Worker {
     }
 
     /// Checks that a client may attach to `topic`, which exists or may be created if `exists` is set.
-    pub(super) fn admit_client(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+    pub(super) fn admit_client(&mut self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         self.check_namespace(topic.namespace())?;
         self.admit(topic, exists)?;
         let policy = self.policies.auto_creation(topic);
@@ -203,7 +205,7 @@ impl Worker {
         Ok(())
     }
 
-    fn admit(&self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+    fn admit(&mut self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         check_name(Resource::Topic, &topic.name)?;
         for name in [&topic.name, &topic.parent] {
             let is_blocked = match self.intents.get(name) {
@@ -222,7 +224,10 @@ impl Worker {
         }
         match self.partitions.admit(topic, exists) {
             // The library and earlier releases can create a topic that is named like a partition.
-            Err(_) if self.shards.exists(topic)? => Ok(()),
+            Err(_) if self.shards.exists(topic)? => {
+                self.partitions.note(topic);
+                Ok(())
+            }
             admitted => admitted,
         }
     }
@@ -239,7 +244,9 @@ impl Worker {
                 );
             }
         }
-        if let Err(refusal) = self.policies.apply_pending() {
+        let pending = self.policies.pending();
+        let results = pending.iter().map(|scope| self.spread_policies(scope));
+        if let Some(refusal) = Vec::from_iter(results.filter_map(Result::err)).first() {
             log!(
                 WARN,
                 "operation_unfinished",
@@ -251,8 +258,8 @@ impl Worker {
 
     /// Creates declared partitions that do not exist: those held in memory before a restart, and those
     /// of older versions, which created a partition on first use.
-    pub(super) fn repair_all(&self) {
-        for topic in self.partitions.topics() {
+    pub(super) fn repair_all(&mut self) {
+        for topic in &Vec::from_iter(self.partitions.topics().cloned()) {
             if self.intents.get(topic).is_none()
                 && let Err(refusal) = self.repair(topic)
             {
@@ -266,13 +273,14 @@ impl Worker {
         }
     }
 
-    fn repair(&self, topic: &str) -> Result<(), Refusal> {
+    fn repair(&mut self, topic: &str) -> Result<(), Refusal> {
         let (count, topic) = (self.partitions.count(topic), TopicPath::parse(topic)?);
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name(Resource::Topic, &it.name).is_ok());
-        self.create_missing(&partitions, &self.inherited(&topic, count)?)?;
-        self.shards.announce(&partitions)
+        let inherited = self.inherited(&topic, count)?;
+        self.create_missing(&partitions, &inherited)?;
+        self.in_batches(&partitions, |it, batch| it.shards.announce(batch))
     }
 
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
@@ -343,8 +351,11 @@ impl Worker {
             Intent::Grow { from, to } => {
                 let (new, inherited) = (topic.partitions(from..to), self.inherited(topic, from)?);
                 self.create_missing(&new, &inherited)?;
-                self.shards.catch_up(&new, &self.inherited(topic, from)?)?;
-                self.shards.announce(&topic.partitions(0..to))?;
+                let inherited = self.inherited(topic, from)?;
+                self.in_batches(&new, |it, batch| it.shards.catch_up(batch, &inherited))?;
+                self.in_batches(&topic.partitions(0..to), |it, batch| {
+                    it.shards.announce(batch)
+                })?;
                 // Last, because producers may use the new partitions from here on. The library may
                 // have added more since a crash.
                 let to = to.max(self.partitions.count(&topic.name));
@@ -359,9 +370,11 @@ impl Worker {
                     true => InitialPosition::Earliest,
                     false => InitialPosition::Latest,
                 };
-                self.shards.subscribe(&all, &name, initial)
+                self.in_batches(&all, |it, batch| it.shards.subscribe(batch, &name, initial))
             }
-            Intent::Unsubscribe { name } => self.shards.unsubscribe(&all, |it| it == name),
+            Intent::Unsubscribe { name } => self.in_batches(&all, |it, batch| {
+                it.shards.unsubscribe(batch, |sub| sub == name)
+            }),
         }
     }
 
@@ -372,12 +385,16 @@ impl Worker {
         keep_schema: bool,
     ) -> Result<(), Refusal> {
         let topics = topic.or_partitions(partitions);
-        if self.shards.delete(&topics).is_err() {
+        if self.delete_all(&topics).is_err() {
             // A producer that waits for backlog space cannot close until the subscriptions are gone.
-            self.shards.unsubscribe(&topics, |_| true)?;
-            self.shards.delete(&topics)?;
+            self.in_batches(&topics, |it, batch| it.shards.unsubscribe(batch, |_| true))?;
+            self.delete_all(&topics)?;
         }
         self.remove_records(topic, partitions, keep_schema)
+    }
+
+    fn delete_all(&mut self, topics: &[TopicPath]) -> Result<(), Refusal> {
+        self.in_batches(topics, |it, batch| it.shards.delete(batch))
     }
 
     /// Deletes a topic unless a shard finds it in use, and returns whether it did.
@@ -393,7 +410,7 @@ impl Worker {
         // A handle for all partitions attaches to the first one first, which then saves the others.
         let (first, rest) = topics.split_at(1);
         let deleted = self.shards.delete(first);
-        if let Err(refusal) = deleted.and_then(|()| self.shards.delete(rest)) {
+        if let Err(refusal) = deleted.and_then(|()| self.delete_all(rest)) {
             self.repair(&topic.name)?;
             return match refusal.is_in_use() {
                 true => Ok(false),
@@ -415,6 +432,9 @@ impl Worker {
         }
         for deleted in topic.or_partitions(partitions).iter().chain([topic]) {
             if self.partitions.count(&deleted.name) == 0 {
+                if partitions > 0 && self.has_scope(&deleted.name) {
+                    self.pause(Reach::of(&topic.name));
+                }
                 self.remove_scope(&deleted.name)?;
             }
         }
@@ -429,21 +449,33 @@ impl Worker {
     }
 
     pub(super) fn purge_unused_schemas(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
-        let shares_schema = |other: &TopicPath| other.parent == topic.parent;
-        if self.schemas.has(&topic.parent) && !self.shards.topics()?.iter().any(shares_schema) {
+        let family = self.partitions.family(&TopicPath::parse(&topic.parent)?);
+        if self.schemas.has(&topic.parent) && self.shards.find(&family)?.is_empty() {
             self.schemas.purge(&self.store, &topic.parent)?;
         }
         Ok(())
     }
 
     /// What a new partition gets from the first `count`. The rest of its policy comes from its scopes.
-    fn inherited(&self, topic: &TopicPath, count: u32) -> Result<Inherited, Refusal> {
+    fn inherited(&mut self, topic: &TopicPath, count: u32) -> Result<Inherited, Refusal> {
         let partitions = topic.partitions(0..count);
-        let found = self.shards.find(&partitions)?;
-        Ok(Inherited::from_iter(found.into_iter().map(|(_, it)| it)).overridden_only())
+        let mut found = Vec::new();
+        self.in_batches(&partitions, |it, batch| {
+            found.extend(it.shards.find(batch)?.into_iter().map(|(_, it)| it));
+            Ok(())
+        })?;
+        Ok(Inherited::from_iter(found).overridden_only())
     }
 
-    fn create_missing(&self, topics: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
+    fn create_missing(
+        &mut self,
+        topics: &[TopicPath],
+        inherited: &Inherited,
+    ) -> Result<(), Refusal> {
+        self.in_batches(topics, |it, batch| it.create_batch(batch, inherited))
+    }
+
+    fn create_batch(&self, topics: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
         let existing: BTreeSet<_> = self
             .shards
             .find(topics)?

@@ -7,7 +7,8 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 use pelton_shard::{Kv, ReplyFrom, log, reply};
 
-use super::{Job, Worker};
+use super::Worker;
+use super::queue::{Job, Reach};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -60,6 +61,7 @@ impl Link {
         job: fn(&mut Worker, &TopicPath) -> Result<(), Refusal>,
     ) -> Option<ReplyFrom<()>> {
         let jobs = self.0.jobs.load().upgrade()?;
+        let reach = TopicPath::parse(topic).map_or(Reach::Nothing, |it| Reach::of(&it.name));
         let (topic, (done, receiver)) = (topic.to_owned(), reply());
         let job = move |worker: &mut Worker| {
             // The program's own call has succeeded, and must not fail because of the server.
@@ -75,7 +77,7 @@ impl Link {
             worker.update_admission();
             done.send(());
         };
-        jobs.send(Box::new(job)).ok().map(|()| receiver)
+        jobs.send((reach, Box::new(job))).ok().map(|()| receiver)
     }
 }
 

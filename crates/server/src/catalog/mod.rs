@@ -21,6 +21,7 @@ mod policies;
 mod policy_fields;
 mod producers;
 mod properties;
+mod queue;
 mod quotas;
 mod replicated;
 mod rights;
@@ -59,12 +60,14 @@ use crate::error::Refusal;
 use crate::member::Member;
 use crate::properties::Properties;
 use crate::registry::Registry;
+use crate::topic::TopicPath;
 use expiry::Expiry;
 use intents::Intents;
 use partitions::Partitions;
 use policies::Policies;
 use producers::ProducerLimits;
 use properties::TopicProperties;
+use queue::{BATCH_TOPICS, Job, Queue, Reach};
 use rights::Rights;
 use schemas::Schemas;
 use shards::Shards;
@@ -72,8 +75,6 @@ use store::Store;
 
 /// How often a committed change is retried after one of its steps failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-type Job = Box<dyn FnOnce(&mut Worker) + Send>;
 
 /// The server's settings and state that the catalog needs.
 pub(crate) struct CatalogOptions {
@@ -94,6 +95,7 @@ struct Published {
 
 /// The state of the catalog thread. Each part writes to the store before it changes in memory.
 struct Worker {
+    queue: Queue,
     store: Store,
     intents: Intents,
     partitions: Partitions,
@@ -118,14 +120,15 @@ impl Worker {
         let snapshot = store.snapshot()?;
         let policies = Policies::load(&snapshot, Shards::new(runtime))?;
         let shards = Shards::new(runtime);
-        let topics = shards.topics().map_err(failed)?;
-        policies.restore(&topics).map_err(failed)?;
+        let topics = shards.topics(|_| ()).map_err(failed)?;
+        policies.restore_limit().map_err(failed)?;
         let mut worker = Worker {
             published: Arc::new(Published {
                 any_partitioned: AtomicBool::new(false),
                 any_policies: AtomicBool::new(policies.any()),
                 rights: ArcSwap::from_pointee(Rights::load(&snapshot)?),
             }),
+            queue: Queue::default(),
             store,
             intents: Intents::load(&snapshot)?,
             partitions: Partitions::load(&snapshot)?,
@@ -139,6 +142,10 @@ impl Worker {
             registry: options.registry,
             durability: options.durability,
         };
+        if worker.policies.any() {
+            worker.apply_policies(&topics).map_err(failed)?;
+        }
+        topics.iter().for_each(|it| worker.partitions.note(it));
         if options.require_namespaces {
             worker.adopt_namespaces(&topics);
         }
@@ -160,12 +167,17 @@ impl Worker {
 
     fn run(mut self, jobs: &Receiver<Job>) {
         let (retries, idle) = (tick(RETRY_INTERVAL), never());
+        self.queue.connect(jobs.clone());
         loop {
+            while let Some((_, job)) = self.queue.pop() {
+                job(&mut self);
+                self.update_admission();
+            }
             let has_work = !self.intents.is_empty() || self.policies.has_pending();
             let expiry = self.expiry_delay().map_or_else(never, after);
             select! {
                 recv(jobs) -> job => match job {
-                    Ok(job) => job(&mut self),
+                    Ok((_, job)) => job(&mut self),
                     Err(_) => return,
                 },
                 recv(if has_work { &retries } else { &idle }) -> _ => self.retry(),
@@ -191,7 +203,7 @@ impl Worker {
         if self.policies.any() {
             self.announce_policies();
         }
-        self.producers.apply_rates(&self.policies);
+        self.producers.apply_rates(&self.policies, "");
         self.retry();
         self.update_admission();
         Ok(())
@@ -230,8 +242,30 @@ impl Worker {
         if self.published.rights.load().has_grants(scope) {
             self.change_rights(|rights, store| rights.put(store, scope, Default::default()))?;
         }
+        self.partitions.forget(scope);
         self.properties.put(&self.store, scope, Properties::new())?;
         self.policies.remove(&self.store, scope)
+    }
+
+    /// Applies the stored change of a namespace's or topic's policies to its topics.
+    fn spread_policies(&mut self, scope: &str) -> Result<(), Refusal> {
+        let topics = match scope.contains("://") {
+            true => self.partitions.family(&TopicPath::parse(scope)?),
+            false => self.topics_in(scope).map_err(|it| unfinished(&it))?,
+        };
+        self.apply_policies(&topics).map_err(|it| unfinished(&it))?;
+        self.policies.on_applied(scope);
+        Ok(())
+    }
+
+    fn apply_policies(&mut self, topics: &[TopicPath]) -> Result<(), Refusal> {
+        if topics.len() <= BATCH_TOPICS {
+            return self.policies.apply(topics);
+        }
+        self.in_batches(topics, |it, batch| {
+            let stored = it.policies.begin_apply(batch)?;
+            it.pause_until(&Reach::of(&batch[0].name), stored)
+        })
     }
 
     /// Must precede a policy change, so that a topic created while the change is applied to the

@@ -11,6 +11,7 @@ use pelton_wire::{Namespace, ServerError};
 use super::Worker;
 use super::lifecycle::Outcome;
 use super::policies::InitialPolicies;
+use super::queue::Reach;
 use super::rights::Tenant;
 use crate::error::Refusal;
 use crate::topic::{TopicPath, namespace_of, tenant_of};
@@ -31,6 +32,13 @@ impl Worker {
         let scopes = scopes.chain(self.adopted_namespaces.iter().flatten());
         let namespaces = scopes.filter(|scope| !scope.contains("://")).cloned();
         namespaces.chain([Namespace::DEFAULT.to_string()]).collect()
+    }
+
+    /// Returns whether `name` is one of [`Self::stored_namespaces`].
+    fn is_stored(&self, name: &str) -> bool {
+        self.has_scope(name)
+            || self.adopted_namespaces.iter().any(|it| it.contains(name))
+            || name == Namespace::DEFAULT.to_string()
     }
 
     /// Makes [`Self::check_namespace`] refuse every namespace that does not exist now and is not
@@ -60,7 +68,11 @@ impl Worker {
         change: TenantChange,
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
-        let namespaces = self.namespaces_of(name, &elsewhere)?;
+        let namespaces =
+            match !matches!(change, TenantChange::Delete) && self.has_tenant_record(name) {
+                true => BTreeSet::new(),
+                false => self.namespaces_of(name, &elsewhere)?,
+            };
         let exists = self.has_tenant_record(name) || !namespaces.is_empty();
         let tenant = match (change, namespaces.first()) {
             (TenantChange::Create(_), _) if exists => return Ok(Outcome::Exists),
@@ -84,20 +96,22 @@ impl Worker {
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
         let tenant = tenant_of(name);
-        let siblings = self.namespaces_of(tenant, &elsewhere)?;
-        if siblings.contains(name) {
+        if self.is_stored(name)
+            || elsewhere.iter().any(|it| namespace_of(it) == name)
+            || !self.topics_in(name)?.is_empty()
+        {
             return Ok(Outcome::Exists);
         }
-        if siblings.is_empty() && !self.has_tenant_record(tenant) {
+        if !self.has_tenant_record(tenant) && self.namespaces_of(tenant, &elsewhere)?.is_empty() {
             return Err(not_found("tenant", tenant));
         }
         if !settings.is_empty() {
             self.announce_policies();
         }
-        let created = self.policies.create(&self.store, name, settings);
-        self.producers.apply_rates(&self.policies);
+        self.policies.create(&self.store, name, settings)?;
+        self.producers.apply_rates(&self.policies, name);
         self.update_admission();
-        created.map(|()| Outcome::Done)
+        self.spread_policies(name).map(|()| Outcome::Done)
     }
 
     /// Deletes a namespace without topics. Its own record goes last, so that a deletion that a crash
@@ -111,7 +125,7 @@ impl Worker {
         if let Some(topic) = self.topic_in(name, elsewhere)? {
             return Ok(Outcome::InUse(topic));
         }
-        if !self.stored_namespaces().contains(name) {
+        if !self.is_stored(name) {
             return Err(not_found("namespace", name));
         }
         self.purge_topic_records(name, true)?;
@@ -123,11 +137,11 @@ impl Worker {
     }
 
     pub(super) fn topic_in(
-        &self,
+        &mut self,
         namespace: &str,
         elsewhere: Vec<String>,
     ) -> Result<Option<String>, Refusal> {
-        let topics = self.shards.topics()?.into_iter().map(|it| it.name);
+        let topics = self.topics_in(namespace)?.into_iter().map(|it| it.name);
         let names = self
             .partitions
             .topics()
@@ -150,10 +164,13 @@ impl Worker {
             .policies
             .scopes()
             .chain(rights.scopes().filter(|_| with_rights));
-        let records = records.chain(self.schemas.topics()).cloned();
-        for topic in BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace)) {
+        let records = records.chain(self.schemas.topics());
+        for topic in
+            BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace).cloned())
+        {
             self.schemas.purge(&self.store, &topic)?;
             self.remove_scope(&topic)?;
+            self.pause(Reach::of(namespace));
         }
         Ok(())
     }
@@ -163,12 +180,14 @@ impl Worker {
     }
 
     fn namespaces_of(
-        &self,
+        &mut self,
         tenant: &str,
         elsewhere: &[String],
     ) -> Result<BTreeSet<String>, Refusal> {
         let mut names = self.stored_namespaces();
-        let topics = self.shards.topics()?;
+        let topics = self.list_topics(&Reach::of(tenant), |_, it| {
+            tenant_of(it.namespace()) == tenant
+        })?;
         let topics = topics.iter().map(|it| &it.name).chain(elsewhere);
         names.extend(topics.map(|it| namespace_of(it).to_owned()));
         names.retain(|name| tenant_of(name) == tenant);

@@ -1,6 +1,6 @@
 //! Partition counts. Each partition is an ordinary topic; its parent exists only here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use pelton_shard::broker::{Resource, check_name};
@@ -21,13 +21,19 @@ pub(super) struct Partitions {
     stored: BTreeMap<String, u32>,
     /// The stored counts, raised by the partitions that the library has added.
     counts: BTreeMap<String, u32>,
+    /// The topics that are named like partitions, but that no stored count covered when they were seen.
+    undeclared: BTreeSet<String>,
 }
 
 impl Partitions {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Partitions> {
         let stored = snapshot.table(TABLE)?;
         let counts = stored.clone();
-        Ok(Partitions { stored, counts })
+        Ok(Partitions {
+            stored,
+            counts,
+            undeclared: BTreeSet::new(),
+        })
     }
 
     pub(super) fn any(&self) -> bool {
@@ -51,6 +57,31 @@ impl Partitions {
             Some(count) => self.counts.insert(topic.to_owned(), count),
             None => self.counts.remove(topic),
         };
+    }
+
+    /// Makes a topic part of its parent's [family](Self::family).
+    pub(super) fn note(&mut self, path: &TopicPath) {
+        if (path.partition).is_some_and(|it| it.cast_unsigned() >= self.stored_count(&path.parent))
+        {
+            self.undeclared.insert(path.name.clone());
+        }
+    }
+
+    pub(super) fn forget(&mut self, deleted: &str) {
+        self.undeclared.remove(deleted);
+    }
+
+    /// Returns a topic and those that share its policies and schemas. Not all of them need exist.
+    pub(super) fn family(&self, path: &TopicPath) -> Vec<TopicPath> {
+        let prefix = format!("{}-partition-", path.name);
+        let similar = self.undeclared.range(prefix.clone()..);
+        let similar = similar
+            .take_while(|it| it.starts_with(&prefix))
+            .flat_map(|it| TopicPath::parse(it));
+        let mut all = path.partitions(0..self.count(&path.name));
+        all.extend(similar.filter(|it| it.parent == path.name && !self.contains(it)));
+        all.push(path.clone());
+        all
     }
 
     /// The names of all partitioned topics.

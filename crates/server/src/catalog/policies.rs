@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use pelton_shard::block_on;
 use pelton_shard::broker::{DeadLetter, FoundTopic, Request, Settings, ShardOp, TopicOp};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -24,7 +25,6 @@ use super::policy_fields::{DEAD_LETTER_POLICY, POLICY_FIELDS, PolicyField};
 use super::quotas::{QUOTA_POLICY, QuotaType, Quotas};
 use super::shards::Shards;
 use super::store::{Snapshot, Store};
-use super::unfinished;
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -152,18 +152,12 @@ impl Policies {
         self.nearest(&scopes_of(topic), name)
     }
 
-    /// Returns the name and threshold, in bytes, of each topic that has a compaction threshold.
-    pub(super) fn compaction_thresholds(&self) -> Result<Vec<(String, u64)>, Refusal> {
+    pub(super) fn any_compaction_threshold(&self) -> bool {
         let is_set = |values: &Values| matches!(values.get(THRESHOLD_POLICY), Some(Some(_)));
-        if !self.scopes.values().any(is_set) {
-            return Ok(Vec::new());
-        }
-        let topics = self.shards.topics()?.into_iter();
-        let with_threshold = |it| self.compaction_threshold(&it).map(|bytes| (it.name, bytes));
-        Ok(topics.filter_map(with_threshold).collect())
+        self.scopes.values().any(is_set)
     }
 
-    fn compaction_threshold(&self, topic: &TopicPath) -> Option<u64> {
+    pub(super) fn compaction_threshold(&self, topic: &TopicPath) -> Option<u64> {
         let bytes = self.of_topic(topic, THRESHOLD_POLICY);
         bytes.filter(|&bytes| bytes > 0 && topic.persistent)
     }
@@ -183,7 +177,7 @@ impl Policies {
         self.store_scope(store, namespace, values)?;
         // A client may have created a topic in it meanwhile.
         self.pending.entry(namespace.to_owned()).or_default();
-        self.apply_pending().map_err(|refusal| unfinished(&refusal))
+        Ok(())
     }
 
     pub(super) fn has(&self, scope: &str) -> bool {
@@ -204,7 +198,7 @@ impl Policies {
         self.scopes.get(scope)?.get(field.name())?.clone()
     }
 
-    /// Sets or unsets a field, and applies the change to the scope's topics before returning.
+    /// Sets or unsets a field, and leaves the scope pending.
     pub(super) fn set(
         &mut self,
         store: &Store,
@@ -283,7 +277,7 @@ impl Policies {
             .entry(scope.to_owned())
             .or_default()
             .insert(name);
-        self.apply_pending().map_err(|refusal| unfinished(&refusal))
+        Ok(())
     }
 
     fn store_scope(&mut self, store: &Store, scope: &str, values: Values) -> Result<(), Refusal> {
@@ -297,19 +291,12 @@ impl Policies {
         Ok(())
     }
 
-    /// Applies stored changes to the topics of their scopes.
-    pub(super) fn apply_pending(&mut self) -> Result<(), Refusal> {
-        if self.has_pending() {
-            let mut topics = self.shards.topics()?;
-            topics.retain(|path| {
-                scopes_of(path)
-                    .iter()
-                    .any(|&it| self.pending.contains_key(it))
-            });
-            self.apply(&topics)?;
-            self.pending.clear();
-        }
-        Ok(())
+    pub(super) fn pending(&self) -> Vec<String> {
+        self.pending.keys().cloned().collect()
+    }
+
+    pub(super) fn on_applied(&mut self, scope: &str) {
+        self.pending.remove(scope);
     }
 
     pub(super) fn unacked_limit(&self) -> Option<u64> {
@@ -329,11 +316,8 @@ impl Policies {
         self.limit_shards(limit.unwrap_or(0))
     }
 
-    /// Applies everything that is stored to all `topics`.
-    pub(super) fn restore(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
-        if self.any() {
-            self.apply(topics)?;
-        }
+    /// Applies the stored limit on unacked messages.
+    pub(super) fn restore_limit(&self) -> Result<(), Refusal> {
         self.unacked_limit
             .map_or(Ok(()), |messages| self.limit_shards(messages))
     }
@@ -356,6 +340,14 @@ impl Policies {
 
     /// Applies the stored policies to those of `topics` that exist.
     pub(super) fn apply(&self, topics: &[TopicPath]) -> Result<(), Refusal> {
+        block_on(self.begin_apply(topics)?)
+    }
+
+    /// Like [`Self::apply`], but the caller waits for the new settings to be stored.
+    pub(super) fn begin_apply<'a>(
+        &self,
+        topics: &'a [TopicPath],
+    ) -> Result<impl Future<Output = Result<(), Refusal>> + use<'a>, Refusal> {
         let (mut changes, mut views) = (Vec::new(), ViewChanges::default());
         for (path, mut found) in self.shards.find(topics)? {
             let topic = found.id;
@@ -378,7 +370,8 @@ impl Policies {
             }
         }
         let result = views.apply(&self.shards);
-        self.shards.run(changes).and(result)
+        let replies = self.shards.send(changes);
+        Ok(async move { replies.await.and(result) })
     }
 
     /// Returns whether a pending change to the topic or its parent replaces the overridden field `key`.

@@ -99,7 +99,12 @@ impl ProducerLimits {
             permits: Vec::new(),
             throttle: Arc::default(),
         });
-        topic.permits.retain(|it| it.strong_count() > 0);
+        let count = topic.permits.len();
+        if count == topic.permits.capacity() || (max > 0 && count >= max) {
+            topic.permits.retain(|it| it.strong_count() > 0);
+            // As many producers again can then be added without a scan.
+            topic.permits.reserve(topic.permits.len());
+        }
         if may_refuse && max > 0 && topic.permits.len() >= max {
             // Clients match on the start of this text.
             let text = format!(
@@ -109,13 +114,19 @@ impl ProducerLimits {
             return Err(Refusal::new(ServerError::ProducerBusy, text));
         }
         topic.permits.push(permit);
-        topic.apply_rate(policies);
+        topic.apply_rate(policies, topic.permits.len() - 1);
         Ok(())
     }
 
-    /// Applies the stored rates to the producers that are attached.
-    pub(super) fn apply_rates(&self, policies: &Policies) {
-        self.topics.values().for_each(|it| it.apply_rate(policies));
+    /// Applies the stored rates to the producers of a topic, a namespace, or with "" of all.
+    pub(super) fn apply_rates(&self, policies: &Policies, scope: &str) {
+        for domain in ["", "persistent://", "non-persistent://"] {
+            let prefix = format!("{domain}{scope}");
+            let topics = self.topics.range(prefix.clone()..);
+            for (_, topic) in topics.take_while(|it| it.0.starts_with(&prefix)) {
+                topic.apply_rate(policies, 0);
+            }
+        }
     }
 
     /// Keeps a topic that is in debt, or a client could evade the rate by reopening its producer.
@@ -131,12 +142,15 @@ impl ProducerLimits {
 }
 
 impl TopicLimits {
-    fn apply_rate(&self, policies: &Policies) {
+    fn apply_rate(&self, policies: &Policies, first_permit: usize) {
         let rate = policies.of_topic(&self.path, PUBLISH_RATE_POLICY);
         let rate: PublishRate = rate.unwrap_or_default();
         self.throttle.set(rate);
         if rate.is_limited() {
-            for slot in self.permits.iter().filter_map(Weak::upgrade) {
+            for slot in self.permits[first_permit..]
+                .iter()
+                .filter_map(Weak::upgrade)
+            {
                 slot.get_or_init(|| Arc::clone(&self.throttle));
             }
         }

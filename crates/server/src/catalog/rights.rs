@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use rpds::RedBlackTreeMapSync;
 use serde::{Deserialize, Serialize};
 
 use super::store::{Snapshot, Store};
@@ -28,15 +29,16 @@ pub(crate) struct Tenant {
 /// Everything that gives a role a right. A scope is a namespace (`tenant/name`) or a full topic name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rights {
-    scopes: BTreeMap<String, Grants>,
-    tenants: BTreeMap<String, Tenant>,
+    // Persistent maps, because each change publishes a copy.
+    scopes: RedBlackTreeMapSync<String, Grants>,
+    tenants: RedBlackTreeMapSync<String, Tenant>,
 }
 
 impl Rights {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Rights> {
         Ok(Rights {
-            scopes: snapshot.table(TABLE)?,
-            tenants: snapshot.table(TENANT_TABLE)?,
+            scopes: snapshot.table(TABLE)?.into_iter().collect(),
+            tenants: snapshot.table(TENANT_TABLE)?.into_iter().collect(),
         })
     }
 
@@ -89,10 +91,10 @@ impl Rights {
     ) -> Result<(), Refusal> {
         if let Some(tenant) = tenant {
             store.put(TENANT_TABLE, name, &tenant)?;
-            self.tenants.insert(name.to_owned(), tenant);
+            self.tenants.insert_mut(name.to_owned(), tenant);
         } else {
             store.remove(TENANT_TABLE, [name])?;
-            self.tenants.remove(name);
+            self.tenants.remove_mut(name);
         }
         Ok(())
     }
@@ -122,10 +124,10 @@ impl Rights {
     ) -> Result<(), Refusal> {
         if grants.is_empty() {
             store.remove(TABLE, [scope])?;
-            self.scopes.remove(scope);
+            self.scopes.remove_mut(scope);
         } else {
             store.put(TABLE, scope, &grants)?;
-            self.scopes.insert(scope.to_owned(), grants);
+            self.scopes.insert_mut(scope.to_owned(), grants);
         }
         Ok(())
     }

@@ -3,7 +3,8 @@
 //! Versions count from 0. An identical definition keeps its version, and the topic's [`Strategy`]
 //! decides on a new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
 use pelton_wire::{Schema, SchemaType, ServerError};
@@ -51,19 +52,48 @@ impl StoredSchema {
         SchemaType::from_number(self.type_number).unwrap_or_default()
     }
 
+    /// Returns a hash of the definition that its layout does not affect.
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        match serde_json::from_slice::<Value>(&self.data) {
+            Ok(json) => json.hash(&mut hasher),
+            Err(_) => self.data.hash(&mut hasher),
+        }
+        hasher.finish()
+    }
+
     fn definition(&self) -> Definition<'_> {
         (self.schema_type(), &self.data)
     }
 }
 
-/// All versions of all topics, in order. `None` marks a deletion: earlier versions no longer constrain
-/// new ones, but keep their numbers, because stored messages refer to them.
+/// The versions of one topic.
 #[derive(Debug, Default)]
-pub(super) struct Schemas(BTreeMap<String, Vec<Option<StoredSchema>>>);
+struct Versions {
+    /// `None` marks a deletion: earlier versions no longer constrain new ones, but keep their numbers,
+    /// because stored messages refer to them.
+    all: Vec<Option<StoredSchema>>,
+    /// The fingerprint and number of each version since the last deletion.
+    live: BTreeSet<(u64, usize)>,
+}
+
+impl Versions {
+    fn push(&mut self, schema: Option<StoredSchema>) {
+        match &schema {
+            Some(it) => _ = self.live.insert((it.fingerprint(), self.all.len())),
+            None => self.live.clear(),
+        }
+        self.all.push(schema);
+    }
+}
+
+/// The versions of all topics.
+#[derive(Debug, Default)]
+pub(super) struct Schemas(BTreeMap<String, Versions>);
 
 impl Schemas {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Schemas> {
-        let mut topics: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut topics: BTreeMap<_, Versions> = BTreeMap::new();
         for (key, schema) in snapshot.table(TABLE)? {
             if let Some(topic) = topic_of_key(&key) {
                 topics.entry(topic.to_owned()).or_default().push(schema);
@@ -94,8 +124,10 @@ impl Schemas {
             old.type_number == schema.type_number
                 && (old.data == schema.data || (parsed.is_some() && json(old) == parsed))
         };
-        let found = self.live(&path.parent).find(|(_, old)| is_same(old));
-        found.map(|(version, _)| version)
+        let (versions, hash) = (self.0.get(&path.parent)?, schema.fingerprint());
+        let mut similar = versions.live.range((hash, 0)..=(hash, usize::MAX));
+        let found = similar.rfind(|it| versions.all[it.1].as_ref().is_some_and(is_same));
+        found.map(|&(_, version)| version as u64)
     }
 
     /// Checks that a schema is compatible, and returns its version if it is already registered.
@@ -188,7 +220,7 @@ impl Schemas {
     }
 
     fn versions(&self, topic: &str) -> &[Option<StoredSchema>] {
-        self.0.get(topic).map_or(&[], Vec::as_slice)
+        self.0.get(topic).map_or(&[], |it| it.all.as_slice())
     }
 
     fn append(

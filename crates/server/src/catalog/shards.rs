@@ -1,6 +1,7 @@
 //! Blocking requests from the catalog thread to the shards that own topics.
 
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 
 use pelton_shard::broker::{
     FoundTopic, InitialPosition, NamedOp, Reply, Request, RequestError, SubscriptionOp, TopicStats,
@@ -46,21 +47,42 @@ impl Shards {
         &self,
         requests: impl IntoIterator<Item = (&'a TopicPath, impl Into<ShardCall<T>>)>,
     ) -> Result<Vec<Option<T>>, Refusal> {
-        let sent: Vec<_> = requests
-            .into_iter()
-            .map(|(topic, request)| self.owner(topic).call(request))
-            .collect();
-        let replies: Vec<_> = sent.into_iter().map(wait).collect();
-        replies.into_iter().collect()
+        block_on(self.send(requests))
+    }
+
+    /// Like [`Self::run`], but returns once the requests are sent.
+    pub(super) fn send<'a, T, R: Into<ShardCall<T>>, I: IntoIterator<Item = (&'a TopicPath, R)>>(
+        &self,
+        requests: I,
+    ) -> impl Future<Output = Result<Vec<Option<T>>, Refusal>> + use<'a, T, R, I> {
+        let send = |(topic, request): (&TopicPath, R)| self.owner(topic).call(request);
+        let sent: Vec<CallReply<T>> = requests.into_iter().map(send).collect();
+        async move {
+            let mut replies = Vec::new();
+            for reply in sent {
+                replies.push(unless_missing(reply.await));
+            }
+            replies.into_iter().collect()
+        }
     }
 
     /// Lists the topics that clients can reach. Repeats the scan if a topic moved during it.
-    pub(super) fn topics(&self) -> Result<Vec<TopicPath>, Refusal> {
+    /// `filter` removes the unwanted ones from each page.
+    pub(super) fn topics(
+        &self,
+        filter: impl FnMut(&mut Vec<TopicPath>),
+    ) -> Result<Vec<TopicPath>, Refusal> {
+        let filter = RefCell::new(filter);
         let retry = Retry::Until(self.clock.clone(), self.now_ns() + LISTING_TIMEOUT_NS);
         let names = block_on(self.router.walk(retry, |earlier| async {
-            let mut names: BTreeSet<String> = earlier.unwrap_or_default();
+            let mut names: BTreeMap<String, TopicPath> = earlier.unwrap_or_default();
             for shard in &self.handles {
-                shard.topic_names(|page| names.extend(page)).await?;
+                let add = |page: Vec<String>| {
+                    let mut page = Vec::from_iter(page.iter().filter_map(|it| self.path_of(it)));
+                    filter.borrow_mut()(&mut page);
+                    names.extend(page.into_iter().map(|it| (it.name.clone(), it)));
+                };
+                shard.topic_names(add).await?;
             }
             Ok::<_, Refusal>(names)
         }))?;
@@ -69,11 +91,7 @@ impl Shards {
                 "topics cannot be listed while they are moving",
             ));
         }
-        Ok(names
-            .result
-            .iter()
-            .filter_map(|it| self.path_of(it))
-            .collect())
+        Ok(names.result.into_values().collect())
     }
 
     /// Returns the path by which clients reach a topic, if they can.
@@ -186,7 +204,11 @@ impl Shards {
 }
 
 fn wait<T>(reply: CallReply<T>) -> Result<Option<T>, Refusal> {
-    match block_on(reply) {
+    unless_missing(block_on(reply))
+}
+
+fn unless_missing<T>(result: Result<T, CallError>) -> Result<Option<T>, Refusal> {
+    match result {
         Err(CallError::Refused(RequestError::NotFound { .. })) => Ok(None),
         result => Ok(Some(result?)),
     }

@@ -355,3 +355,48 @@ fn a_grant_that_outlives_its_topic_can_be_revoked() {
     assert_eq!(it.get(&grants), json!({"r": ["produce"]}));
     it.run(&format!("DELETE {grants}/r"));
 }
+
+#[test]
+fn long_operations_of_several_namespaces_each_reach_all_their_topics() {
+    let server = Server::start(&[]);
+    let address = server.address_of("http");
+    let topic = |name| format!("/admin/v2/persistent/acme/{name}/t");
+    let at_once = |method, path: &dyn Fn(u32) -> String| {
+        std::thread::scope(|scope| {
+            for name in 70..73 {
+                let (path, body) = (path(name), name.to_string());
+                scope.spawn(move || {
+                    let response = Request::new(method, &path).body(&body).send(address);
+                    assert_eq!(response.status, 204, "{}", response.text());
+                });
+            }
+        });
+    };
+    at_once("PUT", &|it| format!("{}/partitions", topic(it)));
+    at_once("POST", &|it| format!("{ACME}/{it}/messageTTL"));
+    for name in 70..73 {
+        for index in 0..name {
+            let path = format!("{}-partition-{index}/messageTTL?applied=true", topic(name));
+            assert_eq!(server.get(&path), name);
+        }
+    }
+    at_once("DELETE", &|it| format!("{}/partitions", topic(it)));
+    for name in 70..73 {
+        assert_eq!(server.get(&format!("{ACME}/{name}/topics")), json!([]));
+    }
+}
+
+#[test]
+fn a_policy_reaches_a_topic_that_is_only_named_like_a_partition() {
+    let (mut it, topic) = (Fixture::start(), "/admin/v2/persistent/acme/a/t");
+    it.run(&format!("PUT {topic}-partition-7"));
+    it.run(&format!("PUT {topic}/partitions 2"));
+    for seconds in [5, 6] {
+        it.run(&format!("POST {topic}/messageTTL {seconds}"));
+        assert_eq!(
+            it.get(&format!("{topic}-partition-7/messageTTL?applied=true")),
+            seconds
+        );
+        it = it.restart(&[]);
+    }
+}

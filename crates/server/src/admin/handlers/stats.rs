@@ -294,7 +294,9 @@ fn by_consumer<'a>(
             all.entry(id.slot).or_default().reasons.push(reason);
         }
     }
-    for client in clients.iter().filter(|client| client.name() == sub.name) {
+    // The registry lists them by name.
+    let clients = &clients[clients.partition_point(|it| it.name() < sub.name.as_str())..];
+    for client in clients.iter().take_while(|it| it.name() == sub.name) {
         if let Some(attached) = client.client() {
             all.entry(attached.slot).or_default().client = Some(client);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::api::{MetaDone, MetaOp};
+use crate::api::{MetaDone, MetaOp, join_amendments};
 
 pub use pelton_storage::fake::{Disk, Fault, Rng};
 
@@ -31,11 +31,11 @@ impl Meta {
         self.store.extend(records);
     }
 
-    /// Returns all records in key order.
+    /// Returns all records in key order, as a broker restores them.
     #[must_use]
     pub fn records(&self) -> Vec<(String, Vec<u8>)> {
         let pair = |(key, value): (&String, &Vec<u8>)| (key.clone(), value.clone());
-        self.store.iter().map(pair).collect()
+        join_amendments(self.store.iter().map(pair).collect())
     }
 
     /// Queues a transaction behind the earlier ones of its shard.

@@ -11,8 +11,8 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, Letter, MetaOp, NEXT_KEY_PREFIX,
-    OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
+    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, Letter, MetaOp,
+    NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
 use crate::ids::SubId;
@@ -62,6 +62,9 @@ pub(crate) enum Change {
     },
 }
 
+/// A key and its new value.
+type Write = (String, Option<Vec<u8>>);
+
 /// Requests in order of arrival.
 pub(crate) type RequestQueue = VecDeque<(RequestId, Request)>;
 
@@ -71,6 +74,15 @@ pub(crate) struct Transaction {
     pub(crate) id: RequestId,
     pub(crate) name: String,
     pub(crate) change: Change,
+    pub(crate) written: Written,
+}
+
+/// What a transaction stores of its topic.
+#[derive(Debug)]
+pub(crate) enum Written {
+    Record,
+    Amendment(Vec<u8>),
+    Nothing,
 }
 
 /// The metadata writes of a shard.
@@ -126,7 +138,7 @@ impl Metadata {
         format!("{NEXT_KEY_PREFIX}{}", self.shard)
     }
 
-    fn next_key_write(&self) -> (String, Option<Vec<u8>>) {
+    fn next_key_write(&self) -> Write {
         (
             self.next_key_name(),
             Some(self.next_key.to_string().into_bytes()),
@@ -143,27 +155,51 @@ impl Metadata {
             format!("{TOPIC_PREFIX}{}", record.name),
             Some(record.encode()),
         );
-        self.begin(id, &record.name, vec![write, self.next_key_write()], change)
+        let mut writes = vec![write, self.next_key_write()];
+        writes.extend(amendment_removals(&record.name, record.amendments));
+        self.begin(id, &record.name, writes, change, Written::Record)
     }
 
-    pub(crate) fn delete_topic(&mut self, id: RequestId, name: &str, change: Change) -> Effect {
-        self.begin(
-            id,
-            name,
-            vec![(format!("{TOPIC_PREFIX}{name}"), None)],
-            change,
-        )
+    pub(crate) fn amend_topic(
+        &mut self,
+        id: RequestId,
+        name: &str,
+        amendment: &Amendment,
+        change: Change,
+    ) -> Effect {
+        let value = serde_json::to_vec(amendment).expect("strings and numbers serialize to JSON");
+        let write = (Amendment::key(name, amendment.number), Some(value.clone()));
+        let writes = vec![write, self.next_key_write()];
+        self.begin(id, name, writes, change, Written::Amendment(value))
     }
 
-    pub(crate) fn delete_records(&mut self, id: RequestId, names: &[String]) -> Effect {
-        let writes = names.iter().map(|it| (format!("{TOPIC_PREFIX}{it}"), None));
-        self.begin(id, ENGINE_NAME, writes.collect(), Change::DeleteRecords)
+    pub(crate) fn delete_topic(
+        &mut self,
+        id: RequestId,
+        name: &str,
+        amendments: u32,
+        change: Change,
+    ) -> Effect {
+        let writes = topic_removals(name, amendments).collect();
+        self.begin(id, name, writes, change, Written::Nothing)
+    }
+
+    pub(crate) fn delete_records(&mut self, id: RequestId, topics: &[(String, u32)]) -> Effect {
+        let writes = topics.iter().flat_map(|it| topic_removals(&it.0, it.1));
+        let change = Change::DeleteRecords;
+        self.begin(id, ENGINE_NAME, writes.collect(), change, Written::Nothing)
     }
 
     pub(crate) fn put_engine_rate(&mut self, id: RequestId, rate: DispatchRate) -> Effect {
         let value = serde_json::to_vec(&rate).expect("numbers serialize to JSON");
         let writes = vec![(DISPATCH_RATE_KEY.to_owned(), Some(value))];
-        self.begin(id, ENGINE_NAME, writes, Change::DispatchRate(rate))
+        self.begin(
+            id,
+            ENGINE_NAME,
+            writes,
+            Change::DispatchRate(rate),
+            Written::Nothing,
+        )
     }
 
     /// Reserves a key for an incoming copy, so that no other topic gets it even if the copy is
@@ -171,7 +207,13 @@ impl Metadata {
     pub(crate) fn reserve_import(&mut self, id: RequestId, head: Box<CopyHead>) -> Effect {
         let name = head.name.clone();
         let change = Change::BeginImport(TopicKey(self.new_key()), head);
-        self.begin(id, &name, vec![self.next_key_write()], change)
+        self.begin(
+            id,
+            &name,
+            vec![self.next_key_write()],
+            change,
+            Written::Nothing,
+        )
     }
 
     /// Makes the requests of a topic wait while its record is written, by this shard or another.
@@ -189,14 +231,22 @@ impl Metadata {
         &mut self,
         id: RequestId,
         name: &str,
-        writes: Vec<(String, Option<Vec<u8>>)>,
+        writes: Vec<Write>,
         change: Change,
+        written: Written,
     ) -> Effect {
         self.hold(name);
         self.last_token += 1;
         let (token, name) = (self.last_token, name.to_owned());
-        self.in_flight
-            .insert(token, Transaction { id, name, change });
+        self.in_flight.insert(
+            token,
+            Transaction {
+                id,
+                name,
+                change,
+                written,
+            },
+        );
         Effect::Meta(MetaOp { token, writes })
     }
 
@@ -257,6 +307,14 @@ impl Metadata {
         log.forget_unopened();
         Ok(())
     }
+}
+
+fn amendment_removals(topic: &str, count: u32) -> impl Iterator<Item = Write> {
+    (0..count).map(|number| (Amendment::key(topic, number), None))
+}
+
+fn topic_removals(topic: &str, amendments: u32) -> impl Iterator<Item = Write> {
+    amendment_removals(topic, amendments).chain([(format!("{TOPIC_PREFIX}{topic}"), None)])
 }
 
 #[cfg(test)]

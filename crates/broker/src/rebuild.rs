@@ -8,6 +8,7 @@ use pelton_storage::{Durability, FoundTopic, KeptTopic, SubKey, TopicKey};
 
 use crate::api::{
     DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, SubscriptionRecord, TOPIC_PREFIX, TopicRecord,
+    join_amendments,
 };
 use crate::metadata::{KEY_BITS, KEY_MASK};
 
@@ -41,7 +42,7 @@ impl RebuiltMetadata {
             is_from_logs: stored.is_none(),
             ..RebuiltMetadata::default()
         };
-        for (key, value) in stored.unwrap_or_default() {
+        for (key, value) in &join_amendments(stored.unwrap_or_default().to_vec()) {
             metadata.is_from_logs |= metadata.restore(key, value).is_none();
         }
         let found = (0..)

@@ -17,7 +17,7 @@ use pelton_broker::storage::{
     Options, Place, Position, RecoverError, RecoverReport, Recovered, Repair, SegmentInfo,
     TopicKey, TopicSlot, flipped_tail,
 };
-use pelton_broker::{TOPIC_PREFIX, TopicRecord};
+use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_sys::{Kv, private_file};
 
 use crate::SHARDS_MAX;
@@ -253,7 +253,7 @@ impl Metadata {
             ..Metadata::default()
         };
         while metadata.reached.pop_if(|reached| *reached == 0).is_some() {}
-        for (key, value) in records {
+        for (key, value) in &join_amendments(records.clone()) {
             if key.starts_with(TOPIC_PREFIX) {
                 let record = TopicRecord::decode(key, value)?;
                 metadata.topics.insert((record.shard, record.key), record);

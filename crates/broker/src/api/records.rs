@@ -1,6 +1,6 @@
 //! The stored metadata of topics and subscriptions. Entries and cursors are stored in the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, SubKey, TopicKey};
@@ -61,6 +61,43 @@ pub struct TopicRecord {
     pub terminated: bool,
     /// Its durable subscriptions.
     pub subscriptions: Vec<SubscriptionRecord>,
+    /// The stored amendments have numbers below this. Writing the whole record removes them.
+    #[serde(skip)]
+    pub amendments: u32,
+}
+
+/// A change to one subscription, stored after a record that is too large to write for each change.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Amendment {
+    pub(crate) number: u32,
+    pub(crate) subscription: String,
+    /// `None` deletes it.
+    pub(crate) becomes: Option<SubscriptionRecord>,
+}
+
+impl Amendment {
+    /// No name has a line break. Releases without amendments take the key for that of a topic, and
+    /// refuse its value.
+    pub(crate) fn key(topic: &str, number: u32) -> String {
+        format!("{TOPIC_PREFIX}{topic}\n{number:010}")
+    }
+}
+
+/// Appends the amendments among stored `records` to the values of their topics, which
+/// [`TopicRecord::decode`] then reads as one.
+#[must_use]
+pub fn join_amendments(mut records: Vec<(String, Vec<u8>)>) -> Vec<(String, Vec<u8>)> {
+    records.sort();
+    records.dedup_by(|(key, amendment), (topic, value)| {
+        let amends = key
+            .split_once('\n')
+            .is_some_and(|it| it.0 == topic.as_str());
+        if amends {
+            value.append(amendment);
+        }
+        amends
+    });
+    records
 }
 
 /// A durable subscription within a [`TopicRecord`].
@@ -112,12 +149,13 @@ impl TopicRecord {
             topic_epoch: None,
             terminated: false,
             subscriptions: Vec::new(),
+            amendments: 0,
         };
         record.set_overridden(&BTreeSet::new());
         record
     }
 
-    /// Decodes a record.
+    /// Decodes a record, and applies the amendments that follow it.
     ///
     /// # Errors
     /// Fails on invalid JSON or an unknown durability.
@@ -126,11 +164,36 @@ impl TopicRecord {
             key: key.to_owned(),
             why,
         };
-        let record: Self = serde_json::from_slice(value).map_err(|e| error(e.to_string()))?;
+        let record = Self::parse(value).map_err(|e| error(e.to_string()))?;
         if record.durable().is_none() {
             return Err(error(format!("unknown durability {:?}", record.durability)));
         }
         Settings::from_stored(&record.settings).map_err(|e| error(e.to_string()))?;
+        Ok(record)
+    }
+
+    fn parse(value: &[u8]) -> serde_json::Result<Self> {
+        let mut json = serde_json::Deserializer::from_slice(value);
+        let mut record = Self::deserialize(&mut json)?;
+        let mut amendments = json.into_iter::<Amendment>().peekable();
+        if amendments.peek().is_none() {
+            return Ok(record);
+        }
+        let names = record.subscriptions.iter().map(|it| it.name.clone());
+        let mut places = BTreeMap::from_iter(names.zip(0_usize..));
+        let mut all = Vec::from_iter(record.subscriptions.into_iter().map(Some));
+        for amendment in amendments {
+            let amendment = amendment?;
+            record.amendments = amendment.number.saturating_add(1);
+            match places.get(&amendment.subscription) {
+                Some(&place) if all[place].is_some() => all[place] = amendment.becomes,
+                _ => {
+                    places.insert(amendment.subscription, all.len());
+                    all.push(amendment.becomes);
+                }
+            }
+        }
+        record.subscriptions = all.into_iter().flatten().collect();
         Ok(record)
     }
 

@@ -10,7 +10,7 @@ use crate::api::{
     Address, CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId,
     Response, TopicId, TopicRecord,
 };
-use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction};
+use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction, Written};
 use crate::scan::STEPS_PER_TURN;
 use crate::topic::{NewSub, Topics};
 
@@ -89,10 +89,19 @@ impl Broker {
     }
 
     pub(super) fn on_metadata_done(&mut self, done: MetaDone) {
-        let Some((Transaction { id, name, change }, queue)) = self.metadata.finish(done.token)
+        let Some((
+            Transaction {
+                id,
+                name,
+                change,
+                written,
+            },
+            queue,
+        )) = self.metadata.finish(done.token)
         else {
             return;
         };
+        let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),
             Err(error) => Err(RequestError::Metadata {
@@ -100,7 +109,17 @@ impl Broker {
                 error,
             }),
         };
-        self.describe(&name);
+        if is_stored && let Some(topic) = self.topics.named(&name) {
+            let (topic, slot) = (topic.info().id, topic.info().slot);
+            match written {
+                Written::Record => {
+                    self.topics[topic].clear_amendments();
+                    self.describe(&name);
+                }
+                Written::Amendment(text) => self.cx.log.extend_description(slot, &text),
+                Written::Nothing => {}
+            }
+        }
         self.cx.respond(id, response);
         self.resume(&name, queue);
         self.close_log_if_idle();

@@ -5,8 +5,8 @@ use pelton_storage::{Durability, SubKey};
 
 use super::Broker;
 use crate::api::{
-    Acks, ConsumerId, InitialPosition, Reply, RequestError, RequestId, Resource, Response, SeekTo,
-    Subscribe, SubscriptionRecord, TopicId, check_name,
+    Acks, Amendment, ConsumerId, InitialPosition, Reply, RequestError, RequestId, Resource,
+    Response, SeekTo, Subscribe, SubscriptionRecord, TopicId, check_name,
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
@@ -41,9 +41,14 @@ impl Broker {
             ..self.new_sub_record(topic, &request.subscription, key, request.initial)
         };
         let change = Change::NewSubscription(key, request);
-        self.change(id, topic, is_stored, change, |record| {
-            record.subscriptions.push(stored)
-        })
+        self.store_sub(
+            id,
+            topic,
+            is_stored,
+            change,
+            stored.name.clone(),
+            Some(stored),
+        )
     }
 
     pub(super) fn ensure_subscription(
@@ -67,9 +72,14 @@ impl Broker {
             initial,
         };
         let is_stored = self.topics[topic].is_stored();
-        self.change(id, topic, is_stored, change, |record| {
-            record.subscriptions.push(stored)
-        })
+        self.store_sub(
+            id,
+            topic,
+            is_stored,
+            change,
+            stored.name.clone(),
+            Some(stored),
+        )
     }
 
     fn new_sub_record(
@@ -135,19 +145,14 @@ impl Broker {
 
     pub(super) fn unsubscribe(&mut self, id: RequestId, sub: SubId) -> Response {
         let sub = &self.subs[sub];
-        let (key, users) = (sub.info().key, sub.ports().len());
+        let (name, users) = (sub.info().name.to_string(), sub.ports().len());
         if users > 0 {
-            let (what, name) = (Resource::Subscription, sub.info().name.to_string());
+            let what = Resource::Subscription;
             return Err(RequestError::InUse { what, name, users });
         }
         let change = Change::Unsubscribe(sub.info().id);
-        self.change(
-            id,
-            sub.info().topic.id,
-            sub.info().is_stored(),
-            change,
-            |record| record.subscriptions.retain(|it| it.key != key.0),
-        )
+        let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
+        self.store_sub(id, topic, is_stored, change, name, None)
     }
 
     pub(super) fn delete_subscription(&mut self, id: SubId) {
@@ -165,18 +170,47 @@ impl Broker {
         edit: impl FnOnce(&mut SubscriptionRecord),
     ) -> Response {
         let sub = &self.subs[sub];
-        let key = sub.info().key;
-        self.change(
+        let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
+        let mut stored = sub.record();
+        edit(&mut stored);
+        self.store_sub(
             id,
-            sub.info().topic.id,
-            sub.info().is_stored(),
+            topic,
+            is_stored,
             change,
-            |record| {
-                if let Some(stored) = record.subscriptions.iter_mut().find(|it| it.key == key.0) {
-                    edit(stored);
-                }
-            },
+            stored.name.clone(),
+            Some(stored),
         )
+    }
+
+    /// Like [`Self::change`], for a change that adds, replaces or removes one subscription's record.
+    fn store_sub(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        is_stored: bool,
+        change: Change,
+        subscription: String,
+        becomes: Option<SubscriptionRecord>,
+    ) -> Response {
+        if is_stored && let Some(number) = self.topics[topic].next_amendment(&self.subs) {
+            let amendment = Amendment {
+                number,
+                subscription,
+                becomes,
+            };
+            let name = &self.topics[topic].info().name;
+            let write = self.metadata.amend_topic(id, name, &amendment, change);
+            self.cx.effects.push_back(write);
+            return Ok(None);
+        }
+        self.change(id, topic, is_stored, change, |record| {
+            let all = &mut record.subscriptions;
+            match all.iter().position(|it| it.name == subscription) {
+                Some(place) => drop(all.splice(place..=place, becomes)),
+                None => all.extend(becomes),
+            }
+        })
     }
 
     pub(super) fn set_subscription_rate(

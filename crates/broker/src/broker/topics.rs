@@ -93,7 +93,8 @@ impl Broker {
         if !topic.is_stored() {
             return self.apply(id, change);
         }
-        let write = self.metadata.delete_topic(id, &name, change);
+        let amendments = topic.amendments();
+        let write = self.metadata.delete_topic(id, &name, amendments, change);
         self.cx.effects.push_back(write);
         Ok(None)
     }

@@ -1,5 +1,6 @@
 //! The subscriptions of a shard.
 
+use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 
 use pelton_metrics::Counter;
@@ -9,28 +10,49 @@ use slab::Slab;
 use super::Subscription;
 use super::cursor::window::State;
 use super::redelivery::Return;
-use crate::api::{ConsumerId, Effect};
+use crate::api::{ConsumerId, Effect, TopicId, fnv1a};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 
 /// A slab in which every subscription is stored under its own id.
 #[derive(Debug, Default)]
-pub(crate) struct Subscriptions(Slab<Subscription>);
+pub(crate) struct Subscriptions {
+    slab: Slab<Subscription>,
+    /// The topic, the hash of the name, and the id of each.
+    by_name: BTreeSet<(TopicId, u64, u32)>,
+}
+
+fn name_key(sub: &Subscription) -> (TopicId, u64, u32) {
+    let info = &sub.info;
+    (info.topic.id, fnv1a(info.name.as_bytes()), info.id.0)
+}
 
 impl Subscriptions {
     /// Returns the id that the next inserted subscription must have.
     pub(crate) fn next_id(&self) -> SubId {
-        SubId(u32::try_from(self.0.vacant_key()).expect("fewer than 2^32 subscriptions"))
+        SubId(u32::try_from(self.slab.vacant_key()).expect("fewer than 2^32 subscriptions"))
     }
 
     pub(crate) fn insert(&mut self, sub: Subscription) -> &mut Subscription {
         debug_assert_eq!(sub.info.id, self.next_id());
-        self.0.vacant_entry().insert(sub)
+        self.by_name.insert(name_key(&sub));
+        self.slab.vacant_entry().insert(sub)
+    }
+
+    pub(crate) fn named(&self, topic: TopicId, name: &str) -> Option<SubId> {
+        let hash = fnv1a(name.as_bytes());
+        let similar = self
+            .by_name
+            .range((topic, hash, 0)..=(topic, hash, u32::MAX));
+        similar
+            .map(|it| SubId(it.2))
+            .find(|&id| *self[id].info.name == *name)
     }
 
     /// Removes a subscription and cancels its timers. Its consumers stay in their table.
     pub(crate) fn remove(&mut self, id: SubId, cx: &mut Ctx) -> Subscription {
-        let mut sub = self.0.remove(id.0 as usize);
+        let mut sub = self.slab.remove(id.0 as usize);
+        self.by_name.remove(&name_key(&sub));
         sub.unschedule(cx);
         sub
     }
@@ -46,28 +68,28 @@ impl Subscriptions {
 
     #[inline(always)]
     pub(crate) fn get_mut(&mut self, id: SubId) -> Option<&mut Subscription> {
-        self.0.get_mut(id.0 as usize)
+        self.slab.get_mut(id.0 as usize)
     }
 
     /// See [`Subscription::skip_compacted`].
     pub(crate) fn skip_compacted(&mut self, id: SubId, view: SubId, appended: u64, cx: &mut Ctx) {
-        if let Some((sub, view)) = self.0.get2_mut(id.0 as usize, view.0 as usize) {
+        if let Some((sub, view)) = self.slab.get2_mut(id.0 as usize, view.0 as usize) {
             sub.skip_compacted(view, appended, cx);
         }
     }
 
     /// Returns one past the highest id in use.
     pub(crate) fn id_bound(&self) -> u32 {
-        let last = self.0.iter().next_back();
+        let last = self.slab.iter().next_back();
         last.map_or(0, |(_, sub)| sub.info.id.0 + 1)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Subscription> {
-        self.0.iter().map(|(_, sub)| sub)
+        self.slab.iter().map(|(_, sub)| sub)
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Subscription> {
-        self.0.iter_mut().map(|(_, sub)| sub)
+        self.slab.iter_mut().map(|(_, sub)| sub)
     }
 
     /// Returns the subscription that a consumer's ack or nack applies to. There is none during a
@@ -295,7 +317,7 @@ impl Index<SubId> for Subscriptions {
     type Output = Subscription;
     #[inline(always)]
     fn index(&self, id: SubId) -> &Subscription {
-        self.0.get(id.0 as usize).expect("stale subscription id")
+        self.slab.get(id.0 as usize).expect("stale subscription id")
     }
 }
 

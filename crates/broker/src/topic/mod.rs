@@ -50,6 +50,9 @@ pub(crate) use producer::Producer;
 pub(crate) use publish::Producers;
 pub(crate) use table::Topics;
 
+/// A record with up to this many subscriptions is always written whole. It costs less than the commit.
+const UNAMENDED_SUBS_MAX: usize = 128;
+
 /// One topic. Its subscriptions always share its policy, format check and timing flag.
 #[derive(Debug)]
 pub(crate) struct Topic {
@@ -61,6 +64,8 @@ pub(crate) struct Topic {
     /// The fields of the policy that the program has changed.
     overridden: BTreeSet<String>,
     is_partition: bool,
+    /// See [`TopicRecord::amendments`]. Failed writes and moves leave gaps in the numbers.
+    amendments: u32,
     subs: Vec<SubId>,
     entries: Appends,
     tail: Option<Box<Tail>>,
@@ -105,6 +110,7 @@ impl Topic {
             has_own_policy: false,
             overridden: BTreeSet::new(),
             is_partition: false,
+            amendments: 0,
             subs: Vec::new(),
             entries: Appends::default(),
             tail: None,
@@ -168,9 +174,7 @@ impl Topic {
     }
 
     pub(crate) fn find_sub(&self, name: &str, subs: &Subscriptions) -> Option<SubId> {
-        self.subs_in(subs)
-            .find(|sub| *sub.info().name == *name)
-            .map(|sub| sub.info().id)
+        subs.named(self.info.id, name)
     }
 
     /// Must be called whenever one of the conditions changes.
@@ -199,6 +203,7 @@ impl Topic {
             self.has_own_policy = true;
         }
         (self.overridden, self.is_partition) = (record.overridden_fields(), record.is_partition);
+        self.amendments = record.amendments;
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {
@@ -213,6 +218,7 @@ impl Topic {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
         let mut record = TopicRecord {
             is_partition: self.is_partition,
+            amendments: self.amendments,
             terminated: self.gate.terminated,
             topic_epoch: self.access.epoch(),
             subscriptions: durable.map(Subscription::record).collect(),
@@ -223,6 +229,25 @@ impl Topic {
         }
         record.set_overridden(&self.overridden);
         record
+    }
+
+    pub(crate) fn amendments(&self) -> u32 {
+        self.amendments
+    }
+
+    /// Takes the number for an amendment, unless the whole record should be written. That takes as
+    /// many amendments as there are subscriptions, so the cost per change is constant.
+    pub(crate) fn next_amendment(&mut self, subs: &Subscriptions) -> Option<u32> {
+        let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
+        let is_large = durable.take(UNAMENDED_SUBS_MAX + 1).count() > UNAMENDED_SUBS_MAX;
+        (is_large && (self.amendments as usize) < self.subs.len()).then(|| {
+            self.amendments += 1;
+            self.amendments - 1
+        })
+    }
+
+    pub(crate) fn clear_amendments(&mut self) {
+        self.amendments = 0;
     }
 
     pub(crate) fn set_settings(
@@ -421,6 +446,7 @@ impl Topic {
             id: self.info.id,
             name: self.info.name.to_string(),
             is_partition: self.is_partition,
+            amendments: self.amendments,
             durability: self.info.durability,
             settings: self.settings().clone(),
             overridden: self.overridden.clone(),

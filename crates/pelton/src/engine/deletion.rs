@@ -83,7 +83,8 @@ async fn prepare_and_commit(
         let shard = shards.owner_of(&name);
         match shard.call(ShardCall::prepare_delete(name)).await {
             Ok(found) => {
-                stored.extend(found.durability.is_stored().then(|| found.name.clone()));
+                let record = (found.name.clone(), found.amendments);
+                stored.extend(found.durability.is_stored().then_some(record));
                 prepared.push(found.name);
             }
             Err(error @ CallError::Refused(RequestError::NotFound { .. })) => {

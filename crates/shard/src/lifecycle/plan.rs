@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::mem;
 use std::sync::Arc;
 
-use pelton_broker::{TOPIC_PREFIX, TopicRecord};
+use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_sys::{
     Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
     raise_open_files, spin_verdict, system_time_us,
@@ -230,7 +230,7 @@ fn partition_records(
 ) -> Result<(Routes, Vec<Records>), OpenError> {
     let (mut owners, mut partitions) = (BTreeMap::new(), Vec::new());
     let mut records = vec![Vec::new(); shards];
-    for (key, value) in all_records {
+    for (key, value) in join_amendments(all_records) {
         if !key.starts_with(TOPIC_PREFIX) {
             records
                 .iter_mut()

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pelton_broker::storage::{DiskOp, DiskOpKind, Fill, PAGE_BYTES, PageBuf, SegmentInfo};
-use pelton_broker::{DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord};
+use pelton_broker::{
+    DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord, join_amendments,
+};
 use pelton_sys::{DirLock, Kv, KvWrite, create_private_dir};
 
 use crate::SHARDS_MAX;
@@ -74,9 +76,10 @@ impl Split {
             let runtime = open(options.clone())?;
             failure = move_all(&astray, home, "import", &runtime, &mut None).1;
             runtime.shutdown(SHUTDOWN_WAIT, false);
-            let (topics, records): (Records, Records) = load(&dir.join(META_FILE))?
-                .into_iter()
-                .partition(|(key, _)| key.starts_with(TOPIC_PREFIX));
+            let (topics, records): (Records, Records) =
+                join_amendments(load(&dir.join(META_FILE))?)
+                    .into_iter()
+                    .partition(|(key, _)| key.starts_with(TOPIC_PREFIX));
             let topics = topics
                 .iter()
                 .map(|(key, value)| TopicRecord::decode(key, value));

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use pelton_broker::storage::{Log, RecoverError, RecoverReport, Recovered};
-use pelton_broker::{Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord};
+use pelton_broker::{
+    Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord, join_amendments,
+};
 use pelton_sys::{
     CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin, pool_threads,
     sync_dir,
@@ -78,7 +80,7 @@ impl Resources {
             return Err(OpenError::NoMetadata { path });
         }
         let kv = Kv::open(&path).map_err(OpenError::metadata)?;
-        let mut records = kv.load().map_err(OpenError::Metadata)?;
+        let mut records = join_amendments(kv.load().map_err(OpenError::Metadata)?);
         for shard in lost_shards(dir, options.shards, &records)? {
             let reached = high_water::load(&records, options.shards)[shard as usize];
             if !options.log.accept_loss {
@@ -87,7 +89,7 @@ impl Resources {
             if reached == 0 {
                 // Once the folder exists, only a mark makes recovery report the loss.
                 high_water::store(&kv, shard, 1).map_err(OpenError::Metadata)?;
-                records = kv.load().map_err(OpenError::Metadata)?;
+                records = join_amendments(kv.load().map_err(OpenError::Metadata)?);
             }
         }
         create_shard_dirs(dir, options.shards)?;

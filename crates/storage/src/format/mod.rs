@@ -64,7 +64,8 @@
 //!                 key here): must exist. With keys other than 0, only that topic's entries count.
 //! 15 trimmed      u64 topic, u64 ledger, u64 entry: no entry up to here is live
 //! 16 description  u64 topic, u32 crc and u32 length of the whole text, u32 offset, a part of the
-//!                 text: the topic's metadata record, or nothing once it is deleted
+//!                 text: the topic's metadata record, or nothing once it is deleted. Parts that
+//!                 start at the end of the previous text extend it.
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):

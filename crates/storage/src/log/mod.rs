@@ -138,8 +138,21 @@ impl Log {
             .filter(|it| !is_known && it.is_writable())
         {
             let (key, description) = (self.topics.key(slot), Description::new(text));
-            store.writer_mut().record_description(key, &description);
+            store.writer_mut().record_description(key, &description, 0);
             self.topics.set_description(slot, description);
+        }
+    }
+
+    /// Appends to the text of [`Self::describe`], and records only the new bytes.
+    pub fn extend_description(&mut self, slot: TopicSlot, more: &[u8]) {
+        let key = self.topics.key(slot);
+        if let Some(store) = self.store.as_mut().filter(|it| it.is_writable())
+            && let Some(description) = self.topics.description_mut(slot)
+        {
+            let from = description.extend(more);
+            store
+                .writer_mut()
+                .record_description(key, description, from);
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::entry::{SubKey, TopicKey};
-use crate::format::description::{Description, DescriptionPart};
+use crate::format::description::{Description, DescriptionPart, PartialText};
 use crate::position::Position;
 use crate::segment::table::Segments;
 use crate::topic::TopicState;
@@ -26,7 +26,7 @@ pub(crate) struct RecoveredTopic {
     trimmed: Option<Position>,
     description: Option<Description>,
     /// Descriptions of which only a part has been replayed.
-    assembling: Vec<(u32, Vec<u8>)>,
+    assembling: Vec<PartialText>,
 }
 
 impl RecoveredTopic {
@@ -56,9 +56,7 @@ impl RecoveredTopic {
     }
 
     pub(crate) fn describe(&mut self, part: &DescriptionPart<'_>) {
-        if let Some(description) = part.assemble(&mut self.assembling) {
-            self.description = Some(description);
-        }
+        part.assemble(&mut self.assembling, &mut self.description);
     }
 
     /// Returns a subscription's cursor, creating it if necessary.

@@ -256,6 +256,10 @@ impl Topics {
         self.row(slot).description.as_deref()
     }
 
+    pub(crate) fn description_mut(&mut self, slot: TopicSlot) -> Option<&mut Description> {
+        self.rows[slot.0 as usize].description.as_deref_mut()
+    }
+
     pub(crate) fn set_description(&mut self, slot: TopicSlot, description: Description) {
         self.rows[slot.0 as usize].description = Some(Box::new(description));
     }

@@ -258,8 +258,13 @@ impl Writer {
         pack.push_section(batch.begin_record());
     }
 
-    pub(crate) fn record_description(&mut self, topic: TopicKey, description: &Description) {
-        let mut next = Some(0);
+    pub(crate) fn record_description(
+        &mut self,
+        topic: TopicKey,
+        description: &Description,
+        from: usize,
+    ) {
+        let mut next = Some(from);
         while let Some(from) = next {
             let batch = self.batches.reserve(description::SECTION_BYTES_MAX);
             next = description.push_section(batch.begin_record(), topic, from);

@@ -21,6 +21,8 @@ use crate::syscall::with_path;
 const META: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("meta");
 /// A small cache suffices: records are a few hundred bytes and are read once, at startup.
 const CACHE_BYTES: usize = 4 << 20;
+/// The digits of a `u64`.
+const COUNTER_BYTES_MAX: usize = 20;
 
 /// A durable map from strings to bytes. Clones share the store; the last one closes it.
 #[derive(Clone)]
@@ -210,6 +212,15 @@ fn write(database: &Database, writes: &[KvWrite]) -> Result<(), redb::Error> {
     {
         let mut table = transaction.open_table(META)?;
         for write in writes {
+            // If a value keeps its size, redb copies its leaf without splitting it. A counter would
+            // then rewrite a large neighbour with every change.
+            if write
+                .value
+                .as_ref()
+                .is_some_and(|it| it.len() <= COUNTER_BYTES_MAX)
+            {
+                table.insert(write.key.as_str(), [].as_slice())?;
+            }
             match &write.value {
                 Some(value) => table.insert(write.key.as_str(), value.as_slice())?,
                 None => table.remove(write.key.as_str())?,

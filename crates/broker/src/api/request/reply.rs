@@ -132,6 +132,8 @@ pub struct FoundTopic {
     pub name: String,
     /// Whether the library created the topic as part of a partitioned topic.
     pub is_partition: bool,
+    /// See [`crate::TopicRecord::amendments`].
+    pub amendments: u32,
     /// The topic's durability.
     pub durability: Durability,
     /// The topic's policy and other settings.

@@ -26,7 +26,8 @@ pub enum ShardOp {
     DeadLetter(Box<Letter>),
     /// Removes the records of these topics in one write, which commits their deletion. They may
     /// belong to any shard, and must be [prepared](crate::NamedOp::PrepareDelete).
-    DeleteRecords(Vec<String>),
+    /// Each name comes with its [`amendments`](crate::FoundTopic::amendments).
+    DeleteRecords(Vec<(String, u32)>),
     /// Prepares to receive a copy of another shard's durable topic.
     BeginCopy(Box<CopyHead>),
     /// Completes a copy. Replies once the metadata assigns the topic to this shard.

@@ -108,6 +108,12 @@ fn freeze_the_producer_names() {
     pack(&output("names.tar.gz"), super::names_data::write);
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_amendments() {
+    pack(&output("amended.tar.gz"), super::amended_data::write);
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

@@ -183,6 +183,10 @@ impl BufPool {
             return self.take_large_read(bytes);
         }
         self.read_out += 1;
+        if bytes <= usual / 8 {
+            // Each delivery of a scattered entry would otherwise hold a whole buffer.
+            return Some(PageBuf::new(bytes));
+        }
         let mut buffer = self.read_free.pop().unwrap_or_else(|| PageBuf::new(usual));
         buffer.set_len(bytes);
         Some(buffer)
@@ -229,9 +233,10 @@ impl BufPool {
         self.keep_read(buffer);
     }
 
-    /// Keeps a read buffer unless it is oversized or was replaced while it was lent.
+    /// Keeps a read buffer unless it has another size or was replaced while it was lent.
     fn keep_read(&mut self, buffer: PageBuf) {
-        let is_usual = self.oversized_bytes(buffer.capacity()) == 0;
+        let is_usual = self.oversized_bytes(buffer.capacity()) == 0
+            && buffer.capacity() >= self.read_buffer_bytes as usize;
         let has_room = self.read_free.len() + (self.read_out as usize) < self.read_buffers as usize;
         if is_usual && has_room {
             self.read_free.push(buffer);

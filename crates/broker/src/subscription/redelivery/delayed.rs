@@ -15,7 +15,11 @@ use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::{Candidate, Screened};
 
 /// No page is read while this many entries can be redelivered, or it would be evicted before its turn.
-const READ_AHEAD_ENTRIES: u64 = 16;
+const READ_AHEAD_ENTRIES: u64 = 8;
+/// The groups whose pages are read at the same time.
+const READ_AHEAD_GROUPS: usize = 8;
+/// Reading pages ahead leaves some of a topic's reads in flight to its entries.
+const READS_MAX: u32 = 6;
 /// The entries that one call examines, to keep the turn short.
 const RELEASE_WORK_MAX: usize = 4_096;
 
@@ -168,6 +172,7 @@ impl Subscription {
         self.delayed.set_awaited(delays.as_ref().err().copied());
         if may_read && let Err(ordinal) = delays {
             self.await_page(ordinal, false, cx);
+            self.read_pages_ahead(until_ms, &mut cx.log);
         }
         let mut delays = delays.ok()?;
         let examined = delays.len();
@@ -180,5 +185,24 @@ impl Subscription {
             self.queue_replay(&cx.log, delay.ordinal);
         }
         Some(examined)
+    }
+
+    /// Starts reading what the next groups of the round need. Most groups lie on two pages.
+    fn read_pages_ahead(&self, until_ms: u64, log: &mut Log) {
+        for start in self.delayed.round().take(READ_AHEAD_GROUPS) {
+            let (window, group) = (self.cursor.window(), group_of(start));
+            let ordinals = match self.delayed.listed_until(start, until_ms) {
+                Some(mut listed) => [listed.next(), listed.next()],
+                None => [
+                    Some(window.next_unacked(start)),
+                    window.last_unacked(group.end),
+                ],
+            };
+            for ordinal in ordinals.into_iter().flatten() {
+                if !log.has_read_failure(self.slot()) && log.reads(self.slot()).0 < READS_MAX {
+                    log.load_pages(self.slot(), ordinal, false);
+                }
+            }
+        }
     }
 }

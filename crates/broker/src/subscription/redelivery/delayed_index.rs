@@ -95,6 +95,11 @@ impl DelayedIndex {
         !self.round.is_empty()
     }
 
+    /// Returns the groups that remain of the round.
+    pub(super) fn round(&self) -> impl Iterator<Item = u64> {
+        self.round.iter().copied()
+    }
+
     pub(super) fn first_group(&self) -> Option<u64> {
         self.groups.keys().next().copied()
     }

@@ -192,6 +192,8 @@ impl Dense {
 
     #[cold]
     fn open_chunk(&mut self, base_ms: u64) {
+        reserve_chunk(&mut self.locations);
+        reserve_chunk(&mut self.timed);
         if self.chunks.is_empty() {
             self.first_chunk = self.end() / CHUNK;
         }
@@ -349,6 +351,14 @@ impl Dense {
             + self.chunks.len() * size_of::<Chunk>()
             + self.timed.len() * size_of::<Timed>()
             + self.far.len() * size_of::<(u64, u64)>()
+    }
+}
+
+/// Grows a large list by a quarter when it is full. A ring touches all of its capacity in time, so
+/// doubling would take up to twice the memory that is counted.
+fn reserve_chunk<T>(list: &mut VecDeque<T>) {
+    if list.len() >= 1 << 15 && list.capacity() - list.len() < CHUNK as usize {
+        list.reserve_exact(list.len() / 4);
     }
 }
 

@@ -306,8 +306,15 @@ impl Extent {
         now_ns: u64,
     ) -> bool {
         let (mut page, mut is_inside) = (Dense::with_capacity(self.entries().into()), true);
+        let mut run = 0..0;
         let decoded = decode_page(stored, |entry, it| {
-            if ordinal_of(entry).is_some_and(|ordinal| self.contains(ordinal)) {
+            let Some(ordinal) = ordinal_of(entry) else {
+                return;
+            };
+            if ordinal >= run.end {
+                run = self.run_from(ordinal).map_or(0..0, |(run, _)| run);
+            }
+            if run.contains(&ordinal) {
                 is_inside &= u64::from(it.offset) + u64::from(it.bytes) < self.region.end();
                 let location = Location::new(self.file, it.offset, it.bytes, it.messages);
                 page.push(location, &it.hints);

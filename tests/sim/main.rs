@@ -109,7 +109,9 @@ mod tests {
     fn regression_seeds_pass() {
         let general =
             [3_415, 3_568, 3_903, 4_966, 4_991, 47_321].map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 4] = [
+        let others: [(Run, u64); 6] = [
+            (run_packs, 97),
+            (run_packs, 76),
             (run_times, 7_756),
             (run_moves, 3_601),
             (run_packs, 623),

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_storage::{AckedExtent, Log, Removal};
+use pelton_storage::{AckedExtent, Fetch, Log, Removal};
 
 use super::Topic;
 use crate::context::Ctx;
@@ -36,6 +36,34 @@ impl Topic {
         self.subs
             .iter()
             .for_each(|&id| subs[id].correct_estimates(log));
+    }
+
+    /// Limits a trim to the entries whose messages have been counted exactly. Reading the page of the
+    /// next schedules another trim.
+    #[inline(never)]
+    pub(super) fn keep_estimated(
+        &self,
+        before: u64,
+        subs: &mut Subscriptions,
+        log: &mut Log,
+    ) -> u64 {
+        let slot = self.info.slot;
+        if !self.subs_in(subs).any(Subscription::has_estimates) || log.has_read_failure(slot) {
+            return before;
+        }
+        self.correct_estimates(subs, log);
+        let first = self
+            .subs_in(subs)
+            .filter_map(Subscription::first_estimated)
+            .min();
+        let is_read = |&at: &u64| {
+            at < before
+                && matches!(
+                    log.load_page(slot, log.live_from(slot, at).start),
+                    Fetch::Started | Fetch::AlreadyReading
+                )
+        };
+        first.filter(is_read).unwrap_or(before)
     }
 
     /// Removes entries that every durable subscription has acked.

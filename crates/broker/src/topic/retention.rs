@@ -71,9 +71,9 @@ impl Trimmer {
     pub(super) fn trim(&mut self, topic: &mut Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
         topic.retained.trim_queued = false;
         let ready = cx.log.ready_end(topic.info.slot);
-        let (mut lowest, mut has_readers) = (ready, false);
+        let (mut lowest, mut has_lagging) = (ready, false);
         for sub in topic.subs_in(subs) {
-            has_readers |= !sub.info().durable;
+            has_lagging |= !sub.info().durable || sub.has_estimates();
             lowest = lowest.min(sub.kept_from().unwrap_or(ready));
         }
         if let Some(retention) = self.retention_of(topic, subs) {
@@ -84,8 +84,9 @@ impl Trimmer {
         if self.keeps_tails() {
             lowest = self.keep_tail(topic, lowest, cx);
         }
-        if has_readers {
+        if has_lagging {
             topic.advance_readers(lowest, subs, cx);
+            lowest = topic.keep_estimated(lowest, subs, &mut cx.log);
         }
         cx.log
             .trim(topic.info.slot, lowest.min(topic.exported_to()));

@@ -178,9 +178,12 @@ impl Log {
         let from = |ordinal| self.backlog_messages(slot, ordinal);
         // The sums scan up to a few hundred entries each.
         let is_short = ordinals.end.saturating_sub(ordinals.start) <= 32;
-        let each = ordinals
-            .clone()
-            .map(|it| self.messages(slot, it).map(u64::from));
+        // Pinned records are left out, so that the estimates of a page add up to its total.
+        let loaded = |at| {
+            self.messages(slot, at)
+                .filter(|_| self.unloaded(slot, at).is_none())
+        };
+        let each = ordinals.clone().map(|at| loaded(at).map(u64::from));
         let sum = is_short.then(|| each.sum::<Option<u64>>()).flatten();
         sum.unwrap_or_else(|| from(ordinals.start) - from(ordinals.end))
     }

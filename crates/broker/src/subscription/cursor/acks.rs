@@ -117,7 +117,7 @@ impl Subscription {
                     else {
                         let (end, messages) = self.estimates.count_unloaded(
                             ordinal..ordinals.end,
-                            self.cursor.window(),
+                            &self.cursor,
                             self.slot(),
                             &mut cx.log,
                         );
@@ -348,7 +348,7 @@ impl Subscription {
                 Some(messages) => (ordinal + 1, messages.into()),
                 None => self.estimates.count_unloaded(
                     ordinal..rest.end,
-                    self.cursor.window(),
+                    &self.cursor,
                     self.slot(),
                     &mut cx.log,
                 ),

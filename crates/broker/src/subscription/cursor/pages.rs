@@ -7,7 +7,8 @@ use std::ops::Range;
 
 use pelton_storage::{Fetch, Log, TopicSlot};
 
-use super::window::{State, Window};
+use super::Cursor;
+use super::window::State;
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::dispatch::Candidate;
@@ -18,21 +19,35 @@ use crate::subscription::observe::stats::Stats;
 pub(crate) struct Estimates(Vec<(Range<u64>, u64)>);
 
 impl Estimates {
+    #[inline(always)]
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn first(&self) -> Option<u64> {
+        self.0.iter().map(|(ordinals, _)| ordinals.start).min()
+    }
+
     /// Returns the end of the unread entries from the start of `ordinals` on that share a page which
     /// is not loaded, and their messages. The state of the first is not examined.
     #[cold]
     pub(crate) fn count_unloaded(
         &mut self,
         ordinals: Range<u64>,
-        window: &Window,
+        cursor: &Cursor,
         slot: TopicSlot,
         log: &mut Log,
     ) -> (u64, u64) {
-        let first = ordinals.start;
+        let (first, window) = (ordinals.start, cursor.window());
+        // A partly acked batch is counted by its ack set.
+        let partial = cursor
+            .partials_from(first)
+            .next()
+            .map_or(u64::MAX, |it| it.0);
         let most = log
             .live_from(slot, first)
             .end
-            .min(ordinals.end)
+            .min(ordinals.end.min(partial))
             .saturating_sub(first + 1);
         let more = match window.floor() > first + 1 {
             true => 0,
@@ -107,8 +122,16 @@ impl Subscription {
         }
     }
 
-    /// Corrects the backlog for the pages that have been loaded. The estimates of a page that is
-    /// trimmed without that add up to its total.
+    #[inline(always)]
+    pub(crate) fn has_estimates(&self) -> bool {
+        !self.estimates.is_empty()
+    }
+
+    pub(crate) fn first_estimated(&self) -> Option<u64> {
+        self.estimates.first()
+    }
+
+    /// Corrects the backlog for the pages that have been loaded.
     pub(crate) fn correct_estimates(&mut self, log: &Log) {
         let slot = self.slot();
         self.cursor.correct_backlog_bytes(slot, log);

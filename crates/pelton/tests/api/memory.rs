@@ -297,3 +297,28 @@ fn a_consumer_may_hold_more_than_the_limit_before_it_acks() {
     }));
     assert!(held.iter().map(|it| it.payload()[0]).eq(0..70));
 }
+
+#[test]
+fn unacked_entries_are_reported_and_hold_their_subscription_at_the_limit() {
+    const MESSAGES: usize = 200_000;
+    let dir = tempfile::tempdir().unwrap();
+    let engine = limited(Engine::builder(dir.path()).shards(1));
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    (0..MESSAGES).for_each(|_| _ = producer.send([7]).unwrap());
+    producer.flush().unwrap();
+    let mut held = 0;
+    while !topic.subscriptions().unwrap()[0].blocked {
+        while let Some(delivery) = consumer.try_recv().unwrap() {
+            delivery.keep();
+            held += 1;
+        }
+        assert!(held < MESSAGES);
+    }
+    wait_until_full(&engine, "t", MemoryPart::Tracking);
+    assert!(memory(&engine).tracking >= 8 * held as u64);
+    consumer.close().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    assert_eq!(receive(&mut consumer, MESSAGES).len(), MESSAGES);
+}

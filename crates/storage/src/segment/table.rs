@@ -325,6 +325,8 @@ impl Segments {
     /// Returns whether the index of the active segment takes more than its share of `index_bytes` in
     /// a log of `log_bytes`. A log whose whole index is small may exceed that share.
     pub(crate) fn exceeds_index_share(&self, index_bytes: u64, log_bytes: u64) -> bool {
+        // The directories of the packs take up to half of it.
+        let index_bytes = index_bytes - self.extent_memory.summaries.min(index_bytes / 2);
         let times = |a: u64, b: u64| u128::from(a) * u128::from(b);
         let active = self.active.map(|slot| self.get(slot));
         active.is_some_and(|it| times(it.index_bytes(), log_bytes) > times(index_bytes, it.bytes))

@@ -6,6 +6,7 @@ mod disk_space;
 mod dump;
 mod hints;
 mod holes;
+mod index_memory;
 mod memory;
 mod partial_acks;
 mod reads;

@@ -146,7 +146,7 @@ impl Dense {
 
     /// Frees the capacity that an earlier backlog left behind.
     pub(super) fn shrink(&mut self) {
-        if self.locations.len() < self.locations.capacity() / 8 {
+        if self.locations.len() < self.locations.capacity() / 4 {
             self.locations.shrink_to(self.locations.len() * 2);
             self.timed.shrink_to(self.timed.len() * 2);
         }

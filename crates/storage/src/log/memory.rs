@@ -38,7 +38,9 @@ impl Log {
     #[must_use]
     pub fn topic_bytes(&self) -> usize {
         let states = self.topics.iter_from(TopicSlot(0));
-        states.map(|(.., it)| size_of_val(it)).sum()
+        states
+            .map(|(.., it)| size_of_val(it) + it.index().tail().spare_bytes())
+            .sum()
     }
 
     /// Returns the bytes of the memory topics' backlog, and its limit.

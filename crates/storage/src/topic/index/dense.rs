@@ -345,6 +345,11 @@ impl Dense {
         self.end()
     }
 
+    /// Returns the capacity that no record uses.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        (self.locations.capacity() - self.locations.len()) * size_of::<Location>()
+    }
+
     /// Returns the memory used by the records.
     pub(crate) fn state_bytes(&self) -> usize {
         self.locations.len() * size_of::<Location>()

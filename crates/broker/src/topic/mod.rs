@@ -15,6 +15,7 @@ mod publish;
 mod quota;
 mod receipts;
 mod refusals;
+mod release;
 mod retention;
 mod shared_tail;
 mod table;
@@ -67,6 +68,8 @@ pub(crate) struct Topic {
     /// See [`TopicRecord::amendments`]. Failed writes and moves leave gaps in the numbers.
     amendments: u32,
     subs: Vec<SubId>,
+    /// Where in `subs` one that needs the oldest entry was last found.
+    holder: u32,
     entries: Appends,
     tail: Option<Box<Tail>>,
     gate: Gate,
@@ -112,6 +115,7 @@ impl Topic {
             is_partition: false,
             amendments: 0,
             subs: Vec::new(),
+            holder: 0,
             entries: Appends::default(),
             tail: None,
             gate: Gate::default(),
@@ -316,7 +320,7 @@ impl Topic {
         let id = sub.info().id;
         if new.durable {
             // The first durable subscription may start after entries that are now unneeded.
-            self.schedule_trim(cx);
+            self.on_released(subs, cx);
         }
         self.on_cursor_placed(subs, cx);
         id
@@ -335,7 +339,7 @@ impl Topic {
         self.subs.retain(|&other| other != id);
         subs.delete(id, cx);
         self.account_for_messages();
-        self.schedule_trim(cx);
+        self.on_released(subs, cx);
     }
 
     pub(crate) fn move_cursor(

@@ -451,3 +451,43 @@ fn a_segment_creation_failure_is_not_reported_as_a_full_disk() {
     let kept = stats.subscription("t", "s").unwrap().backlog_entries;
     assert_eq!(kept, stored + 1);
 }
+
+#[test]
+fn the_last_of_many_subscriptions_releases_an_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::builder(dir.path()).open().unwrap();
+    let topic = engine
+        .topic("t")
+        .durability(Durability::Memory)
+        .open()
+        .unwrap();
+    let names = Vec::from_iter((0..40).map(|it| format!("s{it}")));
+    for name in &names {
+        topic
+            .create_subscription(name, InitialPosition::Latest)
+            .unwrap();
+    }
+    let entries = || engine.metrics().unwrap().topics().next().unwrap().entries;
+    let ack = |name: &String| {
+        let mut consumer = topic.subscribe(name).open().unwrap();
+        consumer.recv().unwrap().ack();
+        consumer.close().unwrap();
+    };
+    for deletes in [false, true] {
+        topic
+            .producer()
+            .open()
+            .unwrap()
+            .send("m")
+            .unwrap()
+            .wait()
+            .unwrap();
+        names[8..].iter().chain(&names[..7]).for_each(ack);
+        assert_eq!(entries(), 1);
+        match deletes {
+            true => topic.unsubscribe(&names[7]).unwrap(),
+            false => ack(&names[7]),
+        }
+        eventually(&engine, ("t", "s0"), |_| entries() == 0);
+    }
+}

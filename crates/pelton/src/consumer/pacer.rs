@@ -2,19 +2,23 @@
 //!
 //! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
 //! stream to a third. So a blocking receive leaves the tail alone for a moment after a long run. Lone
-//! messages never cause a pause.
+//! messages cause a pause only just after such a run.
 
 use crate::Clock;
 use crate::wait::Waiter;
 
 /// The least time between a long run that has reached the end and the next poll.
-const PAUSE_NS: u64 = 2_000;
+const PAUSE_NS: u64 = 4_000;
 
 /// A run is long from this many entries on.
 const LONG_RUN_ENTRIES: u32 = 16;
 
 /// A consumer that polls closely sees only short runs, so one in this many counts as long.
 const TRIAL_RUNS: u32 = 64;
+
+/// The pauses that one long run causes. A stream with gaps, such as a handler's, resumes with a short
+/// run.
+const PAUSES_PER_LONG_RUN: u32 = 4;
 
 #[derive(Debug)]
 pub(super) struct Pacer {
@@ -23,6 +27,7 @@ pub(super) struct Pacer {
     /// The end of the pause that is due, or 0.
     until_ns: u64,
     short_runs: u32,
+    pauses_left: u32,
 }
 
 impl Pacer {
@@ -31,6 +36,7 @@ impl Pacer {
             clock: Clock::new(),
             until_ns: 0,
             short_runs: 0,
+            pauses_left: 0,
         }
     }
 
@@ -38,7 +44,7 @@ impl Pacer {
     #[inline(always)]
     pub(super) fn record_run(&mut self, entries: u32, is_last: bool) {
         self.until_ns = 0;
-        if entries > 1 && is_last {
+        if (entries > 1 || self.pauses_left > 0) && is_last {
             self.record_last_run(entries);
         }
     }
@@ -46,7 +52,11 @@ impl Pacer {
     #[inline(never)]
     fn record_last_run(&mut self, entries: u32) {
         self.short_runs += 1;
-        if entries >= LONG_RUN_ENTRIES || self.short_runs == TRIAL_RUNS {
+        if entries >= LONG_RUN_ENTRIES {
+            self.pauses_left = PAUSES_PER_LONG_RUN;
+        }
+        if self.pauses_left > 0 || self.short_runs == TRIAL_RUNS {
+            self.pauses_left = self.pauses_left.saturating_sub(1);
             (self.until_ns, self.short_runs) = (self.clock.now_ns() + PAUSE_NS, 0);
         }
     }
@@ -78,5 +88,15 @@ mod tests {
         };
         let runs = [(1, true), (100, false), (2, true), (16, true)];
         assert_eq!(runs.map(|(n, is_last)| pauses(n, is_last)), [0, 0, 2, 128]);
+    }
+
+    #[test]
+    fn pauses_end_soon_after_a_long_run() {
+        let mut pacer = Pacer::new();
+        let is_due = |entries| (pacer.record_run(entries, true), pacer.is_due()).1;
+        assert_eq!(
+            [16, 1, 1, 1, 1, 2].map(is_due),
+            [true, true, true, true, false, false]
+        );
     }
 }

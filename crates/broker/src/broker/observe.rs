@@ -248,8 +248,15 @@ impl Broker {
     }
 
     /// Adds the time that a consumer's handler spent on the shard's thread to its topic's load.
-    pub fn record_handler_time(&mut self, consumer: ConsumerId, took_ns: u64) {
+    /// At that pace, it takes `entries_per_turn` in a short turn.
+    pub fn record_handler_time(
+        &mut self,
+        consumer: ConsumerId,
+        took_ns: u64,
+        entries_per_turn: u32,
+    ) {
         if let Some(consumer) = self.cx.consumers.attached(consumer) {
+            consumer.set_handler_entries(entries_per_turn);
             let sub = &self.subs[consumer.sub()];
             self.topics[sub.info().topic.id].add_handler_time(took_ns);
         }

@@ -15,7 +15,7 @@ use crate::topic::Topic;
 const CATCH_UP_PASSES_MAX: u32 = 32;
 
 /// A pass over a shared tail reads nothing from disk, and costs less than the wake-ups after it. So
-/// it delivers this many times the policy's entries.
+/// it delivers up to this many times the policy's entries, if its consumers are fast enough.
 const TAIL_PASS_FACTOR: u64 = 10;
 
 impl Broker {
@@ -118,8 +118,9 @@ impl Broker {
             return dispatch_limited(id, topic, limits, subs, cx);
         }
         let mut pass = Pass::new(sub.policy());
-        if topic.has_open_tail() && sub.members().has_few_handles(cx) {
-            pass.entries_left *= TAIL_PASS_FACTOR;
+        if topic.has_open_tail() {
+            let (least, entries) = (pass.entries_left, sub.members().entries_per_turn(cx));
+            pass.entries_left = u64::from(entries).clamp(least, least * TAIL_PASS_FACTOR);
         }
         sub.dispatch(&mut pass, cx);
         end_pass(sub, topic.messages(), || Wait::RateLimited, cx);

@@ -59,6 +59,8 @@ pub(crate) struct Consumer {
     /// True from a nack until the rewind that it asks for.
     wants_rewind: bool,
     has_lost_lease: bool,
+    /// How many entries its handler was last measured to take in a short turn, or else 0.
+    handler_entries: u32,
     /// The held messages that count towards the unacked caps.
     unacked: u64,
     /// The held chunks that do not.
@@ -93,6 +95,7 @@ impl Consumer {
             end_notified: false,
             wants_rewind: false,
             has_lost_lease: false,
+            handler_entries: 0,
             unacked: 0,
             uncapped: 0,
             average: Average::default(),
@@ -221,6 +224,18 @@ impl Consumer {
 
     pub(crate) fn accepts_leases(&self) -> bool {
         self.account.accepts_leases()
+    }
+
+    pub(crate) fn set_handler_entries(&mut self, entries: u32) {
+        self.handler_entries = entries;
+    }
+
+    /// Returns how many entries it is known to take without making the turn long.
+    pub(crate) fn entries_per_turn(&self) -> u32 {
+        match self.accepts_leases() {
+            true => u32::MAX,
+            false => self.handler_entries,
+        }
     }
 
     /// Returns whether only its permits limit what it receives, and it can enforce those itself.

@@ -48,9 +48,14 @@ impl Members {
         self.attached(cx).all(|it| it.accepts_leases())
     }
 
-    /// Like [`Self::has_only_handles`], but `false` if there are too many to check in each pass.
-    pub(crate) fn has_few_handles(&self, cx: &Ctx) -> bool {
-        self.ports.len() <= 16 && self.has_only_handles(cx)
+    /// Returns the least [`Consumer::entries_per_turn`], or 0 if there are too many consumers to check
+    /// in each pass.
+    pub(crate) fn entries_per_turn(&self, cx: &Ctx) -> u32 {
+        if self.ports.len() > 16 {
+            return 0;
+        }
+        let each = self.attached(cx).map(Consumer::entries_per_turn);
+        each.min().unwrap_or(0)
     }
 
     pub(super) fn set_type(&mut self, first: &Subscribe) {

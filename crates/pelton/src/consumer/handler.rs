@@ -53,7 +53,7 @@ impl HandlerDelivery<'_> {
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`].
-    #[inline]
+    #[inline(always)]
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
         self.outbox.borrow_mut().stage_entry(to, &self.entry)
     }
@@ -155,6 +155,7 @@ struct Adapter<F> {
 const UNTIL_RESTART: Called = Called::Postponed(u64::MAX);
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
+    #[inline(always)]
     fn call(&mut self, delivery: &ShardDelivery<'_>) -> Called {
         // One that has never forwarded still gets the entries that the shutdown drains.
         if delivery.is_stopping() && self.has_forwarded {
@@ -239,9 +240,17 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             (verdict, _) => Called::Settled(verdict),
         };
         let outbox = self.outbox.get_mut();
-        if !outbox.has_staged() {
+        let is_plain = called == Called::Settled(Verdict::Ack) && from.is_run_short();
+        if !outbox.has_staged() || (is_plain && outbox.commit_to_tail()) {
             return called;
         }
+        self.commit(called, chunks, from)
+    }
+
+    /// Sends or discards the staged outputs.
+    #[inline(never)]
+    fn commit(&mut self, called: Called, chunks: &[Position], from: &ShardDelivery<'_>) -> Called {
+        let outbox = self.outbox.get_mut();
         self.has_forwarded = true;
         if called != Called::Settled(Verdict::Ack) {
             outbox.discard();
@@ -252,7 +261,9 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             return UNTIL_RESTART;
         }
         let (position, chunks) = (from.position(), chunks.into());
-        match outbox.commit(position, Input { position, chunks }) {
+        // A reader that is woken early catches up and parks again, or takes the shard's CPU.
+        let wakes = !from.is_run_short();
+        match outbox.commit(position, Input { position, chunks }, wakes) {
             Committed::Stored(_) => called,
             Committed::Sent => Called::Sent,
             Committed::Unsent => Called::Unsent,

@@ -12,7 +12,7 @@ use super::Entry;
 use super::numbering::Numbering;
 use crate::error::{ForwardError, StageError};
 use crate::message::{KEY_BYTES_MAX, Message, frame, key_hash};
-use crate::port::{ConsumerSignal, Forwarding, ProducerState};
+use crate::port::{ConsumerSignal, Forwarding, OutputId, ProducerState};
 use crate::producer::{Destination, Forwarder, Offered, Output, Receipt, Sender};
 use crate::{Obstacle, Position};
 
@@ -25,7 +25,9 @@ const KEPT_BYTES_MAX: usize = 1 << 20;
 
 /// The outputs of inputs that are represented by `T`.
 pub(super) struct Outbox<T> {
-    staged: VecDeque<Staged>,
+    staged: Vec<Staged>,
+    /// How many of them have been sent.
+    sent: usize,
     bodies: Vec<u8>,
     senders: Vec<Sender>,
     /// Set while the staged outputs are committed, and wait for room.
@@ -54,6 +56,18 @@ struct Staged {
     key_hash: u32,
 }
 
+impl Staged {
+    #[inline(always)]
+    fn output<'a>(&self, bodies: &'a [u8], id: Option<OutputId>) -> Output<'a> {
+        Output {
+            body: &bodies[self.body.clone()],
+            messages: self.messages,
+            key_hash: self.key_hash,
+            id,
+        }
+    }
+}
+
 enum Unstored<T> {
     Output(Receipt, Arc<Destination>),
     Input(T),
@@ -78,7 +92,8 @@ pub(super) enum Committed<T> {
 impl<T> Outbox<T> {
     pub(super) fn new(signal: Arc<ConsumerSignal>, numbering: Option<Numbering>) -> Outbox<T> {
         Outbox {
-            staged: VecDeque::new(),
+            staged: Vec::new(),
+            sent: 0,
             bodies: Vec::new(),
             senders: Vec::new(),
             blocked: None,
@@ -105,7 +120,7 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn stage_entry(
         &mut self,
         to: &mut Forwarder,
@@ -123,8 +138,7 @@ impl<T> Outbox<T> {
     fn check(&self, to: &Forwarder, bytes: usize, is_key_valid: bool) -> Result<(), ForwardError> {
         let max = to.destination.topic.entry_limit.bytes;
         if bytes > max || !is_key_valid {
-            let topic = to.topic().to_owned();
-            return Err(ForwardError::TooLarge { topic, bytes, max });
+            return Err(too_large(to, bytes, max));
         }
         if self.staged.len() == OUTPUTS_MAX || self.bodies.len() + bytes > OUTPUT_BYTES_MAX {
             return Err(too_many(to));
@@ -136,18 +150,23 @@ impl<T> Outbox<T> {
     fn push(&mut self, to: &mut Forwarder, start: usize, messages: u32, key_hash: u32) {
         let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, &to.destination);
         if !self.senders.get(to.index_hint).is_some_and(is_it) {
-            let known = self.senders.iter().position(is_it);
-            to.index_hint = known.unwrap_or_else(|| {
-                self.senders.push(Sender::new(&to.destination));
-                self.senders.len() - 1
-            });
+            to.index_hint = self.find_sender(&to.destination);
         }
-        self.staged.push_back(Staged {
+        self.staged.push(Staged {
             to: to.index_hint,
             body: start..self.bodies.len(),
             messages,
             key_hash,
         });
+    }
+
+    #[cold]
+    fn find_sender(&mut self, to: &Arc<Destination>) -> usize {
+        let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, to);
+        self.senders.iter().position(is_it).unwrap_or_else(|| {
+            self.senders.push(Sender::new(to));
+            self.senders.len() - 1
+        })
     }
 
     #[inline(always)]
@@ -163,24 +182,45 @@ impl<T> Outbox<T> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn clear(&mut self) {
+        self.sent = 0;
         self.staged.clear();
         self.bodies.clear();
         if self.bodies.capacity() > KEPT_BYTES_MAX {
-            (self.staged, self.bodies) = (VecDeque::new(), Vec::new());
+            self.free_buffers();
         }
     }
 
-    /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow
-    /// before long, since others cannot use the forwarders until then.
+    #[cold]
+    fn free_buffers(&mut self) {
+        (self.staged, self.bodies) = (Vec::new(), Vec::new());
+    }
+
+    /// The common case of [`Outbox::commit`] without `wakes`: one output, which a shared tail takes.
+    /// Returns `false`, having done nothing, in any other.
     #[inline(always)]
-    pub(super) fn commit(&mut self, position: Position, input: T) -> Committed<T> {
+    pub(super) fn commit_to_tail(&mut self) -> bool {
+        let ([staged], None) = (&self.staged[..], &self.numbering) else {
+            return false;
+        };
+        let is_stored = self.senders[staged.to].append(&staged.output(&self.bodies, None));
+        if is_stored {
+            self.clear();
+        }
+        is_stored
+    }
+
+    /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow
+    /// before long: until then, others cannot use the forwarders, and parked readers are not woken
+    /// unless `wakes` is set.
+    #[inline(always)]
+    pub(super) fn commit(&mut self, position: Position, input: T, wakes: bool) -> Committed<T> {
         if let Some(numbering) = &mut self.numbering {
             numbering.begin(position);
         }
         let unstored = self.unstored.len();
-        match self.send(None) {
+        match self.send(None, wakes) {
             Sent::All => {}
             Sent::Full => {
                 self.blocked = Some(Blocked { input: Some(input) });
@@ -196,8 +236,8 @@ impl<T> Outbox<T> {
     }
 
     #[inline(always)]
-    fn send(&mut self, waker: Option<&Waker>) -> Sent {
-        while let Some(staged) = self.staged.front() {
+    fn send(&mut self, waker: Option<&Waker>, wakes: bool) -> Sent {
+        while let Some(staged) = self.staged.get(self.sent) {
             let sender = &mut self.senders[staged.to];
             let numbering = self.numbering.as_ref();
             if numbering.is_some_and(|it| it.changes_producer(&sender.destination))
@@ -205,13 +245,12 @@ impl<T> Outbox<T> {
             {
                 return Sent::Full;
             }
-            let output = Output {
-                body: &self.bodies[staged.body.clone()],
-                messages: staged.messages,
-                key_hash: staged.key_hash,
-                id: numbering.map(|it| it.next(&sender.destination)),
-            };
+            let id = numbering.map(|it| it.next(&sender.destination));
+            let output = staged.output(&self.bodies, id);
             let offered = sender.offer(&output, waker);
+            if wakes {
+                sender.wake_readers();
+            }
             let to = &sender.destination;
             match offered {
                 Offered::Stored => {}
@@ -228,7 +267,7 @@ impl<T> Outbox<T> {
             if let Some((numbering, id)) = self.numbering.as_mut().zip(output.id) {
                 numbering.record_sent(to, id);
             }
-            self.staged.pop_front();
+            self.sent += 1;
         }
         self.clear();
         Sent::All
@@ -240,13 +279,13 @@ impl<T> Outbox<T> {
         self.discard();
         self.collect(waker, &mut ack);
         while let Some(blocked) = self.blocked.take() {
-            let staged = self.staged.len();
-            match self.send(waker) {
+            let unsent = self.staged.len() - self.sent;
+            match self.send(waker, false) {
                 Sent::All => self.unstored.extend(blocked.input.map(Unstored::Input)),
                 Sent::Full => self.blocked = Some(blocked),
                 Sent::Failed => {}
             }
-            if self.staged.len() == staged {
+            if self.staged.len() - self.sent == unsent {
                 break;
             }
             self.collect(waker, &mut ack);
@@ -280,7 +319,7 @@ impl<T> Outbox<T> {
 
     /// Returns the state, and shows the destination that is in the way to the shard's explanations.
     fn report(&mut self) -> Forwarding {
-        let full = (self.staged.front()).map(|it| &self.senders[it.to].destination);
+        let full = (self.staged.get(self.sent)).map(|it| &self.senders[it.to].destination);
         let oldest = match self.unstored.front() {
             Some(Unstored::Output(_, to)) => Some(to),
             _ => None,
@@ -319,6 +358,12 @@ impl<T> Outbox<T> {
         self.blocked.iter_mut().for_each(|it| it.input = None);
         (self.unstored).retain(|it| matches!(it, Unstored::Output(..)));
     }
+}
+
+#[cold]
+fn too_large(to: &Forwarder, bytes: usize, max: usize) -> ForwardError {
+    let topic = to.topic().to_owned();
+    ForwardError::TooLarge { topic, bytes, max }
 }
 
 #[cold]

@@ -236,7 +236,7 @@ impl StageDelivery<'_> {
     pub fn ack(mut self) {
         let delivery = self.take();
         let outbox = &mut self.stage.get_mut().outbox;
-        if let Committed::Stored(delivery) = outbox.commit(delivery.position(), delivery) {
+        if let Committed::Stored(delivery) = outbox.commit(delivery.position(), delivery, false) {
             delivery.ack();
         }
         outbox.advance(None, Delivery::ack);

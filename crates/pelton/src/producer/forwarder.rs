@@ -147,6 +147,16 @@ impl Sender {
         }
     }
 
+    /// Returns whether the shared tail has taken an output without an id. It never takes the first of
+    /// a run, for which [`Sender::offer`] has more to do.
+    #[inline(always)]
+    pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
+        match &mut self.port {
+            Some(port) => port.append(output),
+            None => false,
+        }
+    }
+
     #[inline(never)]
     fn take_port(&mut self) {
         self.port = self.destination.port.take();
@@ -155,8 +165,16 @@ impl Sender {
         }
     }
 
-    /// Tells the shard of the queued outputs, and lets other stages use the destination.
+    /// Wakes the readers of the stored outputs ahead of [`Sender::release`].
+    pub(crate) fn wake_readers(&mut self) {
+        if let Some(port) = &mut self.port {
+            port.producer.handle.wake_readers();
+        }
+    }
+
+    /// Tells the readers and the shard of the outputs, and lets other stages use the destination.
     pub(crate) fn release(&mut self) {
+        self.wake_readers();
         if let Some(mut port) = self.port.take() {
             if std::mem::take(&mut port.has_queued) {
                 port.producer.handle.notify();
@@ -196,33 +214,34 @@ impl Port {
     /// Sends an output if there is room, after registering `waker`.
     #[inline(always)]
     fn forward(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
-        let producer = &mut self.producer;
         if let Some(waker) = waker {
-            producer.handle.signal().wait_for_space(waker);
+            self.producer.handle.signal().wait_for_space(waker);
         }
         if output.id.is_none() {
-            let outline = Outline {
-                bytes: output.body.len(),
-                payload_offset: payload_offset(output.body),
-                messages: output.messages,
-                key_hash: output.key_hash,
-                intended_ns: 0,
-            };
-            let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
-            if producer.handle.can_append()
-                && producer
-                    .handle
-                    .append_at(&outline, self.taken_ns, &producer.clock, fill)
-                    .is_some()
-            {
+            if self.append(output) {
                 return Offered::Stored;
             }
             // A stream that kept its queue filled would never return to the tail.
-            if !producer.poll_drained(None) {
+            if !self.producer.poll_drained(None) {
                 return Offered::Full;
             }
         }
         self.queue_output(output, waker)
+    }
+
+    #[inline(always)]
+    fn append(&mut self, output: &Output<'_>) -> bool {
+        let Producer { handle, clock, .. } = &mut self.producer;
+        let outline = Outline {
+            bytes: output.body.len(),
+            payload_offset: payload_offset(output.body),
+            messages: output.messages,
+            key_hash: output.key_hash,
+            intended_ns: 0,
+        };
+        let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
+        handle.can_append()
+            && (handle.append_quietly(&outline, self.taken_ns, clock, fill)).is_some()
     }
 
     #[inline(never)]

@@ -19,6 +19,8 @@ use crate::port::{Called, Forwarding, Handler, HandlerDelivery, Shared, Verdict}
 const TIME_EVERY: u32 = 16;
 /// Runs at least this long are all timed.
 const LONG_RUN_NS: u64 = 5_000;
+/// A handler gets larger passes than the policy's as far as it is expected to finish them in this time.
+const SHORT_TURN_NS: u64 = 50_000;
 /// How long a close waits for the outputs that have been sent.
 const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 
@@ -42,6 +44,8 @@ pub(crate) struct HandlerPort {
     untimed: u32,
     /// The current sampling interval, in runs.
     time_every: u32,
+    /// How many entries fit in [`SHORT_TURN_NS`], by the last timed run.
+    entries_per_turn: u32,
 }
 
 /// A close that waits, so that entries whose outputs get stored are acked and not handled again.
@@ -83,6 +87,7 @@ impl HandlerPort {
             timer_ns: None,
             untimed: 0,
             time_every: 1,
+            entries_per_turn: 0,
         }
     }
 
@@ -195,6 +200,11 @@ impl HandlerPort {
             let took_ns = clock.now_ns() - start_ns;
             verdicts.took_ns = took_ns * u64::from(mem::take(&mut self.untimed));
             self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
+            if verdicts.entries > 0 {
+                let entries = (SHORT_TURN_NS * u64::from(verdicts.entries)).checked_div(took_ns);
+                self.entries_per_turn = entries.map_or(0, |it| it.min(u32::MAX.into()) as u32);
+            }
+            verdicts.entries_per_turn = self.entries_per_turn;
         }
         !self.runs.is_empty() && !self.is_waiting()
     }
@@ -208,13 +218,23 @@ impl HandlerPort {
         if self.granter.is_next_stale() {
             run.count = 0;
         }
+        // The run was sized by an earlier measurement, and they vary.
+        let is_short = run.count / 2 < self.entries_per_turn;
         while run.count > 0 && !self.forwarding.is_blocked {
-            let delivery = HandlerDelivery::new(run, &self.waker, is_stopping);
-            match self.handler.with(|it| it.call(&delivery)) {
+            let mut delivery = HandlerDelivery::new(run, &self.waker, is_stopping, is_short);
+            let called = self.handler.with(|it| it.call_while_acked(&mut delivery));
+            let (slot, settled) = (delivery.place().1, delivery.into_settled());
+            verdicts.ack_slots(&run.block, run.first_slot..slot);
+            (run.first_slot, run.count) = (slot, run.count - (slot - run.first_slot));
+            let Some(called) = called else {
+                verdicts.panicked = true;
+                return;
+            };
+            match called {
+                None => break,
                 Some(Called::Settled(verdict)) => {
-                    let position = delivery.position();
-                    match delivery.into_settled() {
-                        None => verdicts.record(verdict, &[position]),
+                    match settled {
+                        None => verdicts.record(verdict, &[run.block.position(slot)]),
                         Some(entries) => verdicts.record(verdict, &entries),
                     }
                     if verdict == Verdict::Nack && self.rewinds {
@@ -226,10 +246,6 @@ impl HandlerPort {
                 Some(Called::Unsent) => self.forwarding.is_blocked = true,
                 Some(Called::Postponed(ns)) => {
                     self.postponed_until_ns = Some(clock.now_ns().saturating_add(ns));
-                    return;
-                }
-                None => {
-                    verdicts.panicked = true;
                     return;
                 }
             }

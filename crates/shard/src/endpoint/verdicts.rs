@@ -1,8 +1,9 @@
 //! Collects the verdicts of a handler, and passes them to the broker.
 
 use std::mem;
+use std::ops::Range;
 
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{EntryBuf, Position};
 use pelton_broker::{Broker, ConsumerId, Event, Now, Settlement};
 
 use crate::port::Verdict;
@@ -23,6 +24,8 @@ pub(crate) struct Verdicts {
     pub(super) panicked: bool,
     /// Estimated handler time since the last timed run; 0 if this run was not timed.
     pub(super) took_ns: u64,
+    /// How many entries the handler takes in a short turn, if this run was timed.
+    pub(super) entries_per_turn: u32,
 }
 
 /// The handler panicked and must be detached.
@@ -53,6 +56,20 @@ impl Verdicts {
         }
     }
 
+    /// Counts the entries in `slots` as handled and acked.
+    #[inline(always)]
+    pub(super) fn ack_slots(&mut self, block: &EntryBuf, slots: Range<u32>) {
+        let entries = slots.end - slots.start;
+        self.entries = self.entries.wrapping_add(entries);
+        if entries > 1
+            && let first = block.position(slots.start)
+            && (block.position(slots.end - 1)).is_behind(first, (entries - 1).into())
+        {
+            return self.acked.push((first, entries));
+        }
+        slots.for_each(|slot| self.ack(block.position(slot)));
+    }
+
     #[inline(always)]
     pub(super) fn ack(&mut self, position: Position) {
         match self.acked.last_mut() {
@@ -71,7 +88,8 @@ impl Verdicts {
         now: Now,
     ) -> Result<(), HandlerPanicked> {
         if self.took_ns > 0 {
-            broker.record_handler_time(consumer, mem::take(&mut self.took_ns));
+            let took_ns = mem::take(&mut self.took_ns);
+            broker.record_handler_time(consumer, took_ns, self.entries_per_turn);
         }
         for &(first, entries) in &self.acked {
             match entries {

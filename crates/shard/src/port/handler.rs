@@ -9,10 +9,33 @@ use pelton_broker::storage::{EntryBuf, Position};
 
 use super::user_code::catch_panic;
 
+/// How many entries ahead a run is loaded, since another core has usually written it.
+const PREFETCH_ENTRIES: u32 = 8;
+
 /// Code that consumes entries on the shard's thread. No method may block.
 pub trait Handle: Send {
     /// Handles an entry.
     fn call(&mut self, delivery: &HandlerDelivery<'_>) -> Called;
+
+    /// Handles the entries of a run from `delivery` on, while each is acked at once, and moves
+    /// `delivery` past those. Returns the first other result.
+    ///
+    /// As a provided method, the loop is compiled with the handler, which saves most of a call's cost.
+    fn call_while_acked(&mut self, delivery: &mut HandlerDelivery<'_>) -> Option<Called> {
+        let end = delivery.run.first_slot + delivery.run.count;
+        while delivery.slot < end {
+            let ahead = delivery.slot.wrapping_add(PREFETCH_ENTRIES);
+            if ahead < end {
+                delivery.block.prefetch(ahead);
+            }
+            let called = self.call(delivery);
+            if called != Called::Settled(Verdict::Ack) || delivery.settles.get().is_some() {
+                return Some(called);
+            }
+            delivery.slot += 1;
+        }
+        None
+    }
 
     /// Continues to forward, and passes the entries whose outputs are all stored to `ack`. It is
     /// called after each run, and after `waker` has been woken.
@@ -103,22 +126,33 @@ pub enum Verdict {
     Reject,
 }
 
-/// An entry passed to a handler: the first of a run.
+/// An entry passed to a handler.
 #[derive(Debug)]
 pub struct HandlerDelivery<'a> {
     run: &'a Run,
+    block: &'a EntryBuf,
+    slot: u32,
     waker: &'a Waker,
     is_stopping: bool,
+    is_run_short: bool,
     settles: OnceCell<Box<[Position]>>,
 }
 
 impl<'a> HandlerDelivery<'a> {
     #[inline(always)]
-    pub(crate) fn new(run: &'a Run, waker: &'a Waker, is_stopping: bool) -> HandlerDelivery<'a> {
+    pub(crate) fn new(
+        run: &'a Run,
+        waker: &'a Waker,
+        is_stopping: bool,
+        is_run_short: bool,
+    ) -> HandlerDelivery<'a> {
         HandlerDelivery {
             run,
+            block: &run.block,
+            slot: run.first_slot,
             waker,
             is_stopping,
+            is_run_short,
             settles: OnceCell::new(),
         }
     }
@@ -127,21 +161,21 @@ impl<'a> HandlerDelivery<'a> {
     #[inline(always)]
     #[must_use]
     pub fn place(&self) -> (&'a EntryBuf, u32) {
-        (&self.run.block, self.run.first_slot)
+        (self.block, self.slot)
     }
 
     /// Returns the encoded messages.
     #[inline(always)]
     #[must_use]
     pub fn body(&self) -> &'a [u8] {
-        self.run.block.body(self.run.first_slot)
+        self.block.body(self.slot)
     }
 
     /// Returns the entry's position.
     #[inline(always)]
     #[must_use]
     pub fn position(&self) -> Position {
-        self.run.block.position(self.run.first_slot)
+        self.block.position(self.slot)
     }
 
     /// Returns the number of redeliveries.
@@ -170,6 +204,13 @@ impl<'a> HandlerDelivery<'a> {
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         self.is_stopping
+    }
+
+    /// Returns whether the run is expected to take about as long as waking a thread, or less.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_run_short(&self) -> bool {
+        self.is_run_short
     }
 
     /// Makes the verdict apply to `entries` instead of this entry. With none, the handler keeps this

@@ -11,7 +11,7 @@ use pelton_rings::CachePadded;
 use super::Control;
 
 /// Counts a shard's unhandled requests that decide what becomes of later entries.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Precedences(Arc<CachePadded<AtomicU32>>);
 
 /// Counts one request until it is dropped.

@@ -12,7 +12,7 @@ use pelton_sys::Clock;
 
 use super::memory::Borrower;
 use super::slot_memory::SlotMemory;
-use super::tail_sender::{Appended, TailSender};
+use super::tail_sender::TailSender;
 use super::{
     Outline, Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
     ShardHandle,
@@ -133,10 +133,15 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         let Some(tail) = &mut self.tail else {
             return false;
         };
-        if !tail.is_ring_drained {
+        let home = self.signal.home();
+        if !tail.is_ring_drained || tail.home.0 != home {
             tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
+            if !tail.is_ring_drained {
+                return false;
+            }
+            tail.set_home(home, &self.route.shard(|| home).shared.precedences);
         }
-        tail.is_ring_drained && self.signal.is_open() && !self.shard().shared.precedences.any()
+        self.signal.is_open() && !tail.home.1.any()
     }
 
     /// Appends an entry, whose body `fill` writes, and returns its position. It gets no receipt.
@@ -148,37 +153,40 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        self.append_at(outline, clock.now_ns(), clock, fill)
+        let position = self.append_quietly(outline, clock.now_ns(), clock, fill);
+        self.wake_readers();
+        position
     }
 
     /// Like [`ProducerHandle::append`], with a time that was read earlier.
+    /// [`ProducerHandle::wake_readers`] must follow, whatever the result.
     #[inline(always)]
-    pub fn append_at(
+    pub fn append_quietly(
         &mut self,
         outline: &Outline,
         now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        let appended = (self.tail.as_mut()?).append(outline, self.sent, now_ns, clock, fill);
-        self.announce(appended)
+        (self.tail.as_mut()?).append(outline, self.sent, now_ns, clock, fill)
     }
 
     /// Like [`ProducerHandle::append`], for the body in the [next slot](ProducerHandle::next_slot).
     pub fn append_next_slot(&mut self, outline: &Outline, clock: &Clock) -> Option<Position> {
         let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();
         let fill = |to: &mut [u8]| to.copy_from_slice(body);
-        let appended =
+        let position =
             (self.tail.as_mut()?).append(outline, self.sent, clock.now_ns(), clock, fill);
-        self.announce(appended)
+        self.wake_readers();
+        position
     }
 
+    /// Wakes the consumers and the shard, if they wait for the appended entries.
     #[inline(always)]
-    fn announce(&self, appended: Appended) -> Option<Position> {
-        if appended.notifies {
+    pub fn wake_readers(&mut self) {
+        if self.tail.as_mut().is_some_and(TailSender::wake) {
             self.shard().appended(self.id.slot);
         }
-        appended.position
     }
 
     /// Returns the number of entries that the shard has not taken from the ring.

@@ -6,6 +6,7 @@ use pelton_broker::producer_number;
 use pelton_broker::storage::{Appender, PlainEntry, Position, SharedTail};
 use pelton_sys::Clock;
 
+use super::precedence::Precedences;
 use super::wall_clock::WallClock;
 
 /// An entry in the library's format, without delivery options.
@@ -23,14 +24,6 @@ pub struct Outline {
     pub intended_ns: u64,
 }
 
-/// The result of an attempt to append.
-pub(super) struct Appended {
-    /// `None` if the shared tail did not take the entry.
-    pub(super) position: Option<Position>,
-    /// Whether the shard has to be told.
-    pub(super) notifies: bool,
-}
-
 #[derive(Debug)]
 pub(super) struct TailSender {
     appender: Appender,
@@ -40,6 +33,9 @@ pub(super) struct TailSender {
     appended: u64,
     /// Whether the shard has taken all entries from the ring. Otherwise an append would overtake them.
     pub(super) is_ring_drained: bool,
+    /// The topic's shard when that was found, and its requests. Looking them up for each append is a
+    /// chain of five loads.
+    pub(super) home: (u32, Precedences),
 }
 
 impl TailSender {
@@ -50,6 +46,7 @@ impl TailSender {
             wall_clock: WallClock::new(clock),
             appended: 0,
             is_ring_drained: false,
+            home: Default::default(),
         }
     }
 
@@ -63,7 +60,13 @@ impl TailSender {
         self.appender.tail().is_open()
     }
 
-    /// Appends an entry after `pushed` others have gone through the ring.
+    #[cold]
+    pub(super) fn set_home(&mut self, shard: u32, precedences: &Precedences) {
+        self.home = (shard, precedences.clone());
+    }
+
+    /// Appends an entry after `pushed` others have gone through the ring. Returns `None` if the tail did
+    /// not take it. [`TailSender::wake`] must follow in either case.
     #[inline(always)]
     pub(super) fn append(
         &mut self,
@@ -72,7 +75,7 @@ impl TailSender {
         now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
-    ) -> Appended {
+    ) -> Option<Position> {
         let wall_ms = self.wall_clock.estimate_ms(now_ns);
         let entry = PlainEntry {
             bytes: outline.bytes,
@@ -90,8 +93,14 @@ impl TailSender {
         };
         let position = self.appender.append(&entry, fill);
         self.appended = self.appended.wrapping_add(position.is_some().into());
-        let notifies = self.appender.wake();
-        Appended { position, notifies }
+        position
+    }
+
+    /// See [`Appender::wake`].
+    #[inline(always)]
+    #[must_use]
+    pub(super) fn wake(&mut self) -> bool {
+        self.appender.wake()
     }
 
     /// Records that the next entry goes through the ring.

@@ -62,6 +62,11 @@ impl WaitPolicy {
         !self.process.is_current()
     }
 
+    /// Returns the error for an engine that has not answered: `forked` in a forked child, or else `other`.
+    pub(crate) fn forked_or<E>(self, forked: E, other: E) -> E {
+        if self.is_forked() { forked } else { other }
+    }
+
     /// Returns `false` if waiting for the engine could deadlock the current thread.
     pub(crate) fn may_block(self) -> bool {
         let drives = |ids: &RefCell<Vec<u32>>| ids.borrow().contains(&self.engine_id);
@@ -128,6 +133,20 @@ impl Waiter {
         if let (Some(start_ns), Idle::Adaptive { ceiling_ns }) = (last_skip_ns, self.policy.idle) {
             self.is_long_spin_due = (clock.now_ns() - start_ns) / LONG_SPIN_FACTOR < ceiling_ns;
         }
+        value
+    }
+
+    /// Like [`Waiter::wait`] on the waiter in `owner`, for an `attempt` that needs all of `owner`.
+    #[inline(always)]
+    pub(crate) fn wait_in<O: ?Sized, T>(
+        owner: &mut O,
+        waiter_of: impl Fn(&mut O) -> &mut Waiter,
+        timeout: Option<Duration>,
+        mut attempt: impl FnMut(&mut O, Option<&Waker>) -> Option<T>,
+    ) -> Option<T> {
+        let mut waiter = waiter_of(owner).clone();
+        let value = waiter.wait(timeout, |waker| attempt(owner, waker));
+        *waiter_of(owner) = waiter;
         value
     }
 

@@ -58,6 +58,7 @@ pub use position::LastPosition;
 pub use reader::{Reader, ReaderBuilder};
 pub use received::{IntoMessages, ReceivedMessage};
 pub use select::Select;
+pub(crate) use select::Take;
 pub use stage::{Stage, StageDelivery};
 pub use stage_builder::StageBuilder;
 
@@ -440,19 +441,18 @@ impl Consumer {
         if !self.waiter.may_block() {
             return Err(self.end().unwrap_or_else(|| self.would_block()));
         }
-        let mut waiter = self.waiter.clone();
-        let arrived = waiter.wait(timeout, |waker| {
+        let attempt = |this: &mut Self, waker: Option<&Waker>| {
             if let Some(waker) = waker {
-                self.handle.wait_for_delivery(waker);
+                this.handle.wait_for_delivery(waker);
             }
             // Check for the end first, so that entries pushed before it are not missed.
-            let end = self.end();
-            if self.has_entry() {
+            let end = this.end();
+            if this.has_entry() {
                 return Some(Ok(true));
             }
             end.map(Err)
-        });
-        self.waiter = waiter;
+        };
+        let arrived = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
         self.take_failure()?;
         arrived.unwrap_or(Ok(false))
     }

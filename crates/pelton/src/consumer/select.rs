@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use super::{Consumer, Delivery, ReceivedMessage};
 use crate::error::{RecvError, SelectError};
+use crate::wait::Waiter;
 
 /// Returns a consumer's next item or the reason there will be none, after registering the waker.
-type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
+pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
 /// Receives from whichever of several consumers has something. They may belong to different engines.
 ///
@@ -109,10 +110,14 @@ impl Select {
                 return Err(SelectError::Recv { index, error });
             }
         }
-        let mut waiter = C::borrow(&consumers[0]).waiter.clone();
-        let found = waiter.wait(timeout, |waker| self.poll(consumers, waker, take));
-        C::borrow_mut(&mut consumers[0]).waiter = waiter;
-        found.transpose()
+        let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take);
+        Waiter::wait_in(
+            consumers,
+            |all| &mut C::borrow_mut(&mut all[0]).waiter,
+            timeout,
+            attempt,
+        )
+        .transpose()
     }
 
     /// Polls each consumer once.

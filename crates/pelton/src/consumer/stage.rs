@@ -14,6 +14,7 @@ use super::{Consumer, Delivery};
 use crate::error::{AckError, Failure, ForwardError, StageError};
 use crate::message::Message;
 use crate::producer::Forwarder;
+use crate::wait::Waiter;
 
 /// Consumes a subscription and publishes to other topics, exactly once. Opened with
 /// [`SubscribeBuilder::exactly_once`](crate::SubscribeBuilder::exactly_once), which states the
@@ -161,9 +162,7 @@ impl Stage {
         if !self.consumer.waiter.may_block() {
             return Err(self.consumer.would_block().into());
         }
-        let mut waiter = self.consumer.waiter.clone();
-        let found = waiter.wait(timeout, |waker| self.take(waker));
-        self.consumer.waiter = waiter;
+        let found = Waiter::wait_in(self, |it| &mut it.consumer.waiter, timeout, Self::take);
         found.transpose()
     }
 

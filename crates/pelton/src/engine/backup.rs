@@ -46,12 +46,9 @@ impl Engine {
         let server_store = self.context.link.database();
         let reply = self.runtime.backups().start(to.into(), server_store);
         Pending::new(wait, move |waker| {
-            Some(
-                poll_reply(&reply, waker)?.unwrap_or_else(|_| match wait.is_forked() {
-                    true => Err(BackupError::Forked),
-                    false => Err(BackupError::EngineClosed),
-                }),
-            )
+            Some(poll_reply(&reply, waker)?.unwrap_or_else(|_| {
+                wait.forked_or(Err(BackupError::Forked), Err(BackupError::EngineClosed))
+            }))
         })
     }
 }

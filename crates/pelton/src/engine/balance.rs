@@ -156,10 +156,9 @@ impl<'e> Balance<'e> {
         let wait = self.engine.wait_policy();
         Pending::new(wait, move |waker| {
             let found = poll_reply(&receiver, waker)?;
-            Some(found.map_err(|_| match wait.is_forked() {
-                true => BalanceError::Forked,
-                false => BalanceError::EngineClosed,
-            }))
+            Some(
+                found.map_err(|_| wait.forked_or(BalanceError::Forked, BalanceError::EngineClosed)),
+            )
         })
     }
 

@@ -130,9 +130,8 @@ pub(super) fn ask_shards<T>(
     future: impl Future<Output = Result<T, StatsError>> + Send + 'static,
 ) -> Pending<Result<T, StatsError>> {
     Pending::of_future(wait, async move {
-        future.await.map_err(|error| match wait.is_forked() {
-            true => StatsError::Forked,
-            false => error,
-        })
+        future
+            .await
+            .map_err(|error| wait.forked_or(StatsError::Forked, error))
     })
 }

@@ -10,6 +10,7 @@ use super::attributes::EntryAttributes;
 use super::{Producer, Receipt};
 use crate::message::{Message, frame_in_place, framed_bytes, key_hash};
 use crate::port::{Outline, ProducerState};
+use crate::wait::Waiter;
 
 /// With this many entries in its queue and an open tail, a blocking send waits for the queue to
 /// drain. A stream that is faster than the shard would otherwise never return to the tail.
@@ -88,9 +89,8 @@ impl Producer {
             return false;
         }
         self.has_waited = true;
-        let mut waiter = self.waiter.clone();
-        let drained = waiter.wait(Some(DRAIN_WAIT), |it| self.poll_drained(it).then_some(()));
-        self.waiter = waiter;
+        let attempt = |this: &mut Self, it: Option<&Waker>| this.poll_drained(it).then_some(());
+        let drained = Waiter::wait_in(self, |it| &mut it.waiter, Some(DRAIN_WAIT), attempt);
         drained.is_some() && self.handle.queued() == 0
     }
 

@@ -9,14 +9,11 @@ use pelton_shard::Sleepers;
 
 use super::follower::Follower;
 use super::partitioned::PartitionedTopic;
-use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder};
+use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder, Take};
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, RecvError, SubscribeError};
 use crate::pending::Pending;
 use crate::wait::{WaitPolicy, Waiter};
-
-/// Returns a partition's next item or the reason there will be none, after registering the waker.
-type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
 impl PartitionedTopic {
     /// Opens a consumer on every partition, each configured by `with`. Blocks until all are
@@ -276,10 +273,8 @@ impl PartitionedConsumer {
         if !self.waiter.may_block() {
             return Some(Err(self.consumers[0].would_block()));
         }
-        let mut waiter = self.waiter.clone();
-        let found = waiter.wait(timeout, |waker| self.poll_partitions(waker, take));
-        self.waiter = waiter;
-        found
+        let attempt = |this: &mut Self, waker: Option<&Waker>| this.poll_partitions(waker, take);
+        Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt)
     }
 
     /// Polls each partition once, starting after the one that delivered last. Skips those that were

@@ -1,0 +1,124 @@
+//! Sends several messages as one entry.
+
+use super::attributes::EntryAttributes;
+use super::{Producer, Receipt};
+use crate::error::SendError;
+use crate::message::{Message, frame, key_hash};
+use crate::port::{BODY_KEPT_MAX, MESSAGES_PER_ENTRY_MAX};
+
+impl Producer {
+    /// Sends several messages as one entry. Blocks while the queue is full.
+    ///
+    /// The batch is stored atomically, and dispatched by the key of its first message. If the keys
+    /// differ and a subscription is KeyShared, use [`Producer::send_batch_by_key`].
+    ///
+    /// # Errors
+    /// Fails like [`Producer::send_message`], and if the batch is empty or has more than
+    /// [`MESSAGES_PER_ENTRY_MAX`] messages. No message is then sent.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b", "c"])?;
+    ///
+    /// let delivery = consumer.recv()?;
+    /// assert_eq!(delivery.message_count(), 3);
+    /// delivery.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn send_batch<'m, M: Into<Message<'m>>>(
+        &mut self,
+        messages: impl IntoIterator<Item = M>,
+    ) -> Result<Receipt, SendError> {
+        self.queue_batch(messages, false)
+    }
+
+    /// With `is_admitted`, the queue must have a free slot, and the memory limit is not checked.
+    #[inline(always)]
+    pub(super) fn queue_batch<'m, M: Into<Message<'m>>>(
+        &mut self,
+        messages: impl IntoIterator<Item = M>,
+        is_admitted: bool,
+    ) -> Result<Receipt, SendError> {
+        let mut batch = std::mem::take(&mut self.batch);
+        batch.clear();
+        let attributes = self.frame_batch(&mut batch, messages.into_iter().map(Into::into));
+        self.batch = batch;
+        let receipt = attributes.and_then(|it| self.push_batch(&it, is_admitted));
+        if self.batch.capacity() > BODY_KEPT_MAX {
+            self.batch = Vec::new();
+        }
+        receipt
+    }
+
+    fn push_batch(
+        &mut self,
+        attributes: &EntryAttributes,
+        is_admitted: bool,
+    ) -> Result<Receipt, SendError> {
+        let mut appended = self.append_batch(attributes);
+        if appended.is_none() && !is_admitted && self.drain_queue() {
+            appended = self.append_batch(attributes);
+        }
+        if let Some(receipt) = appended {
+            return Ok(receipt);
+        }
+        let (len, capacity) = (self.batch.len(), self.batch.capacity());
+        let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
+        let bytes = if is_worth_swapping { capacity } else { len };
+        match is_admitted {
+            true => self.handle.reserve_admitted(bytes),
+            false => self.wait_for_room(bytes)?,
+        }
+        self.push(attributes, |batch, body| body.take_from(batch));
+        self.handle.notify();
+        Ok(self.receipt())
+    }
+
+    fn frame_batch<'m>(
+        &self,
+        body: &mut Vec<u8>,
+        messages: impl Iterator<Item = Message<'m>>,
+    ) -> Result<EntryAttributes, SendError> {
+        let topic = || self.topic.name.clone();
+        let mut attributes = EntryAttributes::default();
+        for message in messages {
+            self.check_message(&message)?;
+            attributes.messages += 1;
+            attributes.add(&message, &self.clock);
+            if attributes.messages > MESSAGES_PER_ENTRY_MAX {
+                let (messages, max) = (attributes.messages, MESSAGES_PER_ENTRY_MAX);
+                return Err(SendError::BatchSize {
+                    topic: topic(),
+                    messages,
+                    max,
+                });
+            }
+            let bytes = body.len() + message.framed_bytes();
+            if bytes > self.topic.entry_limit.bytes {
+                return Err(self.size_error(bytes, 0));
+            }
+            if attributes.messages == 1 {
+                attributes.key_hash = message.key.map_or(0, key_hash);
+            }
+            let earliest =
+                attributes.intended_ns == 0 || message.intended_ns < attributes.intended_ns;
+            if message.intended_ns != 0 && earliest {
+                attributes.intended_ns = message.intended_ns;
+            }
+            frame(body, &message);
+        }
+        if attributes.messages == 0 {
+            let max = MESSAGES_PER_ENTRY_MAX;
+            return Err(SendError::BatchSize {
+                topic: topic(),
+                messages: 0,
+                max,
+            });
+        }
+        Ok(attributes)
+    }
+}

@@ -190,7 +190,7 @@ fn latency_table(part: &Part) -> String {
     }
     if part.stages_with_time().next().is_some() {
         table.note(format!(
-            "{DIM}  where sampled entries spent their time in the shard:{PLAIN}"
+            "{DIM}  where sampled entries of all phases spent their time in the shard:{PLAIN}"
         ));
     }
     for (stage, histogram) in part.stages_with_time() {

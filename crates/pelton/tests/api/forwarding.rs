@@ -508,3 +508,60 @@ fn a_failover_handler_that_is_no_longer_active_drops_what_waits_for_it() {
     driver.run_for(200 * SECOND);
     assert_eq!(Vec::from_iter(all.try_iter()), [(0, 0), (0, 1)]);
 }
+
+#[test]
+fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
+    const FORWARDS_FROM: u64 = 3_000;
+    const PANICS_AT: u64 = 4_950;
+    for (call_ns, expected_pass) in [(10, 1_000), (125, 400), (10_000, 100)] {
+        let (clock, hands) = pelton::Clock::manual();
+        let (engine, mut driver) = Engine::in_memory()
+            .clock(clock.clone())
+            .open_driven()
+            .unwrap();
+        let [source, target] =
+            ["a", "b"].map(|it| driver.run_until(engine.topic(it).begin()).unwrap());
+        let mut consumer = driver.run_until(target.subscribe("s").begin()).unwrap();
+        let mut to = driver.run_until(target.begin_forwarder()).unwrap();
+        let created = source.begin_create_subscription("s", InitialPosition::Earliest);
+        driver.run_until(created).unwrap();
+        let mut producer = driver.run_until(source.producer().begin()).unwrap();
+        for number in 0..5_000_u64 {
+            producer.try_send(number.to_le_bytes()).unwrap();
+            driver.run_once();
+        }
+        let (calls, mut has_nacked) = (Arc::new(AtomicU64::new(0)), false);
+        let counted = Arc::clone(&calls);
+        let handler = source.subscribe("s").begin_handler(move |entry| {
+            hands.set_ns(clock.now_ns() + call_ns);
+            counted.fetch_add(1, Ordering::Relaxed);
+            let number = number_of(entry.payload());
+            // The first passes are measured without a destination, which could make the handler wait.
+            if number >= FORWARDS_FROM {
+                entry.forward_entry(&mut to).unwrap();
+            }
+            match number {
+                4_850 if !std::mem::replace(&mut has_nacked, true) => Verdict::Nack,
+                4_900 => Verdict::Reject,
+                PANICS_AT => panic!("in the middle of a run"),
+                _ => Verdict::Ack,
+            }
+        });
+        let guard = driver.run_until(handler).unwrap();
+        let mut passes = Vec::new();
+        while guard.detached().is_none() {
+            calls.store(0, Ordering::Relaxed);
+            driver.run_once();
+            passes.push(calls.load(Ordering::Relaxed));
+        }
+        assert_eq!(passes[1], expected_pass, "{passes:?}");
+        for expected in (FORWARDS_FROM..PANICS_AT).filter(|&it| it != 4_900) {
+            let delivery = driver.run_until(consumer.recv_async()).unwrap();
+            assert_eq!(number_of(delivery.payload()), expected);
+            delivery.ack();
+        }
+        let stats = driver.run_until(engine.begin_stats()).unwrap();
+        let backlogs = ["a", "b"].map(|it| stats.subscription(it, "s").unwrap().backlog_entries);
+        assert_eq!(backlogs, [5_000 - PANICS_AT, 0]);
+    }
+}

@@ -12,6 +12,7 @@ import unittest
 from pathlib import Path
 
 import faults
+import recovery
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
 from compat import compat, freeze
@@ -27,6 +28,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
+TESTS |= {s.__name__: s for s in recovery.SCENARIOS}
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 

@@ -5,6 +5,7 @@ import contextlib
 import socket
 import ssl
 import threading
+import time
 
 
 class Link:
@@ -12,6 +13,8 @@ class Link:
 
     def __init__(self, ports):
         self.has_held = False
+        # For each connection and direction.
+        self.bytes_per_s = None
         self._whole = threading.Event()
         self._whole.set()
         self._listeners = [socket.create_server(("127.0.0.1", 0)) for _ in ports]
@@ -54,6 +57,8 @@ class Link:
         with contextlib.suppress(OSError):
             while chunk := source.recv(1 << 16):
                 self._hold()
+                if rate := self.bytes_per_s:
+                    time.sleep(len(chunk) / rate)
                 # A target that is gone must not stall the source, whose other direction may still have data to deliver.
                 with contextlib.suppress(OSError):
                     target.sendall(chunk)

@@ -26,6 +26,7 @@ def refusals(cluster):
     refused(cluster, "cannot connect to 127.0.0.1", "--cluster", f"nats://127.0.0.1:{free_port()}")
     refused(cluster, "--shards cannot be used", "--shards", "2")
     refused(cluster, "expected https://", env={"AWS_ENDPOINT": "127.0.0.1:1"})
+    refused(cluster, "AWS_ENDPOINT_URL_S3 is", env={"AWS_ENDPOINT_URL_S3": "127.0.0.1:1"})
     refused(cluster, "AWS_ALLOW_HTTP=true", env={"AWS_ALLOW_HTTP": "false"})
     refused(cluster, "cannot listen on", "--shard-port-base", node.address.split(":")[1])
     # The second would be refused for its number of shards if the first had created the cluster.
@@ -51,16 +52,28 @@ def refusals(cluster):
     refused(cluster, "authenticate clients and this one would not")
     guarded.drain()
 
-    # An operator's mistakes: a limit on one log, and another log deleted.
+    # An operator's mistakes: limits on two logs, one log deleted and one replaced.
     node.drain()
     config = jetstream.call(f"STREAM.INFO.{cluster.name}-log-0")["config"]
     jetstream.call(f"STREAM.UPDATE.{cluster.name}-log-0", config | {"max_msgs": 10**9})
     jetstream.call(f"STREAM.DELETE.{cluster.name}-log-1")
+    config = jetstream.call(f"STREAM.INFO.{cluster.name}-log-2")["config"]
+    jetstream.call(f"STREAM.UPDATE.{cluster.name}-log-2", config | {"max_msg_size": 1024})
+    config = jetstream.call(f"STREAM.INFO.{cluster.name}-log-3")["config"]
+    jetstream.call(f"STREAM.DELETE.{cluster.name}-log-3")
+    jetstream.call(f"STREAM.CREATE.{cluster.name}-log-3", config)
     node.start()
     node.wait_ready()
-    for shard, expected in enumerate(["must have no maximum number of messages", "ends at 0 but had reached"]):
+    causes = [
+        "must have no maximum number of messages",
+        "is missing but had reached",
+        "must have no maximum message size",
+        "ends at 0 but had reached",
+    ]
+    for shard, expected in enumerate(causes):
         until(expected, lambda shard=shard, expected=expected: expected in (cluster.shards()[shard]["error"] or ""))
         assert not cluster.shards()[shard]["is_serving"]
+    assert f"{cluster.name}-log-1" not in jetstream.call("STREAM.NAMES")["streams"]
     status = pelton("cluster", "status", "--url", node.admin_url)
     assert status.returncode == 1 and "failed: " in status.stdout, status
 

@@ -41,16 +41,48 @@ impl Joining<'_> {
         self.check_settings(&settings)?;
         check(settings.shards).map_err(Error::Options)?;
         let objects = store.folder(&settings.id);
-        if objects.get(MARKER).await?.is_none() {
+        // Keys that cannot list get 403 for a missing object, and a takeover would wait for ever.
+        objects.folders().await?;
+        let Some(marker) = objects.get(MARKER).await? else {
             let Options {
                 object_store, name, ..
             } = self.options;
             return Err(Error::Options(format!(
                 "{object_store} does not hold the objects of cluster {name:?}; use the store that it was created with"
             )));
-        }
+        };
         self.check_authentication().await?;
+        if !self.is_import && marker != self.started_marker() {
+            objects.put(MARKER, self.started_marker().into()).await?;
+        }
         Ok((settings.shards, objects))
+    }
+
+    /// The marker holds only the name until a node has joined, so that a failed creation or import can
+    /// be repeated.
+    fn started_marker(&self) -> String {
+        format!("{} started", self.options.name)
+    }
+
+    /// Refuses to replace a cluster that NATS has lost with an empty one.
+    async fn check_is_new(&self, store: &Objects) -> Result<()> {
+        for folder in store.folders().await? {
+            let marker = store.folder(&folder).get(MARKER).await?;
+            if marker.is_none_or(|it| it != self.started_marker()) {
+                continue;
+            }
+            // Another node may have created it just now.
+            retry_during_election(|| self.leases.refresh()).await?;
+            if self.settings().is_none() {
+                let Options {
+                    object_store, name, ..
+                } = self.options;
+                return Err(Error::Options(format!(
+                    "NATS has no record of cluster {name:?}, but {object_store} holds its data in folder {folder}; check the NATS account or restore the streams, or start an empty cluster under another name or prefix"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn settings(&self) -> Option<Settings> {
@@ -59,6 +91,7 @@ impl Joining<'_> {
 
     /// Returns the settings of another node if that was first.
     async fn create(&self, shards: u32, store: &Objects) -> Result<Settings> {
+        self.check_is_new(store).await?;
         let new = Settings {
             format: FORMAT,
             id: self.id.clone(),
@@ -85,7 +118,7 @@ impl Joining<'_> {
         let problem = if format > FORMAT {
             format!("has format {format} and this release reads up to {FORMAT}; upgrade this node")
         } else if self.is_import && *self.id != settings.id {
-            "exists; import into a new one, under another name or after deleting its streams"
+            "exists; import into a new one, under another name or after deleting its streams and objects"
                 .to_owned()
         } else if !self.is_import && settings.is_importing {
             "is being imported, or its import has failed; wait for it, or delete its streams and import again".to_owned()

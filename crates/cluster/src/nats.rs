@@ -36,6 +36,9 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without JetStream after which a connection tries another server.
 const USELESS_AFTER: Duration = Duration::from_secs(4);
 
+/// A connection that receives this much during an attempt may have the answer in its queue.
+const BUSY_BYTES: u64 = 256 << 10;
+
 /// The pause before a failed request is repeated.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -95,8 +98,9 @@ impl Nats {
         loop {
             time::sleep(ATTEMPT_TIMEOUT).await;
             // Only a server that reaches the leader of JetStream can answer this.
-            let account = self.jetstream.query_account().await;
+            let account = self.queued(self.setup.query_account()).await;
             let checked = account
+                .and_then(|it| it.map_err(|it| it.to_string()))
                 .map_err(|it| Error::nats("reach JetStream", it))
                 .and_then(|_| self.check_server());
             match checked {
@@ -107,6 +111,21 @@ impl Nats {
                     let _ = self.client.force_reconnect().await;
                     served = Instant::now();
                 }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Waits for a request of `setup` for one attempt, and longer while the connection is busy. An
+    /// abandoned answer still arrives, so asking again would only lengthen the queue.
+    pub(crate) async fn queued<T>(&self, request: impl Future<Output = T>) -> Result<T, String> {
+        let received = || self.client.statistics().in_bytes.load(Ordering::Relaxed);
+        let mut request = Box::pin(request);
+        loop {
+            let before = received();
+            match time::timeout(ATTEMPT_TIMEOUT, &mut request).await {
+                Ok(answer) => return Ok(answer),
+                Err(_) if received() - before < BUSY_BYTES => return Err("timed out".to_owned()),
                 Err(_) => {}
             }
         }
@@ -260,6 +279,10 @@ pub(crate) fn check_stream(config: &Config, is_bucket: bool) -> Result<()> {
         ),
         (!config.max_age.is_zero(), "no maximum age"),
         (config.max_bytes > 0, "no maximum size"),
+        (
+            !is_bucket && (1..1 << 20).contains(&config.max_message_size),
+            "no maximum message size below 1 MiB",
+        ),
         (config.max_messages > 0, "no maximum number of messages"),
         (
             !is_bucket && config.max_messages_per_subject > 0,

@@ -109,6 +109,19 @@ impl Objects {
         names.try_collect().await.map_err(failed)
     }
 
+    /// Returns the folders directly below this one.
+    pub(crate) async fn folders(&self) -> Result<Vec<String>> {
+        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let listed = listed.map_err(|error| match failed(error) {
+            Error::Objects(text) if text.contains("AccessDenied") => Error::Objects(format!(
+                "{text}; the keys need the permission s3:ListBucket"
+            )),
+            other => other,
+        })?;
+        let names = listed.common_prefixes.iter().filter_map(Path::filename);
+        Ok(names.map(str::to_owned).collect())
+    }
+
     fn path(&self, name: &str) -> Path {
         Path::from_iter(self.prefix.parts().chain([name.into()]))
     }
@@ -120,7 +133,10 @@ fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
         builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
     let allows_http = allows_http
         .is_some_and(|it| ["1", "true", "on", "yes", "y"].contains(&&*it.to_lowercase()));
-    let Some(endpoint) = builder.get_config_value(&AmazonS3ConfigKey::Endpoint) else {
+    let set = |key, variable| Some((builder.get_config_value(&key)?, variable));
+    let used = set(AmazonS3ConfigKey::S3Endpoint, "AWS_ENDPOINT_URL_S3")
+        .or_else(|| set(AmazonS3ConfigKey::Endpoint, "AWS_ENDPOINT"));
+    let Some((endpoint, variable)) = used else {
         return Ok(());
     };
     let url = reqwest::Url::parse(&endpoint)
@@ -133,7 +149,7 @@ fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
         _ => "expected https://HOST[:PORT]",
     };
     Err(Error::Options(format!(
-        "AWS_ENDPOINT is {:?}: {remedy}",
+        "{variable} is {:?}: {remedy}",
         without_secrets(&endpoint)
     )))
 }

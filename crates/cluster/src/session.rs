@@ -120,7 +120,14 @@ impl Session {
 
     /// Fences a shard's log with the epoch of `lease`, and replays it.
     pub(crate) async fn open_volume(&self, shard: u32, lease: &Lease) -> Result<ReplicatedVolume> {
-        let stream = JetStream::open(&self.nats, &self.servers, &self.options.name, shard).await?;
+        let stream = JetStream::open(
+            &self.nats,
+            &self.servers,
+            &self.options.name,
+            shard,
+            lease.reached,
+        )
+        .await?;
         let (objects, cache) = (
             self.objects.folder(&format!("shard-{shard}")),
             self.options.cache.clone(),

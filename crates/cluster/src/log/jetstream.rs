@@ -21,6 +21,8 @@ use crate::task::boxed;
 pub(crate) struct JetStream {
     nats: Nats,
     stream: stream::Stream<()>,
+    /// The same with a longer timeout.
+    reader: stream::Stream<()>,
     leader: Leader,
     name: String,
     subject: Subject,
@@ -29,12 +31,13 @@ pub(crate) struct JetStream {
 }
 
 impl JetStream {
-    /// Creates the stream if it is missing.
+    /// Creates the stream if it is missing, unless an owner has `reached` a sequence in it.
     pub(crate) async fn open(
         nats: &Nats,
         servers: &Servers,
         cluster: &str,
         shard: u32,
+        reached: u64,
     ) -> Result<JetStream> {
         let (name, subject) = (
             format!("{cluster}-log-{shard}"),
@@ -54,6 +57,12 @@ impl JetStream {
         let failed = |cause: String| Error::nats(format_args!("open stream {name}"), cause);
         let is_missing = |kind| matches!(kind, GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND);
         let found = match nats.jetstream.get_stream(&name).await {
+            // An empty stream would be in the way of a restore.
+            Err(error) if is_missing(error.kind()) && reached > 0 => {
+                return Err(Error::Damaged(format!(
+                    "stream {name} is missing but had reached {reached}"
+                )));
+            }
             Err(error) if is_missing(error.kind()) => nats
                 .setup
                 .create_stream(config)
@@ -65,7 +74,9 @@ impl JetStream {
         check_stream(&found.cached_info().config, false)?;
         let stream = nats.jetstream.get_stream_no_info(&name).await;
         let stream = stream.map_err(|it| failed(it.to_string()))?;
+        let reader = nats.setup.get_stream_no_info(&name).await;
         Ok(JetStream {
+            reader: reader.map_err(|it| failed(it.to_string()))?,
             leader: Leader::new(servers.clone(), stream.clone()),
             stream,
             nats: nats.clone(),
@@ -115,10 +126,11 @@ impl Stream for JetStream {
     async fn get(&self, sequence: u64) -> Result<Option<Bytes>> {
         // Any replica answers this, and without encoding the payload. One that lags has no message, but
         // never a wrong one.
-        if let Ok(message) = self.stream.direct_get(sequence).await {
+        if let Ok(Ok(message)) = self.nats.queued(self.reader.direct_get(sequence)).await {
             return Ok(Some(message.payload));
         }
-        match self.stream.get_raw_message(sequence).await {
+        let answer = self.nats.queued(self.reader.get_raw_message(sequence));
+        match answer.await.map_err(|it| self.failed("read", it))? {
             Ok(message) => Ok(Some(message.payload)),
             Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => Ok(None),
             Err(error) => Err(self.failed("read", error)),
@@ -131,8 +143,14 @@ impl Stream for JetStream {
             let request = serde_json::json!({ "seq": sequence });
             let purge = jetstream
                 .request::<_, _, serde_json::Value>(format!("STREAM.PURGE.{name}"), &request);
-            // The next trim covers this one.
-            let _ = purge.await;
+            let cause = match purge.await {
+                Ok(answer) => answer.get("error").map(ToString::to_string),
+                Err(error) => Some(error.to_string()),
+            };
+            // The next trim covers this one, but a setting or a permission can refuse them all.
+            if let Some(cause) = cause {
+                pelton_shard::log!(WARN, "trim_failed", "cannot purge stream {name}: {cause}");
+            }
         }));
     }
 

@@ -13,6 +13,9 @@ class Link:
 
     def __init__(self, ports):
         self.has_held = False
+        self.throttled_bytes = 0
+        # Bytes to find in each chunk, and their replacement.
+        self.rewrite = None
         # For each connection and direction.
         self.bytes_per_s = None
         self._whole = threading.Event()
@@ -57,7 +60,10 @@ class Link:
         with contextlib.suppress(OSError):
             while chunk := source.recv(1 << 16):
                 self._hold()
+                if rewrite := self.rewrite:
+                    chunk = chunk.replace(*rewrite)
                 if rate := self.bytes_per_s:
+                    self.throttled_bytes += len(chunk)
                     time.sleep(len(chunk) / rate)
                 # A target that is gone must not stall the source, whose other direction may still have data to deliver.
                 with contextlib.suppress(OSError):

@@ -1,16 +1,21 @@
 """A cluster comes back with its data, or says why it cannot."""
 
 import random
+import shutil
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from clients import connect, read, same, send, subscribe
-from faults import report
+from faults import report, wait_share
+from node import SMALL_SIZES, Node
 from processes import kill_all
 from proxy import Link
 from refusals import refused
+from seaweed import KEY
 from trial import Trial
+from waiting import until
+from web import request
 
 
 def slow_replay(cluster):
@@ -26,6 +31,7 @@ def slow_replay(cluster):
     link.bytes_per_s, since = 100e6 / 8, time.monotonic()
     cluster.restart_wiped()
     report("all shards are served after the kill", time.monotonic() - since)
+    assert 22 << 20 < link.throttled_bytes < 26 << 20, f"the log was not read once: {link.throttled_bytes >> 20} MiB"
     with connect([node]) as client:
         same(read(client, topic), payloads)
 
@@ -58,4 +64,51 @@ def lost_stores(cluster):
     cluster.start_alone("--cluster-name", f"{cluster.name}-new")
 
 
-SCENARIOS = [slow_replay, lost_stores]
+def s3_denies_one(cluster):
+    """A node whose keys are revoked gives way, and returns once they work."""
+    trial, s3 = Trial(cluster), cluster.infra.s3
+    link = cluster.links["n4"] = Link([s3.port])
+    env = s3.client_env | {"AWS_ENDPOINT": f"http://127.0.0.1:{link.ports[0]}"}
+    node = cluster.adopt(Node(cluster.work, "n4", [*cluster.flags(), "--node-name", "n4", *SMALL_SIZES], env))
+    cluster.nodes.append(node)
+    cluster.start_nodes()
+    wait_share(cluster, node)
+    before, since = cluster.shards(), time.monotonic()
+    link.rewrite = KEY.encode(), KEY.upper().encode()
+    trial.start_load("second", "fill,produce", cluster.nodes, trial.topics)
+    cluster.wait_taken_from(node, before)
+    report("others serve the shards of n4", time.monotonic() - since)
+    trial.wait_receipts(time.monotonic())
+
+    def health():
+        return request("GET", f"{node.admin_url}/admin/v2/brokers/health")
+
+    until("health names the cause", lambda: health().status == 503 and "object store" in str(health()))
+    assert "403" in next(it["error"] for it in cluster.status()["nodes"] if it["name"] == "n4")
+    assert "pelton_cluster_object_store_failing 1" in str(node.call("GET", "/metrics"))
+    link.rewrite = None
+    until("the node is healthy", lambda: health().status == 200)
+    wait_share(cluster, node)
+    trial.finish()
+
+
+def replace_nats(cluster):
+    """Each NATS server in turn comes back with its name and an empty disk."""
+    trial, jetstream = Trial(cluster), cluster.infra.jetstream
+    for server in jetstream.servers:
+        server.kill()
+        shutil.rmtree(cluster.infra.work / server.name)
+        trial.wait_receipts(time.monotonic())
+        server.start()
+        jetstream.wait_healthy()
+        for stream in jetstream.call("STREAM.NAMES")["streams"]:
+
+            def is_current(stream=stream):
+                replicas = jetstream.call(f"STREAM.INFO.{stream}")["cluster"].get("replicas", [])
+                return sum(it["current"] for it in replicas) == 2
+
+            until(f"all replicas of {stream} are current", is_current)
+    trial.finish()
+
+
+SCENARIOS = [replace_nats, slow_replay, s3_denies_one, lost_stores]

@@ -12,7 +12,7 @@ use crate::options::{Options, SHARDS_DEFAULT};
 use crate::view::{DEAD_AFTER, NodeId, SETTINGS_KEY, Settings, View, to_json};
 
 /// The object that shows that a store is the one that the cluster was created with.
-const MARKER: &str = "cluster";
+pub(crate) const MARKER: &str = "cluster";
 
 pub(crate) struct Joining<'a> {
     pub(crate) options: &'a Options,

@@ -35,6 +35,7 @@ mod objects;
 mod options;
 mod owner;
 mod placement;
+mod probe;
 mod security;
 mod servers;
 mod session;

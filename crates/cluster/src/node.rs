@@ -18,7 +18,8 @@ use crate::nats::RETRY_DELAY;
 use crate::options::Options;
 use crate::owner::{ROUND, own};
 use crate::placement::{Balancer, Change, assign};
-use crate::session::Session;
+use crate::probe::watch_store;
+use crate::session::{Access, Session};
 use crate::task::boxed;
 use crate::threads::Threads;
 use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
@@ -73,6 +74,7 @@ impl Node {
     pub fn join(&mut self, host: Arc<dyn Host>, endpoints: Endpoints) {
         let (runtime, session) = (&self.threads.control, || Arc::clone(&self.session));
         runtime.spawn(boxed(coordinate(session())));
+        runtime.spawn(boxed(watch_store(session())));
         runtime.spawn(boxed(sweep_calls(session())));
         let (mut records, notified) = (self.session.records.clone(), Arc::clone(&host));
         runtime.spawn(boxed(async move {
@@ -135,9 +137,11 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
             .borrow()
             .clone()
             .filter(|(at, _)| at.elapsed() < FAILING_FOR);
+        let access = session.access.borrow().clone();
         let heartbeat = Heartbeat {
             authenticates: session.options.authenticates,
-            failure: failure.map(|(_, error)| error),
+            failure: access.error().or(failure.map(|(_, error)| error)),
+            reaches_store: access == Access::Works,
             name: session.options.node.clone(),
             endpoints: endpoints.clone(),
             phase,
@@ -281,11 +285,14 @@ impl Cluster for Client {
         let shards = (0..self.shards())
             .map(|shard| self.status_of(shard, &local))
             .collect();
+        let access = self.session.access.borrow().clone();
         let view = self.session.view.borrow();
         Status {
             name: self.session.options.name.clone(),
             node: self.session.options.node.clone(),
             has_lease: view.has_lease(),
+            object_store_error: access.error(),
+            is_giving_way: matches!(access, Access::FailsAlone(_)),
             nodes: view.nodes(),
             shards,
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,7 @@ use crate::error::{Error, Result};
 pub(crate) struct Objects {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
+    failures: Arc<AtomicUsize>,
 }
 
 /// Omits the store, which holds credentials.
@@ -56,7 +58,11 @@ impl Objects {
         check_endpoint(&builder)?;
         check_keys(&builder)?;
         let store = Arc::new(builder.with_retry(retry).build().map_err(failed)?);
-        Ok(Objects { store, prefix })
+        Ok(Objects {
+            store,
+            prefix,
+            failures: Arc::default(),
+        })
     }
 
     #[cfg(test)]
@@ -64,6 +70,7 @@ impl Objects {
         Objects {
             store: Arc::new(object_store::memory::InMemory::new()),
             prefix: Path::default(),
+            failures: Arc::default(),
         }
     }
 
@@ -71,20 +78,21 @@ impl Objects {
         Objects {
             store: Arc::clone(&self.store),
             prefix: self.path(name),
+            failures: Arc::clone(&self.failures),
         }
     }
 
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
         let put = self.store.put(&self.path(name), bytes.into()).await;
-        put.map(drop).map_err(failed)
+        put.map(drop).map_err(|it| self.failed(it))
     }
 
     /// Returns `None` if there is no such object.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>> {
         match self.store.get(&self.path(name)).await {
-            Ok(object) => object.bytes().await.map(Some).map_err(failed),
+            Ok(object) => object.bytes().await.map(Some).map_err(|it| self.failed(it)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(self.failed(error)),
         }
     }
 
@@ -92,27 +100,27 @@ impl Objects {
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
         match self.store.get_range(&self.path(name), range).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            result => result.map(Some).map_err(failed),
+            result => result.map(Some).map_err(|it| self.failed(it)),
         }
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         match self.store.delete(&self.path(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(self.failed(error)),
         }
     }
 
     pub(crate) async fn names(&self) -> Result<Vec<String>> {
         let objects = self.store.list(Some(&self.prefix));
         let names = objects.map_ok(|it| it.location.filename().unwrap_or_default().to_owned());
-        names.try_collect().await.map_err(failed)
+        names.try_collect().await.map_err(|it| self.failed(it))
     }
 
     /// Returns the folders directly below this one.
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
-        let listed = listed.map_err(|error| match failed(error) {
+        let listed = listed.map_err(|error| match self.failed(error) {
             Error::Objects(text) if text.contains("AccessDenied") => Error::Objects(format!(
                 "{text}; the keys need the permission s3:ListBucket"
             )),
@@ -120,6 +128,16 @@ impl Objects {
         })?;
         let names = listed.common_prefixes.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Returns the number of failed requests, in all folders.
+    pub(crate) fn failures(&self) -> usize {
+        self.failures.load(Ordering::Relaxed)
+    }
+
+    fn failed(&self, error: object_store::Error) -> Error {
+        self.failures.fetch_add(1, Ordering::Relaxed);
+        failed(error)
     }
 
     fn path(&self, name: &str) -> Path {

@@ -13,7 +13,7 @@ use crate::calls;
 use crate::error::{Error, Result};
 use crate::nats::retry_during_election;
 use crate::options::is_disabled;
-use crate::session::Session;
+use crate::session::{Access, Session};
 use crate::view::{Lease, Phase};
 use crate::volume::ReplicatedVolume;
 
@@ -155,10 +155,21 @@ impl Tenure {
         result
     }
 
-    /// Returns when the shard should be handed over. Fails when it has another owner.
+    /// Returns when the shard should be handed over. Fails when it has another owner, or needs one
+    /// that can use the object store.
     async fn wait_for_end(&self, volume: Option<&ReplicatedVolume>) -> Result<()> {
         let mut phase = self.session.phase.subscribe();
+        let mut access = self.session.access.subscribe();
+        let fails_alone = async {
+            loop {
+                if let Access::FailsAlone(error) = &*access.borrow_and_update() {
+                    return Err(error.clone());
+                }
+                access.changed().await.map_err(|_| Error::Closed)?;
+            }
+        };
         tokio::select! {
+            result = fails_alone => result,
             result = self.renew_until(volume, |lease| lease.successor.is_some()) => result,
             _ = async { phase.wait_for(|it| *it != Phase::Serving).await.is_ok() } => Ok(()),
         }

@@ -23,6 +23,25 @@ use crate::threads::{DataThreads, run_on};
 use crate::view::{Activity, Lease, NodeId, Phase, View, to_json, unique_id};
 use crate::volume::ReplicatedVolume;
 
+/// The result of this node's last probe of the object store.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Access {
+    Untested,
+    Works,
+    Fails(Error),
+    /// It works for another node.
+    FailsAlone(Error),
+}
+
+impl Access {
+    pub(crate) fn error(&self) -> Option<String> {
+        match self {
+            Access::Fails(error) | Access::FailsAlone(error) => Some(error.to_string()),
+            Access::Untested | Access::Works => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Session {
     pub(crate) options: Options,
@@ -34,6 +53,7 @@ pub(crate) struct Session {
     servers: Servers,
     data: DataThreads,
     pub(crate) objects: Objects,
+    pub(crate) access: watch::Sender<Access>,
     pub(crate) leases: Bucket,
     pub(crate) view: watch::Receiver<View>,
     pub(crate) catalog: Bucket,
@@ -105,6 +125,7 @@ impl Session {
             shards,
             data,
             failure: watch::Sender::default(),
+            access: watch::Sender::new(Access::Untested),
             has_unclean_stop: AtomicBool::new(false),
             nats,
             servers,

@@ -94,6 +94,9 @@ pub(crate) struct Heartbeat {
     pub(crate) authenticates: bool,
     /// A recent failure of a shard that may lie with this node, such as a full disk.
     pub(crate) failure: Option<String>,
+    /// Whether a probe of the object store has just succeeded.
+    #[serde(default)]
+    pub(crate) reaches_store: bool,
     /// The node's age when it sent this.
     pub(crate) sent: Duration,
     pub(crate) shards: BTreeMap<u32, Activity>,
@@ -254,6 +257,16 @@ impl View {
         self.members
             .get(id)
             .is_some_and(|it| it.heartbeat.failure.is_some())
+    }
+
+    pub(crate) fn has_failing_node(&self) -> bool {
+        self.candidates().any(|id| self.is_failing(id))
+    }
+
+    /// Returns whether another node can take shards and has shown that it can use the object store.
+    pub(crate) fn has_peer_with_store(&self) -> bool {
+        let works = |id: &NodeId| !self.is_failing(id) && self.members[id].heartbeat.reaches_store;
+        self.has_lease() && self.candidates().any(|id| *id != self.id && works(id))
     }
 
     /// Identifies the last heartbeat of each node that authenticates clients and has not left.

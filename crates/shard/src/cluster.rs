@@ -121,6 +121,12 @@ pub struct Status {
     /// False while that node cannot renew its ownership lease. Its shards are then paused, and its
     /// view is old.
     pub has_lease: bool,
+    /// Why that node cannot use the object store.
+    #[serde(default)]
+    pub object_store_error: Option<String>,
+    /// Whether it leaves its shards to other nodes, because they can use the object store.
+    #[serde(default)]
+    pub is_giving_way: bool,
     /// Oldest first.
     pub nodes: Vec<NodeStatus>,
     /// By number.

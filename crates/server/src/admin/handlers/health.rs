@@ -11,10 +11,16 @@ pub(in crate::admin) async fn check(cx: &Context) -> Result {
         Some(format!("shard {number}: {problem}"))
     });
     // The shards of other nodes do not count, or the loss of one node would fail the probes of all.
-    let lease = ownership::status(cx).filter(|it| !it.has_lease);
+    let status = ownership::status(cx);
+    // The error itself can name hosts and buckets.
+    let store = status.as_ref().filter(|it| it.is_giving_way).map(|_| {
+        "the object store fails for this node but not for others; see `pelton cluster status`"
+            .to_owned()
+    });
+    let lease = status.filter(|it| !it.has_lease);
     let lease = lease
         .map(|_| "the node cannot renew its lease in NATS, so its shards are paused".to_owned());
-    match &problems.chain(lease).collect::<Vec<_>>()[..] {
+    match &problems.chain(lease).chain(store).collect::<Vec<_>>()[..] {
         [] => Ok(response::text("text/plain", "ok")),
         problems => Err(HttpError::unavailable(problems.join("; "))),
     }

@@ -59,6 +59,7 @@ pub(super) fn metrics(
     page: &mut Page,
     Status {
         has_lease,
+        object_store_error,
         nodes,
         shards,
         ..
@@ -69,6 +70,11 @@ pub(super) fn metrics(
             "pelton_cluster_has_lease",
             "1 if this node can renew its lease.",
             usize::from(*has_lease),
+        ),
+        (
+            "pelton_cluster_object_store_failing",
+            "1 if this node cannot use the object store.",
+            usize::from(object_store_error.is_some()),
         ),
         (
             "pelton_cluster_live_nodes",

@@ -135,8 +135,8 @@ impl Broker {
                 sub.record_acks(cx);
                 sub.settle_backlog_bytes(&cx.log);
                 let topic = &mut self.topics[sub.info().topic.id];
-                topic.schedule_trim(cx);
                 topic.notify_if_ended(sub, cx);
+                topic.on_released(&self.subs, cx);
                 self.unacked_limit.arm(cx);
             }
         }

@@ -15,6 +15,7 @@ use crate::recovery::{RecoverError, SegmentInfo};
 use crate::salvage::carve::{Head, Owners};
 use crate::salvage::contents::{changed, u64_at};
 use crate::salvage::segment::Segment;
+use crate::topic::dedup::FORGET;
 use crate::topic::recovered::{RecoveredTopic, RecoveredTopics};
 
 /// A segment after its first reading.
@@ -159,6 +160,8 @@ pub(super) struct History {
     /// The files that records say must exist, unless they are freed.
     required: BTreeSet<SegmentId>,
     freed: BTreeSet<SegmentId>,
+    /// By topic and producer, the last block that erased its sequence.
+    forgotten: BTreeMap<(TopicKey, u64), u64>,
     /// See [`Outline::floor`].
     floor: Option<u64>,
     /// Blocks are missing at the end of the log.
@@ -228,11 +231,38 @@ impl History {
                         }
                     }
                     _ => {
+                        if kind == section::SEQUENCES {
+                            self.note_forgotten(block.header.seq, payload);
+                        }
                         let (seq, payload) = (block.header.seq, payload.to_vec());
                         apply(&Record { seq, kind, payload }, &mut self.topics);
                     }
                 }
             }
+        }
+    }
+
+    fn note_forgotten(&mut self, seq: u64, payload: &[u8]) {
+        for at in (8..payload.len()).step_by(16) {
+            let words = [0, at, at + 8].map(|at| u64_at(payload, at));
+            if let [Some(topic), Some(FORGET), Some(producer)] = words {
+                self.forgotten.insert((TopicKey(topic), producer), seq);
+            }
+        }
+    }
+
+    /// Returns whether a checkpoint or an erasure replaces the sequence of an entry, which is in
+    /// block `seq` or an earlier one. Without lost records, any entry that matters has a known block.
+    pub(super) fn replaces_sequence(
+        &self,
+        topic: TopicKey,
+        producer: u64,
+        seq: Option<u64>,
+    ) -> bool {
+        let forgotten = self.forgotten.get(&(topic, producer)).copied();
+        match seq {
+            Some(seq) => seq < forgotten.or(self.floor).unwrap_or(0),
+            None => !self.has_lost_records(),
         }
     }
 

@@ -139,25 +139,36 @@ impl Salvage {
         };
         salvage.has_unknown[0] = salvage.history.has_unknown_blocks();
         for file in salvage.history.missing(files) {
-            salvage.add(file, &[], Contents::unknown("the file is missing"));
+            salvage.add(file, &[], Contents::unknown("the file is missing"), |_| {
+                None
+            });
         }
         for file in salvage.history.segments().to_vec() {
             let segment = file.load(read)?;
             let contents = segment.contents(file.has_tail, salvage.history.owners());
-            salvage.add(file.info.id, segment.bytes(), contents);
+            salvage.add(file.info.id, segment.bytes(), contents, |at| {
+                segment.seq_from(at)
+            });
         }
         for &info in files.iter().filter(|info| info.id.is_pack()) {
             if let Some(reference) = salvage.history.pack(info.id) {
                 let bytes = load(read, info.id, 0..info.bytes)?;
                 let contents =
                     pack::contents(bytes.as_slice(), reference, salvage.history.owners());
-                salvage.add(info.id, bytes.as_slice(), contents);
+                salvage.add(info.id, bytes.as_slice(), contents, |_| None);
             }
         }
         Ok(salvage)
     }
 
-    fn add(&mut self, file: SegmentId, bytes: &[u8], contents: Contents) {
+    /// `seq_from` gives the latest block that an offset can belong to, if that is known.
+    fn add(
+        &mut self,
+        file: SegmentId,
+        bytes: &[u8],
+        contents: Contents,
+        seq_from: impl Fn(usize) -> Option<u64>,
+    ) {
         self.has_unknown[usize::from(file.is_pack())] |= contents.has_unknown;
         let damage = contents.damage.into_iter();
         self.damage.extend(damage.map(|(at, what)| Damage {
@@ -171,12 +182,15 @@ impl Salvage {
         }
         for run in contents.runs {
             let stored = self.stored.entry(run.topic).or_default();
-            let topic = self.history.topic_mut(run.topic);
+            let (history, seq) = (&mut self.history, seq_from(run.bytes.start));
+            // This adds a topic of which only entries are left.
+            history.topic_mut(run.topic);
             stored.is_stray |= run.is_stray;
             for meta in entries(&bytes[run.bytes.clone()]).filter_map(|(_, meta)| meta) {
                 stored.last = stored.last.max(Some(meta.position));
                 self.entry_bytes_max = self.entry_bytes_max.max(meta.stored_bytes());
-                if meta.is_numbered {
+                if meta.is_numbered && !history.replaces_sequence(run.topic, meta.producer, seq) {
+                    let topic = history.topic_mut(run.topic);
                     topic.restore_sequence(meta.producer, meta.sequence);
                 }
             }

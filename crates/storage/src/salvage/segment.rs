@@ -84,6 +84,12 @@ impl Segment {
         &self.blocks
     }
 
+    /// Returns the sequence number of the usable block that holds or follows an offset.
+    pub(super) fn seq_from(&self, at: usize) -> Option<u64> {
+        let index = self.blocks.partition_point(|it| it.bytes().end <= at);
+        self.blocks.get(index).map(|it| it.header.seq)
+    }
+
     /// Returns the sections of a block, with their offsets in the segment.
     pub(super) fn sections(&self, block: &Block) -> impl Iterator<Item = Section<'_>> {
         let start = block.bytes().start;

@@ -469,3 +469,41 @@ fn a_flipped_bit_in_the_last_commit_is_told_from_a_torn_write() {
         assert_eq!((report.torn.is_some(), found.is_some()), (true, is_flipped));
     }
 }
+
+#[test]
+fn old_entries_do_not_bring_back_a_forgotten_sequence() {
+    // The filler moves the entries behind a checkpoint.
+    for filler in [0, 40] {
+        let mut world = World::new(options());
+        let slot = world.topic(1);
+        world.log.open_sub(slot, SUBS[0], None);
+        let publish = |world: &mut World, producer: u64, sequence: u64| {
+            let entry = NewEntry {
+                body: b"numbered",
+                messages: 1,
+                producer,
+                sequence,
+                is_numbered: true,
+                ..NewEntry::default()
+            };
+            let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
+            world.settle();
+        };
+        for producer in [1, 2, 3] {
+            publish(&mut world, producer, 700);
+        }
+        assert!(world.log.forget_sequences(slot, &[1, 2]));
+        publish(&mut world, 1, 0);
+        for _ in 0..filler {
+            world.publish(slot, b"filler");
+        }
+        world.log.begin_close();
+        world.settle();
+        let reached = world.log.synced_sequence();
+        let (_, new) = salvage(&world.kill(), reached, usize::MAX).unwrap();
+        let mut world = World::open(new, options()).unwrap().0;
+        let slot = world.topic(1);
+        let sequences = [1, 2, 3].map(|it| world.log.last_sequence(slot, it));
+        assert_eq!(sequences, [Some(0), None, Some(700)], "{filler}");
+    }
+}

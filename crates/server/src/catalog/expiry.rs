@@ -9,7 +9,7 @@ use pelton_shard::log;
 
 use super::Worker;
 use super::inactivity::{Expired, Timers};
-use super::queue::Reach;
+use super::queue::{BATCH_TOPICS, Reach};
 use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
@@ -100,7 +100,9 @@ impl Worker {
         }
         let (members, mut is_inactive) = (topic.or_partitions(partitions), true);
         for member in &members {
-            self.pause(Reach::of(name));
+            if members.len() > BATCH_TOPICS {
+                self.pause(Reach::of(name));
+            }
             let expired = self.check_timers(member)?;
             is_inactive &= expired.is_topic;
             if !expired.subscriptions.is_empty() {
@@ -145,8 +147,8 @@ impl Worker {
     ) -> Result<(), Refusal> {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
         let _fences: Vec<Claim> = members.iter().map(fence).collect();
+        // No pause until the deletion: the library could publish to a partition that was checked.
         for member in members {
-            self.pause(Reach::of(&topic.name));
             if self.registry.has_clients(&member.name) || !self.check_timers(member)?.is_topic {
                 return Ok(());
             }

@@ -410,7 +410,7 @@ impl Worker {
         // A handle for all partitions attaches to the first one first, which then saves the others.
         let (first, rest) = topics.split_at(1);
         let deleted = self.shards.delete(first);
-        if let Err(refusal) = deleted.and_then(|()| self.delete_all(rest)) {
+        if let Err(refusal) = deleted.and_then(|()| self.shards.delete(rest)) {
             self.repair(&topic.name)?;
             return match refusal.is_in_use() {
                 true => Ok(false),

@@ -19,6 +19,8 @@ use crate::port::{Called, Forwarding, Handler, HandlerDelivery, Shared, Verdict}
 const TIME_EVERY: u32 = 16;
 /// Runs at least this long are all timed.
 const LONG_RUN_NS: u64 = 5_000;
+/// So are those with this many entries, so that a handler that turns slow loses its large passes.
+const LARGE_RUN_ENTRIES: u32 = 64;
 /// A handler gets larger passes than the policy's as far as it is expected to finish them in this time.
 const SHORT_TURN_NS: u64 = 50_000;
 /// How long a close waits for the outputs that have been sent.
@@ -183,8 +185,9 @@ impl HandlerPort {
         is_stopping: bool,
         verdicts: &mut Verdicts,
     ) -> bool {
-        self.untimed += 1;
-        let start_ns = (self.untimed >= self.time_every).then(|| clock.now_ns());
+        let is_large = (self.runs.front()).is_some_and(|run| run.count >= LARGE_RUN_ENTRIES);
+        self.untimed += u32::from(!is_large);
+        let start_ns = (is_large || self.untimed >= self.time_every).then(|| clock.now_ns());
         if !self.is_waiting() {
             self.handle_run(clock, is_stopping, verdicts);
         }
@@ -198,7 +201,12 @@ impl HandlerPort {
         }
         if let Some(start_ns) = start_ns {
             let took_ns = clock.now_ns() - start_ns;
-            verdicts.took_ns = took_ns * u64::from(mem::take(&mut self.untimed));
+            let runs = if is_large {
+                1
+            } else {
+                mem::take(&mut self.untimed)
+            };
+            verdicts.took_ns = took_ns * u64::from(runs);
             self.time_every = if took_ns < LONG_RUN_NS { TIME_EVERY } else { 1 };
             if verdicts.entries > 0 {
                 let entries = (SHORT_TURN_NS * u64::from(verdicts.entries)).checked_div(took_ns);

@@ -2,7 +2,9 @@
 
 use pelton_storage::{Durability, Log, SubKey, Ticket};
 
-use crate::api::{CopyId, Effect, Reply, RequestError, RequestId, Resource, Response, TopicRecord};
+use crate::api::{
+    CopyId, Effect, OpenProducer, Reply, RequestError, RequestId, Resource, Response, TopicRecord,
+};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::metadata::{Change, Metadata};
@@ -62,12 +64,19 @@ pub(super) struct CommitWaiters {
     /// Incoming migrations, fully copied and waiting for fsync.
     imports: Vec<Waiter<TopicRecord>>,
     seeks: Vec<Waiter<PendingSeek>>,
+    /// Admitted producers, whose topics are held.
+    opens: Vec<Waiter<OpenProducer>>,
 }
 
 impl CommitWaiters {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
-        self.flushes.len() | self.links.len() | self.imports.len() | self.seeks.len() == 0
+        self.flushes.len()
+            | self.links.len()
+            | self.imports.len()
+            | self.seeks.len()
+            | self.opens.len()
+            == 0
     }
 
     pub(super) fn has_imports(&self) -> bool {
@@ -119,6 +128,23 @@ impl CommitWaiters {
     pub(super) fn import(&mut self, id: RequestId, ticket: Ticket, record: TopicRecord) {
         self.imports
             .push(Waiter::new(id, ticket, Durability::Synced, record));
+    }
+
+    pub(super) fn open(
+        &mut self,
+        id: RequestId,
+        ticket: Ticket,
+        durability: Durability,
+        request: OpenProducer,
+    ) {
+        self.opens
+            .push(Waiter::new(id, ticket, durability, request));
+    }
+
+    /// Removes an open whose commit is durable, or never will be.
+    pub(super) fn pop_open(&mut self, cx: &Ctx) -> Option<(RequestId, OpenProducer)> {
+        let mut due = (self.opens).extract_if(.., |it| it.is_done(&cx.log) || cx.is_poisoned());
+        due.next().map(|it| (it.id, it.then))
     }
 
     /// Logs a seek, and moves the cursor once the record is durable.

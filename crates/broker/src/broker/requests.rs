@@ -233,7 +233,7 @@ impl Broker {
                     &mut self.producers,
                     cx,
                 );
-                return self.attach_producer(&request);
+                return self.attach_or_wait(id, *request);
             }
             Change::DeadLetterTarget {
                 topic,

@@ -229,7 +229,7 @@ impl Broker {
     pub(super) fn open_producer(&mut self, id: RequestId, request: OpenProducer) -> Response {
         let topic = self.topics.find_mut(request.topic)?;
         match topic.admit_producer(&request, &self.subs, &self.cx)? {
-            Admit::Shared => self.attach_producer(&request),
+            Admit::Shared => self.attach_or_wait(id, request),
             Admit::Exclusive => self.open_exclusive(id, request),
             Admit::Queued => {
                 topic.queue_producer(id, request);
@@ -249,7 +249,36 @@ impl Broker {
         })
     }
 
-    pub(super) fn attach_producer(&mut self, request: &OpenProducer) -> Response {
+    /// Attaches an admitted producer, once no crash can change the sequence that it is told.
+    pub(super) fn attach_or_wait(&mut self, id: RequestId, request: OpenProducer) -> Response {
+        let topic = &self.topics[request.topic];
+        let Some(ticket) = topic.pending_erasure(&request.name, &self.cx.log) else {
+            return self.attach_producer(&request);
+        };
+        // Cancellations, moves and other opens then follow this one.
+        self.metadata.hold(&topic.info().name);
+        self.commits
+            .open(id, ticket, topic.info().durability, request);
+        self.cx.log.commit_soon();
+        Ok(None)
+    }
+
+    #[inline(never)]
+    pub(super) fn finish_opens(&mut self) {
+        while let Some((id, request)) = self.commits.pop_open(&self.cx) {
+            let name = self.topics[request.topic].info().name.to_string();
+            let queue = self.metadata.release(&name);
+            let response = self
+                .cx
+                .check_log()
+                .and_then(|()| self.attach_producer(&request));
+            self.cx.respond(id, response);
+            self.resume(&name, queue);
+            self.close_log_if_idle();
+        }
+    }
+
+    fn attach_producer(&mut self, request: &OpenProducer) -> Response {
         let (topic, serial) = (&mut self.topics[request.topic], self.serials.issue());
         let opened = topic.attach_producer(request, serial, &mut self.producers, &mut self.cx.log);
         Ok(Some(Reply::Producer(opened)))
@@ -259,7 +288,7 @@ impl Broker {
         if let Some(producer) = self.producers.remove(id) {
             let topic = &mut self.topics[producer.topic()];
             topic.close_name(&producer, &mut self.cx);
-            if topic.detach_producer(&producer) && !self.metadata.is_busy(&topic.info().name) {
+            if topic.detach_producer(&producer) {
                 self.admit_waiting_producer(producer.topic());
             }
         }
@@ -327,7 +356,9 @@ impl Broker {
     }
 
     pub(super) fn admit_waiting_producer(&mut self, topic: TopicId) {
-        if let Some((id, request)) = self.topics[topic].pop_waiting_producer() {
+        if !self.metadata.is_busy(&self.topics[topic].info().name)
+            && let Some((id, request)) = self.topics[topic].pop_waiting_producer()
+        {
             let response = self.open_exclusive(id, request);
             self.cx.respond(id, response);
         }

@@ -188,6 +188,7 @@ impl Broker {
             let (subs, cx) = (&mut self.subs, &mut self.cx);
             self.commits
                 .settle(&mut self.metadata, &mut self.topics, subs, cx);
+            self.finish_opens();
         }
     }
 

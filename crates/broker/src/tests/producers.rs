@@ -5,8 +5,8 @@ use pelton_storage::Durability;
 use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
-    BacklogPolicy, DeduplicationLimits, NamedOp, Numbered, OpenProducer, OpenedProducer, Outcome,
-    Policy, ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
+    BacklogPolicy, DeduplicationLimits, Effect, NamedOp, Numbered, OpenProducer, OpenedProducer,
+    Outcome, Policy, ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
 };
 
 impl World {
@@ -447,6 +447,34 @@ fn a_name_is_forgotten_six_hours_after_its_producer_has_closed() {
         world.pass_ns(idle_minutes * MINUTE_NS);
         assert_eq!(world.publish_as("a", 7).last_sequence, expected);
     }
+}
+
+#[test]
+fn a_producer_learns_that_its_name_is_forgotten_only_once_that_is_stored() {
+    let mut world = World::with_name_limits(1);
+    let a = world.publish_as("a", 7);
+    world.close_producer(a.id);
+    let b = world.publish_as("b", 7);
+    let open = OpenProducer {
+        slot: 1,
+        ..OpenProducer::shared(world.topic, "a")
+    };
+    world.begin(Request::CloseProducer { producer: b.id });
+    world.begin(open.into());
+    let effects = Vec::from_iter(std::iter::from_fn(|| world.broker.poll_effect()));
+    for effect in effects {
+        match effect {
+            Effect::Reply { reply, .. } => assert!(!matches!(reply, Ok(Reply::Producer(_)))),
+            other => world.disk.carry_out(other),
+        }
+    }
+    world.settle();
+    assert_eq!(
+        producer(world.replies.remove(0).unwrap()).last_sequence,
+        None
+    );
+    let mut world = World::reopen(world.disk, Durability::Synced);
+    assert_eq!(world.publish_as("a", 0).last_sequence, None);
 }
 
 #[test]

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use pelton_storage::{Log, TopicSlot};
+use pelton_storage::{Log, Ticket, TopicSlot};
 
 use super::Topic;
 use super::dedup::SequenceScope;
 use super::producer::Producer;
-use crate::api::{DeduplicationLimits, RecentChunks};
+use crate::api::{DeduplicationLimits, RecentChunks, producer_number};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 
@@ -149,6 +149,16 @@ fn sequence_keys(name: u64, slot: TopicSlot, log: &Log) -> Vec<u64> {
 }
 
 impl Topic {
+    /// Returns the commit that an open under `name` waits for. A producer that is told of no sequence
+    /// starts at 0, and its messages would be duplicates if a crash brought the old one back.
+    pub(crate) fn pending_erasure(&self, name: &str, log: &Log) -> Option<Ticket> {
+        let is_pending = self.is_stored()
+            && self.policy.deduplication_enabled
+            && log.last_erasure() > log.done_through(self.info.durability)
+            && (log.last_sequence(self.info.slot, producer_number(name))).is_none();
+        is_pending.then(|| log.last_erasure())
+    }
+
     pub(super) fn open_name(&mut self, producer: &Producer, log: &mut Log) {
         if let SequenceScope::Name(name) = producer.scope() {
             *self.names.open.entry(name).or_default() += 1;

@@ -38,6 +38,7 @@ pub struct Log {
     events: Events,
     /// `None` in a log without a disk.
     store: Option<Box<Store>>,
+    last_erasure: Ticket,
 }
 
 /// The result of [`Log::recover`].
@@ -100,6 +101,7 @@ impl Log {
             topics,
             events: Events::new(),
             store,
+            last_erasure: Ticket(0),
         }
     }
 

@@ -1,6 +1,6 @@
 //! Changes producer sequences without an entry.
 
-use crate::entry::TopicSlot;
+use crate::entry::{Ticket, TopicSlot};
 use crate::log::Log;
 use crate::topic::dedup::FORGET;
 
@@ -23,7 +23,10 @@ impl Log {
             && let Some(store) = &mut self.store
         {
             let key = self.topics.key(slot);
-            store.writer_mut().record_sequences(key, pairs);
+            let ticket = store.writer_mut().record_sequences(key, pairs);
+            if pairs.iter().any(|it| it.0 == FORGET) {
+                self.last_erasure = ticket;
+            }
         }
     }
 
@@ -36,6 +39,12 @@ impl Log {
         let pairs = Vec::from_iter(producers.iter().map(|&it| (FORGET, it)));
         self.raise_sequences(slot, &pairs);
         true
+    }
+
+    /// Returns the commit after which no crash brings an erased sequence back.
+    #[must_use]
+    pub fn last_erasure(&self) -> Ticket {
+        self.last_erasure
     }
 
     /// The last pages of a full disk are for the acks that free it.

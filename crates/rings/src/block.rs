@@ -5,7 +5,6 @@
 
 use std::cell::UnsafeCell;
 use std::fmt;
-use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
@@ -34,10 +33,7 @@ const PREFETCH_CELLS: usize = 24;
 pub struct Block<H> {
     /// The filled cells are a prefix. The last one can only become the seal.
     cells: Box<[Cell]>,
-    bytes: Box<[MaybeUninit<UnsafeCell<u64>>]>,
-    /// The bytes below this offset are initialised. A writer zeroes those above it when it reserves
-    /// them, so the page faults of new memory do not fall on the thread that creates all blocks.
-    initialised: usize,
+    bytes: Box<[UnsafeCell<u64>]>,
     header: H,
     /// The bytes that writers have reserved. It may exceed their number.
     reserved: CachePadded<AtomicUsize>,
@@ -120,8 +116,7 @@ impl<H> Block<H> {
         let cells = (0..bytes / BYTES_PER_CELL).map(|_| Cell::default());
         Block {
             cells: cells.collect(),
-            bytes: Box::new_uninit_slice(bytes / 8),
-            initialised: 0,
+            bytes: (0..bytes / 8).map(|_| UnsafeCell::new(0)).collect(),
             header,
             reserved: CachePadded::default(),
         }
@@ -138,8 +133,7 @@ impl<H> Block<H> {
         // Only the cell after the records can hold the seal or sleepers.
         let records = self.count_records(0) as usize;
         self.cells[..=records].fill_with(Cell::default);
-        let reserved = std::mem::take(self.reserved.get_mut());
-        (self.header, self.initialised) = (header, self.initialised.max(reserved));
+        (self.header, *self.reserved.get_mut()) = (header, 0);
     }
 
     /// Returns the header.
@@ -262,7 +256,7 @@ impl<H> Block<H> {
 
     #[inline(always)]
     fn at(&self, offset: usize) -> *mut u8 {
-        let start = UnsafeCell::<u64>::raw_get(self.bytes.as_ptr().cast());
+        let start = UnsafeCell::raw_get(self.bytes.as_ptr());
         start.cast::<u8>().wrapping_add(offset)
     }
 }
@@ -387,10 +381,6 @@ impl<H> BlockWriter<H> {
             self.offset = start;
         }
         self.end = capacity.min(start + wanted);
-        if self.end > self.block.initialised {
-            // SAFETY: the bytes are within the block, reserved for this writer and not published.
-            unsafe { self.block.at(start).write_bytes(0, self.end - start) };
-        }
         self.end - self.offset >= bytes
     }
 

@@ -93,6 +93,8 @@ struct PulsarFrontend {
     listeners: Listeners,
     addresses: AddressLimits,
     descriptors: DescriptorBudget,
+    /// The limit of that budget in the last turn.
+    allowed_connections: u64,
     connections: ConnectionTable,
     owner_calls: OwnerCalls,
     transfers: Transfers,
@@ -131,6 +133,7 @@ impl PulsarFrontend {
             sockets,
             addresses: AddressLimits::default(),
             descriptors: DescriptorBudget::new(shared.handles.len()),
+            allowed_connections: 0,
             connections: ConnectionTable::default(),
             owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
             transfers,
@@ -201,6 +204,11 @@ impl PulsarFrontend {
             for key in self.owner_calls.poll(&mut self.connections, now_ns) {
                 self.close(key, &CloseReason::ProbeTimeout);
             }
+        }
+        // Small segments can use up the reserve between two ticks.
+        let allowed = self.descriptors.connections();
+        if allowed < std::mem::replace(&mut self.allowed_connections, allowed) {
+            self.shed();
         }
         if now_ns >= self.next_tick_ns {
             self.next_tick_ns = now_ns + TICK_NS;

@@ -560,6 +560,7 @@ fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
             assert_eq!(number_of(delivery.payload()), expected);
             delivery.ack();
         }
+        driver.run_until(consumer.begin_flush_acks()).unwrap();
         let stats = driver.run_until(engine.begin_stats()).unwrap();
         let backlogs = ["a", "b"].map(|it| stats.subscription(it, "s").unwrap().backlog_entries);
         assert_eq!(backlogs, [5_000 - PANICS_AT, 0]);

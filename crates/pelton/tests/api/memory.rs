@@ -152,6 +152,9 @@ fn idle_producers_keep_a_bounded_amount_and_return_it_when_dropped() {
             producer.send_batch([&[1; 20_000][..]; 3]).unwrap();
         }
         producer.flush().unwrap();
+        // A queue that has just grown has freed the buffers of its old slots.
+        producer.send([1; 60_000]).unwrap();
+        producer.flush().unwrap();
     }
     let idle = memory(&engine);
     assert!(

@@ -133,8 +133,7 @@ impl<T> Sender<T> {
         if !self.writer.make_room(Ring::publish) {
             return Err(Full(value));
         }
-        self.write(value);
-        self.publish();
+        self.write(value, true);
         Ok(())
     }
 
@@ -146,9 +145,19 @@ impl<T> Sender<T> {
         let room = self.writer.refresh();
         let mut count = 0;
         while count < room && self.writer.make_room(Ring::publish) {
-            let Some(value) = values.next() else { break };
-            self.write(value);
-            count += 1;
+            let (first, wanted) = (
+                self.writer.next(),
+                self.writer.cached_room().min(room - count),
+            );
+            for _ in 0..wanted {
+                let Some(value) = values.next() else { break };
+                self.write(value, false);
+            }
+            let written = self.writer.next().wrapping_sub(first);
+            count += written;
+            if written < wanted {
+                break;
+            }
         }
         self.publish();
         count
@@ -187,16 +196,19 @@ impl<T> Sender<T> {
     }
 
     #[inline(always)]
-    fn write(&mut self, value: T) {
-        self.writer
-            .slots()
-            .slot(self.writer.next())
-            .with_mut(|slot| {
-                // SAFETY: the slot at `next` is empty and ours: `make_room` has found it free,
-                // and a Sender cannot be cloned.
-                unsafe { slot.write(MaybeUninit::new(value)) };
-            });
+    fn write(&mut self, value: T, publishes: bool) {
+        // Read first, because the compiler would load them again after each store.
+        let position = self.writer.next();
         self.writer.advance();
+        let ring = self.writer.slots();
+        ring.slot(position).with_mut(|slot| {
+            // SAFETY: the slot is empty and ours: `make_room` has found it free, and a Sender cannot
+            // be cloned.
+            unsafe { slot.write(MaybeUninit::new(value)) };
+        });
+        if publishes {
+            ring.publish(position.wrapping_add(1));
+        }
     }
 }
 

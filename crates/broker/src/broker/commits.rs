@@ -66,17 +66,14 @@ pub(super) struct CommitWaiters {
     seeks: Vec<Waiter<PendingSeek>>,
     /// Admitted producers, whose topics are held.
     opens: Vec<Waiter<OpenProducer>>,
+    /// Whether any list may have a waiter. Every turn asks.
+    any: bool,
 }
 
 impl CommitWaiters {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
-        self.flushes.len()
-            | self.links.len()
-            | self.imports.len()
-            | self.seeks.len()
-            | self.opens.len()
-            == 0
+        !self.any
     }
 
     pub(super) fn has_imports(&self) -> bool {
@@ -96,6 +93,7 @@ impl CommitWaiters {
             return Ok(Some(Reply::Done));
         }
         cx.check_log()?;
+        self.any = true;
         self.flushes.push(waiter);
         Ok(None)
     }
@@ -111,6 +109,7 @@ impl CommitWaiters {
         let error = match (cx.log.poll_links(copy.slot), cx.check_log()) {
             (Some(Ok(())), _) => return Ok(Some(Reply::Copy(copy))),
             (None, Ok(())) => {
+                self.any = true;
                 self.links.push((id, copy, name.to_owned()));
                 return Ok(None);
             }
@@ -126,6 +125,7 @@ impl CommitWaiters {
 
     /// Stores `record` once the copy that it names is synced.
     pub(super) fn import(&mut self, id: RequestId, ticket: Ticket, record: TopicRecord) {
+        self.any = true;
         self.imports
             .push(Waiter::new(id, ticket, Durability::Synced, record));
     }
@@ -137,6 +137,7 @@ impl CommitWaiters {
         durability: Durability,
         request: OpenProducer,
     ) {
+        self.any = true;
         self.opens
             .push(Waiter::new(id, ticket, durability, request));
     }
@@ -163,6 +164,7 @@ impl CommitWaiters {
             name: info.name.to_string(),
             start,
         };
+        self.any = true;
         self.seeks
             .push(Waiter::new(id, ticket, info.topic.durability, seek));
         cx.log.commit_soon();
@@ -208,6 +210,8 @@ impl CommitWaiters {
             }
         }
         self.settle_seeks(topics, subs, cx);
+        self.any =
+            self.has_imports() || self.flushes.len() + self.seeks.len() + self.opens.len() > 0;
     }
 
     fn settle_seeks(&mut self, topics: &mut Topics, subs: &mut Subscriptions, cx: &mut Ctx) {

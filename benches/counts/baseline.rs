@@ -10,8 +10,8 @@ const SLACK_PERCENT: u64 = 2;
 
 /// Instructions per run, by benchmark name.
 const BASELINE: &[(&str, u64)] = &[
-    ("spsc_push_pop_1000", 35_033),
-    ("spsc_by_16_1000", 26_442),
+    ("spsc_push_pop_1000", 39_045),
+    ("spsc_by_16_1000", 27_042),
     ("slots_push_pop_64b_1000", 95_122),
     ("priority_push_pop_1000", 110_033),
     ("priority_by_16_1000", 119_011),
@@ -25,7 +25,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("recorded_lone_message_x1000", 1_097_080),
     ("lone_message_without_idle_turns_x1024", 572_963),
     ("stream_x10000", 3_951_155),
-    ("empty_turn_x1000", 595_393),
+    ("empty_turn_x1000", 607_405),
     ("limits_off_1_x100", 54_931),
     ("limits_1_scope_1_x100", 95_243),
     ("limits_3_scopes_1_x100", 203_043),

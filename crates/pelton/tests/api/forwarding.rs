@@ -530,6 +530,9 @@ fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
             producer.try_send(number.to_le_bytes()).unwrap();
             driver.run_once();
         }
+        // A request that finds unsettled entries queues the subscription for a second pass in each turn.
+        driver.run_until(engine.begin_stats()).unwrap();
+        driver.run_once();
         let (calls, mut has_nacked) = (Arc::new(AtomicU64::new(0)), false);
         let counted = Arc::clone(&calls);
         let handler = source.subscribe("s").begin_handler(move |entry| {

@@ -6,6 +6,7 @@ use std::task::Waker;
 use pelton_shard::ShardHandle;
 use pelton_shard::broker::Now;
 
+use super::refusals::Refusals;
 use super::scanner::Scanner;
 use super::tasks::{Pass, Tasks};
 use crate::state::Shared;
@@ -14,6 +15,7 @@ pub(crate) struct Context {
     pub(crate) shared: Arc<Shared>,
     pub(crate) shard: u32,
     pub(crate) scanner: Scanner,
+    pub(crate) refusals: Refusals,
     /// The time of the current turn.
     pub(crate) now: Now,
     cleanup: Tasks<()>,
@@ -28,6 +30,7 @@ impl Context {
             shared,
             shard,
             scanner,
+            refusals: Refusals::default(),
             now: Now::default(),
             cleanup: Tasks::new(waker),
             generated_names: 0,

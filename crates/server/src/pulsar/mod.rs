@@ -15,7 +15,7 @@
 //! | `session` | the client identity and output that all commands share |
 //! | `topic`, `transport` | opening topics; socket I/O |
 //! | `context` | per-shard state |
-//! | `scanner` | topic lists, and the thread that finds their changes |
+//! | `scanner`, `refusals` | topic lists, and the thread that finds their changes; delays of reconnects |
 //! | `endpoints`, `tasks`, `close` | open producers or consumers, requests in flight and close reasons |
 
 mod close;
@@ -27,6 +27,7 @@ pub(crate) mod entry_format;
 mod frontend;
 mod lookup;
 mod producer;
+mod refusals;
 mod scanner;
 mod session;
 mod tasks;

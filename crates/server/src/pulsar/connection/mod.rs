@@ -334,7 +334,7 @@ impl Connection {
             self.handle(&command.get(), &[], cx)?;
         }
         let session = &mut self.session;
-        work += self.producers.poll_receipts(session.out());
+        work += self.producers.poll_receipts(session.out(), cx);
         self.producers.detach_finished(session);
         self.consumers.poll_drains(session, now_ns);
         let high_water = high_water(cx.handle().memory());

@@ -260,13 +260,16 @@ impl Producers {
     }
 
     /// Writes the receipts that are ready, and returns their number.
-    pub(crate) fn poll_receipts(&mut self, out: &mut Outbox) -> usize {
+    pub(crate) fn poll_receipts(&mut self, out: &mut Outbox, cx: &mut Context) -> usize {
         let before = self.in_flight;
         self.open.poll(self.tasks.waker(), |key, producer, waker| {
             let (publisher, topic) = (&mut producer.publisher, &producer.topic);
             let (count, bytes) = publisher.poll_receipts(key, topic, waker, out);
             self.in_flight -= count;
             self.in_flight_bytes -= bytes;
+            if publisher.take_lacked_space() {
+                cx.refusals.record(producer.claim.name(), cx.now.mono_ns);
+            }
             if publisher.must_close() {
                 producer.closing.get_or_insert(Closing::Server);
             }
@@ -429,7 +432,7 @@ impl Producers {
         };
         session.on_attached(key.into(), opened.id.slot, &opening.claim, &mut topic, cx);
         let handle: ProducerHandle = attaching.handle.attach(opened.id, topic.shard().clone());
-        let log_check = opening.check_log(handle.signal().state());
+        let log_check = opening.check_log(handle.signal().state(), cx);
         let producer = Producer {
             publisher: Publisher::new(handle, opening.client),
             overflow: Overflow::default(),

@@ -76,12 +76,15 @@ impl Opening {
 
     /// Refuses a reconnect of the C++ client while the log refuses writes. That client restarts its
     /// send timeout whenever a reconnect succeeds, so its sends would never return.
-    pub(super) fn check_log(&self, state: ProducerState) -> Result<(), Refusal> {
+    pub(super) fn check_log(&self, state: ProducerState, cx: &Context) -> Result<(), Refusal> {
         let text = match state {
             _ if self.client != ClientKind::Cpp || !self.is_reconnect => return Ok(()),
             ProducerState::DiskFull => "the disk is full",
             ProducerState::NoSegment => "the log cannot create a segment",
             ProducerState::Poisoned => "a write or sync failed: restart the server",
+            _ if cx.refusals.delays(self.claim.name(), cx.now.mono_ns) => {
+                "the disk has no room for the messages of this producer"
+            }
             _ => return Ok(()),
         };
         Err(Refusal::new(ServerError::Persistence, text))

@@ -23,6 +23,8 @@ pub(super) struct Publisher {
     in_flight: VecDeque<InFlight>,
     /// Set by a refusal. Later SENDs get no response: the client resends them after the close.
     is_stopped: bool,
+    /// Whether a SEND of the C++ client was refused for lack of disk space.
+    lacked_space: bool,
     client: ClientKind,
 }
 
@@ -32,6 +34,7 @@ impl Publisher {
             handle,
             in_flight: VecDeque::new(),
             is_stopped: false,
+            lacked_space: false,
             client,
         }
     }
@@ -143,5 +146,10 @@ impl Publisher {
             ReceiptState::Refused(Refusal::DiskFull | Refusal::NoSegment)
         );
         self.is_stopped = resends && is_full;
+        self.lacked_space |= is_full && self.client == ClientKind::Cpp;
+    }
+
+    pub(super) fn take_lacked_space(&mut self) -> bool {
+        std::mem::take(&mut self.lacked_space)
     }
 }

@@ -77,7 +77,7 @@ pub(crate) struct Transaction {
     pub(crate) written: Written,
 }
 
-/// What a transaction stores of its topic.
+/// The kind of topic record that a transaction writes.
 #[derive(Debug)]
 pub(crate) enum Written {
     Record,

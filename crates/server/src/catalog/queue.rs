@@ -20,7 +20,7 @@ pub(super) const BATCH_TOPICS: usize = 32;
 /// Paused jobs are on the thread's stack.
 const PAUSED_MAX: usize = 16;
 
-/// What a job needs to itself.
+/// The scope of a job's exclusive access.
 #[derive(Clone, Debug)]
 pub(super) enum Reach {
     /// It only reads, and may see another job half done.

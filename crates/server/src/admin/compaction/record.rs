@@ -1,4 +1,4 @@
-//! What a job remembers of a message, and the removals that follow from it.
+//! A job's record of a message, and the removals that follow from it.
 
 use pelton_shard::broker::AckSet;
 use pelton_shard::broker::storage::Position;

@@ -21,7 +21,7 @@ const SORTED_MAX: usize = 1 << 18;
 /// The most chunks of incomplete messages that stay in memory between jobs.
 const KEPT_CHUNKS_MAX: usize = 1_024;
 
-/// What jobs have learned about a view, so that the next one reads only newer entries.
+/// The state of a view between jobs, so that the next one reads only newer entries.
 pub(super) struct Progress {
     table: KeyTable,
     parser: Parser,

@@ -37,7 +37,7 @@ pub struct MemoryStats {
     pub deliveries: u64,
     /// The index of durable topics, and the buffer for writing packs.
     pub index: u64,
-    /// What subscriptions know of their unacked and delayed entries, and of the acks between them.
+    /// Subscription state for unacked and delayed entries, and for the acks between them.
     pub tracking: u64,
     /// Empty buffers that are kept for reuse.
     pub free: u64,

@@ -17,7 +17,7 @@ struct Run {
     left: u32,
 }
 
-/// What stays known of an unacked entry without its page.
+/// The index record of an unacked entry, kept without its page.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pinned {
     ordinal: u64,

@@ -18,6 +18,7 @@ def service_url(nodes):
 class Cluster:
     def __init__(self, infra, name):
         self.infra, self.name = infra, name
+        self.shard_count = SHARDS
         self.work = infra.work / name
         self.work.mkdir()
         self.nodes, self.links = [], {}
@@ -27,26 +28,31 @@ class Cluster:
         return [
             *("--cluster", nats_urls or self.infra.jetstream.urls),
             *("--object-store", self.infra.s3.url(self.name)),
-            *("--cluster-shards", str(SHARDS)),
+            *("--cluster-shards", str(self.shard_count)),
             *("--cluster-name", self.name),
         ]
 
-    def start(self, sizes=SMALL_SIZES, has_proxies=False, disable=None):
+    def start(self, sizes=SMALL_SIZES, has_proxies=False, disable=None, program=None):
         """Returns once each node serves its share. `disable` names the safeguards to turn off."""
         env = self.infra.s3.client_env | ({"PELTON_CLUSTER_DISABLE": disable} if disable else {})
-        program = unsafe_binary() if disable else None
+        program = unsafe_binary() if disable else program
         for name in ("n1", "n2", "n3"):
             urls = None
             if has_proxies:
                 self.links[name] = Link([server.port for server in self.infra.jetstream.servers])
                 urls = ",".join(f"nats://127.0.0.1:{port}" for port in self.links[name].ports)
-            flags = [*self.flags(urls), "--node-name", name, *sizes]
-            self.nodes.append(self.adopt(Node(self.work, name, flags, env, program)))
+            self.add_node(name, sizes, urls, env, program)
         self.start_nodes()
         self.wait_even()
         for node, safeguard in itertools.product(self.nodes, disable.split(",") if disable else []):
             line = f"the {safeguard} is turned off"
             until(f"{node.name} logs that {line}", lambda node=node, line=line: line in node.output())
+
+    def add_node(self, name, sizes=SMALL_SIZES, urls=None, env=None, program=None):
+        """`start_nodes` starts it."""
+        flags = [*self.flags(urls), "--node-name", name, *sizes]
+        self.nodes.append(self.adopt(Node(self.work, name, flags, env or self.infra.s3.client_env, program)))
+        return self.nodes[-1]
 
     def start_alone(self, *flags, env=None):
         """Returns the only node, once it serves all shards. Later flags override the cluster's own."""
@@ -124,7 +130,7 @@ class Cluster:
 
         def probe():
             seen[:] = self.shards(via)
-            return len(seen) == SHARDS and all(shard["is_serving"] for shard in seen) and holds(seen)
+            return len(seen) == self.shard_count and all(shard["is_serving"] for shard in seen) and holds(seen)
 
         try:
             until(what, probe)
@@ -133,7 +139,7 @@ class Cluster:
         return seen
 
     def wait_even(self):
-        share = sorted(node.name for node in self.nodes for _ in range(SHARDS // len(self.nodes)))
+        share = sorted(node.name for node in self.nodes for _ in range(self.shard_count // len(self.nodes)))
         for node in self.nodes:
             self.wait_shards("each node has its share", lambda now: sorted(s["owner"] for s in now) == share, node)
 

@@ -57,6 +57,9 @@ class Process:
                 start_new_session=True,
             )
 
+    def set_program(self, program):
+        self._command[0] = str(program)
+
     def output(self):
         """What the latest run has printed."""
         return self.log.read_bytes()[self._log_start :].decode(errors="replace")

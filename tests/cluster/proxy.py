@@ -16,6 +16,8 @@ class Link:
         self.throttled_bytes = 0
         # Bytes to find in each chunk, and their replacement.
         self.rewrite = None
+        # Called with each chunk on its way to a server, which is held if this cuts the link.
+        self.on_sent = None
         # For each connection and direction.
         self.bytes_per_s = None
         self._whole = threading.Event()
@@ -53,12 +55,14 @@ class Link:
             for side in (near, far):
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             back = _spawn(self._forward, far, near)
-            self._forward(near, far)
+            self._forward(near, far, is_outbound=True)
             back.join()
 
-    def _forward(self, source, target):
+    def _forward(self, source, target, is_outbound=False):
         with contextlib.suppress(OSError):
             while chunk := source.recv(1 << 16):
+                if is_outbound and (on_sent := self.on_sent):
+                    on_sent(chunk)
                 self._hold()
                 if rewrite := self.rewrite:
                     chunk = chunk.replace(*rewrite)

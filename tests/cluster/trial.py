@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from checker import check, summary
-from cluster import SHARDS, service_url
+from cluster import service_url
 from history import History
 from load import AUDIT, LIVE
 from node import topic_path
@@ -26,17 +26,24 @@ class Trial:
         self.history = History(cluster.work / "history.jsonl")
         self._loads = []
         cluster.start(**options)
-        self.topics = [cluster.topic_on(shard, "load") for shard in range(SHARDS)]
-        for topic in self.topics:
-            path, node = topic_path(topic), cluster.nodes[0]
-            node.call("PUT", path)
-            node.call("POST", f"{path}/deduplicationEnabled", True)
-            for subscription in (LIVE, AUDIT):
-                node.call("PUT", f"{path}/subscription/{subscription}")
+        self.topics = self.create_topics()
         self.start_load(FIRST, "fill,produce,consume", cluster.nodes, self.topics)
         self.wait_receipts(time.monotonic())
         self._until("a backlog reaches object storage", self.objects)
         self.confirm_acks()
+
+    def create_topics(self):
+        topics = [self.cluster.topic_on(shard, "load") for shard in range(self.cluster.shard_count)]
+        for topic in topics:
+            self.cluster.nodes[0].call("PUT", topic_path(topic))
+            self.prepare(topic)
+        return topics
+
+    def prepare(self, topic):
+        path, node = topic_path(topic), self.cluster.nodes[0]
+        node.call("POST", f"{path}/deduplicationEnabled", True)
+        for subscription in (LIVE, AUDIT):
+            node.call("PUT", f"{path}/subscription/{subscription}")
 
     def objects(self):
         return self.cluster.infra.s3.objects(self.cluster.name)

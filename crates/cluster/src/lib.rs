@@ -12,6 +12,7 @@
 //! | `node` | [`Node`]: joins, sends heartbeats, coordinates and leaves |
 //! | `owner` | takes, runs and releases one logical shard |
 //! | `calls` | requests to the owner of a logical shard |
+//! | `directives` | pins a logical shard to a node, or drains a node |
 //! | `session` | the connections and mirrors that a node's tasks share |
 //! | `joining` | creates a cluster, and checks that a node fits it |
 //! | `placement` | assigns logical shards to nodes |
@@ -25,6 +26,7 @@
 
 mod bucket;
 mod calls;
+mod directives;
 mod error;
 mod import;
 mod joining;

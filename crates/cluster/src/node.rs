@@ -6,18 +6,23 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pelton_shard::cluster::{Cluster, Endpoints, Host, ShardStatus, SharedRecords, Status};
+use pelton_shard::cluster::{
+    Cluster, Directive, DirectiveError, Endpoints, Host, NodeKeys, ShardStatus, SharedRecords,
+    Status,
+};
 use pelton_shard::{Done, KvWrite, ReplyFrom, log, reply};
 use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{self, MissedTickBehavior};
 
 use crate::calls;
+use crate::directives;
 use crate::error::{Error, Result};
 use crate::nats::RETRY_DELAY;
 use crate::options::Options;
 use crate::owner::{ROUND, own};
-use crate::placement::{Balancer, Change, assign};
+use crate::placement::{Balancer, Change};
 use crate::probe::watch_store;
 use crate::session::{Access, Session};
 use crate::task::boxed;
@@ -82,9 +87,10 @@ impl Node {
                 notified.on_records_changed();
             }
         }));
+        let keys = host.keys();
         self.tasks = Some([
             runtime.spawn(boxed(supervise(session(), host))),
-            runtime.spawn(boxed(send_heartbeats(session(), endpoints))),
+            runtime.spawn(boxed(send_heartbeats(session(), endpoints, keys))),
         ]);
     }
 
@@ -125,7 +131,7 @@ impl Drop for Node {
 }
 
 /// Sends one every interval and at every change of phase. Ends after announcing that the node has left.
-async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
+async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints, keys: Option<NodeKeys>) {
     let (key, mut phases) = (Heartbeat::key(&session.id), session.phase.subscribe());
     let (mut interval, mut was_stored) = (time::interval(HEARTBEAT_INTERVAL), true);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -144,6 +150,8 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
             reaches_store: access == Access::Works,
             name: session.options.node.clone(),
             endpoints: endpoints.clone(),
+            keys: keys.clone(),
+            capacity: Some(capacity(&session)),
             phase,
             sent: session.started.elapsed(),
             shards: session.activity(),
@@ -160,15 +168,27 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints) {
     }
 }
 
+fn capacity(session: &Session) -> u32 {
+    session
+        .shards
+        .min(session.options.capacity.unwrap_or(u32::MAX))
+}
+
 /// Runs every shard that is assigned to this node. Ends once the node drains and has none.
 async fn supervise(session: Arc<Session>, host: Arc<dyn Host>) {
     let (mut view, mut phases) = (session.view.clone(), session.phase.subscribe());
     let (mut tasks, mut shards) = (JoinSet::new(), BTreeMap::new());
+    let room = Arc::new(Semaphore::new(capacity(&session) as usize));
     loop {
         for shard in view.borrow_and_update().owned() {
             let spawn = || {
                 tasks
-                    .spawn(own(Arc::clone(&session), Arc::clone(&host), shard))
+                    .spawn(own(
+                        Arc::clone(&session),
+                        Arc::clone(&host),
+                        Arc::clone(&room),
+                        shard,
+                    ))
                     .id()
             };
             shards.entry(shard).or_insert_with(spawn);
@@ -204,10 +224,7 @@ async fn coordinate(session: Arc<Session>) {
             if !view.is_coordinator() {
                 continue;
             }
-            let mut changes = assign(view, session.shards);
-            if is_round && changes.is_empty() {
-                changes = balancer.plan(view, session.shards);
-            }
+            let changes = balancer.changes(view, session.shards, is_round);
             (changes, view.forgotten().to_vec())
         };
         let write = async |it: Change| {
@@ -300,6 +317,18 @@ impl Cluster for Client {
 
     fn shard_status(&self, shard: u32) -> ShardStatus {
         self.status_of(shard, &self.session.activity())
+    }
+
+    fn keys_of_owner(&self, shard: u32) -> Option<NodeKeys> {
+        self.session.view.borrow().keys_of_owner(shard)
+    }
+
+    fn direct(&self, directive: Directive) -> ReplyFrom<Result<bool, DirectiveError>> {
+        let ((to, from), session) = (reply(), Arc::clone(&self.session));
+        self.runtime.spawn(boxed(async move {
+            to.send(directives::give(&session, &directive).await)
+        }));
+        from
     }
 
     fn call(&self, shard: u32, request: Vec<u8>, done: Done<Result<Vec<u8>, String>>) {

@@ -38,6 +38,8 @@ pub struct Options {
     pub node: String,
     /// The number of logical shards. `None` accepts that of an existing cluster.
     pub shards: Option<u32>,
+    /// The most logical shards that this node owns at once. `None` is all.
+    pub capacity: Option<u32>,
     /// Whether the node authenticates its clients. If a live node does, a new one must too.
     pub authenticates: bool,
     /// A directory for the copies of recent segments. They have no names, and vanish with the process.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use pelton_shard::cluster::Host;
 use pelton_shard::{ReplyFrom, ShardLoad, log};
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::{self, Instant};
 
@@ -33,7 +34,17 @@ struct Tenure {
 }
 
 /// Runs a shard that is assigned to this node, until it is handed over, lost or has failed.
-pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) {
+///
+/// It holds a permit of `room` from before the replay until the engine has stopped.
+pub(crate) async fn own(
+    session: Arc<Session>,
+    host: Arc<dyn Host>,
+    room: Arc<Semaphore>,
+    shard: u32,
+) {
+    let Ok(_permit) = time::timeout(FAILURE_DELAY, room.acquire()).await else {
+        return decline(&session, shard).await;
+    };
     let take = |lease: &mut Lease| {
         (lease.epoch, lease.endpoints) = (lease.epoch + 1, None);
         lease.owner.as_ref() == Some(&session.id)
@@ -87,6 +98,17 @@ pub(crate) async fn own(session: Arc<Session>, host: Arc<dyn Host>, shard: u32) 
         (lease.reached, lease.failure) = (lease.reached.max(reached), failure.clone());
     };
     tenure.edit_lease(release).await;
+}
+
+/// Returns a shard beyond the node's capacity, which a coordinator of an older release does not know.
+async fn decline(session: &Session, shard: u32) {
+    let reason = format!("node {:?} has no room for it", session.options.node);
+    log!(ERROR, "shard_failed", "logical shard {shard}: {reason}");
+    let release = |lease: &mut Lease| {
+        lease.failure = Some((session.id.clone(), reason.clone()));
+        lease.owner.take().as_ref() == Some(&session.id)
+    };
+    session.edit_lease(shard, release).await;
 }
 
 impl Tenure {

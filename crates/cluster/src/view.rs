@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pelton_shard::Clock;
-use pelton_shard::cluster::{Endpoints, NodeStatus, ShardStatus};
+use pelton_shard::cluster::{Endpoints, NodeKeys, NodeStatus, ShardStatus};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
+
+use crate::options::SHARDS_MAX;
 
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A node's shards pause this long after it sent its last heartbeat that was stored.
@@ -20,6 +22,7 @@ pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 pub(crate) const SETTINGS_KEY: &str = "cluster";
+pub(crate) const DIRECTIVES_KEY: &str = "directives";
 
 /// Identifies one run of a node. Ids sort by the time of their start.
 pub(crate) type NodeId = String;
@@ -54,6 +57,13 @@ pub(crate) struct Settings {
     pub(crate) is_importing: bool,
 }
 
+/// What operators have asked for. It has the names of nodes, which outlast their restarts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Directives {
+    pub(crate) pins: BTreeMap<u32, String>,
+    pub(crate) drained: BTreeSet<String>,
+}
+
 /// The record of a logical shard. It changes only by compare-and-set.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Lease {
@@ -75,6 +85,11 @@ impl Lease {
     pub(crate) fn key(shard: u32) -> String {
         format!("shard.{shard}")
     }
+
+    /// Returns whether the shard has started and is not being handed over.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.endpoints.is_some() && self.successor.is_none()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +105,9 @@ pub(crate) enum Phase {
 pub(crate) struct Heartbeat {
     pub(crate) name: String,
     pub(crate) endpoints: Endpoints,
+    pub(crate) keys: Option<NodeKeys>,
+    /// The most shards that it owns. A release that omits this takes any number, and ignores directives.
+    pub(crate) capacity: Option<u32>,
     pub(crate) phase: Phase,
     pub(crate) authenticates: bool,
     /// A recent failure of a shard that may lie with this node, such as a full disk.
@@ -138,6 +156,7 @@ pub(crate) struct View {
     /// When this node sent its last heartbeat that has returned.
     renewed: Option<Duration>,
     settings: Option<(Settings, u64)>,
+    directives: (Directives, u64),
     leases: BTreeMap<u32, (Lease, u64)>,
     members: BTreeMap<NodeId, Member>,
     /// Nodes that were dropped from `members`, whose records can be removed.
@@ -151,6 +170,7 @@ impl View {
             started,
             renewed: None,
             settings: None,
+            directives: Default::default(),
             leases: BTreeMap::new(),
             members: BTreeMap::new(),
             forgotten: Vec::new(),
@@ -169,6 +189,9 @@ impl View {
             Some(("shard", shard)) => {
                 let lease = (serde_json::from_slice(value)?, revision);
                 self.leases.insert(serde_json::from_str(shard)?, lease);
+            }
+            _ if key == DIRECTIVES_KEY => {
+                self.directives = (serde_json::from_slice(value)?, revision)
             }
             _ if key == SETTINGS_KEY => {
                 self.settings = Some((serde_json::from_slice(value)?, revision))
@@ -214,6 +237,27 @@ impl View {
         self.settings.clone()
     }
 
+    /// Returns the directives and their revision.
+    pub(crate) fn directives(&self) -> &(Directives, u64) {
+        &self.directives
+    }
+
+    /// Returns the name of the node that a shard is pinned to.
+    pub(crate) fn pin(&self, shard: u32) -> Option<&str> {
+        self.directives.0.pins.get(&shard).map(String::as_str)
+    }
+
+    pub(crate) fn is_pinned_to(&self, shard: u32, id: &str) -> bool {
+        self.pin(shard) == Some(self.name(id))
+    }
+
+    /// Returns whether the balancer may move a shard.
+    pub(crate) fn is_movable(&self, shard: u32) -> bool {
+        self.leases.get(&shard).is_some_and(|(lease, _)| {
+            lease.is_settled() && !lease.owner.iter().any(|id| self.is_pinned_to(shard, id))
+        })
+    }
+
     /// Returns the lease of a logical shard and its revision.
     pub(crate) fn lease(&self, shard: u32) -> (Lease, u64) {
         self.leases.get(&shard).cloned().unwrap_or_default()
@@ -241,6 +285,47 @@ impl View {
     /// A node without a heartbeat is dead too, since it gets no shard before its first.
     pub(crate) fn is_dead(&self, id: &str) -> bool {
         self.members.get(id).is_none_or(Member::is_dead)
+    }
+
+    pub(crate) fn live_owner<'a>(&self, lease: &'a Lease) -> Option<&'a NodeId> {
+        lease.owner.as_ref().filter(|it| !self.is_dead(it))
+    }
+
+    pub(crate) fn name(&self, id: &str) -> &str {
+        self.members.get(id).map_or("", |it| &it.heartbeat.name)
+    }
+
+    pub(crate) fn keys_of_owner(&self, shard: u32) -> Option<NodeKeys> {
+        let owner = self.members.get(&self.lease(shard).0.owner?)?;
+        owner.heartbeat.keys.clone()
+    }
+
+    pub(crate) fn capacity(&self, id: &str) -> u32 {
+        let stated = self.members.get(id).and_then(|it| it.heartbeat.capacity);
+        stated.unwrap_or(SHARDS_MAX)
+    }
+
+    /// Returns whether the nodes together have too little room for all shards.
+    fn lacks_room(&self) -> bool {
+        let room: u32 = self.candidates().map(|id| self.capacity(id)).sum();
+        self.settings
+            .as_ref()
+            .is_some_and(|(it, _)| (1..it.shards).contains(&room))
+    }
+
+    pub(crate) fn follows_directives(&self, id: &str) -> bool {
+        self.members
+            .get(id)
+            .is_some_and(|it| it.heartbeat.capacity.is_some())
+    }
+
+    pub(crate) fn is_drained(&self, id: &str) -> bool {
+        self.directives.0.drained.contains(self.name(id))
+    }
+
+    /// Returns false for a node that gets a shard only if no other can take it.
+    pub(crate) fn is_preferred(&self, id: &str) -> bool {
+        !self.is_failing(id) && !self.is_drained(id)
     }
 
     /// Returns the nodes that can take shards, oldest first.
@@ -305,6 +390,7 @@ impl View {
         let (lease, activity) = (self.lease(shard).0, self.activity(shard));
         let owner = lease.owner.as_ref().and_then(|id| self.members.get(id));
         let is_local = self.is_mine(&lease);
+        let lacks_room = self.live_owner(&lease).is_none() && self.lacks_room();
         let endpoints = lease
             .endpoints
             .filter(|_| owner.is_some_and(|it| !it.is_dead()));
@@ -312,6 +398,8 @@ impl View {
             shard,
             owner: owner.map(|it| it.heartbeat.name.clone()),
             is_local,
+            pinned_to: self.pin(shard).map(str::to_owned),
+            lacks_room,
             is_serving: endpoints.is_some() && (!is_local || self.has_lease()),
             endpoints: endpoints.unwrap_or_default(),
             epoch: lease.epoch,
@@ -341,6 +429,8 @@ impl View {
             name: it.heartbeat.name.clone(),
             endpoints: it.heartbeat.endpoints.clone(),
             is_live: !it.is_dead(),
+            is_drained: self.is_drained(id),
+            capacity: it.heartbeat.capacity,
             is_draining: it.heartbeat.phase == Phase::Draining,
             load: it
                 .heartbeat
@@ -359,6 +449,7 @@ impl View {
         self.on_heartbeat(
             id,
             Heartbeat {
+                capacity: Some(SHARDS_MAX),
                 name,
                 sent,
                 shards,
@@ -369,6 +460,10 @@ impl View {
 
     pub(crate) fn set_failing(&mut self, id: &str) {
         self.members.get_mut(id).unwrap().heartbeat.failure = Some("disk full".into());
+    }
+
+    pub(crate) fn set_capacity(&mut self, id: &str, capacity: Option<u32>) {
+        self.members.get_mut(id).unwrap().heartbeat.capacity = capacity;
     }
 
     pub(crate) fn set_lease(&mut self, shard: u32, lease: Lease) {

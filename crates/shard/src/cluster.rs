@@ -56,6 +56,12 @@ pub trait Cluster: Debug + Send + Sync {
     /// Returns the state of one logical shard.
     fn shard_status(&self, shard: u32) -> ShardStatus;
 
+    /// Returns [`Host::keys`] of the owner of a logical shard.
+    fn keys_of_owner(&self, shard: u32) -> Option<NodeKeys>;
+
+    /// Stores a directive, and waits for the shards that it moves. Returns false if they take too long.
+    fn direct(&self, directive: Directive) -> ReplyFrom<Result<bool, DirectiveError>>;
+
     /// Passes a request to [`Host::answer`] on the owner of a logical shard.
     fn call(&self, shard: u32, request: Vec<u8>, done: Done<Result<Vec<u8>, String>>);
 
@@ -98,6 +104,51 @@ pub trait Host: Debug + Send + Sync {
 
     /// Called after [`Cluster::records`] has changed.
     fn on_records_changed(&self);
+
+    /// Returns the keys with which other nodes relay their clients to this one, if they can.
+    fn keys(&self) -> Option<NodeKeys> {
+        None
+    }
+}
+
+/// An operator's decision about placement, which holds until it is revoked. Nodes are given by name.
+#[derive(Clone, Debug)]
+pub enum Directive {
+    /// Keeps a logical shard on a node, whenever that can serve it.
+    Pin(u32, String),
+    /// Leaves a logical shard to the balancer again.
+    Unpin(u32),
+    /// Keeps all logical shards off a node, as far as others can serve them.
+    Drain(String),
+    /// Lets a drained node have logical shards again.
+    Resume(String),
+}
+
+/// The failure of a [`Directive`].
+#[derive(Clone, Debug)]
+pub enum DirectiveError {
+    /// There is no such node or logical shard.
+    Unknown(String),
+    /// It cannot be followed now.
+    Refused(String),
+    /// NATS did not answer. It may have been stored.
+    Unavailable(String),
+}
+
+/// The keys of one run of a node, in base64.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct NodeKeys {
+    /// Authenticates the node in TLS.
+    pub public_key: String,
+    /// Shows it that a caller belongs to the cluster.
+    pub secret: String,
+}
+
+/// Omits the secret.
+impl Debug for NodeKeys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeKeys").finish_non_exhaustive()
+    }
 }
 
 /// The addresses of a node or of a logical shard.
@@ -145,6 +196,11 @@ pub struct NodeStatus {
     pub is_live: bool,
     /// Whether it is handing its shards over.
     pub is_draining: bool,
+    /// Whether an operator keeps logical shards off it.
+    #[serde(default)]
+    pub is_drained: bool,
+    /// The most logical shards that it owns, unless its release has no such limit.
+    pub capacity: Option<u32>,
     /// The number of logical shards that are assigned to it.
     pub shards: usize,
     /// Their load, in percent of one CPU.
@@ -162,6 +218,11 @@ pub struct ShardStatus {
     pub owner: Option<String>,
     /// Whether that is the node that reports.
     pub is_local: bool,
+    /// The name of the node that an operator has moved it to.
+    pub pinned_to: Option<String>,
+    /// Whether it has no owner because all nodes are full.
+    #[serde(default)]
+    pub lacks_room: bool,
     /// Whether the owner is live and has recovered the shard.
     pub is_serving: bool,
     /// Its addresses while it is serving.

@@ -1,11 +1,16 @@
 //! The coordinator's decisions: an owner for each shard that has none, and moves that level the load.
 
+mod layout;
+
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pelton_shard::balance::{
     self, Outcome, PairFillParams, Policy, Report, ShardId, State, Strategy, UnitId, UnitLoad,
 };
+use tokio::time::Instant;
 
+use self::layout::Layout;
 use crate::view::{Lease, NodeId, View};
 
 /// The load that every shard counts with besides its work, in percent of one CPU. Without it, an idle
@@ -15,6 +20,9 @@ const BASE_LOAD: f64 = 25.0;
 /// Loads are scaled to this mean per node, so that the balancer's thresholds are shares of it.
 const MEAN_POINTS: f64 = 50.0;
 
+/// How long a directive does not send a shard back to a node on which it has failed.
+const RETURN_DELAY: Duration = Duration::from_secs(60);
+
 /// A new lease, and the revision that it replaces.
 #[derive(Debug)]
 pub(crate) struct Change {
@@ -23,49 +31,51 @@ pub(crate) struct Change {
     pub(crate) revision: u64,
 }
 
-/// Gives each shard without a live owner to the node with the least load.
-pub(crate) fn assign(view: &View, shards: u32) -> Vec<Change> {
-    let mut loads = BTreeMap::from_iter(view.candidates().map(|id| (id, 0.0)));
-    let mut orphans = Vec::new();
-    for shard in 0..shards {
-        let (lease, revision) = view.lease(shard);
-        match lease.owner.as_ref().filter(|it| !view.is_dead(it)) {
-            Some(owner) => {
-                let next = lease.successor.as_ref().unwrap_or(owner);
-                loads
-                    .get_mut(next)
-                    .into_iter()
-                    .for_each(|it| *it += weight(view, shard));
-            }
-            None => orphans.push(Change {
-                shard,
-                lease,
-                revision,
-            }),
+/// Gives each shard without a live owner to a node that has room.
+fn assign(view: &View, shards: u32) -> Vec<Change> {
+    let mut layout = None;
+    let adopt = |shard| {
+        let (mut lease, revision) = view.lease(shard);
+        if view.live_owner(&lease).is_some() {
+            return None;
         }
-    }
-    orphans.retain_mut(|Change { shard, lease, .. }| {
-        // If all nodes are failing, the shard at least goes to another than the last.
-        let has_failed = |id: &NodeId| {
-            (
+        // Any node is better than none. If all are failing, the shard at least goes to another than the
+        // last.
+        let rank = |id: &NodeId| {
+            Some((
                 view.is_failing(id),
                 lease.failure.as_ref().is_some_and(|(on, _)| on == id),
-            )
+                view.is_drained(id),
+                !view.is_pinned_to(shard, id),
+            ))
         };
-        let least = loads.iter_mut().min_by(|a, b| {
-            has_failed(a.0)
-                .cmp(&has_failed(b.0))
-                .then(a.1.total_cmp(b.1))
-        });
-        let Some((&owner, load)) = least else {
-            return false;
-        };
-        *load += weight(view, *shard);
-        lease.reached = lease.reached.max(view.activity(*shard).sequence);
+        let layout = layout.get_or_insert_with(|| Layout::new(view, shards));
+        let owner = layout.place(shard, rank)?;
+        lease.reached = lease.reached.max(view.activity(shard).sequence);
         (lease.owner, lease.endpoints, lease.successor) = (Some(owner.clone()), None, None);
-        true
-    });
-    orphans
+        Some(Change {
+            shard,
+            lease,
+            revision,
+        })
+    };
+    pinned_first(view, shards).filter_map(adopt).collect()
+}
+
+/// Returns all shards, in an order in which no other takes the room of a pinned one.
+fn pinned_first(view: &View, shards: u32) -> impl Iterator<Item = u32> {
+    let all = move |is_pinned| (0..shards).filter(move |it| view.pin(*it).is_some() == is_pinned);
+    all(true).chain(all(false))
+}
+
+fn handover(view: &View, shard: u32, to: &NodeId) -> Change {
+    let (mut lease, revision) = view.lease(shard);
+    lease.successor = Some(to.clone());
+    Change {
+        shard,
+        lease,
+        revision,
+    }
 }
 
 fn weight(view: &View, shard: u32) -> f64 {
@@ -80,6 +90,8 @@ pub(crate) struct Balancer {
     has_newcomer: bool,
     state: State,
     round: u64,
+    /// Where and when each shard was last seen to fail.
+    failures: BTreeMap<u32, (NodeId, Instant)>,
 }
 
 impl Balancer {
@@ -88,24 +100,98 @@ impl Balancer {
     /// own absence, so it forgets all nodes while it is replaced.
     pub(crate) fn observe(&mut self, view: &View) {
         let is_coordinator = view.is_coordinator();
-        self.nodes.retain(|id| is_coordinator && !view.is_dead(id));
+        self.nodes
+            .retain(|id| is_coordinator && !view.is_dead(id) && !view.is_drained(id));
+    }
+
+    /// Returns the most urgent kind of changes. Only a round levels the load.
+    pub(crate) fn changes(&mut self, view: &View, shards: u32, is_round: bool) -> Vec<Change> {
+        let mut changes = assign(view, shards);
+        if changes.is_empty() {
+            changes = self.follow_directives(view, shards);
+        }
+        if is_round && changes.is_empty() {
+            changes = self.plan(view, shards);
+        }
+        changes
+    }
+
+    /// Moves pinned shards to their nodes, and all shards off drained nodes.
+    fn follow_directives(&mut self, view: &View, shards: u32) -> Vec<Change> {
+        let mut layout = None;
+        let follow = |shard| {
+            let lease = view.lease(shard).0;
+            if let Some((on, _)) = &lease.failure {
+                self.failures.insert(shard, (on.clone(), Instant::now()));
+            }
+            let owner = view.live_owner(&lease).filter(|_| lease.is_settled())?;
+            let must_leave = view.is_drained(owner);
+            if !must_leave && view.pin(shard).is_none_or(|it| it == view.name(owner)) {
+                return None;
+            }
+            let failure = self
+                .failures
+                .get(&shard)
+                .filter(|(_, at)| at.elapsed() < RETURN_DELAY);
+            let rank = |id: &NodeId| {
+                let is_pinned = view.is_pinned_to(shard, id);
+                let can_take = view.is_preferred(id) && failure.is_none_or(|(on, _)| on != id);
+                (can_take && (must_leave || is_pinned)).then_some(!is_pinned)
+            };
+            let layout = layout.get_or_insert_with(|| Layout::new(view, shards));
+            Some(handover(view, shard, layout.place(shard, rank)?))
+        };
+        pinned_first(view, shards).filter_map(follow).collect()
     }
 
     /// Plans one round, unless a shard is changing hands.
-    pub(crate) fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
-        let nodes = Vec::from_iter(view.candidates().filter(|id| !view.is_failing(id)).cloned());
+    fn plan(&mut self, view: &View, shards: u32) -> Vec<Change> {
+        let nodes = Vec::from_iter(
+            view.candidates()
+                .filter(|id| view.is_preferred(id))
+                .cloned(),
+        );
         if nodes.iter().any(|id| !self.nodes.contains(id)) {
             // This ends the grace periods, so that the new node can take any shard.
             (self.has_newcomer, self.state) = (true, State::default());
         }
         self.nodes = nodes;
-        let Some(mut reports) = self.reports(view, shards) else {
+        let Some(reports) = self.reports(view, shards) else {
             return Vec::new();
         };
-        // Load must stay uneven for some rounds before anything moves, but an empty node is no noise. The
-        // balancer is then asked again with its own moves applied, because it leaves a unit in place that
-        // is slightly larger than a node's excess.
+        // Equal numbers of shards are tried first, because the noise in their loads does not change them.
         let is_eager = std::mem::take(&mut self.has_newcomer);
+        let changes = match is_eager
+            .then(|| Layout::new(view, shards).level())
+            .flatten()
+        {
+            Some(moves) => Vec::from_iter(
+                moves
+                    .into_iter()
+                    .map(|(shard, to)| handover(view, shard, to)),
+            ),
+            None => self.level_loads(view, shards, reports, is_eager),
+        };
+        // The eager rounds take no time, so the grace period starts after them.
+        let grace_end = self.round + 1 + Policy::default().grace_rounds;
+        for change in &changes {
+            self.state.forbid(UnitId(change.shard.into()), grace_end);
+        }
+        changes
+    }
+
+    /// Load must stay uneven for some rounds before anything moves, but an empty node is no noise. The
+    /// balancer is then asked again with its own moves applied, because it leaves a unit in place that is
+    /// slightly larger than a node's excess.
+    fn level_loads(
+        &mut self,
+        view: &View,
+        shards: u32,
+        mut reports: Vec<Report>,
+        is_eager: bool,
+    ) -> Vec<Change> {
+        let layout = Layout::new(view, shards);
+        let mut room = Vec::from_iter(self.nodes.iter().map(|id| layout.room(id)));
         let params = match is_eager {
             true => PairFillParams {
                 hits_low: 1,
@@ -121,9 +207,16 @@ impl Balancer {
         for _ in 0..if is_eager { policy.grace_rounds } else { 1 } {
             self.round += 1;
             reports.iter_mut().for_each(|it| it.as_of = self.round);
-            for planned in balance::plan(&reports, self.round, &policy, &mut self.state).moves {
+            // A full node with little load would attract every move.
+            let mut open = reports.clone();
+            open.retain(|it| room[it.shard.0 as usize] > 0 || it.score > MEAN_POINTS);
+            for planned in balance::plan(&open, self.round, &policy, &mut self.state).moves {
                 self.state.finish(&planned, self.round, Outcome::Done);
                 let [from, to] = [planned.from, planned.to].map(|it| it.0 as usize);
+                if room[to] == 0 {
+                    continue;
+                }
+                room[to] -= 1;
                 reports[from].units.retain(|it| it.unit != planned.unit);
                 reports[from].score -= planned.reason.load;
                 // It is not listed as a unit there, so it moves only once.
@@ -131,18 +224,7 @@ impl Balancer {
                 changes.insert(planned.unit.0 as u32, to);
             }
         }
-        let change = |(shard, to): (u32, usize)| {
-            // The eager rounds take no time, so the grace period starts after them.
-            self.state
-                .forbid(UnitId(shard.into()), self.round + 1 + policy.grace_rounds);
-            let (mut lease, revision) = view.lease(shard);
-            lease.successor = Some(self.nodes[to].clone());
-            Change {
-                shard,
-                lease,
-                revision,
-            }
-        };
+        let change = |(shard, to): (u32, usize)| handover(view, shard, &self.nodes[to]);
         changes.into_iter().map(change).collect()
     }
 
@@ -162,14 +244,19 @@ impl Balancer {
                 .nodes
                 .iter()
                 .position(|id| lease.owner.as_ref() == Some(id));
-            match owner.filter(|_| lease.endpoints.is_some() && lease.successor.is_none()) {
+            match owner.filter(|_| lease.is_settled()) {
                 Some(index) => {
                     let (unit, load) = (UnitId(shard.into()), points * weight(view, shard));
                     reports[index].score += load;
-                    reports[index].units.push(UnitLoad { unit, load });
+                    if view.is_movable(shard) {
+                        reports[index].units.push(UnitLoad { unit, load });
+                    }
                 }
                 None if lease.failure.is_some()
-                    || lease.owner.is_some_and(|id| view.is_failing(&id)) => {}
+                    || lease.owner.as_ref().is_some_and(|id| view.is_failing(id)) => {}
+                // A drained node keeps what the others cannot take.
+                None if lease.is_settled()
+                    && lease.owner.as_ref().is_some_and(|id| view.is_drained(id)) => {}
                 None => return None,
             }
         }

@@ -1,7 +1,8 @@
-use tokio::time::Instant;
+use pelton_shard::cluster::Directive;
 
 use super::*;
-use crate::view::Activity;
+use crate::directives::amend;
+use crate::view::{Activity, DIRECTIVES_KEY, to_json};
 
 const SHARDS: u32 = 12;
 
@@ -172,4 +173,178 @@ fn the_shards_of_a_dead_node_are_spread_with_their_high_water_marks() {
         [7; 4]
     );
     assert_eq!(carry_out(&mut view, changes), [6, 6]);
+}
+
+/// A coordinator whose changes take effect at once.
+struct Cluster {
+    view: View,
+    balancer: Balancer,
+    shards: u32,
+    loads: BTreeMap<u32, Activity>,
+}
+
+impl Cluster {
+    fn new(shards: u32, noise: f64, seed: u64) -> Cluster {
+        let loads = (0..shards).map(|it| (it, loaded(0.0, noise, seed << 16 | u64::from(it))[&0]));
+        Cluster {
+            view: View::new("a".into(), Instant::now()),
+            balancer: Balancer::default(),
+            shards,
+            loads: loads.collect(),
+        }
+    }
+
+    fn add(&mut self, ids: &str, capacity: u32) {
+        for id in ids.split(' ') {
+            self.view.beat(id, 0, self.loads.clone());
+            self.view.set_capacity(id, Some(capacity));
+        }
+    }
+
+    /// Returns the number of changes.
+    fn rounds(&mut self, rounds: usize) -> usize {
+        let round = |_| {
+            self.balancer.observe(&self.view);
+            let changes = self.balancer.changes(&self.view, self.shards, true);
+            let count = changes.len();
+            carry_out(&mut self.view, changes);
+            count
+        };
+        (0..rounds).map(round).sum()
+    }
+
+    /// Returns how many of the 12 shards from `first` each node has.
+    fn counts(&self, first: u32) -> Vec<usize> {
+        let owners = (first..first + 12).filter_map(|it| self.view.lease(it % self.shards).0.owner);
+        let count = |id| owners.clone().filter(|it| it == id).count();
+        self.view.candidates().map(count).collect()
+    }
+
+    fn direct(&mut self, directive: &Directive) -> Result<(), String> {
+        let (all, _) = amend(&self.view, self.shards, directive).map_err(|it| format!("{it:?}"))?;
+        self.view.apply(DIRECTIVES_KEY, &to_json(&all), 1).unwrap();
+        Ok(())
+    }
+}
+
+#[test]
+fn any_12_shards_in_a_row_are_spread_evenly() {
+    let starts: [&[&str]; 4] = [&["a b c"], &["a", "b c"], &["a b", "c"], &["a", "b", "c"]];
+    for (shards, error) in [
+        (12, 0),
+        (24, 0),
+        (48, 0),
+        (120, 0),
+        (16, 2),
+        (32, 2),
+        (100, 2),
+    ] {
+        for (seed, start) in (0..12).zip(starts.iter().cycle()) {
+            let mut cluster = Cluster::new(shards, 8.0, seed);
+            let check = |cluster: &mut Cluster, expected: &[usize]| {
+                for counts in (0..shards).map(|first| cluster.counts(first)) {
+                    let is_even = counts
+                        .iter()
+                        .zip(expected)
+                        .all(|(a, b)| a.abs_diff(*b) <= error);
+                    assert!(is_even, "{shards} shards, seed {seed}: {counts:?}");
+                }
+                assert_eq!(cluster.rounds(45), 0, "{shards} shards, seed {seed}");
+            };
+            for ids in *start {
+                cluster.add(ids, shards);
+                cluster.rounds(1);
+            }
+            check(&mut cluster, &[4, 4, 4]);
+            cluster.add("d", shards);
+            assert_eq!(cluster.rounds(1), shards as usize / 4);
+            check(&mut cluster, &[3, 3, 3, 3]);
+            cluster.direct(&Directive::Drain("b".into())).unwrap();
+            assert_eq!(cluster.rounds(1), shards as usize / 4);
+            check(&mut cluster, &[4, 0, 4, 4]);
+        }
+    }
+}
+
+#[test]
+fn no_node_gets_more_than_its_capacity() {
+    for seed in 0..50 {
+        let mut cluster = Cluster::new(SHARDS, 100.0, seed);
+        cluster.add("a", 2);
+        cluster.rounds(50);
+        assert_eq!(cluster.counts(0), [2]);
+        for (id, capacity) in [("b", 12), ("c", 1), ("d", 12)] {
+            cluster.add(id, capacity);
+            cluster.rounds(50);
+        }
+        let counts = cluster.counts(0);
+        assert!(
+            matches!(counts[..], [1..=2, 3..=7, 1, 3..=7]),
+            "seed {seed}: {counts:?}"
+        );
+    }
+}
+
+#[test]
+fn the_balancer_undoes_no_directive() {
+    let mut cluster = Cluster::new(SHARDS, 0.0, 0);
+    cluster.add("a b c", SHARDS);
+    cluster.rounds(1);
+    let mut check = |directives: &[Directive], expected| {
+        directives.iter().for_each(|it| cluster.direct(it).unwrap());
+        cluster.rounds(100);
+        assert_eq!(cluster.counts(0), expected, "{directives:?}");
+    };
+    check(
+        &Vec::from_iter((0..10).map(|it| Directive::Pin(it, "b".into()))),
+        [1, 10, 1],
+    );
+    check(&[Directive::Drain("b".into())], [6, 0, 6]);
+    check(&[Directive::Resume("b".into())], [1, 10, 1]);
+    check(&Vec::from_iter((0..10).map(Directive::Unpin)), [4, 4, 4]);
+}
+
+#[test]
+fn a_directive_that_cannot_be_followed_is_refused() {
+    let mut cluster = Cluster::new(SHARDS, 0.0, 0);
+    cluster.add("a b c", 4);
+    cluster.rounds(1);
+    for (directive, expected) in [
+        (Directive::Pin(12, "a".into()), "the last is 11"),
+        (Directive::Pin(0, "b".into()), "has no room"),
+        (Directive::Drain("a".into()), "room for 8 of the 12"),
+        (Directive::Resume("x".into()), "there is no node"),
+    ] {
+        let error = cluster.direct(&directive).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    cluster.view.set_capacity("c", None);
+    let error = cluster.direct(&Directive::Drain("a".into())).unwrap_err();
+    assert!(error.contains("older release"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pinned_shard_returns_a_minute_after_it_has_failed() {
+    let mut cluster = Cluster::new(1, 0.0, 0);
+    cluster.add("a b", 1);
+    cluster.direct(&Directive::Pin(0, "a".into())).unwrap();
+    let failure = Some(("a".into(), String::new()));
+    cluster.view.set_lease(
+        0,
+        Lease {
+            failure,
+            ..Lease::default()
+        },
+    );
+    cluster.rounds(2);
+    cluster.view.set_lease(
+        0,
+        Lease {
+            failure: None,
+            ..cluster.view.lease(0).0
+        },
+    );
+    assert_eq!((cluster.rounds(5), cluster.counts(0)), (0, vec![0, 12]));
+    tokio::time::advance(RETURN_DELAY).await;
+    assert_eq!((cluster.rounds(5), cluster.counts(0)), (1, vec![12, 0]));
 }

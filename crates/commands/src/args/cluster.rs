@@ -113,6 +113,7 @@ impl ClusterFlags {
                 .clone()
                 .unwrap_or_else(pelton_shard::host_name),
             shards: self.cluster_shards,
+            capacity: None,
             authenticates: false,
             cache: cache.to_owned(),
         }))

@@ -112,7 +112,9 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use pelton_shard::cluster::{Cluster, ShardStatus, SharedRecords, Status};
+    use pelton_shard::cluster::{
+        Cluster, Directive, DirectiveError, NodeKeys, ShardStatus, SharedRecords, Status,
+    };
     use pelton_shard::{Done, ReplyFrom, reply};
 
     use super::*;
@@ -152,6 +154,14 @@ mod tests {
         }
 
         fn shard_status(&self, _: u32) -> ShardStatus {
+            unreachable!()
+        }
+
+        fn keys_of_owner(&self, _: u32) -> Option<NodeKeys> {
+            unreachable!()
+        }
+
+        fn direct(&self, _: Directive) -> ReplyFrom<Result<bool, DirectiveError>> {
             unreachable!()
         }
 

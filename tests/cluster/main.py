@@ -12,6 +12,8 @@ import unittest
 from pathlib import Path
 
 import faults
+import one_port
+import placement
 import recovery
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
@@ -29,6 +31,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
 TESTS |= {s.__name__: s for s in recovery.SCENARIOS}
+TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 

@@ -49,9 +49,12 @@ class Link:
             while True:
                 _spawn(self._serve, listener.accept()[0], port)
 
+    def _connect(self, port):
+        return socket.create_connection(("127.0.0.1", port))
+
     def _serve(self, near, port):
         self._hold()
-        with near, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port)) as far:
+        with near, contextlib.suppress(OSError), self._connect(port) as far:
             for side in (near, far):
                 side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             back = _spawn(self._forward, far, near)

@@ -30,7 +30,7 @@ def refusals(cluster):
     refused(cluster, "AWS_ALLOW_HTTP=true", env={"AWS_ALLOW_HTTP": "false"})
     refused(cluster, "cannot listen on", "--shard-port-base", node.address.split(":")[1])
     # The second would be refused for its number of shards if the first had created the cluster.
-    new = ["--cluster-name", f"{cluster.name}-new", "--memory-limit", "100MiB"]
+    new = ["--cluster-name", f"{cluster.name}-new", "--memory-limit", "100MiB", "--max-owned-shards", "6"]
     refused(cluster, "for 6 shard(s)", *new)
     refused(cluster, "for 5 shard(s)", *new, "--cluster-shards", "5")
     printed = pelton("serve", "--cluster", "nats://user:hunter2@a:1", "--print-config").stdout

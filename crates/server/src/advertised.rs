@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use pelton_shard::cluster::{Cluster, Endpoints};
+
 const PLAIN: &str = "pulsar";
 const TLS: &str = "pulsar+ssl";
 
@@ -19,6 +21,10 @@ pub struct AdvertisedOptions {
     pub tls_ports: Vec<u16>,
     /// The URLs for clients that ask for a listener by name.
     pub listeners: Vec<ListenerUrl>,
+    /// In a cluster, the `HOST:PORT` under which other nodes and redirected clients reach the admin API.
+    pub admin: Option<String>,
+    /// In a cluster, whether clients stay at the address that they were given.
+    pub one_port: bool,
 }
 
 /// One URL of a named listener.
@@ -154,6 +160,7 @@ pub(crate) struct Advertised {
     named: BTreeMap<String, Listener>,
     /// Whether the default listener's location of a shard suits every client.
     is_universal: bool,
+    is_one_port: bool,
 }
 
 impl Advertised {
@@ -198,12 +205,12 @@ impl Advertised {
 
         let mut names = bound.clone();
         if names.tls.is_empty() {
-            let as_tls = |url: &String| url.replacen(PLAIN, TLS, 1);
-            names.tls = bound.plain.iter().map(as_tls).collect();
+            names.tls = bound.plain.iter().map(|url| as_tls(url)).collect();
         }
         let is_unmapped = options.ports.is_empty() && options.tls_ports.is_empty();
         Ok(Advertised {
             is_universal: named.is_empty() && (default.is_direct || is_unmapped),
+            is_one_port: options.one_port,
             names,
             default,
             named,
@@ -213,6 +220,12 @@ impl Advertised {
     /// Returns the URLs of the default listener.
     pub(crate) fn urls(&self) -> &Urls {
         &self.default.urls
+    }
+
+    /// Returns whether the clients of a logical shard are relayed to it, and not sent to its owner. An
+    /// owner of an older release cannot take them that way.
+    pub(crate) fn relays_to(&self, cluster: &dyn Cluster, shard: u32) -> bool {
+        self.is_one_port && cluster.keys_of_owner(shard).is_some()
     }
 
     /// Returns a listener by name, or the default one.
@@ -251,6 +264,28 @@ impl Advertised {
     }
 }
 
+/// Returns the name of a shard for clients whose TLS ends at a load balancer.
+pub(crate) fn as_tls(url: &str) -> String {
+    url.replacen(PLAIN, TLS, 1)
+}
+
+/// Returns the logical shard that a client names in CONNECT, given the addresses of all. Clients rewrite
+/// hosts, so a port that only one shard has is enough.
+pub(crate) fn logical_shard_named(all: &[Endpoints], address: &str) -> Option<u32> {
+    let only_with = |end: &str| {
+        let has = |it: &Endpoints| {
+            it.url
+                .iter()
+                .chain(&it.tls_url)
+                .any(|url| url.ends_with(end))
+        };
+        let mut found = (0..).zip(all).filter(|(_, it)| has(it));
+        found.next().xor(found.next()).map(|(shard, _)| shard)
+    };
+    only_with(&address[address.rfind(':')?..])
+        .or_else(|| only_with(&format!("/{}", address.rsplit('/').next()?)))
+}
+
 /// Parses a host into its URL form, with brackets around an IPv6 address.
 ///
 /// # Errors
@@ -287,6 +322,7 @@ mod tests {
             ports: ports[0].to_vec(),
             tls_ports: ports[1].to_vec(),
             listeners: listeners.map(Result::unwrap).collect(),
+            ..AdvertisedOptions::default()
         };
         Advertised::new(&bound, &options)
     }
@@ -339,6 +375,17 @@ mod tests {
         let shards = addresses.map(|address| advertised.shard_named(address));
         assert_eq!(shards[..3], [Some(0), Some(1), Some(1)]);
         assert_eq!(shards[3..], [None; 5]);
+    }
+
+    #[test]
+    fn connect_names_a_logical_shard_by_its_port_or_else_its_host() {
+        let all = ["a:1", "a:2", "ba:2"].map(|address| Endpoints {
+            url: Some(format!("pulsar://{address}")),
+            ..Endpoints::default()
+        });
+        let shards = ["x:1", "a:2", "pulsar+ssl://ba:2", "x:2", "a:3", ""]
+            .map(|it| logical_shard_named(&all, it));
+        assert_eq!(shards, [Some(0), Some(1), Some(2), None, None, None]);
     }
 
     #[test]

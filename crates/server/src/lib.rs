@@ -13,6 +13,7 @@
 //! | `state` | state shared by the admin API and all connections |
 //! | `catalog` | partitions, schemas, policies and permissions |
 //! | `member`, `call` | a server's place in a cluster, and its calls to other nodes |
+//! | `peers` | the connections over which nodes relay clients |
 //! | `registry` | the producers and consumers of all connections |
 //! | `auth` | TLS, authentication and authorization |
 //! | `advertised`, `cluster`, `topic`, `properties`, `error` | the URLs that lookups return, cluster and topic names, users' properties and request errors |
@@ -26,6 +27,7 @@ mod catalog;
 mod cluster;
 mod error;
 mod member;
+mod peers;
 mod properties;
 mod pulsar;
 mod registry;

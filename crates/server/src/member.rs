@@ -50,6 +50,7 @@ impl Member {
             _ if !self.cluster.has_lease() => {
                 "is paused, because this node cannot reach JetStream".to_owned()
             }
+            _ if status.lacks_room => "is not served, because no node has room for it".to_owned(),
             // The reason can name paths and hosts.
             (_, Some(_), _) => "has failed; see `pelton cluster status`".to_owned(),
             (_, _, Some(owner)) => {

@@ -94,6 +94,8 @@ impl Default for Limits {
 pub(crate) struct Counters {
     pub(crate) accepted: AtomicU64,
     pub(crate) open: AtomicU64,
+    /// The open connections that this node relays to another.
+    pub(crate) relayed: AtomicU64,
     /// Closed on accept because of a limit.
     pub(crate) refused: AtomicU64,
     /// Closed for a malformed frame.

@@ -136,8 +136,39 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Moves a logical shard to a node, and pins it there
+    Move {
+        #[command(flatten)]
+        shard: ShardArgs,
+        /// The name of the node
+        node: String,
+    },
+    /// Leaves a moved logical shard to the balancer again
+    Unpin(ShardArgs),
+    /// Moves all logical shards off a node and keeps them off, also after it restarts
+    Drain(NodeArgs),
+    /// Lets a drained node own logical shards again
+    Resume(NodeArgs),
     /// Creates a cluster with the contents of a stopped server's data directory, which is not changed
     Import(Import),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ShardArgs {
+    /// The number of the logical shard; `pelton explain TOPIC` shows that of a topic
+    pub(crate) shard: u32,
+
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeArgs {
+    /// The name of the node
+    pub(crate) node: String,
+
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
 }
 
 #[derive(Debug, clap::Args)]

@@ -69,6 +69,16 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "LISTENERS", value_delimiter = ',', value_parser = ListenerUrl::parse)]
     pub(crate) advertised_listeners: Vec<ListenerUrl>,
 
+    /// In a cluster, keeps clients at the address that they were given, such as a load balancer's, and
+    /// relays them to the owners of their topics
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_value_t = false, default_missing_value = "true", action = ArgAction::Set)]
+    pub(crate) one_port: bool,
+
+    /// In a cluster, the address under which other nodes and redirected clients reach --admin; if unset,
+    /// --advertised-host with that port
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_and_port)]
+    pub(crate) advertised_admin: Option<String>,
+
     /// Listen address of the HTTP admin API, status page and metrics
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
     pub(crate) admin: SocketAddr,
@@ -151,6 +161,11 @@ pub(crate) struct Serve {
     /// three quarters of the cgroup's limit
     #[arg(long, value_name = "BYTES", value_parser = parse::bytes, allow_negative_numbers = true)]
     pub(crate) memory_limit: Option<u64>,
+
+    /// In a cluster, the most logical shards that this node owns, among which --memory-limit is divided; if
+    /// unset, as many as fit
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(pelton_cluster::SHARDS_MAX)))]
+    pub(crate) max_owned_shards: Option<u32>,
 
     /// Memory limit per shard for the backlog of in-memory topics, bytes or e.g. 256MiB; unless it is
     /// given, it follows --memory-limit
@@ -248,21 +263,21 @@ pub(crate) struct Serve {
     pub(crate) cluster: ClusterFlags,
 }
 
+fn host_and_port(text: &str) -> Result<String, String> {
+    let parts = text.rsplit_once(':');
+    match parts.map(|(name, port)| (host(name), port.parse::<u16>())) {
+        Some((Ok(host), Ok(port))) => Ok(format!("{host}:{port}")),
+        _ => Err("expected HOST:PORT, without a scheme or path".into()),
+    }
+}
+
 fn allowed_host(text: &str) -> Result<String, String> {
     let text = text.trim();
-    let with_port = || {
-        let (name, port) = text.rsplit_once(':')?;
-        Some(format!(
-            "{}:{}",
-            host(name).ok()?,
-            port.parse::<u16>().ok()?
-        ))
-    };
     match text {
         "*" => Ok(text.to_owned()),
         _ => host(text)
             .ok()
-            .or_else(with_port)
+            .or_else(|| host_and_port(text).ok())
             .ok_or_else(|| "expected HOST, HOST:PORT or *, without a scheme or path".into()),
     }
 }

@@ -11,6 +11,7 @@ use pelton_shard::cluster::{NodeStatus, Status, logical_shard};
 use pelton_shard::{EngineOptions, Idle, KvWrite, Split};
 
 use super::explain::shard_table;
+use super::placement;
 use crate::args::AdminArgs;
 use crate::args::cluster::{ClusterCommand, Import as ImportArgs};
 use crate::outcome::{CliError, json_line, print, warn};
@@ -18,6 +19,10 @@ use crate::outcome::{CliError, json_line, print, warn};
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
     match command {
         ClusterCommand::Status { admin, json } => status(admin, *json),
+        ClusterCommand::Move { shard, node } => placement::pin(shard, node),
+        ClusterCommand::Unpin(args) => placement::unpin(args),
+        ClusterCommand::Drain(args) => placement::drain(args),
+        ClusterCommand::Resume(args) => placement::resume(args),
         ClusterCommand::Import(args) => import(args),
     }
 }
@@ -46,6 +51,7 @@ fn node_table(status: &Status) -> String {
             (false, _) => "dead",
             (_, true) => "draining",
             _ if node.error.is_some() => "failing",
+            _ if node.is_drained => "drained",
             _ => "live",
         };
         [
@@ -55,10 +61,21 @@ fn node_table(status: &Status) -> String {
             format!("{:.0}%", node.load),
             node.endpoints.url.clone().unwrap_or_default(),
             node.endpoints.admin_url.clone().unwrap_or_default(),
+            node.capacity
+                .map_or(status.shards.len(), |it| it as usize)
+                .to_string(),
         ]
     };
     table(
-        ["node", "state", ">shards", ">load", "url", "admin"],
+        [
+            "node",
+            "state",
+            ">shards",
+            ">load",
+            "url",
+            "admin",
+            ">capacity",
+        ],
         status.nodes.iter().map(row),
     )
 }

@@ -34,6 +34,7 @@ struct Report {
     waiting: Vec<WaitingSubscription>,
     #[serde(default)]
     logical_shards: Vec<ShardStatus>,
+    node: Option<String>,
 }
 
 pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
@@ -80,6 +81,9 @@ fn render(report: &Report) -> String {
     if text.is_empty() {
         text += "nothing waits\n";
     }
+    if let Some(node) = &report.node {
+        text += &format!("reported by node {}\n", printable(node));
+    }
     if !report.logical_shards.is_empty() {
         text += &format!("\n{}", shard_table(&report.logical_shards));
     }
@@ -88,11 +92,15 @@ fn render(report: &Report) -> String {
 
 pub(super) fn shard_table(shards: &[ShardStatus]) -> String {
     let row = |it: &ShardStatus| {
-        let state = match (it.is_serving, &it.error) {
+        let mut state = match (it.is_serving, &it.error) {
             (true, _) => "serving".to_owned(),
+            _ if it.lacks_room => "no node has room".to_owned(),
             (_, Some(error)) => format!("failed: {error}"),
             _ => "not served".to_owned(),
         };
+        if let Some(node) = &it.pinned_to {
+            state += &format!(", pinned to {node}");
+        }
         [
             it.shard.to_string(),
             it.owner.clone().unwrap_or_else(|| "-".to_owned()),

@@ -10,6 +10,8 @@ pub(crate) mod explain;
 pub(crate) mod flow;
 pub(crate) mod log;
 pub(crate) mod messages;
+#[cfg(feature = "server")]
+mod placement;
 pub(crate) mod repair;
 #[cfg(feature = "server")]
 pub(crate) mod serve;

@@ -20,6 +20,8 @@ use crate::state::Shared;
 pub(super) struct Peer {
     pub(super) address: SocketAddr,
     pub(super) is_tls: bool,
+    /// Whether another node passes its request on.
+    pub(super) is_relayed: bool,
     /// The common name of its verified certificate, if any.
     pub(super) common_name: Option<String>,
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Bytes, Incoming};
+use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -28,6 +29,7 @@ use super::access::{self, Logins, Peer};
 use super::compaction::Compactor;
 use super::context::{Admin, Context};
 use super::detail::MetricsDetail;
+use super::forward;
 use super::hosts::HostPolicy;
 use super::node::{Node, NodeLink};
 use super::path::segments;
@@ -35,6 +37,8 @@ use super::request::Request;
 use super::response::{HttpError, Result};
 use super::routes;
 use crate::auth::{common_name, log_refused_certificate};
+use crate::peers::{self, Identity};
+use crate::pulsar::Relay;
 use crate::state::Shared;
 
 /// The time from accept to the last byte of the response.
@@ -61,14 +65,22 @@ pub(crate) struct AdminHandle {
     _stop: oneshot::Sender<Infallible>,
 }
 
+/// What a node needs to take the clients that others relay to it.
+#[derive(Debug)]
+pub(crate) struct Relayed {
+    pub(crate) identity: Identity,
+    pub(crate) relay: Relay,
+}
+
 /// Starts the admin thread.
 pub(crate) fn start(
     listener: std::net::TcpListener,
     shared: Arc<Shared>,
     clock: Clock,
     metrics_detail: MetricsDetail,
-    node: Option<NodeLink>,
+    node: Option<(NodeLink, Relayed)>,
 ) -> io::Result<AdminHandle> {
+    let (node, relayed) = node.unzip();
     let hosts = HostPolicy::new(&listener, &shared);
     listener.set_nonblocking(true)?;
     let (stop, stopped) = oneshot::channel();
@@ -92,6 +104,7 @@ pub(crate) fn start(
             let service = Rc::new(Service {
                 admin: Rc::new(Admin::new(metrics_detail, compactor)),
                 node: node.map(start_node),
+                relayed,
                 quotas: RefCell::default(),
                 logins: Logins::new(clock.clone()),
                 shared,
@@ -115,6 +128,7 @@ struct Service {
     admin: Rc<Admin>,
     /// Present in a cluster.
     node: Option<Rc<Node>>,
+    relayed: Option<Relayed>,
     /// Request quotas by client address, because each request takes time on the shards.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
     logins: Logins,
@@ -156,22 +170,52 @@ impl Service {
         let mut peer = Peer {
             address,
             is_tls: false,
+            is_relayed: false,
             common_name: None,
         };
-        if let Some(config) = self.shared.security.tls() {
-            let deadline = time::Instant::now() + READ_TIMEOUT;
-            let mut first = [0];
-            time::timeout_at(deadline, socket.peek(&mut first)).await??;
-            if first == [TLS_HANDSHAKE] {
-                let handshake = TlsAcceptor::from(config).accept(socket);
-                let socket = time::timeout_at(deadline, handshake).await?;
-                let socket = socket.inspect_err(|error| log_refused_certificate(error, address))?;
-                peer.is_tls = true;
-                peer.common_name = common_name(socket.get_ref().1.peer_certificates());
-                return self.serve(socket, &peer, is_untimed).await;
-            }
+        let deadline = time::Instant::now() + READ_TIMEOUT;
+        let mut first = [0];
+        time::timeout_at(deadline, socket.peek(&mut first)).await??;
+        if let Some(relayed) = self
+            .relayed
+            .as_ref()
+            .filter(|_| first == [peers::FIRST_BYTE])
+        {
+            return self.serve_relayed(relayed, socket, is_untimed).await;
+        }
+        if let Some(config) = self
+            .shared
+            .security
+            .tls()
+            .filter(|_| first == [TLS_HANDSHAKE])
+        {
+            let handshake = TlsAcceptor::from(config).accept(socket);
+            let socket = time::timeout_at(deadline, handshake).await?;
+            let socket = socket.inspect_err(|error| log_refused_certificate(error, address))?;
+            peer.is_tls = true;
+            peer.common_name = common_name(socket.get_ref().1.peer_certificates());
+            return self.serve(socket, &peer, is_untimed).await;
         }
         self.serve(socket, &peer, is_untimed).await
+    }
+
+    async fn serve_relayed(
+        &self,
+        Relayed { identity, relay }: &Relayed,
+        socket: TcpStream,
+        is_untimed: &Cell<bool>,
+    ) -> io::Result<()> {
+        let (stream, ticket) = identity.accept(socket).await?;
+        if let Some(shard) = ticket.shard {
+            return relay.receive(shard, stream, ticket, &self.shared);
+        }
+        let peer = Peer {
+            address: ticket.address,
+            is_tls: ticket.is_tls,
+            is_relayed: true,
+            common_name: ticket.common_name,
+        };
+        self.serve(stream, &peer, is_untimed).await
     }
 
     async fn serve(
@@ -204,7 +248,10 @@ impl Service {
         is_untimed: &Cell<bool>,
     ) -> Result {
         let (head, body) = request.into_parts();
-        self.hosts.check(&head, peer.is_tls)?;
+        // The host of a relayed request is that of the node that has checked it.
+        if !peer.is_relayed {
+            self.hosts.check(&head, peer.is_tls)?;
+        }
         self.admit(peer.address.ip())?;
         access::check_transport(&self.shared.security, peer)?;
         let path = segments(&head)?;
@@ -213,17 +260,47 @@ impl Service {
         let required = route.access(&head.method);
         let restricted_to =
             access::authorize(&self.shared, &self.logins, required, &head, peer).await?;
-        let request = Request::new(&head, read_body(body).await?);
+        let body = read_body(body).await?;
+        let request = Request::new(&head, body.clone());
         let (shared, admin) = (Arc::clone(&self.shared), Rc::clone(&self.admin));
         let cx = match &self.node {
             Some(node) => {
                 node.context(&head, &path, &route, request, peer.is_tls, restricted_to)
-                    .await?
+                    .await
             }
-            None => Context::new(shared, self.clock.clone(), admin, request, restricted_to),
+            None => Ok(Context::new(
+                shared,
+                self.clock.clone(),
+                admin,
+                request,
+                restricted_to,
+            )),
         };
         is_untimed.set(route.is_untimed());
+        let cx = match cx {
+            Ok(cx) => cx,
+            Err(error) => return self.forward_redirect(error, peer, &head, body).await,
+        };
         route.call(&head.method, &cx).await
+    }
+
+    /// Asks the owner in place of redirecting to it, if clients have only one port.
+    async fn forward_redirect(
+        &self,
+        error: HttpError,
+        peer: &Peer,
+        head: &Parts,
+        body: Bytes,
+    ) -> Result {
+        match error.redirected_shard().zip(self.shared.member.as_ref()) {
+            Some((shard, _)) if peer.is_relayed => Err(HttpError::unavailable(format!(
+                "logical shard {shard} is changing its owner"
+            ))),
+            Some((shard, member)) if self.shared.advertised.relays_to(&*member.cluster, shard) => {
+                forward::to_owner(&*member.cluster, shard, peer, head.clone(), body).await
+            }
+            _ => Err(error),
+        }
     }
 
     fn admit(&self, address: IpAddr) -> Result<()> {

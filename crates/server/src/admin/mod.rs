@@ -10,6 +10,7 @@ mod collector;
 mod compaction;
 mod context;
 mod detail;
+mod forward;
 mod handlers;
 mod hosted;
 mod hosts;
@@ -27,5 +28,5 @@ mod target;
 
 pub use detail::MetricsDetail;
 pub(crate) use hosted::ShardServers;
-pub(crate) use http::{AdminHandle, start};
+pub(crate) use http::{AdminHandle, Relayed, start};
 pub(crate) use node::{IncomingCall, NodeLink};

@@ -114,7 +114,10 @@ impl Node {
                     let admin = owner.endpoints.admin_url.unwrap_or_default();
                     let admin = admin.replacen("http:", if is_tls { "https:" } else { "http:" }, 1);
                     let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
-                    return Err(HttpError::redirect(&format!("{admin}{target}")));
+                    return Err(HttpError::redirect(
+                        owner.shard,
+                        &format!("{admin}{target}"),
+                    ));
                 }
                 Err(refusal) => refusal,
             };

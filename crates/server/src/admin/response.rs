@@ -59,6 +59,8 @@ pub(super) struct HttpError {
     status: StatusCode,
     reason: String,
     header: Option<(HeaderName, HeaderValue)>,
+    /// The logical shard whose owner a redirect leads to.
+    shard: Option<u32>,
 }
 
 impl HttpError {
@@ -104,15 +106,23 @@ impl HttpError {
     }
 
     /// Clients repeat the request at `url`, with its method and body.
-    pub(super) fn redirect(url: &str) -> Self {
-        match HeaderValue::from_str(url) {
+    pub(super) fn redirect(shard: u32, url: &str) -> Self {
+        let error = match HeaderValue::from_str(url) {
             Ok(location) => Self::new(
                 StatusCode::TEMPORARY_REDIRECT,
                 format!("another node serves this: {url}"),
             )
             .with_header(LOCATION, location),
             Err(_) => Self::internal(format!("the owner's address {url:?} is not valid")),
+        };
+        HttpError {
+            shard: Some(shard),
+            ..error
         }
+    }
+
+    pub(super) fn redirected_shard(&self) -> Option<u32> {
+        self.shard
     }
 
     pub(super) fn is_not_found(&self) -> bool {
@@ -143,6 +153,7 @@ impl HttpError {
             status,
             reason: reason.into(),
             header: None,
+            shard: None,
         }
     }
 

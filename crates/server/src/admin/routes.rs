@@ -10,8 +10,8 @@ use super::context::Context;
 use super::handlers::policies::Scope;
 use super::handlers::{
     backup, cluster, compaction, delete, explain, health, messages, metrics, namespaces, overview,
-    ownership, partitions, permissions, policies, properties, rates, reports, schemas, stats,
-    subscription_properties, subscriptions, tenants, topics, trace,
+    ownership, partitions, permissions, placement, policies, properties, rates, reports, schemas,
+    stats, subscription_properties, subscriptions, tenants, topics, trace,
 };
 use super::response::HttpError;
 use super::route::{Handler, Owner, Route, Unsupported, on};
@@ -42,6 +42,12 @@ pub(super) fn find<'a>(path: &[&'a str]) -> Route<'a> {
             .get(explain::get)
             .handled_by(Owner::OfParameter),
         ["pelton", "cluster"] => server_wide().get(ownership::get),
+        ["pelton", "cluster", "shards", shard, "pin"] => server_wide()
+            .put(move |cx| placement::pin(cx, shard))
+            .delete(move |cx| placement::unpin(cx, shard)),
+        ["pelton", "cluster", "nodes", node, "drain"] => server_wide()
+            .put(move |cx| placement::drain(cx, node))
+            .delete(move |cx| placement::resume(cx, node)),
         ["pelton", "trace"] => server_wide().get(trace::get),
         ["pelton", "backup"] => Route::new(Access::Superuser).post(backup::create).untimed(),
         ["pelton", ..] => server_wide().fail(unknown(path)),
@@ -78,7 +84,8 @@ fn admin<'a>(path: &[&'a str]) -> Route<'a> {
     let route = server_wide();
     match *path {
         // Health probes carry no credentials.
-        ["brokers", "health" | "ready"] => Route::new(Access::Public).get(health::check),
+        ["brokers", "health"] => Route::new(Access::Public).get(health::check_with_room),
+        ["brokers", "ready"] => Route::new(Access::Public).get(health::check),
         ["brokers", "dispatchRate"] => route
             .get(rates::get_server)
             .post_or_put(rates::set_server)

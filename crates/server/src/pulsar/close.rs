@@ -22,6 +22,8 @@ pub(crate) enum CloseReason {
     CredentialsExpired,
     #[error("received a command before CONNECT")]
     NotConnected,
+    #[error("CONNECT names a logical shard that has moved or is not served")]
+    UnknownShard,
     #[error("received a second CONNECT")]
     AlreadyConnected,
     #[error("received AUTH_RESPONSE without a challenge")]

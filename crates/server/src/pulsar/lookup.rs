@@ -17,7 +17,7 @@ use super::scanner;
 use super::session::Session;
 use super::tasks::{Pass, Tasks};
 use super::topic;
-use crate::advertised::Location;
+use crate::advertised::{Location, as_tls};
 use crate::auth::Right;
 use crate::call::Call;
 use crate::catalog::VersionedSchema;
@@ -190,12 +190,17 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
             Refusal::not_ready(format!("the broker do not have {name} listener"))
         })?;
         if let Some(member) = &cx.shared.member {
-            let endpoints = &owner.insert(member.locate(&path.name)?).endpoints;
+            let owner = owner.insert(member.locate(&path.name)?);
+            let is_proxied = advertised.relays_to(&*member.cluster, owner.shard);
+            let endpoints = &mut owner.endpoints;
+            if is_proxied && endpoints.tls_url.is_none() {
+                endpoints.tls_url = endpoints.url.as_deref().map(as_tls);
+            }
             let (url, tls_url) = (endpoints.url.as_deref(), endpoints.tls_url.as_deref());
             return Ok(Location {
                 url,
                 tls_url,
-                is_proxied: false,
+                is_proxied,
             });
         }
         Ok(advertised.lookup(listener, cx.shared.router.shard_of(&path.name)))

@@ -35,5 +35,5 @@ mod topic;
 mod transport;
 mod watchers;
 
-pub(crate) use frontend::start;
+pub(crate) use frontend::{Relay, start};
 pub(crate) use lookup::count_partitions;

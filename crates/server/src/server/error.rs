@@ -45,6 +45,9 @@ pub enum StartError {
         /// The cause.
         source: io::Error,
     },
+    /// The thread or the keys for relaying clients in a cluster could not be made.
+    #[error("cannot start the relay to other nodes: {0}")]
+    Relay(#[source] io::Error),
     /// The admin thread could not be started.
     #[error("cannot start the admin API: {0}")]
     Admin(#[source] io::Error),

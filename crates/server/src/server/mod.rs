@@ -20,12 +20,12 @@ pub use error::{SegmentTooSmall, StartError};
 pub use node::ClusterServer;
 pub use options::{ServerOptions, ShardPorts};
 
-use crate::admin::{self, AdminHandle, MetricsDetail, NodeLink};
+use crate::admin::{self, AdminHandle, MetricsDetail, NodeLink, Relayed};
 use crate::advertised::{Advertised, Urls};
 use crate::auth::{ConfigError, Security};
 use crate::catalog::{Catalog, CatalogOptions, LinkClaim};
 use crate::member::Member;
-use crate::pulsar;
+use crate::pulsar::{self, Relay};
 use crate::registry::Registry;
 use crate::state::{Counters, Shared};
 
@@ -65,7 +65,8 @@ pub struct BoundServer {
     metrics_detail: MetricsDetail,
     claim: Option<LinkClaim>,
     member: Option<Member>,
-    node: Option<NodeLink>,
+    node: Option<(NodeLink, Relayed)>,
+    relay: Option<Relay>,
 }
 
 impl BoundServer {
@@ -120,6 +121,7 @@ impl BoundServer {
             claim: None,
             member: None,
             node: None,
+            relay: None,
             counters: Arc::default(),
             options,
             security,
@@ -224,8 +226,14 @@ impl BoundServer {
             is_embedded,
             started_ms: runtime.clock().wall_ms(),
         });
-        let frontends = pulsar::start(&shared, self.plain, self.tls, runtime.clock())
-            .map_err(|(shard, source)| StartError::Frontend { shard, source });
+        let frontends = pulsar::start(
+            &shared,
+            self.plain,
+            self.tls,
+            self.relay.as_ref(),
+            runtime.clock(),
+        )
+        .map_err(|(shard, source)| StartError::Frontend { shard, source });
         let start_admin = |listener| {
             admin::start(
                 listener,

@@ -5,14 +5,16 @@ use std::net::SocketAddr;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use pelton_shard::cluster::{Cluster, Endpoints, Host};
+use pelton_shard::cluster::{Cluster, Endpoints, Host, NodeKeys};
 use pelton_shard::net::TcpListener;
 use pelton_shard::{Control, EngineOptions, Replica, ReplyFrom, Runtime, ShardLoad, Volume, reply};
 use tokio::sync::{mpsc, watch};
 
 use super::{BoundServer, Server, ServerOptions, ShardPorts, StartError};
-use crate::admin::{IncomingCall, NodeLink, ShardServers};
+use crate::admin::{IncomingCall, NodeLink, Relayed, ShardServers};
 use crate::member::Member;
+use crate::peers::Identity;
+use crate::pulsar::Relay;
 use crate::state::Shared;
 
 /// The time for a shard's clients to get their last responses before a handover.
@@ -26,6 +28,8 @@ pub struct ClusterServer {
     front: Arc<Shared>,
     member: Member,
     endpoints: Endpoints,
+    keys: NodeKeys,
+    relay: Relay,
     options: ServerOptions,
     ports: ShardPorts,
     engine: EngineOptions,
@@ -65,18 +69,32 @@ impl ClusterServer {
         );
         check_ports(&bound, ports)?;
         let admin = bound.admin.as_ref().and_then(|it| it.local_addr().ok());
+        let admin_url = match &options.advertised.admin {
+            Some(address) => Some(format!("http://{address}")),
+            None => admin.map(|it| options.advertised_url("http", it)),
+        };
+        let identity = Identity::generate().map_err(StartError::Relay)?;
+        let relay = Relay::start(Arc::clone(&member.cluster)).map_err(StartError::Relay)?;
+        let keys = identity.keys().clone();
         let (servers, (calls, incoming)) = (watch::Sender::default(), mpsc::unbounded_channel());
         bound.member = Some(member.clone());
-        bound.node = Some(NodeLink {
+        let link = NodeLink {
             member: member.clone(),
             servers: servers.subscribe(),
             calls: incoming,
-        });
+        };
+        let relayed = Relayed {
+            identity,
+            relay: relay.clone(),
+        };
+        (bound.node, bound.relay) = (Some((link, relayed)), Some(relay.clone()));
         let front = bound.start(runtime)?;
         let node = ClusterServer {
             front: Arc::clone(&front.shared),
             member,
-            endpoints: endpoints(&front, admin.map(|it| options.advertised_url("http", it))),
+            endpoints: endpoints(&front, admin_url),
+            keys,
+            relay,
             options,
             ports,
             engine,
@@ -91,6 +109,11 @@ impl ClusterServer {
     #[must_use]
     pub fn endpoints(&self) -> Endpoints {
         self.endpoints.clone()
+    }
+
+    /// Closes the connections that are relayed to other nodes, each after its outstanding receipts.
+    pub fn drain_relay(&self) {
+        self.relay.drain();
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<u32, (Server, Runtime)>> {
@@ -170,6 +193,7 @@ impl Host for ClusterServer {
             BoundServer {
                 member,
                 counters,
+                relay: Some(self.relay.clone()),
                 ..it
             }
             .start(&runtime)
@@ -190,6 +214,7 @@ impl Host for ClusterServer {
     }
 
     fn stop(&self, shard: u32) -> bool {
+        self.relay.remove_shard(shard);
         let stopped = self.change(|running| running.remove(&shard));
         stopped.is_none_or(|(server, runtime)| {
             let is_aborted = server.shared.is_draining();
@@ -216,6 +241,10 @@ impl Host for ClusterServer {
         let (to, from) = reply();
         let _ = self.calls.send((shard, request, to));
         from
+    }
+
+    fn keys(&self) -> Option<NodeKeys> {
+        Some(self.keys.clone())
     }
 
     fn on_records_changed(&self) {

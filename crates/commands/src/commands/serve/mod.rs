@@ -49,6 +49,10 @@ pub(crate) fn run(flags: &Serve) -> Result<(), CliError> {
 }
 
 fn serve_until_signal(serve: &Serve, signals: Signals) -> Result<(), CliError> {
+    if serve.one_port || serve.advertised_admin.is_some() || serve.max_owned_shards.is_some() {
+        let text = "--one-port, --advertised-admin and --max-owned-shards need --cluster";
+        return Err(CliError::Usage(text.to_owned()));
+    }
     let shards = serve.shards.count(serve.cpus.as_ref(), Some(&serve.data));
     let (bound, admin, limits) = bind(serve, shards)?;
     let runtime = open_engine(serve, shards, &limits)?;
@@ -255,6 +259,8 @@ fn server_options(serve: &Serve, shards: usize) -> ServerOptions {
             ports: serve.advertised_ports.clone(),
             tls_ports: serve.advertised_tls_ports.clone(),
             listeners: serve.advertised_listeners.clone(),
+            admin: serve.advertised_admin.clone(),
+            one_port: serve.one_port,
         },
         durability: serve.durability.into(),
         default_partitions: serve.default_partitions,

@@ -1,8 +1,9 @@
 //! `pelton serve --cluster`: runs one node of a cluster.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use pelton_cluster::{Node, Options};
+use pelton_cluster::{Node, Options, SHARDS_MAX};
 use pelton_server::ClusterServer;
 use pelton_shard::{EngineOptions, Idle, MemoryOptions, SERVER_FILE, create_private_dir, log};
 
@@ -27,7 +28,7 @@ pub(super) fn serve_until_signal(
         dir: None,
         ..engine_of(&serve, 1, &limits)?
     };
-    // The last node that is left owns all logical shards, so they share the memory limit.
+    // An engine's budget is fixed at its start, so the limit is divided by the most shards that may come.
     let engine = move |shards: u32| EngineOptions {
         memory: MemoryOptions {
             peers: shards - 1,
@@ -35,26 +36,32 @@ pub(super) fn serve_until_signal(
         },
         ..engine.clone()
     };
+    let capacity = serve.max_owned_shards.unwrap_or_else(|| {
+        let fit = |shards: &u32| engine(*shards).check_replicated().is_ok();
+        Vec::from_iter(1..=SHARDS_MAX).partition_point(fit).max(1) as u32
+    });
     let checked = engine.clone();
     let data = serve.data.clone();
     let check = move |shards| {
-        checked(shards)
+        checked(capacity.min(shards))
             .check_replicated()
-            .map_err(|it| describe_open_error(&it, &data, "--cluster-shards"))
+            .map_err(|it| describe_open_error(&it, &data, "--max-owned-shards"))
     };
     let name = options.node.clone();
     let authenticates = bound.requires_auth();
     let mut node = Node::connect(
         Options {
             authenticates,
+            capacity: Some(capacity),
             ..options
         },
         check,
     )
     .map_err(CliError::failed)?;
     let shards = node.cluster().shards();
-    let engine = engine(shards);
-    if engine.memory.is_below_default(shards as usize) {
+    let capacity = capacity.min(shards);
+    let engine = engine(capacity);
+    if engine.memory.is_below_default(capacity as usize) {
         pelton_shard::disable_huge_pages();
     }
     let front = EngineOptions {
@@ -69,18 +76,19 @@ pub(super) fn serve_until_signal(
         engine,
         serve.shard_port_base,
     )?;
-    let endpoints = host.endpoints();
-    node.join(Arc::new(host), endpoints);
+    let host = Arc::new(host);
+    node.join(Arc::clone(&host) as _, host.endpoints());
     let version = env!("CARGO_PKG_VERSION");
     let cluster = &serve.cluster_name;
     let urls = urls_of(&server);
     log!(
         INFO,
         "started",
-        "pelton {version} is node {name} of cluster {cluster} at {urls} (logical shards: {shards})"
+        "pelton {version} is node {name} of cluster {cluster} at {urls} (logical shards: {shards}, here at most {capacity})"
     );
     wait_for_stop(&server, admin, signals)?;
     let left = node.leave();
+    host.drain_relay();
     server.shutdown(&runtime, SHUTDOWN_TIMEOUT);
     left.map_err(CliError::failed)?;
     print("left the cluster\n")
@@ -107,22 +115,34 @@ fn check(serve: &Serve) -> Result<(), CliError> {
         (
             "--advertised-ports",
             !serve.advertised_ports.is_empty(),
-            "clients connect to each logical shard's own port",
+            "behind a port mapping or a load balancer, use --one-port",
         ),
         (
             "--advertised-tls-ports",
             !serve.advertised_tls_ports.is_empty(),
-            "clients connect to each logical shard's own port",
+            "behind a port mapping or a load balancer, use --one-port",
         ),
         (
             "--advertised-listeners",
             !serve.advertised_listeners.is_empty(),
-            "each node has one address, --advertised-host",
+            "with --one-port, clients can use any address of a node",
         ),
     ];
     if let Some((flag, _, why)) = unused.iter().find(|(_, is_set, _)| *is_set) {
         return Err(CliError::Usage(format!(
             "{flag} cannot be used with --cluster: {why}"
+        )));
+    }
+    let is_remote = |address: SocketAddr| !address.ip().is_loopback();
+    let has_remote_clients = is_remote(serve.listen) || is_remote(serve.listen_tls);
+    if serve.one_port
+        && has_remote_clients
+        && !is_remote(serve.admin)
+        && serve.advertised_admin.is_none()
+    {
+        return Err(CliError::Usage(format!(
+            "with --one-port, other nodes must reach the admin port, but {} is on loopback; change --admin, or set --advertised-admin",
+            serve.admin
         )));
     }
     let usable = create_private_dir(&serve.data).and_then(|()| tempfile::tempfile_in(&serve.data));

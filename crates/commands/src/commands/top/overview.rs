@@ -6,6 +6,7 @@ use serde::Deserialize;
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Overview {
     pub(super) version: String,
+    pub(super) node: Option<String>,
     pub(super) now_unix_ms: u64,
     pub(super) topics_total: u64,
     pub(super) topics_matched: u64,

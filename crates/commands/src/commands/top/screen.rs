@@ -141,6 +141,7 @@ impl Screen {
     fn header(&self, width: u16) -> Paragraph<'static> {
         let Overview {
             version,
+            node,
             totals,
             topics_total,
             ..
@@ -149,8 +150,11 @@ impl Screen {
             Some(error) => clipped(&format!("not updated: {error}"), width).red(),
             None => {
                 let topics = units::many(*topics_total, "topic");
+                let node = node
+                    .as_ref()
+                    .map_or(String::new(), |it| format!(", node {it}"));
                 clipped(
-                    &format!("pelton {version} at {}, {topics}", self.url),
+                    &format!("pelton {version} at {}{node}, {topics}", self.url),
                     width,
                 )
                 .bold()

@@ -35,6 +35,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
         now_unix_ms,
         waiting,
         logical_shards,
+        node: ownership::status(cx).map(|it| it.node),
     }))
 }
 
@@ -46,6 +47,8 @@ struct Report {
     waiting: Vec<Explanation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     logical_shards: Option<Vec<ShardStatus>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<String>,
 }
 
 /// A JSON tree of all explanations would be ten times as large as their text.

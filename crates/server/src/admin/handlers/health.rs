@@ -25,3 +25,22 @@ pub(in crate::admin) async fn check(cx: &Context) -> Result {
         problems => Err(HttpError::unavailable(problems.join("; "))),
     }
 }
+
+/// Also fails while a cluster has no room for some logical shards. Readiness does not, since that would
+/// take all nodes out of their load balancer.
+pub(in crate::admin) async fn check_with_room(cx: &Context) -> Result {
+    let healthy = check(cx).await?;
+    let shards = ownership::status(cx).into_iter().flat_map(|it| it.shards);
+    match &Vec::from_iter(
+        shards
+            .filter(|it| it.lacks_room)
+            .map(|it| it.shard.to_string()),
+    )[..]
+    {
+        [] => Ok(healthy),
+        shards => Err(HttpError::unavailable(format!(
+            "no node has room for logical shard {}; add a node, or raise --memory-limit or --max-owned-shards",
+            shards.join(", ")
+        ))),
+    }
+}

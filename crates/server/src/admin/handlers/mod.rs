@@ -15,6 +15,7 @@ pub(super) mod overview;
 pub(super) mod ownership;
 pub(super) mod partitions;
 pub(super) mod permissions;
+pub(super) mod placement;
 pub(super) mod policies;
 mod position;
 pub(super) mod properties;

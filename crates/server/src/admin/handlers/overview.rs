@@ -10,6 +10,7 @@ use pelton_shard::broker::{Explanation, Reason};
 use serde_json::{Value, json};
 
 use self::listing::{Row, Selection, Totals};
+use super::ownership;
 use crate::admin::collector::Activity;
 use crate::admin::context::{Context, ServerStats};
 use crate::admin::response::{self, Result};
@@ -57,6 +58,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let shown = Vec::from_iter(rows.iter().map(|row| topic_json(row, &reasons)));
     Ok(response::json(json!({
         "version": env!("CARGO_PKG_VERSION"),
+        "node": ownership::status(cx).map(|it| it.node),
         "startedUnixMs": cx.shared().started_ms,
         "connections": connections_json(&cx.shared().counters),
         "shards": shards,

@@ -5,6 +5,7 @@ use std::task::Waker;
 use pelton_wire::commands::{AuthChallenge, AuthData, AuthResponse, Connect, Connected};
 use pelton_wire::{FeatureFlags, Secret, negotiated_version};
 
+use crate::advertised::logical_shard_named;
 use crate::auth::{AuthError, AuthResult, Credentials};
 use crate::pulsar::close::CloseReason;
 use crate::pulsar::context::Context;
@@ -77,8 +78,23 @@ impl Handshake {
             return Err(CloseReason::AlreadyConnected);
         }
         let target = command.proxy_to_broker_url.filter(|it| !it.is_empty());
+        let own_shard = target.and_then(|it| cx.shared.advertised.shard_named(it));
+        if let Some(front) = cx.shared.member.as_ref().filter(|it| it.is_front())
+            && let Some(target) = target
+        {
+            let shards = front.cluster.status().shards.into_iter();
+            match logical_shard_named(&Vec::from_iter(shards.map(|it| it.endpoints)), target) {
+                Some(shard) => {
+                    self.phase = Phase::Leaving(shard);
+                    return Ok(());
+                }
+                // The front has no topics, and the client would keep this connection for that name.
+                None if own_shard.is_none() => return Err(CloseReason::UnknownShard),
+                None => {}
+            }
+        }
         // Any shard serves any topic, so it is safe to stay: with an unknown name, or an unsent PONG.
-        if let Some(shard) = target.and_then(|it| cx.shared.advertised.shard_named(it))
+        if let Some(shard) = own_shard
             && shard != cx.shard
             && session.out().is_empty()
         {

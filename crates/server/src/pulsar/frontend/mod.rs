@@ -4,6 +4,7 @@ mod addresses;
 mod letters;
 mod listeners;
 mod owner_calls;
+mod relay;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use crate::state::{Shared, count};
 use addresses::AddressLimits;
 use listeners::{LISTENER_TOKENS, Listeners};
 use owner_calls::OwnerCalls;
+pub(crate) use relay::Relay;
 use table::ConnectionTable;
 use transfers::{Arrival, Transfers};
 use wake::WakeSet;
@@ -52,6 +54,7 @@ pub(crate) fn start(
     shared: &Arc<Shared>,
     plain: Vec<TcpListener>,
     tls: Vec<TcpListener>,
+    relay: Option<&Relay>,
     clock: Clock,
 ) -> Result<(), (u32, io::Error)> {
     if plain.is_empty() {
@@ -62,14 +65,18 @@ pub(crate) fn start(
     let handles = shared.handles.iter().take(plain.len());
     let wakes = Vec::from_iter(handles.map(|handle| WakeSet::new(key.0 + 1, handle.clone())));
     let transfers = Transfers::between(wakes.iter().map(|wakes| wakes.waker(key)));
+    let logical = shared.member.as_ref().and_then(|it| it.shard.as_ref());
+    if let Some((relay, (shard, _))) = relay.zip(logical) {
+        relay.add_shard(*shard, transfers[0].outlet(0).clone());
+    }
     let mut tls = tls.into_iter();
     for ((shard, listener), (wakes, transfers)) in (0..).zip(plain).zip(zip(wakes, transfers)) {
         let listeners = [listener].into_iter().chain(tls.next()).collect();
         let handle = &shared.handles[shard as usize];
-        let (shared, scanner) = (Arc::clone(shared), scanner.clone());
+        let (shared, scanner, relay) = (Arc::clone(shared), scanner.clone(), relay.cloned());
         let factory = FrontendFactory::new(move |sockets| {
             let cx = Context::new(shared, shard, scanner, &wakes.waker(key));
-            let frontend = PulsarFrontend::new(cx, listeners, wakes, transfers, sockets)?;
+            let frontend = PulsarFrontend::new(cx, listeners, wakes, transfers, relay, sockets)?;
             Ok(Box::new(frontend) as Box<dyn Frontend>)
         });
         install(handle, factory).map_err(|error| (shard, error))?;
@@ -98,6 +105,8 @@ struct PulsarFrontend {
     connections: ConnectionTable,
     owner_calls: OwnerCalls,
     transfers: Transfers,
+    /// Present in a cluster, where CONNECT names a logical shard.
+    relay: Option<Relay>,
     /// The imports of schemas for dead letters, with their tokens.
     imports: Tasks<(u64, Result<Option<u64>, String>)>,
     wakes: Arc<WakeSet>,
@@ -122,6 +131,7 @@ impl PulsarFrontend {
         listeners: Vec<TcpListener>,
         wakes: Arc<WakeSet>,
         transfers: Transfers,
+        relay: Option<Relay>,
         sockets: Sockets,
     ) -> io::Result<Self> {
         let shared = &cx.shared;
@@ -137,6 +147,7 @@ impl PulsarFrontend {
             connections: ConnectionTable::default(),
             owner_calls: OwnerCalls::new(inbox, shared.limits.probe_ns),
             transfers,
+            relay,
             imports: Tasks::new(&wakes.waker(own_key(shared))),
             cx,
             wakes,
@@ -298,15 +309,15 @@ impl PulsarFrontend {
         let connection = self.connections.remove(key);
         let peer = connection.peer();
         let (socket, input) = connection.leave(&self.sockets, &self.cx);
-        self.transfers.send(
-            shard,
-            Arrival {
-                socket,
-                peer,
-                input,
-            },
-            &self.cx.shared,
-        );
+        let arrival = Arrival {
+            socket,
+            peer,
+            input,
+        };
+        match &self.relay {
+            Some(relay) => relay.send(shard, arrival, &self.cx.shared),
+            None => self.transfers.outlet(shard).send(arrival, &self.cx.shared),
+        }
         self.count_out(peer);
     }
 
@@ -384,8 +395,10 @@ impl PulsarFrontend {
         Ok(())
     }
 
+    /// Counts descriptors, of which a relayed connection has two more.
     fn open_on_all_shards(&self) -> u64 {
-        self.cx.shared.counters.open.load(Ordering::Relaxed)
+        let counters = &self.cx.shared.counters;
+        counters.open.load(Ordering::Relaxed) + 2 * counters.relayed.load(Ordering::Relaxed)
     }
 
     /// Closes connections, idle and newest first, when the log has grown into its descriptor reserve.

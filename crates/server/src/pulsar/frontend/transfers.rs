@@ -8,7 +8,7 @@ use std::task::Waker;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use crate::pulsar::transport::Socket;
-use crate::state::{Shared, count};
+use crate::state::{Counters, Shared, count};
 
 /// A client that has not been served yet.
 pub(super) struct Arrival {
@@ -19,7 +19,18 @@ pub(super) struct Arrival {
 }
 
 /// Counts a socket as open while it is between shards, so the descriptor limit bounds the queues.
-struct InTransit(Arc<Shared>);
+pub(super) struct InTransit(Arc<Shared>);
+
+impl InTransit {
+    pub(super) fn new(shared: &Arc<Shared>) -> InTransit {
+        count(&shared.counters.open);
+        InTransit(Arc::clone(shared))
+    }
+
+    pub(super) fn counters(&self) -> &Counters {
+        &self.0.counters
+    }
+}
 
 impl Drop for InTransit {
     fn drop(&mut self) {
@@ -33,9 +44,19 @@ pub(super) struct Transfers {
     shards: Arc<[Outlet]>,
 }
 
-struct Outlet {
+/// The way to one shard.
+#[derive(Clone, Debug)]
+pub(super) struct Outlet {
     sender: Sender<(Arrival, InTransit)>,
     waker: Waker,
+}
+
+impl Outlet {
+    /// If the shard has stopped listening, the socket is closed.
+    pub(super) fn send(&self, arrival: Arrival, shared: &Arc<Shared>) {
+        let _ = self.sender.send((arrival, InTransit::new(shared)));
+        self.waker.wake_by_ref();
+    }
 }
 
 impl Transfers {
@@ -54,12 +75,8 @@ impl Transfers {
         inboxes.into_iter().map(ends).collect()
     }
 
-    /// If that shard has stopped listening, the socket is closed.
-    pub(super) fn send(&self, shard: u32, arrival: Arrival, shared: &Arc<Shared>) {
-        let outlet = &self.shards[shard as usize];
-        count(&shared.counters.open);
-        let _ = outlet.sender.send((arrival, InTransit(Arc::clone(shared))));
-        outlet.waker.wake_by_ref();
+    pub(super) fn outlet(&self, shard: u32) -> &Outlet {
+        &self.shards[shard as usize]
     }
 
     pub(super) fn receive(&self) -> Option<Arrival> {

@@ -26,6 +26,8 @@ pub(crate) struct Tls {
     stream: TcpStream,
     limit: SendLimit,
     session: ServerConnection,
+    /// The common name of a client's certificate, if the peer is a node that has verified it.
+    relayed_name: Option<String>,
     /// True once the peer has sent `close_notify`.
     is_closed: bool,
     was_read_short: bool,
@@ -36,18 +38,28 @@ impl Socket {
     ///
     /// Fails if the configuration is invalid.
     pub(crate) fn new(stream: TcpStream, tls: Option<Arc<ServerConfig>>) -> io::Result<Socket> {
-        let limit = SendLimit::new(&stream);
         let Some(config) = tls else {
+            let limit = SendLimit::new(&stream);
             return Ok(Socket::Plain(stream, limit));
         };
         let session = ServerConnection::new(config).map_err(io::Error::other)?;
-        Ok(Socket::Tls(Box::new(Tls {
+        Ok(Socket::with_session(stream, session, None))
+    }
+
+    /// Wraps a stream whose TLS session has no buffered input.
+    pub(crate) fn with_session(
+        stream: TcpStream,
+        session: ServerConnection,
+        relayed_name: Option<String>,
+    ) -> Socket {
+        Socket::Tls(Box::new(Tls {
+            limit: SendLimit::new(&stream),
             stream,
-            limit,
             session,
+            relayed_name,
             is_closed: false,
             was_read_short: false,
-        })))
+        }))
     }
 
     pub(crate) fn stream(&mut self) -> &mut TcpStream {
@@ -87,7 +99,9 @@ impl Socket {
     pub(crate) fn certified_name(&self) -> Option<String> {
         match self {
             Socket::Plain(..) => None,
-            Socket::Tls(tls) => common_name(tls.session.peer_certificates()),
+            Socket::Tls(tls) => {
+                common_name(tls.session.peer_certificates()).or_else(|| tls.relayed_name.clone())
+            }
         }
     }
 
@@ -98,6 +112,15 @@ impl Socket {
             let _ = tls.flush();
         }
         let _ = self.stream().shutdown(Shutdown::Write);
+    }
+
+    /// Writes and flushes `bytes`. After `WouldBlock`, call it again with what it has left of them.
+    pub(crate) fn write_all(&mut self, bytes: &mut &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            self.flush()?;
+            *bytes = &bytes[self.send(&[IoSlice::new(bytes)], false)?..];
+        }
+        self.flush()
     }
 
     /// Writes buffered TLS output.

@@ -1,0 +1,124 @@
+"""Which node owns what: moves, drains and the capacity of nodes."""
+
+import collections
+import time
+
+from clients import connect, numbers, read, same, send, subscribe
+from features import series
+from node import pelton, topic_path
+from refusals import refused
+from trial import Trial
+from waiting import until
+from web import request
+
+# Longer than the eight rounds after which the balancer acts on a small gap.
+BALANCER_S = 20
+
+
+def owners(cluster):
+    return [shard["owner"] for shard in cluster.shards()]
+
+
+def command(node, *words, status=0):
+    done = pelton(*words, "--url", node.admin_url)
+    assert done.returncode == status, done
+    return done.stdout + done.stderr
+
+
+def move_and_drain(cluster):
+    """Under load. The balancer, a restart and a new coordinator undo neither."""
+    trial = Trial(cluster)
+    n1, n2, n3 = cluster.nodes
+    for shard in "01234":
+        command(n1, "cluster", "move", shard, "n2")
+        same(owners(cluster)[int(shard)], "n2")
+    command(n1, "cluster", "drain", "n3")
+    assert "n3" not in owners(cluster)
+    for words, expected in [
+        (["move", "6", "n1"], "the last is 5"),
+        (["move", "0", "n3"], "is drained"),
+        (["drain", "n 4"], 'there is no node "n 4"'),
+    ]:
+        assert expected in command(n2, "cluster", *words, status=1), words
+    status = command(n1, "cluster", "status")
+    assert "drained" in status and status.count("pinned to n2") == 5, status
+    assert "reported by node n2" in command(n1, "explain", trial.topics[0])
+    assert "node n3" in command(n3, "top")
+
+    for node in cluster.nodes:
+        node.drain()
+        node.start()
+        node.wait_ready()
+    placed = ["n2"] * 5 + ["n1"]
+    before = cluster.wait_shards("the shards are back", lambda now: [it["owner"] for it in now] == placed)
+    trial.wait_receipts(time.monotonic() + BALANCER_S)
+    same([it["epoch"] for it in cluster.shards()], [it["epoch"] for it in before])
+
+    command(n1, "cluster", "drain", "n2")
+    same(set(owners(cluster)), {"n1"})
+    assert "room for 0 of the 6" in command(n1, "cluster", "drain", "n1", status=1)
+    # A drained node is better than none.
+    before = cluster.shards()
+    n1.kill()
+    cluster.wait_taken_from(n1, before)
+    for shard in "01234":
+        command(n2, "cluster", "unpin", shard)
+    for name in ("n2", "n3"):
+        command(n2, "cluster", "resume", name)
+    cluster.start_nodes()
+    cluster.wait_even()
+    trial.finish()
+
+
+def capacity(cluster):
+    """No node has the memory for all shards."""
+    refused(cluster, "lower --max-owned-shards", "--memory-limit", "130MiB", "--max-owned-shards", "3")
+
+    def add(name, *flags):
+        node = cluster.add_node(name, flags)
+        cluster.start_nodes()
+        return node
+
+    def wait_counts(**expected):
+        def counts():
+            return collections.Counter(it["owner"] for it in cluster.shards() if it["is_serving"])
+
+        until(f"the nodes serve {expected}", lambda: counts() == expected)
+
+    def check_shortage(count):
+        left = [str(it["shard"]) for it in cluster.shards() if it["lacks_room"]]
+        same(len(left), count)
+        health = request("GET", f"{n1.admin_url}/admin/v2/brokers/health")
+        assert health.status == 503 and f"room for logical shard {', '.join(left)};" in health.text, health
+        same(request("GET", f"{n1.admin_url}/admin/v2/brokers/ready").status, 200)
+        same(command(n1, "cluster", "status", status=1).count("no node has room"), count)
+        assert "no node has room" in request("PUT", n1.admin_url + topic_path(topics[int(left[0])])).text
+
+    n1 = add("n1", "--memory-limit", "130MiB")
+    wait_counts(n1=2)
+    topics = [cluster.topic_on(shard, "kept") for shard in range(6)]
+    check_shortage(4)
+    n2 = add("n2", "--memory-limit", "400MiB", "--max-owned-shards", "4")
+    wait_counts(n1=2, n2=4)
+    n1.call("GET", "/admin/v2/brokers/health")
+    for node, mib in [(n1, 65), (n2, 100)]:
+        limits = series(node.call("GET", "/metrics").text, "pelton_memory_limit_bytes")
+        same(set(limits.values()), {mib << 20})
+    with connect([n1]) as client:
+        for topic in topics:
+            subscribe(client, topic).close()
+            send(client, topic, numbers(1, 2))
+
+    add("n3", "--max-owned-shards", "3")
+    wait_counts(n1=2, n2=2, n3=2)
+    assert "has no room" in command(n1, "cluster", "move", str(owners(cluster).index("n2")), "n1", status=1)
+    n2.kill()
+    wait_counts(n1=2, n3=3)
+    check_shortage(1)
+    cluster.start_nodes()
+    with connect([n1]) as client:
+        for topic in topics:
+            same(read(client, topic), numbers(1, 2))
+
+
+SCENARIOS = (move_and_drain, capacity)

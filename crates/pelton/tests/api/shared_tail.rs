@@ -723,3 +723,22 @@ fn a_shard_that_never_sleeps_finds_the_appends_of_more_tails_than_it_polls() {
         }
     }
 }
+
+#[test]
+fn a_busy_tail_grows_at_once_among_many_idle_ones() {
+    let builder = Engine::in_memory().clock(pelton::Clock::manual().0);
+    let (engine, mut driver) = builder.open_driven().unwrap();
+    let [.., busy] = &mut std::array::from_fn::<_, 40, _>(|index| {
+        let topic = driver.run_until(engine.topic(format!("t{index}")).begin());
+        let mut producer = driver.run_until(topic.unwrap().producer().begin()).unwrap();
+        driver.run_until(producer.try_send("-").unwrap()).unwrap();
+        producer
+    });
+    let appended_between_turns = [(); 8].map(|()| {
+        driver.run_once();
+        let is_appended = |_: &u32| busy.try_send([0; 64]).unwrap().try_get().is_some();
+        (0..).take_while(is_appended).count()
+    });
+    let [first, .., last] = appended_between_turns;
+    assert!(first < 32 && last > 500, "{appended_between_turns:?}");
+}

@@ -17,11 +17,9 @@ use crate::topic::index::Totals;
 
 /// The size of a tail's first blocks, and the spare bytes that an idle one may keep.
 const BYTES_MIN: usize = 4 << 10;
-/// Few of this many tails can be busy. Further ones start with smaller blocks, and grow only after
-/// more quick refills than one burst causes.
+/// Tails beyond this many start with smaller blocks, since most of them stay idle.
 const CROWD_TAILS: u64 = 16;
 const CROWD_BYTES: usize = 1 << 10;
-const CROWD_REFILLS: u32 = 256;
 /// The most bytes that are kept spare: half a millisecond of the fastest stream.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 /// Blocks grow once there are this many spares.
@@ -46,7 +44,6 @@ pub(super) struct OpenTail {
     class: u8,
     spare_bytes: usize,
     refilled_ns: u64,
-    refills_before_growth: u32,
 }
 
 /// The entries that one call has counted into the log.
@@ -82,7 +79,7 @@ impl OpenTail {
         let most = SPARE_BYTES_MAX.min(cache.spare_share());
         self.spare_bytes = (factor * self.spare_bytes).min(most).max(BYTES_MIN);
         let class = class_for(self.spare_bytes / SPARES_BEFORE_GROWTH + 1).saturating_sub(1);
-        self.class = class.clamp(self.class, CLASS_GROW_MAX);
+        self.class = class.clamp(self.class.max(class_for(BYTES_MIN)), CLASS_GROW_MAX);
     }
 }
 
@@ -98,9 +95,9 @@ impl Buffers {
         cache: &mut Cache,
     ) -> bool {
         let fits = |class: &u8| body_bytes <= body_bytes_max(class_bytes(*class));
-        let (least, refills_before_growth) = match cache.open_tails() {
-            ..CROWD_TAILS => (BYTES_MIN, 0),
-            _ => (CROWD_BYTES, CROWD_REFILLS),
+        let least = match cache.open_tails() {
+            ..CROWD_TAILS => BYTES_MIN,
+            _ => CROWD_BYTES,
         };
         let Some(class) = (class_for(least)..=CLASS_GROW_MAX).find(fits) else {
             return false;
@@ -117,7 +114,6 @@ impl Buffers {
             spare_bytes: class_bytes(class),
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(GROW_NS),
-            refills_before_growth,
         };
         let Some(block) = tail.new_block(cache) else {
             return false;
@@ -194,10 +190,7 @@ impl Buffers {
             return true;
         }
         if now_ns.wrapping_sub(tail.refilled_ns) < GROW_NS {
-            match tail.refills_before_growth {
-                0 => tail.grow(cache),
-                _ => tail.refills_before_growth -= 1,
-            }
+            tail.grow(cache);
         }
         tail.refilled_ns = now_ns;
         let mut is_awaited = false;

@@ -184,7 +184,8 @@ impl Broker {
             topic.revoke_leases(subs, cx);
             topic.settle_tail(subs, cx);
         }
-        for sub in topic.subs().to_vec() {
+        // In reverse, each is found at the end of the run queue.
+        for sub in topic.subs().to_vec().into_iter().rev() {
             self.fill_windows(sub);
         }
         self.trim_now(id);

@@ -55,6 +55,11 @@ impl Broker {
         if !sub.rate().is_limited() && sub.members().has_only_handles(&self.cx) {
             for _ in 0..CATCH_UP_PASSES_MAX {
                 if self.subs[id].is_scheduled() {
+                    // Otherwise the pass would queue it a second time, and double its later passes.
+                    let queue = &mut self.cx.scheduler.run_queue;
+                    if let Some(index) = queue.iter().rposition(|&it| it == id) {
+                        queue.remove(index);
+                    }
                     self.run_pass(id, false);
                 }
             }

@@ -1,6 +1,6 @@
 //! Handlers: consumers that run on the shard's own thread.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -11,7 +11,7 @@ use pelton_codec::{Decoded, Decoder, Stored};
 use pelton_shard::log;
 
 use super::entry::{Entry, Meta};
-use super::outbox::{Committed, Outbox};
+use super::outbox::{Committed, Outbox, Relay};
 use crate::context::TopicContext;
 use crate::error::{ForwardError, RecvError};
 use crate::message::Message;
@@ -27,6 +27,7 @@ use crate::{Clock, Position, Verdict};
 pub struct HandlerDelivery<'a> {
     entry: Entry<'a>,
     outbox: &'a RefCell<Outbox<Input>>,
+    relay: Cell<Option<Relay>>,
     waker: &'a Waker,
     postponed_ns: Cell<Option<u64>>,
 }
@@ -46,7 +47,7 @@ impl HandlerDelivery<'_> {
     /// outputs or 1 GiB of them. A retry fails too, so return [`Verdict::Reject`].
     #[inline]
     pub fn forward(&self, to: &mut Forwarder, message: Message<'_>) -> Result<(), ForwardError> {
-        self.outbox.borrow_mut().stage_message(to, &message)
+        self.outbox().stage_message(to, &message)
     }
 
     /// Like [`HandlerDelivery::forward`], for the whole current entry.
@@ -55,7 +56,28 @@ impl HandlerDelivery<'_> {
     /// Same as [`HandlerDelivery::forward`].
     #[inline(always)]
     pub fn forward_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
-        self.outbox.borrow_mut().stage_entry(to, &self.entry)
+        if self.relay.get().is_none()
+            && let Some(relay) = self.outbox.borrow_mut().plan_relay(to, &self.entry)
+        {
+            self.relay.set(Some(relay));
+            return Ok(());
+        }
+        self.stage_entry(to)
+    }
+
+    #[cold]
+    fn stage_entry(&self, to: &mut Forwarder) -> Result<(), ForwardError> {
+        self.outbox().stage_entry(to, &self.entry)
+    }
+
+    /// Returns the outbox with all outputs so far staged.
+    #[inline(always)]
+    fn outbox(&self) -> RefMut<'_, Outbox<Input>> {
+        let mut outbox = self.outbox.borrow_mut();
+        if let Some(relay) = self.relay.take() {
+            outbox.stage_relay(relay, &self.entry);
+        }
+        outbox
     }
 
     /// Returns the verdict "not now": the handler is called for this entry again after `at_most`, or
@@ -232,6 +254,7 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         let delivery = HandlerDelivery {
             entry,
             outbox: &self.outbox,
+            relay: Cell::new(None),
             waker: from.waker(),
             postponed_ns: Cell::new(None),
         };
@@ -239,10 +262,13 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             (Verdict::Nack, Some(ns)) => Called::Postponed(ns),
             (verdict, _) => Called::Settled(verdict),
         };
-        let outbox = self.outbox.get_mut();
+        let (relay, outbox) = (delivery.relay.get(), self.outbox.get_mut());
         let is_plain = called == Called::Settled(Verdict::Ack) && from.is_run_short();
-        if !outbox.has_staged() || (is_plain && outbox.commit_to_tail()) {
-            return called;
+        match relay {
+            Some(relay) if is_plain && outbox.relay_to_tail(relay, &entry) => return called,
+            Some(relay) => outbox.stage_relay(relay, &entry),
+            None if !outbox.has_staged() || (is_plain && outbox.commit_to_tail()) => return called,
+            None => {}
         }
         self.commit(called, chunks, from)
     }

@@ -68,6 +68,11 @@ impl Staged {
     }
 }
 
+/// An input's only output so far, which is the input itself. It needs no copy unless it has to wait.
+/// Holds the index in [`Outbox::senders`].
+#[derive(Clone, Copy)]
+pub(super) struct Relay(usize);
+
 enum Unstored<T> {
     Output(Receipt, Arc<Destination>),
     Input(T),
@@ -114,13 +119,12 @@ impl<T> Outbox<T> {
     ) -> Result<(), ForwardError> {
         let is_key_valid = message.key.is_none_or(|key| key.len() <= KEY_BYTES_MAX);
         self.check(to, message.framed_bytes(), is_key_valid)?;
-        let start = self.bodies.len();
+        let (to, start) = (self.sender_of(to), self.bodies.len());
         frame(&mut self.bodies, message);
         self.push(to, start, 1, message.key.map_or(0, key_hash));
         Ok(())
     }
 
-    #[inline(always)]
     pub(super) fn stage_entry(
         &mut self,
         to: &mut Forwarder,
@@ -128,10 +132,23 @@ impl<T> Outbox<T> {
     ) -> Result<(), ForwardError> {
         // A decompressed or reassembled entry can exceed the limit.
         self.check(to, entry.body().len(), true)?;
+        let to = self.sender_of(to);
+        self.stage_relay(Relay(to), entry);
+        Ok(())
+    }
+
+    /// Returns a [`Relay`] if `entry` is a valid first output, to a forwarder that this run has used.
+    #[inline(always)]
+    pub(super) fn plan_relay(&self, to: &Forwarder, entry: &Entry<'_>) -> Option<Relay> {
+        let fits = entry.body().len() <= to.destination.topic.entry_limit.bytes;
+        (fits && !self.has_staged() && self.is_hint_valid(to)).then_some(Relay(to.index_hint))
+    }
+
+    #[inline(always)]
+    pub(super) fn stage_relay(&mut self, Relay(to): Relay, entry: &Entry<'_>) {
         let start = self.bodies.len();
         self.bodies.extend_from_slice(entry.body());
         self.push(to, start, entry.batch_messages(), entry.key_hash());
-        Ok(())
     }
 
     #[inline(always)]
@@ -147,13 +164,23 @@ impl<T> Outbox<T> {
     }
 
     #[inline(always)]
-    fn push(&mut self, to: &mut Forwarder, start: usize, messages: u32, key_hash: u32) {
+    fn is_hint_valid(&self, to: &Forwarder) -> bool {
         let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, &to.destination);
-        if !self.senders.get(to.index_hint).is_some_and(is_it) {
+        self.senders.get(to.index_hint).is_some_and(is_it)
+    }
+
+    #[inline(always)]
+    fn sender_of(&mut self, to: &mut Forwarder) -> usize {
+        if !self.is_hint_valid(to) {
             to.index_hint = self.find_sender(&to.destination);
         }
+        to.index_hint
+    }
+
+    #[inline(always)]
+    fn push(&mut self, to: usize, start: usize, messages: u32, key_hash: u32) {
         self.staged.push(Staged {
-            to: to.index_hint,
+            to,
             body: start..self.bodies.len(),
             messages,
             key_hash,
@@ -209,6 +236,18 @@ impl<T> Outbox<T> {
             self.clear();
         }
         is_stored
+    }
+
+    /// Like [`Outbox::commit_to_tail`], for an output that was not staged.
+    #[inline(always)]
+    pub(super) fn relay_to_tail(&mut self, Relay(to): Relay, entry: &Entry<'_>) -> bool {
+        let output = Output {
+            body: entry.body(),
+            messages: entry.batch_messages(),
+            key_hash: entry.key_hash(),
+            id: None,
+        };
+        self.numbering.is_none() && self.senders[to].append(&output)
     }
 
     /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow

@@ -530,9 +530,6 @@ fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
             producer.try_send(number.to_le_bytes()).unwrap();
             driver.run_once();
         }
-        // A request that finds unsettled entries queues the subscription for a second pass in each turn.
-        driver.run_until(engine.begin_stats()).unwrap();
-        driver.run_once();
         let (calls, mut has_nacked) = (Arc::new(AtomicU64::new(0)), false);
         let counted = Arc::clone(&calls);
         let handler = source.subscribe("s").begin_handler(move |entry| {
@@ -567,5 +564,56 @@ fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
         let stats = driver.run_until(engine.begin_stats()).unwrap();
         let backlogs = ["a", "b"].map(|it| stats.subscription(it, "s").unwrap().backlog_entries);
         assert_eq!(backlogs, [5_000 - PANICS_AT, 0]);
+    }
+}
+
+#[test]
+fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
+    // `e` forwards the entry, `m` forwards a message, and `!` rejects the entry.
+    const PLANS: [&str; 8] = ["e", "e", "em", "me", "ee", "e!", "", "eme"];
+    for is_exactly_once in [false, true] {
+        let (clock, hands) = pelton::Clock::manual();
+        let builder = Engine::in_memory().clock(clock.clone());
+        let (engine, mut driver) = builder.open_driven().unwrap();
+        let [source, target] =
+            ["a", "b"].map(|it| driver.run_until(engine.topic(it).begin()).unwrap());
+        let mut consumer = driver.run_until(target.subscribe("s").begin()).unwrap();
+        let mut to = driver.run_until(target.begin_forwarder()).unwrap();
+        let builder = match is_exactly_once {
+            true => source.subscribe("s").exactly_once(),
+            false => source.subscribe("s"),
+        };
+        let handler = builder.begin_handler(move |entry| {
+            hands.set_ns(clock.now_ns() + 10);
+            for step in PLANS[number_of(entry.payload()) as usize % PLANS.len()].chars() {
+                match step {
+                    'e' => entry.forward_entry(&mut to).unwrap(),
+                    'm' => entry.forward(&mut to, Message::new(b"m")).unwrap(),
+                    _ => return Verdict::Reject,
+                }
+            }
+            Verdict::Ack
+        });
+        let _guard = driver.run_until(handler).unwrap();
+        let mut producer = driver.run_until(source.producer().begin()).unwrap();
+        let mut expected = Vec::new();
+        for (number, plan) in (0..3_000_u64).zip(PLANS.iter().cycle()) {
+            let payload = number.to_le_bytes();
+            let message = Message::new(&payload).key(&payload);
+            producer.try_send_message(message).unwrap();
+            let steps = plan.chars().filter(|_| !plan.ends_with('!'));
+            expected.extend(steps.map(|step| match step {
+                'e' => (payload.to_vec(), pelton::key_hash(&payload)),
+                _ => (b"m".to_vec(), 0),
+            }));
+            if number % 100 == 0 {
+                driver.run_once();
+            }
+        }
+        for expected in expected {
+            let delivery = driver.run_until(consumer.recv_async()).unwrap();
+            assert_eq!((delivery.payload().to_vec(), delivery.key_hash()), expected);
+            delivery.ack();
+        }
     }
 }

@@ -4,6 +4,7 @@ import json
 import socket
 
 from processes import Process, free_port
+from proxy import Link
 from waiting import NotYet, until
 from web import request
 
@@ -11,24 +12,38 @@ CONFIG = """\
 server_name: {name}
 listen: 127.0.0.1:{port}
 http: 127.0.0.1:{monitor}
-jetstream {{ store_dir: "{store}", sync_interval: always }}
+jetstream {{ store_dir: "{store}", sync_interval: always{limit} }}
 {extra}
 """
 
 
 class NatsServer(Process):
-    def __init__(self, binary, work, name, extra=""):
+    def __init__(self, binary, work, name, extra="", limit=None):
         self.port, self._monitor = free_port(), free_port()
         self.url = f"nats://127.0.0.1:{self.port}"
         self.monitor_url = f"http://127.0.0.1:{self._monitor}"
-        config = work / f"{name}.conf"
-        config.write_text(
-            CONFIG.format(name=name, port=self.port, monitor=self._monitor, store=work / name, extra=extra)
+        self._config, self._extra = work / f"{name}.conf", extra
+        super().__init__(work / f"{name}.log", [binary, "--config", self._config])
+        self.configure(limit)
+
+    def configure(self, limit):
+        """Sets the bytes that JetStream may store from the next start on."""
+        self._config.write_text(
+            CONFIG.format(
+                name=self.name,
+                port=self.port,
+                monitor=self._monitor,
+                store=self._config.with_suffix(""),
+                limit=f", max_file_store: {limit}" if limit else "",
+                extra=self._extra,
+            )
         )
-        super().__init__(work / f"{name}.log", [binary, "--config", config])
+
+    def report(self, page):
+        return request("GET", f"{self.monitor_url}/{page}").json()
 
     def leads(self, stream):
-        report = request("GET", f"{self.monitor_url}/jsz?streams=true").json()
+        report = self.report("jsz?streams=true")
         return any(
             detail["name"] == stream and detail.get("cluster", {}).get("leader") == self.name
             for account in report.get("account_details", [])
@@ -60,12 +75,22 @@ class NatsServer(Process):
 
 
 class JetStream:
-    def __init__(self, binary, work, extra=""):
-        """`extra` is added to each server's configuration."""
-        self.binary, routes = binary, [free_port() for _ in range(3)]
-        peers = ", ".join(f'"nats://127.0.0.1:{port}"' for port in routes)
-        clusters = [f"cluster {{ name: test, listen: 127.0.0.1:{route}, routes: [{peers}] }}\n" for route in routes]
-        self.servers = [NatsServer(binary, work, f"nats{i + 1}", it + extra) for i, it in enumerate(clusters)]
+    def __init__(self, binary, work, extra="", limit=None, has_proxies=False):
+        """`extra` is added to each server's configuration. With proxies, `links` has one for each pair of servers."""
+        self.binary, self.servers, self.links = binary, [], {}
+        routes = {f"nats{number}": free_port() for number in (1, 2, 3)}
+        for name, route in routes.items():
+            peers, advertise = routes.values(), ""
+            if has_proxies:
+                links = {(name, peer): Link([port]) for peer, port in routes.items() if peer != name}
+                self.links |= links
+                # Servers would otherwise tell each other the addresses behind the proxies.
+                dead_end = self.links[name, name] = Link([route])
+                dead_end.cut()
+                peers, advertise = [it.ports[0] for it in links.values()], f', advertise: "127.0.0.1:{dead_end.ports[0]}"'
+            urls = ", ".join(f'"nats://127.0.0.1:{port}"' for port in peers)
+            cluster = f"cluster {{ name: test, listen: 127.0.0.1:{route}, routes: [{urls}]{advertise} }}\n"
+            self.servers.append(NatsServer(binary, work, name, cluster + extra, limit))
         self.urls = ",".join(server.url for server in self.servers)
 
     def wait_healthy(self):

@@ -1,14 +1,21 @@
 """A cluster comes back with its data, or says why it cannot."""
 
+import contextlib
 import random
+import re
 import shutil
+import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from clients import connect, read, same, send, subscribe
+from backups import backup
+from clients import ack_only, backlog, connect, numbers, read, same, send, subscribe
+from cluster import SHARDS
 from faults import report, wait_share
-from node import SMALL_SIZES, Node
+from jetstream import JetStream
+from node import SMALL_SIZES, Node, pelton, topic_path
 from processes import kill_all
 from proxy import Link
 from refusals import refused
@@ -17,23 +24,51 @@ from trial import Trial
 from waiting import until
 from web import request
 
+# More than a trial and the reserve need, and less than their logs grow to without the object store.
+FULL_BYTES = 32 << 20
+
+
+def health(node):
+    return request("GET", f"{node.admin_url}/admin/v2/brokers/health")
+
+
+def metric(nodes, name):
+    """The sum over these nodes and all labels."""
+    pages = "".join(node.call("GET", "/metrics").text for node in nodes)
+    return sum(map(int, re.findall(rf"^pelton_cluster_{name}(?:{{.*}})? (\d+)$", pages, re.MULTILINE)))
+
+
+def stream_bytes(cluster):
+    streams = (f"STREAM.INFO.{cluster.name}-log-{shard}" for shard in range(SHARDS))
+    return sum(cluster.infra.jetstream.call(stream)["state"]["bytes"] for stream in streams)
+
 
 def slow_replay(cluster):
-    """At 100 Mbit/s, most reads of a replay wait for longer than one attempt."""
+    """At 100 Mbit/s, most reads of a replay wait for longer than one attempt. At 12 Mbit/s, some would time out."""
+    trial = Trial(cluster)
+    trial.stop_load()
+    kill_all(cluster.nodes)
+    cluster.nodes.clear()
     link = cluster.links["n1"] = Link([server.port for server in cluster.infra.jetstream.servers])
     urls = ",".join(f"nats://127.0.0.1:{port}" for port in link.ports)
     node = cluster.start_alone("--cluster", urls, "--log-bytes", "32MiB")
+    cluster.wait_shards("the node has all shards", lambda now: all(shard["is_local"] for shard in now))
     topic = cluster.topic_on(0, "large")
     payloads = [random.Random(index).randbytes(1 << 20) for index in range(22)]
     with connect([node]) as client:
         subscribe(client, topic).close()
         send(client, topic, payloads)
-    link.bytes_per_s, since = 100e6 / 8, time.monotonic()
-    cluster.restart_wiped()
-    report("all shards are served after the kill", time.monotonic() - since)
-    assert 22 << 20 < link.throttled_bytes < 26 << 20, f"the log was not read once: {link.throttled_bytes >> 20} MiB"
+    for mbit_per_s, reads_max in ((100, 1), (12, 2)):
+        stored = stream_bytes(cluster)
+        link.bytes_per_s, link.throttled_bytes, since = mbit_per_s * 1e6 / 8, 0, time.monotonic()
+        cluster.restart_wiped()
+        traffic = f"{link.throttled_bytes >> 20} MiB were read for {stored >> 20} MiB of logs"
+        report(f"all shards are served at {mbit_per_s} Mbit/s; {traffic}", time.monotonic() - since)
+        assert 22 << 20 < link.throttled_bytes < reads_max * stored + (4 << 20), traffic
+    link.bytes_per_s = None
     with connect([node]) as client:
         same(read(client, topic), payloads)
+    trial.check()
 
 
 class Denial(BaseHTTPRequestHandler):
@@ -79,15 +114,13 @@ def s3_denies_one(cluster):
     cluster.wait_taken_from(node, before)
     report("others serve the shards of n4", time.monotonic() - since)
     trial.wait_receipts(time.monotonic())
-
-    def health():
-        return request("GET", f"{node.admin_url}/admin/v2/brokers/health")
-
-    until("health names the cause", lambda: health().status == 503 and "object store" in str(health()))
+    until("health names the cause", lambda: health(node).status == 503 and "object store" in health(node).text)
+    assert "403" in pelton("cluster", "status", "--url", cluster.nodes[0].admin_url).stderr
+    assert 0 < metric([node], "object_store_failures_total") < metric([node], "object_store_requests_total")
     assert "403" in next(it["error"] for it in cluster.status()["nodes"] if it["name"] == "n4")
     assert "pelton_cluster_object_store_failing 1" in str(node.call("GET", "/metrics"))
     link.rewrite = None
-    until("the node is healthy", lambda: health().status == 200)
+    until("the node is healthy", lambda: health(node).status == 200)
     wait_share(cluster, node)
     trial.finish()
 
@@ -111,4 +144,141 @@ def replace_nats(cluster):
     trial.finish()
 
 
-SCENARIOS = [replace_nats, slow_replay, s3_denies_one, lost_stores]
+@contextlib.contextmanager
+def own_nats(cluster, **options):
+    """Replaces the NATS servers that scenarios share."""
+    shared = cluster.infra.jetstream
+    own = cluster.infra.jetstream = JetStream(shared.binary, cluster.work, **options)
+    cluster.links |= own.links
+    try:
+        for server in own.servers:
+            cluster.adopt(server).start()
+        own.wait_ready()
+        yield own
+    finally:
+        cluster.infra.jetstream = shared
+
+
+def cut_nats_leader(cluster):
+    """Nodes leave a server that is cut off from its peers while it still answers as the leader of JetStream."""
+    with own_nats(cluster, has_proxies=True) as jetstream:
+        trial = Trial(cluster)
+
+        def leads(server):
+            return server.report("jsz")["meta_cluster"].get("leader") == server.name
+
+        def dependents():
+            """Each node has one connection to every server, and two that it can move."""
+            return sum(it.get("name", "").startswith("pelton") for it in leader.report("connz")["connections"]) - 3
+
+        leader = until("JetStream has a leader", lambda: next(filter(leads, jetstream.servers), None))
+        while not dependents():
+            cluster.restart_wiped()
+        routes = [link for pair, link in jetstream.links.items() if pair.count(leader.name) == 1]
+        count, since = dependents(), time.monotonic()
+        for link in routes:
+            link.cut()
+        until("the nodes leave it", lambda: not dependents())
+        report(f"{count} connections have left {leader.name}", time.monotonic() - since)
+        assert leads(leader), "the nodes have waited for it to step down"
+        trial.wait_receipts(time.monotonic())
+        report("longest pause of receipts, with the elections of its streams", trial.longest_pause_s(since))
+        for link in routes:
+            link.heal()
+        jetstream.wait_healthy()
+        trial.finish()
+
+
+def survive_full(cluster, trial):
+    """Fills JetStream with logs that cannot shrink, since the object store is away, and then lets that return."""
+    node, s3 = cluster.nodes[0], cluster.infra.s3
+    acked, skipped, deleted = (cluster.topic_on(shard, "old") for shard in range(3))
+    with connect(cluster.nodes) as client:
+        for topic in (acked, skipped, deleted):
+            subscribe(client, topic).close()
+            send(client, topic, numbers(1, 2))
+    s3.signal(signal.SIGSTOP)
+    trial.start_load("second", "fill,produce", cluster.nodes, trial.topics)
+    for each in cluster.nodes:
+        until("health names the cause", lambda each=each: "JetStream is full" in health(each).text)
+        assert health(each).status == 503 and "lease" not in health(each).text, health(each)
+    same(metric(cluster.nodes, "jetstream_full"), 3)
+    status = pelton("cluster", "status", "--url", node.admin_url)
+    assert status.returncode == 1 and "JetStream is full" in status.stderr, status
+    s3.signal(signal.SIGCONT)
+    since = time.monotonic()
+    until("all nodes are healthy", lambda: all(health(each).status == 200 for each in cluster.nodes))
+    report("all nodes are healthy", time.monotonic() - since)
+    assert spills(cluster)
+    trial.stop_load()
+    with connect(cluster.nodes) as client:
+        ack_only(client, node, acked, 2, numbers(1, 2))
+    node.call("POST", f"{topic_path(skipped)}/subscription/s/skip_all")
+    same(backlog(node, skipped), 0)
+    node.call("DELETE", topic_path(deleted))
+    until("metrics have the streams' size", lambda: metric(cluster.nodes, "stream_bytes") == stream_bytes(cluster))
+    assert metric(cluster.nodes, "pack_bytes") and metric([node], "jetstream_refusals_total")
+
+
+def spills(cluster):
+    return {name for name in cluster.infra.s3.objects(cluster.name) if "/log-" in name}
+
+
+def full_servers(cluster):
+    """NATS servers at their limit have no leaders. Space returns under load, and for new nodes without any traffic."""
+    with own_nats(cluster, limit=FULL_BYTES) as jetstream:
+        trial = Trial(cluster)
+        survive_full(cluster, trial)
+        trial.start_load("third", "fill,produce,consume", cluster.nodes, trial.topics)
+        first = spills(cluster)
+        until("trims delete the spills", lambda: not first & spills(cluster))
+        trial.stop_load()
+
+        before, used = cluster.shards(), jetstream.servers[0].report("jsz")["storage"]
+        kill_all([*cluster.nodes, *jetstream.servers])
+        for server in jetstream.servers:
+            server.configure(used - (1 << 20))
+            server.start()
+            until(f"{server.name} is ready", lambda server=server: "Server is ready" in server.output())
+        cluster.start_nodes()
+        cluster.wait_new_epochs(before)
+        assert all("JetStream is full" in node.output() for node in cluster.nodes)
+        trial.check()
+
+
+def full_account(cluster):
+    """An account at its limit keeps its leaders, and refuses every write."""
+    limits = f"jetstream: {{ max_file: {3 * FULL_BYTES} }}"
+    account = f"accounts {{ A {{ {limits}, users: [{{ user: a, password: a }}] }} }}\nno_auth_user: a"
+    with own_nats(cluster, extra=account):
+        trial = Trial(cluster)
+        survive_full(cluster, trial)
+        cluster.restart_wiped()
+        trial.check()
+
+
+def rival_changes(cluster):
+    """A change that meets another in flight has lost to it, which is no failure of NATS."""
+    cluster.start()
+
+    def change(node, first):
+        url = f"{node.admin_url}/admin/v2/namespaces/public/default/messageTTL"
+        return [request("POST", url, seconds) for seconds in range(first, first + 30)]
+
+    with ThreadPoolExecutor() as pool:
+        answers = [answer for own in pool.map(change, cluster.nodes, (100, 200, 300)) for answer in own]
+    lost = [answer.text for answer in answers if answer.status >= 300]
+    assert lost and all("another node has just changed it" in text for text in lost), set(lost)
+
+
+SCENARIOS = [
+    replace_nats,
+    slow_replay,
+    s3_denies_one,
+    lost_stores,
+    cut_nats_leader,
+    full_servers,
+    full_account,
+    rival_changes,
+    backup,
+]

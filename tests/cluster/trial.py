@@ -29,7 +29,8 @@ class Trial:
         self.topics = self.create_topics()
         self.start_load(FIRST, "fill,produce,consume", cluster.nodes, self.topics)
         self.wait_receipts(time.monotonic())
-        self._until("a backlog reaches object storage", self.objects)
+        shards = {f"shard-{cluster.shard_of(topic)['shard']}" for topic in self.topics}
+        self._until("each backlog reaches object storage", lambda: shards <= {it.split("/")[-2] for it in self.objects()})
         self.confirm_acks()
 
     def create_topics(self):
@@ -46,7 +47,8 @@ class Trial:
             node.call("PUT", f"{path}/subscription/{subscription}")
 
     def objects(self):
-        return self.cluster.infra.s3.objects(self.cluster.name)
+        """Those of logical shards. The cluster's marker is there from the start."""
+        return {name for name in self.cluster.infra.s3.objects(self.cluster.name) if "/shard-" in name}
 
     def start_load(self, name, roles, nodes, topics):
         command = [
@@ -110,10 +112,15 @@ class Trial:
         finally:
             # Also if the load is stuck, since the checker may know why.
             self.cluster.restart_wiped()
-            self.read(self.cluster.nodes)
-            violations = self.violations()
-            assert not violations, f"the history breaks these rules:\n{summary(violations)}"
-        print(f"     {len(self.history.events('receipted'))} receipts checked")
+            self.check()
+
+    def check(self, select=list):
+        """Reads all topics, and checks the history or what `select` returns of it."""
+        self.read(self.cluster.nodes)
+        events = select(self.history.events())
+        violations = check(events)
+        assert not violations, f"the history breaks these rules:\n{summary(violations)}"
+        print(f"     {sum(event.kind == 'receipted' for event in events)} receipts checked")
 
     def stop_load(self, patience_s=PATIENCE_S):
         def is_settled():

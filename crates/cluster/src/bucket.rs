@@ -3,28 +3,36 @@
 //! The client library's watch rests on a consumer, which stalls for longer than a lease when its server
 //! dies. So the bucket republishes each change, and the leader is asked only for those that were missed.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use async_nats::header::NATS_SEQUENCE;
+use async_nats::jetstream::ErrorCode;
 use async_nats::jetstream::kv::{Config, Store, UpdateErrorKind};
 use async_nats::jetstream::stream::{RawMessageErrorKind, Republish};
 use async_nats::{Message, Subscriber};
-use futures_util::StreamExt as _;
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time;
 
 use crate::error::{Error, Result};
 use crate::nats::{
-    Nats, REPLICAS, RETRY_DELAY, check_stream, retry_during_election, write_failure,
+    Nats, REPLICAS, RETRY_DELAY, check_stream, current_bounds, error_code, retry_during_election,
 };
 use crate::task::boxed;
 
 /// The silence after which the leader is asked whether a change was missed.
 const POLL_INTERVAL: Duration = Duration::from_millis(750);
 
+/// How often an update waits for a rival's to be stored.
+const CONTENDED_RETRIES: u32 = 10;
+
 /// Cheap to clone. The task ends with the last clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Bucket {
+    nats: Nats,
     store: Store,
     applied: watch::Receiver<u64>,
     refreshes: mpsc::UnboundedSender<oneshot::Sender<Result<()>>>,
@@ -46,12 +54,17 @@ impl Bucket {
         let follower = Follower {
             store: store.clone(),
             changes,
-            applied,
-            apply,
+            republished,
+            order: Order {
+                applied,
+                held: Vec::new(),
+                apply,
+            },
         };
         let (refreshes, requests) = mpsc::unbounded_channel();
-        tokio::spawn(boxed(follower.run(republished, requests)));
+        tokio::spawn(boxed(follower.run(requests)));
         let bucket = Bucket {
+            nats: nats.clone(),
             store,
             applied: follows,
             refreshes,
@@ -67,10 +80,15 @@ impl Bucket {
         refreshed.await.unwrap_or(Err(Error::Closed))
     }
 
+    /// Returns the range of its revisions.
+    pub(crate) async fn bounds(&self) -> Result<Range<u64>> {
+        current_bounds(self.store.stream.get_info().await).map_err(|it| self.failed("query", it))
+    }
+
     pub(crate) async fn put(&self, key: &str, value: Vec<u8>) -> Result<()> {
         let put = self.store.put(key, value.into()).await;
         put.map(drop)
-            .map_err(|it| self.failed("write to", write_failure(&it)))
+            .map_err(|it| self.failed("write to", self.nats.on_write_failure(&it)))
     }
 
     /// Changes a record if it still has `revision`, which is 0 for a new one. Returns the new revision
@@ -82,12 +100,22 @@ impl Bucket {
         value: Vec<u8>,
         revision: u64,
     ) -> Result<Option<u64>> {
-        let revision = match self.store.update(key, value.into(), revision).await {
-            Ok(revision) => revision,
-            Err(error) if error.kind() == UpdateErrorKind::WrongLastRevision => {
+        let (value, mut retries) = (Bytes::from(value), 0..CONTENDED_RETRIES);
+        let revision = loop {
+            let error = match self.store.update(key, value.clone(), revision).await {
+                Ok(revision) => break revision,
+                Err(error) => error,
+            };
+            if error.kind() == UpdateErrorKind::WrongLastRevision {
                 return self.refresh().await.map(|()| None);
             }
-            Err(error) => return Err(self.failed("write to", write_failure(&error))),
+            // Another change of the record is in flight, and a refresh might not show it yet.
+            let is_contended =
+                error_code(&error) == Some(ErrorCode::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
+            if !is_contended || retries.next().is_none() {
+                return Err(self.failed("write to", self.nats.on_write_failure(&error)));
+            }
+            time::sleep(RETRY_DELAY).await;
         };
         let mut applied = self.applied.clone();
         let republished = time::timeout(RETRY_DELAY, applied.wait_for(|it| *it >= revision));
@@ -136,25 +164,56 @@ async fn open_store(nats: &Nats, name: &str, changes: &str) -> Result<Store> {
     Ok(store)
 }
 
+/// A key and its value.
+type Change = (String, Bytes);
+
+/// Applies changes so that their sum is always a state that the bucket has had.
+///
+/// The bucket keeps only the last change of each key. So after a gap, a heartbeat can come before the
+/// change that has overwritten an earlier takeover, and by itself would extend a lease that was lost.
+struct Order<F> {
+    /// The revision of the last change that was applied.
+    applied: watch::Sender<u64>,
+    /// The changes since a gap.
+    held: Vec<(u64, Change)>,
+    apply: F,
+}
+
+impl<F: FnMut(&str, &[u8], u64)> Order<F> {
+    fn next(&self) -> u64 {
+        self.held.last().map_or(*self.applied.borrow(), |it| it.0) + 1
+    }
+
+    fn push(&mut self, revision: u64, change: Change) {
+        self.held.push((revision, change));
+        if revision == *self.applied.borrow() + 1 {
+            self.release();
+        }
+    }
+
+    /// Applies the held changes. The tasks that act on leases share this thread, and so see all or none.
+    fn release(&mut self) {
+        for (revision, (key, value)) in self.held.drain(..) {
+            (self.apply)(&key, &value, revision);
+            self.applied.send_replace(revision);
+        }
+    }
+}
+
 struct Follower<F> {
     store: Store,
     /// The prefix of republished subjects.
     changes: String,
-    /// The revision of the last change that was applied.
-    applied: watch::Sender<u64>,
-    apply: F,
+    republished: Subscriber,
+    order: Order<F>,
 }
 
 impl<F: FnMut(&str, &[u8], u64)> Follower<F> {
-    async fn run(
-        mut self,
-        mut republished: Subscriber,
-        mut refreshes: mpsc::UnboundedReceiver<oneshot::Sender<Result<()>>>,
-    ) {
+    async fn run(mut self, mut refreshes: mpsc::UnboundedReceiver<oneshot::Sender<Result<()>>>) {
         loop {
             // A failure to catch up leaves a gap, so the next event tries again.
             tokio::select! {
-                Some(message) = republished.next() => if !self.apply_next(&message) {
+                Some(message) = self.republished.next() => if !self.apply_next(message) {
                     let _ = self.catch_up().await;
                 },
                 refresh = refreshes.recv() => {
@@ -170,20 +229,21 @@ impl<F: FnMut(&str, &[u8], u64)> Follower<F> {
     }
 
     /// Returns false if an earlier change is missing.
-    fn apply_next(&mut self, message: &Message) -> bool {
-        let revision = message
-            .headers
-            .as_ref()
-            .and_then(|it| it.get(NATS_SEQUENCE));
-        let revision = revision.and_then(|it| it.as_str().parse::<u64>().ok());
-        let next = *self.applied.borrow() + 1;
-        if let Some(key) = message.subject.strip_prefix(&self.changes)
-            && revision == Some(next)
-        {
-            (self.apply)(key, &message.payload, next);
-            self.applied.send_replace(next);
+    fn apply_next(&mut self, message: Message) -> bool {
+        match self.parse(message) {
+            Some((revision, change)) if revision == self.order.next() => {
+                self.order.push(revision, change)
+            }
+            Some((revision, _)) if revision < self.order.next() => {}
+            _ => return false,
         }
-        revision.is_some_and(|it| it <= next)
+        self.order.held.is_empty()
+    }
+
+    fn parse(&self, message: Message) -> Option<(u64, Change)> {
+        let revision = message.headers?.get(NATS_SEQUENCE)?.as_str().parse().ok()?;
+        let key = message.subject.strip_prefix(&self.changes)?.to_owned();
+        Some((revision, (key, message.payload)))
     }
 
     async fn catch_up(&mut self) -> Result<()> {
@@ -193,18 +253,52 @@ impl<F: FnMut(&str, &[u8], u64)> Follower<F> {
             stream,
             ..
         } = &self.store;
+        let mut arrived = BTreeMap::new();
         loop {
-            let next = *self.applied.borrow() + 1;
-            let request = stream.raw_message_builder().sequence(next);
+            // With a request for each change, the end of a busy bucket might never be reached.
+            while let Some(Some(message)) = self.republished.next().now_or_never() {
+                arrived.extend(self.parse(message));
+            }
+            while let Some((revision, change)) = arrived.remove_entry(&self.order.next()) {
+                self.order.push(revision, change);
+            }
+            let request = stream.raw_message_builder().sequence(self.order.next());
             match request.next_by_subject(format!("{prefix}>")).send().await {
                 Ok(message) => {
                     let key = message.subject.strip_prefix(prefix).unwrap_or_default();
-                    (self.apply)(key, &message.payload, message.sequence);
-                    self.applied.send_replace(message.sequence);
+                    self.order
+                        .push(message.sequence, (key.to_owned(), message.payload));
                 }
-                Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => return Ok(()),
+                Err(error) if error.kind() == RawMessageErrorKind::NoMessageFound => {
+                    self.order.release();
+                    return Ok(());
+                }
                 Err(error) => return Err(Error::nats(format_args!("read bucket {name}"), error)),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[test]
+    fn changes_after_a_gap_wait_for_the_end_of_the_bucket() {
+        let seen = RefCell::new(Vec::new());
+        let mut order = Order {
+            applied: watch::Sender::new(0),
+            held: Vec::new(),
+            apply: |_: &str, _: &[u8], revision| seen.borrow_mut().push(revision),
+        };
+        for revision in [1, 3, 4] {
+            order.push(revision, Change::default());
+        }
+        assert_eq!((seen.take(), order.next()), (vec![1], 5));
+        order.release();
+        order.push(5, Change::default());
+        assert_eq!(seen.take(), [3, 4, 5]);
     }
 }

@@ -24,8 +24,11 @@ pub enum Error {
     #[error("a newer owner has fenced this one")]
     Fenced,
     /// A log lacks something that was acknowledged, or cannot be decoded.
-    #[error("the replicated log is damaged: {0}; restore the JetStream store from a backup")]
+    #[error("the replicated log is damaged: {0}; restore the cluster from a backup")]
     Damaged(String),
+    /// A backup cannot be written or restored.
+    #[error("{0}")]
+    Backup(String),
     /// The logical shard has stopped on this node.
     #[error("the logical shard has stopped on this node")]
     Closed,

@@ -78,7 +78,7 @@ impl Joining<'_> {
                     object_store, name, ..
                 } = self.options;
                 return Err(Error::Options(format!(
-                    "NATS has no record of cluster {name:?}, but {object_store} holds its data in folder {folder}; check the NATS account or restore the streams, or start an empty cluster under another name or prefix"
+                    "NATS has no record of cluster {name:?}, but {object_store} holds its data in folder {folder}; check the NATS account, or use another name or prefix to restore a backup or to start an empty cluster"
                 )));
             }
         }

@@ -1,22 +1,28 @@
 //! Connects to NATS, and refuses servers and streams that could lose acknowledged writes.
 
 use std::future::ready;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_nats::jetstream::context::{PublishError, PublishErrorKind};
-use async_nats::jetstream::stream::{Config, PersistenceMode, RetentionPolicy, StorageType};
-use async_nats::jetstream::{Context, ContextBuilder};
-use async_nats::{
-    Client, ConnectError, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, Server,
-    ServerAddr,
+use async_nats::jetstream::context::{GetStreamErrorKind, PublishError, PublishErrorKind};
+use async_nats::jetstream::stream::{
+    ClusterInfo, Config, Info, PersistenceMode, RetentionPolicy, StorageType,
 };
+use async_nats::jetstream::{self, Context, ContextBuilder, ErrorCode};
+use async_nats::{
+    Client, ConnectError, ConnectErrorKind, ConnectOptions, Event, ReconnectToServer, ServerAddr,
+    Subject,
+};
+use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use pelton_shard::log;
+use tokio::sync::watch;
 use tokio::time::{self, Instant};
 
 use crate::error::{Error, Result};
+use crate::holds::{Holds, Notice};
 use crate::options::Options;
 use crate::security::{parse_servers, refusal_hint, secure, without_credentials};
 use crate::task::boxed;
@@ -36,6 +42,12 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time without JetStream after which a connection tries another server.
 const USELESS_AFTER: Duration = Duration::from_secs(4);
 
+/// The same for a server that reaches most of its peers, and so is probably waiting for an election.
+const USELESS_WITH_PEERS_AFTER: Duration = Duration::from_secs(20);
+
+/// The followers of a leader elect no other within 4 s of its last heartbeat.
+const FOLLOWER_SILENCE_MAX: Duration = Duration::from_secs(3);
+
 /// A connection that receives this much during an attempt may have the answer in its queue.
 const BUSY_BYTES: u64 = 256 << 10;
 
@@ -49,28 +61,27 @@ pub(crate) struct Nats {
     pub(crate) jetstream: Context,
     /// The same with a longer timeout.
     pub(crate) setup: Context,
+    /// Shared by all connections of a node.
+    pub(crate) holds: Holds,
+    notices: Subject,
+    /// The server for the next reconnection.
+    next_server: watch::Sender<Option<ServerAddr>>,
+    has_peers: Arc<AtomicBool>,
 }
 
 impl Nats {
     pub(crate) async fn connect(connector: &Connector) -> Result<Nats> {
         let servers = connector.servers();
-        let (moves_on, turns) = (
-            Arc::new(AtomicBool::new(false)),
-            AtomicUsize::new(fastrand::usize(..servers.len())),
-        );
-        let asked = Arc::clone(&moves_on);
+        let next_server = watch::Sender::new(None);
+        let asked = next_server.clone();
         // By itself the client prefers a server that accepts connections, even if that is all it does.
-        let next_server = move |servers: Vec<Server>, _| {
-            let next = || servers.get(turns.fetch_add(1, Ordering::Relaxed) % servers.len().max(1));
-            let next = asked.swap(false, Ordering::Relaxed).then(next).flatten();
-            ready(next.map(|it| ReconnectToServer {
-                addr: it.addr.clone(),
-                delay: None,
-            }))
+        let choose = move |_, _| {
+            let next = asked.send_replace(None);
+            ready(next.map(|addr| ReconnectToServer { addr, delay: None }))
         };
         let connect = connector
             .options()
-            .reconnect_to_server_callback(next_server)
+            .reconnect_to_server_callback(choose)
             .event_callback(|event| async move {
                 if let Event::ServerError(_) = event {
                     log!(WARN, "nats_connection", "NATS: {event}");
@@ -86,33 +97,95 @@ impl Nats {
                 .timeout(SETUP_TIMEOUT)
                 .build(client.clone()),
             client,
+            holds: connector.holds.clone(),
+            notices: connector.notices.clone(),
+            next_server,
+            has_peers: Arc::default(),
         };
         nats.check_server()?;
-        tokio::spawn(boxed(nats.clone().leave_useless_servers(moves_on)));
+        tokio::spawn(boxed(nats.clone().leave_useless_servers(servers.to_vec())));
         Ok(nats)
     }
 
     /// A server that is cut off from its peers still answers pings, so the connection would never break.
-    async fn leave_useless_servers(self, moves_on: Arc<AtomicBool>) {
-        let mut served = Instant::now();
+    async fn leave_useless_servers(self, servers: Vec<ServerAddr>) {
+        let (mut served, mut turn) = (Instant::now(), fastrand::usize(..servers.len()));
         loop {
             time::sleep(ATTEMPT_TIMEOUT).await;
-            // Only a server that reaches the leader of JetStream can answer this.
+            // Only a server that reaches the leader of JetStream, or is that leader, can answer this.
             let account = self.queued(self.setup.query_account()).await;
             let checked = account
                 .and_then(|it| it.map_err(|it| it.to_string()))
                 .map_err(|it| Error::nats("reach JetStream", it))
                 .and_then(|_| self.check_server());
+            let patience = match self.has_peers.load(Ordering::Relaxed) {
+                true => USELESS_WITH_PEERS_AFTER,
+                false => USELESS_AFTER,
+            };
             match checked {
                 Ok(()) => served = Instant::now(),
-                Err(error) if served.elapsed() >= USELESS_AFTER => {
-                    log!(WARN, "nats_connection", "{error}; trying another server");
-                    moves_on.store(true, Ordering::Relaxed);
-                    let _ = self.client.force_reconnect().await;
+                Err(error) if served.elapsed() >= patience => {
+                    turn = (turn + 1) % servers.len();
+                    self.move_to(servers[turn].clone(), &error.to_string())
+                        .await;
                     served = Instant::now();
                 }
                 Err(_) => {}
             }
+        }
+    }
+
+    pub(crate) async fn move_to(&self, server: ServerAddr, reason: &str) {
+        log!(WARN, "nats_connection", "{reason}; trying another server");
+        self.next_server.send_replace(Some(server));
+        let _ = self.client.force_reconnect().await;
+    }
+
+    /// Records whether the connected server is known to reach a majority of all.
+    pub(crate) fn set_has_peers(&self, has_peers: bool) {
+        self.has_peers.store(has_peers, Ordering::Relaxed);
+    }
+
+    /// Applies the notices of all nodes and backups to the holds, in the background.
+    pub(crate) async fn follow_notices(&self) -> Result<()> {
+        let notices = self.client.subscribe(self.notices.clone()).await;
+        let mut notices = notices.map_err(|it| Error::nats("subscribe", it))?;
+        let holds = self.holds.clone();
+        holds.on_subscribed();
+        tokio::spawn(boxed(async move {
+            while let Some(message) = notices.next().await {
+                // A later release may have more kinds.
+                if let Ok(notice) = serde_json::from_slice(&message.payload) {
+                    holds.apply(notice);
+                }
+            }
+        }));
+        Ok(())
+    }
+
+    pub(crate) async fn broadcast(&self, notice: Notice) {
+        let notice = serde_json::to_vec(&notice).expect("a notice has no maps");
+        let _ = self
+            .client
+            .publish(self.notices.clone(), notice.into())
+            .await;
+    }
+
+    /// Tells all nodes, including this one, that JetStream is full. A leader steps down as it refuses a
+    /// write, so the others would see only an election.
+    pub(crate) fn on_full(&self) {
+        let nats = self.clone();
+        tokio::spawn(boxed(async move { nats.broadcast(Notice::Full).await }));
+    }
+
+    /// Notices a full JetStream, and describes the failure.
+    pub(crate) fn on_write_failure(&self, error: &(dyn std::error::Error + 'static)) -> String {
+        match error_code(error) {
+            Some(ErrorCode::INSUFFICIENT_RESOURCES | ErrorCode::ACCOUNT_RESOURCES_EXCEEDED) => {
+                self.on_full();
+                format!("JetStream is full ({error})")
+            }
+            _ => write_failure(error),
         }
     }
 
@@ -160,6 +233,8 @@ pub(crate) struct Connector {
     servers: Vec<ServerAddr>,
     options: ConnectOptions,
     refusal_hint: String,
+    holds: Holds,
+    notices: Subject,
 }
 
 impl Connector {
@@ -180,6 +255,8 @@ impl Connector {
             options: secure(connect, options, &servers)?,
             servers: servers.into_iter().map(without_credentials).collect(),
             refusal_hint: refusal_hint(options),
+            holds: Holds::default(),
+            notices: format!("{}.notices", options.name).into(),
         })
     }
 
@@ -223,13 +300,49 @@ pub(crate) fn host_of(server: &ServerAddr) -> String {
 
 /// Describes a failed write to a stream or a bucket. The client reports a missing stream whenever nobody
 /// answers for it, as in every election.
-pub(crate) fn write_failure(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut causes = std::iter::successors(Some(error), |it| it.source());
-    let publish = causes.find_map(|it| it.downcast_ref::<PublishError>());
-    match publish.map(PublishError::kind) {
+fn write_failure(error: &(dyn std::error::Error + 'static)) -> String {
+    match cause(error).map(PublishError::kind) {
         Some(PublishErrorKind::StreamNotFound) => "it has no leader or does not exist".to_owned(),
         _ => error.to_string(),
     }
+}
+
+pub(crate) fn error_code(error: &(dyn std::error::Error + 'static)) -> Option<ErrorCode> {
+    cause(error).map(jetstream::Error::error_code)
+}
+
+fn cause<'a, T: std::error::Error + 'static>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> Option<&'a T> {
+    std::iter::successors(Some(error), |it| it.source()).find_map(|it| it.downcast_ref())
+}
+
+pub(crate) fn is_missing(kind: &GetStreamErrorKind) -> bool {
+    matches!(kind, GetStreamErrorKind::JetStream(it) if it.error_code() == ErrorCode::STREAM_NOT_FOUND)
+}
+
+/// Returns the sequences of a stream, unless the answer may lack acknowledged ones.
+pub(crate) fn current_bounds(info: Result<Info, impl ToString>) -> Result<Range<u64>, String> {
+    let Info { cluster, state, .. } = info.map_err(|it| it.to_string())?;
+    match cluster.as_ref().is_none_or(is_from_leader) {
+        true => Ok(state.first_sequence.max(1)..state.last_sequence + 1),
+        false => Err("it has no leader".to_owned()),
+    }
+}
+
+/// A follower can answer from what it has applied so far, and a leader that is cut off does so for up
+/// to 20 s. The replicas are all but the server that answers.
+fn is_from_leader(
+    ClusterInfo {
+        leader, replicas, ..
+    }: &ClusterInfo,
+) -> bool {
+    // A replica that was never heard has a silence of zero.
+    let heard = replicas
+        .iter()
+        .filter(|it| !it.active.is_zero() && it.active < FOLLOWER_SILENCE_MAX);
+    let is_own = |leader: &String| replicas.iter().all(|it| it.name != *leader);
+    leader.as_ref().is_some_and(is_own) && 2 * heard.count() >= replicas.len()
 }
 
 /// Returns a context whose requests time out soon enough to be repeated.
@@ -301,6 +414,7 @@ pub(crate) fn check_stream(config: &Config, is_bucket: bool) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use async_nats::jetstream::kv::{PutError, PutErrorKind, UpdateError};
+    use serde_json::json;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -324,6 +438,22 @@ mod tests {
         }
         let other = PublishError::new(PublishErrorKind::BrokenPipe);
         assert_eq!(write_failure(&other), "broken pipe");
+    }
+
+    #[test]
+    fn only_a_leader_that_hears_a_quorum_is_believed() {
+        for (leader, [b, c], expected) in [
+            (Some("a"), [1, 60], true),
+            (Some("a"), [4, 4], false),
+            (Some("a"), [0, 4], false),
+            (Some("b"), [1, 1], false),
+            (None, [1, 1], false),
+        ] {
+            let peer = |name, s: u64| json!({ "name": name, "current": true, "active": s * 1_000_000_000 });
+            let info = json!({ "leader": leader, "replicas": [peer("b", b), peer("c", c)] });
+            let info = serde_json::from_value(info).unwrap();
+            assert_eq!(is_from_leader(&info), expected, "{info:?}");
+        }
     }
 
     #[test]

@@ -24,7 +24,9 @@ use crate::options::Options;
 use crate::owner::{ROUND, own};
 use crate::placement::{Balancer, Change};
 use crate::probe::watch_store;
+use crate::role::Role;
 use crate::session::{Access, Session};
+use crate::space::{keep_space, measure};
 use crate::task::boxed;
 use crate::threads::Threads;
 use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
@@ -58,7 +60,12 @@ impl Node {
         check: impl Fn(u32) -> Result<(), String> + Send + Sync + 'static,
     ) -> Result<Node> {
         let threads = Threads::start()?;
-        let session = threads.run(Session::open(options, threads.data.clone(), false, check))?;
+        let session = threads.run(Session::open(
+            options,
+            threads.data.clone(),
+            Role::Node,
+            check,
+        ))?;
         Ok(Node {
             session,
             tasks: None,
@@ -80,6 +87,8 @@ impl Node {
         let (runtime, session) = (&self.threads.control, || Arc::clone(&self.session));
         runtime.spawn(boxed(coordinate(session())));
         runtime.spawn(boxed(watch_store(session())));
+        runtime.spawn(boxed(measure(session())));
+        self.threads.data.bulk.spawn(boxed(keep_space(session())));
         runtime.spawn(boxed(sweep_calls(session())));
         let (mut records, notified) = (self.session.records.clone(), Arc::clone(&host));
         runtime.spawn(boxed(async move {
@@ -310,6 +319,7 @@ impl Cluster for Client {
             has_lease: view.has_lease(),
             object_store_error: access.error(),
             is_giving_way: matches!(access, Access::FailsAlone(_)),
+            stores: self.session.stores(),
             nodes: view.nodes(),
             shards,
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,13 +14,16 @@ use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfi
 use pelton_shard::text::without_secrets;
 
 use crate::error::{Error, Result};
+use crate::holds::{Hold, Holds};
 
 /// The objects below one prefix. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Objects {
     store: Arc<dyn ObjectStore>,
     prefix: Path,
-    failures: Arc<AtomicUsize>,
+    requests: Arc<AtomicU64>,
+    failures: Arc<AtomicU64>,
+    holds: Holds,
 }
 
 /// Omits the store, which holds credentials.
@@ -58,38 +61,45 @@ impl Objects {
         check_endpoint(&builder)?;
         check_keys(&builder)?;
         let store = Arc::new(builder.with_retry(retry).build().map_err(failed)?);
-        Ok(Objects {
-            store,
-            prefix,
-            failures: Arc::default(),
-        })
+        Ok(Objects::with_store(store, prefix))
     }
 
     #[cfg(test)]
     pub(crate) fn in_memory() -> Objects {
+        let store = Arc::new(object_store::memory::InMemory::new());
+        Objects::with_store(store, Path::default())
+    }
+
+    fn with_store(store: Arc<dyn ObjectStore>, prefix: Path) -> Objects {
         Objects {
-            store: Arc::new(object_store::memory::InMemory::new()),
-            prefix: Path::default(),
+            store,
+            prefix,
+            requests: Arc::default(),
             failures: Arc::default(),
+            holds: Holds::default(),
         }
     }
 
     pub(crate) fn folder(&self, name: &str) -> Objects {
         Objects {
-            store: Arc::clone(&self.store),
             prefix: self.path(name),
-            failures: Arc::clone(&self.failures),
+            ..self.clone()
         }
     }
 
+    /// Makes deletes wait for `holds`.
+    pub(crate) fn with_holds(self, holds: Holds) -> Objects {
+        Objects { holds, ..self }
+    }
+
     pub(crate) async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        let put = self.store.put(&self.path(name), bytes.into()).await;
+        let put = self.request().put(&self.path(name), bytes.into()).await;
         put.map(drop).map_err(|it| self.failed(it))
     }
 
     /// Returns `None` if there is no such object.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Bytes>> {
-        match self.store.get(&self.path(name)).await {
+        match self.request().get(&self.path(name)).await {
             Ok(object) => object.bytes().await.map(Some).map_err(|it| self.failed(it)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failed(error)),
@@ -98,28 +108,29 @@ impl Objects {
 
     /// Returns `None` if there is no such object.
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        match self.store.get_range(&self.path(name), range).await {
+        match self.request().get_range(&self.path(name), range).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             result => result.map(Some).map_err(|it| self.failed(it)),
         }
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
-        match self.store.delete(&self.path(name)).await {
+        self.holds.wait(Hold::Deletes).await;
+        match self.request().delete(&self.path(name)).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed(error)),
         }
     }
 
     pub(crate) async fn names(&self) -> Result<Vec<String>> {
-        let objects = self.store.list(Some(&self.prefix));
+        let objects = self.request().list(Some(&self.prefix));
         let names = objects.map_ok(|it| it.location.filename().unwrap_or_default().to_owned());
         names.try_collect().await.map_err(|it| self.failed(it))
     }
 
     /// Returns the folders directly below this one.
     pub(crate) async fn folders(&self) -> Result<Vec<String>> {
-        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let listed = self.request().list_with_delimiter(Some(&self.prefix)).await;
         let listed = listed.map_err(|error| match self.failed(error) {
             Error::Objects(text) if text.contains("AccessDenied") => Error::Objects(format!(
                 "{text}; the keys need the permission s3:ListBucket"
@@ -131,8 +142,18 @@ impl Objects {
     }
 
     /// Returns the number of failed requests, in all folders.
-    pub(crate) fn failures(&self) -> usize {
+    pub(crate) fn failures(&self) -> u64 {
         self.failures.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of requests, in all folders.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Ordering::Relaxed)
+    }
+
+    fn request(&self) -> &Arc<dyn ObjectStore> {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+        &self.store
     }
 
     fn failed(&self, error: object_store::Error) -> Error {

@@ -1,20 +1,29 @@
 //! One connection to each NATS server, so that an append can go straight to the leader of its stream.
 //! Through any other server it takes one more round trip, and its bytes are copied once more.
+//!
+//! These connections also show which servers reach each other.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::connection::State;
 use async_nats::jetstream::Context;
-use async_nats::{Event, ServerInfo};
+use async_nats::{Event, ServerAddr, ServerInfo};
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _};
 use pelton_shard::log;
 
 use crate::error::{Error, Result};
-use crate::nats::{Connector, attempt_context, check_version, host_of};
+use crate::nats::{Connector, Nats, attempt_context, check_version, host_of};
 use crate::task::boxed;
 
 /// The time after which a server that has not answered is reported.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The probes in a row that reach only a minority of the servers before a connection moves.
+const CUT_OFF_AFTER: u32 = 3;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -22,6 +31,7 @@ pub(crate) struct Servers(Arc<[Server]>);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
+    address: ServerAddr,
     client: async_nats::Client,
     jetstream: Context,
 }
@@ -33,7 +43,8 @@ impl Server {
     }
 
     /// The other connections work without this server, so a mistyped URL would go unnoticed.
-    async fn report_if_unreachable(self, host: String) {
+    async fn report_if_unreachable(self) {
+        let host = host_of(&self.address);
         tokio::time::sleep(CONNECT_PATIENCE).await;
         if self.jetstream().is_none() {
             log!(
@@ -64,15 +75,55 @@ impl Servers {
             let client = connect.retry_on_initial_connect().connect(address).await;
             let client = client.map_err(|it| Error::nats("connect", it))?;
             let server = Server {
+                address: address.clone(),
                 jetstream: attempt_context(&client),
                 client,
             };
-            tokio::spawn(boxed(
-                server.clone().report_if_unreachable(host_of(address)),
-            ));
+            tokio::spawn(boxed(server.clone().report_if_unreachable()));
             servers.push(server);
         }
         Ok(Servers(servers.into()))
+    }
+
+    /// Moves `nats` away from any server that passes its messages on to only a minority. Asking that
+    /// server would not do: if it leads JetStream, it answers as usual for up to 20 s.
+    pub(crate) async fn avoid_cut_off(self, nats: Nats) {
+        let (subject, mut inboxes, mut failures) = (nats.client.new_inbox(), Vec::new(), 0);
+        for server in self.0.iter() {
+            let inbox = server.client.subscribe(subject.clone()).await;
+            inboxes.extend(inbox.map(|inbox| (server, inbox)));
+        }
+        while nats
+            .client
+            .publish(subject.clone(), Bytes::new())
+            .await
+            .is_ok()
+        {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+            let (mut reached, mut missed) = (0, Vec::new());
+            for (server, inbox) in &mut inboxes {
+                match std::iter::from_fn(|| inbox.next().now_or_never()?).count() {
+                    0 => missed.extend(server.jetstream().map(|_| server.address.clone())),
+                    _ => reached += 1,
+                }
+            }
+            nats.set_has_peers(2 * reached > self.0.len());
+            // If not even its own server is reached, the connection is merely busy or broken.
+            failures = if (1..missed.len()).contains(&reached) {
+                failures + 1
+            } else {
+                0
+            };
+            if let Some(next) = fastrand::choice(missed).filter(|_| failures >= CUT_OFF_AFTER) {
+                let name = nats.client.server_info().server_name;
+                nats.move_to(
+                    next,
+                    &format!("NATS: server {name:?} is cut off from its peers"),
+                )
+                .await;
+                failures = 0;
+            }
+        }
     }
 
     /// Returns the connected server of this name.

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use pelton_shard::cluster::SharedRecords;
+use pelton_shard::cluster::{ShardSize, SharedRecords, StoreStatus};
 use pelton_shard::{KvWrite, log};
 use tokio::sync::watch;
 use tokio::time::{self, Instant};
@@ -14,11 +14,14 @@ use tokio::time::{self, Instant};
 use crate::bucket::Bucket;
 use crate::error::{Error, Result};
 use crate::joining::Joining;
-use crate::log::JetStream;
-use crate::nats::{Connector, Nats, RETRY_DELAY};
+use crate::log::{JetStream, Spills};
+use crate::nats::{Connector, Nats, RETRY_DELAY, retry_during_election};
 use crate::objects::Objects;
 use crate::options::Options;
+use crate::reserve::Reserve;
+use crate::role::Role;
 use crate::servers::Servers;
+use crate::task::boxed;
 use crate::threads::{DataThreads, run_on};
 use crate::view::{Activity, Lease, NodeId, Phase, View, to_json, unique_id};
 use crate::volume::ReplicatedVolume;
@@ -62,6 +65,8 @@ pub(crate) struct Session {
     pub(crate) phase: watch::Sender<Phase>,
     /// The shards that run on this node, each with its last load.
     pub(crate) running: watch::Sender<BTreeMap<u32, (ReplicatedVolume, f64)>>,
+    /// Their last measured sizes.
+    pub(crate) sizes: watch::Sender<BTreeMap<u32, ShardSize>>,
     /// The last failure that may lie with this node, unless it has started a shard since.
     pub(crate) failure: watch::Sender<Option<(Instant, String)>>,
     /// Whether a shard has stopped during the drain without storing all that it had accepted.
@@ -69,12 +74,11 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// Connects to the cluster, and creates it if it does not exist. With `is_import` it must be new.
-    /// `check` can refuse its number of logical shards.
+    /// Connects to the cluster. `check` can refuse its number of logical shards.
     pub(crate) async fn open(
         options: Options,
         data: DataThreads,
-        is_import: bool,
+        role: Role,
         check: impl Fn(u32) -> Result<(), String>,
     ) -> Result<Arc<Session>> {
         options.check()?;
@@ -83,6 +87,8 @@ impl Session {
         let for_data = connector.clone();
         let nats = run_on(&data.commits, async move { Nats::connect(&for_data).await });
         let (control, nats) = tokio::try_join!(Nats::connect(&connector), nats)?;
+        retry_during_election(|| role.check(&control, &options.name)).await?;
+        control.follow_notices().await?;
         let (id, started) = (unique_id(), Instant::now());
         let (changes, view) = watch::channel(View::new(id.clone(), started));
         let apply = move |key: &str, value: &[u8], revision| {
@@ -92,7 +98,13 @@ impl Session {
                 }
             });
         };
-        let leases = Bucket::open(&control, &format!("{}-leases", options.name), apply).await?;
+        let (name, reserve) = (
+            format!("{}-leases", options.name),
+            Reserve::new(&control, &options.name),
+        );
+        let leases = reserve
+            .release_if_stuck(Bucket::open(&control, &name, apply))
+            .await?;
         let (changes, records) = watch::channel((SharedRecords::new(), 0));
         let apply = move |key: &str, value: &[u8], revision| {
             let key = URL_SAFE_NO_PAD
@@ -108,7 +120,7 @@ impl Session {
         let joining = Joining {
             options: &options,
             id: &id,
-            is_import,
+            is_import: role == Role::Import,
             leases: &leases,
             view: &view,
         };
@@ -118,6 +130,9 @@ impl Session {
             async move { Servers::connect(&connector).await },
         )
         .await?;
+        for connection in [control, nats.clone()] {
+            tokio::spawn(boxed(servers.clone().avoid_cut_off(connection)));
+        }
         Ok(Arc::new(Session {
             options,
             id,
@@ -136,27 +151,29 @@ impl Session {
             records,
             phase: watch::Sender::default(),
             running: watch::Sender::default(),
+            sizes: watch::Sender::default(),
         }))
+    }
+
+    /// See [`JetStream::open`].
+    pub(crate) async fn open_stream(&self, shard: u32, reached: u64) -> Result<JetStream> {
+        let spills = Spills::new(self.objects.folder(&format!("log-{shard}")));
+        let cluster = &self.options.name;
+        JetStream::open(&self.nats, &self.servers, spills, cluster, shard, reached).await
+    }
+
+    /// Returns the folder of a shard's packs.
+    pub(crate) fn packs(&self, shard: u32) -> Objects {
+        let folder = self.objects.folder(&format!("shard-{shard}"));
+        folder.with_holds(self.nats.holds.clone())
     }
 
     /// Fences a shard's log with the epoch of `lease`, and replays it.
     pub(crate) async fn open_volume(&self, shard: u32, lease: &Lease) -> Result<ReplicatedVolume> {
-        let stream = JetStream::open(
-            &self.nats,
-            &self.servers,
-            &self.options.name,
-            shard,
-            lease.reached,
-        )
-        .await?;
-        let (objects, cache) = (
-            self.objects.folder(&format!("shard-{shard}")),
-            self.options.cache.clone(),
-        );
         let open = ReplicatedVolume::open(
-            stream,
-            objects,
-            cache,
+            self.open_stream(shard, lease.reached).await?,
+            self.packs(shard),
+            self.options.cache.clone(),
             self.data.clone(),
             lease.epoch,
             lease.reached,
@@ -208,6 +225,16 @@ impl Session {
                 "another node has just changed it",
             )
         })
+    }
+
+    pub(crate) fn stores(&self) -> StoreStatus {
+        StoreStatus {
+            is_jetstream_full: self.nats.holds.is_full(),
+            jetstream_refusals: self.nats.holds.refusals(),
+            object_requests: self.objects.requests(),
+            object_failures: self.objects.failures(),
+            sizes: self.sizes.borrow().clone(),
+        }
     }
 
     pub(crate) fn activity(&self) -> BTreeMap<u32, Activity> {

@@ -178,10 +178,37 @@ pub struct Status {
     /// Whether it leaves its shards to other nodes, because they can use the object store.
     #[serde(default)]
     pub is_giving_way: bool,
+    /// Its use of JetStream and the object store.
+    #[serde(default)]
+    pub stores: StoreStatus,
     /// Oldest first.
     pub nodes: Vec<NodeStatus>,
     /// By number.
     pub shards: Vec<ShardStatus>,
+}
+
+/// A node's use of JetStream and the object store. Counts begin at its start.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StoreStatus {
+    /// Whether its writes wait for space in JetStream.
+    pub is_jetstream_full: bool,
+    /// The writes of all nodes that JetStream has refused for lack of space.
+    pub jetstream_refusals: u64,
+    /// Its requests to the object store.
+    pub object_requests: u64,
+    /// Those that have failed.
+    pub object_failures: u64,
+    /// Of the logical shards that it serves, a few seconds ago.
+    pub sizes: BTreeMap<u32, ShardSize>,
+}
+
+/// The bytes that a logical shard has stored.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct ShardSize {
+    /// In each replica of its JetStream stream.
+    pub stream_bytes: u64,
+    /// In its packs in the object store.
+    pub pack_bytes: u64,
 }
 
 /// One node of a cluster.

@@ -5,12 +5,14 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
-use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use tokio::time;
+use tokio::time::{self, Instant};
 
+use super::reader::Reader;
+use super::stream::Stream;
 use crate::error::{Error, Result};
 use crate::nats::RETRY_DELAY;
 
@@ -25,26 +27,9 @@ const LZ4: u8 = 2;
 /// Compressing a smaller batch saves no time.
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
 
-/// Messages that a replay requests ahead.
-const READS_IN_FLIGHT: usize = 32;
-
-/// A replicated sequence of messages, numbered from 1.
-pub(crate) trait Stream: Send + Sync {
-    /// Returns the sequences that exist. The answer can be out of date.
-    fn bounds(&self) -> impl Future<Output = Result<Range<u64>>> + Send;
-
-    /// Appends a message if it gets `sequence`. After an error it may have been appended, or may be
-    /// appended later.
-    fn append(&self, sequence: u64, message: Bytes) -> impl Future<Output = Result<()>> + Send;
-
-    /// Returns a message, unless it has been trimmed or is not known to exist yet.
-    fn get(&self, sequence: u64) -> impl Future<Output = Result<Option<Bytes>>> + Send;
-
-    /// Starts to remove the messages before `sequence`. This may fail silently.
-    fn trim(&self, sequence: u64);
-
-    fn message_bytes_max(&self) -> usize;
-}
+/// How long a stream must look too short before that counts as a loss. A leader that was replaced can
+/// answer for a few seconds.
+const CONFIRM_LOSS_FOR: Duration = Duration::from_secs(5);
 
 /// Precedes each piece of a batch.
 #[derive(Debug, Serialize, Deserialize)]
@@ -97,13 +82,8 @@ impl<S: Stream> Journal<S> {
         let fence = Header::encode(PLAIN, epoch, [true, true], &[]);
         let mut attempts = 0;
         loop {
-            let bounds = stream.bounds().await?;
+            let bounds = bounds_reaching(&stream, reached).await?;
             let (last, next) = (bounds.end - 1, bounds.end);
-            if last < reached {
-                return Err(Error::Damaged(format!(
-                    "it ends at {last} but had reached {reached}"
-                )));
-            }
             if !bounds.is_empty() {
                 let message = stream.get(last).await?;
                 let message = message.ok_or_else(|| {
@@ -146,55 +126,6 @@ impl<S: Stream> Journal<S> {
         &self.stream
     }
 
-    /// Calls `each` with every whole batch and its first sequence. Returns the first sequence of the
-    /// stream. Fails if an earlier owner's trim overtakes the replay.
-    pub(super) async fn replay(
-        &self,
-        mut each: impl FnMut(u64, &[u8]) -> Result<()>,
-    ) -> Result<u64> {
-        let first = self.stream.bounds().await?.start;
-        let get = |sequence| async move { (sequence, self.stream.get(sequence).await) };
-        let mut messages = stream::iter(first..self.next)
-            .map(get)
-            .buffered(READS_IN_FLIGHT);
-        let (mut batch, mut start, mut epoch) = (Vec::new(), None, 0);
-        while let Some((sequence, message)) = messages.next().await {
-            let missing = || {
-                Error::nats(
-                    "replay the log",
-                    format_args!("message {sequence} is unavailable"),
-                )
-            };
-            let message = message?.ok_or_else(missing)?;
-            let (header, piece) = Header::decode(&message, sequence)?;
-            if header.epoch < std::mem::replace(&mut epoch, header.epoch) {
-                return Err(Error::Damaged(format!(
-                    "a fenced owner wrote message {sequence}"
-                )));
-            }
-            // A batch that its owner did not finish was never acknowledged.
-            if header.is_first {
-                batch.clear();
-                start = Some(sequence);
-            }
-            batch.extend_from_slice(piece);
-            if let Some(start) = start.take_if(|_| header.is_last)
-                && !batch.is_empty()
-            {
-                let corrupt = || Error::Damaged(format!("batch {start} cannot be decompressed"));
-                each(
-                    start,
-                    &decompress(header.format, &batch).ok_or_else(corrupt)?,
-                )?;
-            }
-        }
-        // Only a later owner trims past this one's fence.
-        match first < self.next {
-            true => Ok(first),
-            false => Err(Error::Fenced),
-        }
-    }
-
     /// Returns once a quorum has synced all of `batch`, however long NATS is away. After an error, or
     /// if the future is dropped, the journal must not be used again.
     pub(super) async fn append(&mut self, batch: &[u8]) -> Result<()> {
@@ -221,18 +152,72 @@ impl<S: Stream> Journal<S> {
         match self.stream.get(self.next).await {
             Ok(Some(found)) if found == *message => Ok(true),
             Ok(Some(_)) => Err(Error::Fenced),
-            Ok(None) => match self.stream.bounds().await {
+            Ok(None) => match bounds_reaching(&self.stream, self.last()).await {
                 Ok(bounds) if bounds.start > self.next => Err(Error::Fenced),
-                Ok(bounds) if bounds.end < self.next => Err(Error::Damaged(format!(
-                    "it ends at {} but had reached {}",
-                    bounds.end - 1,
-                    self.last()
-                ))),
+                Err(error @ Error::Damaged(_)) => Err(error),
                 _ => Ok(false),
             },
             Err(_) => Ok(false),
         }
     }
+}
+
+/// Returns the sequences that exist. Fails if they end before `reached`, which was acknowledged.
+pub(crate) async fn bounds_reaching(stream: &impl Stream, reached: u64) -> Result<Range<u64>> {
+    let began = Instant::now();
+    loop {
+        let bounds = stream.bounds().await?;
+        match bounds.end - 1 {
+            last if last >= reached => return Ok(bounds),
+            _ if began.elapsed() < CONFIRM_LOSS_FOR => time::sleep(RETRY_DELAY).await,
+            last => {
+                return Err(Error::Damaged(format!(
+                    "it ends at {last} but had reached {reached}"
+                )));
+            }
+        }
+    }
+}
+
+/// Calls `each` with every whole batch and its first sequence. `spilled` are the messages just before
+/// `range`.
+pub(super) async fn read_batches(
+    stream: &impl Stream,
+    spilled: Vec<Bytes>,
+    range: Range<u64>,
+    mut each: impl FnMut(u64, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let sequences = range.start - spilled.len() as u64..range.end;
+    let (mut spilled, mut reader) = (spilled.into_iter(), Reader::new(stream, range));
+    let (mut batch, mut start, mut epoch) = (Vec::new(), None, 0);
+    for sequence in sequences {
+        let message = match spilled.next() {
+            Some(message) => message,
+            None => reader.next().await?,
+        };
+        let (header, piece) = Header::decode(&message, sequence)?;
+        if header.epoch < std::mem::replace(&mut epoch, header.epoch) {
+            return Err(Error::Damaged(format!(
+                "a fenced owner wrote message {sequence}"
+            )));
+        }
+        // A batch that its owner did not finish was never acknowledged.
+        if header.is_first {
+            batch.clear();
+            start = Some(sequence);
+        }
+        batch.extend_from_slice(piece);
+        if let Some(start) = start.take_if(|_| header.is_last)
+            && !batch.is_empty()
+        {
+            let corrupt = || Error::Damaged(format!("batch {start} cannot be decompressed"));
+            each(
+                start,
+                &decompress(header.format, &batch).ok_or_else(corrupt)?,
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the smaller form of a batch, and its format. NATS copies every byte several times on each of

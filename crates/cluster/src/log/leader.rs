@@ -13,7 +13,7 @@ use crate::task::boxed;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The channels serve as shared cells, and have no receivers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Leader {
     servers: Servers,
     stream: Stream<()>,

@@ -3,9 +3,13 @@
 mod jetstream;
 mod journal;
 mod leader;
+mod reader;
 mod record;
+mod replay;
 #[cfg(test)]
 pub(crate) mod simulated;
+mod spills;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +17,12 @@ use tokio::sync::watch;
 
 pub(crate) use self::jetstream::JetStream;
 use self::journal::Journal;
-pub(crate) use self::journal::{FORMAT, Stream};
+pub(crate) use self::journal::{FORMAT, bounds_reaching};
 pub(crate) use self::record::{Manifest, Part, Record};
+use self::replay::Replay;
+pub(crate) use self::replay::export;
+pub(crate) use self::spills::Spills;
+pub(crate) use self::stream::Stream;
 use crate::error::{Error, Result};
 
 /// A snapshot is written only after this many times its size, to bound its share of the stream.
@@ -33,7 +41,8 @@ pub(crate) struct Log<S> {
 }
 
 impl<S: Stream> Log<S> {
-    /// Fences all lower epochs, and then passes every record to `each`.
+    /// Fences all lower epochs, and then passes every record to `each`. If the log has spills, that
+    /// starts again from an earlier record.
     pub(crate) async fn open(
         stream: S,
         epoch: u64,
@@ -41,33 +50,30 @@ impl<S: Stream> Log<S> {
         mut each: impl FnMut(&Record) -> Result<()>,
     ) -> Result<Log<S>> {
         let journal = Journal::fence(stream, epoch, reached).await?;
-        let (mut manifest, mut has_snapshot) = (Manifest::default(), false);
-        let replay = journal.replay(|sequence, batch| {
-            let records: Vec<Record> = postcard::from_bytes(batch)
-                .map_err(|error| Error::Damaged(format!("batch {sequence}: {error}")))?;
-            for record in &records {
-                has_snapshot |= matches!(record, Record::Snapshot(_));
-                manifest.apply(record, sequence);
-                each(record)?;
-            }
-            Ok(())
-        });
-        let first = replay.await?;
-        let oldest = manifest.oldest_write().unwrap_or(first);
-        if first > 1 && (!has_snapshot || oldest < first) {
-            // A later owner's trim rests on a snapshot that this replay has not reached.
-            if journal.stream().bounds().await?.end > journal.last() + 1 {
-                return Err(Error::Fenced);
-            }
-            return Err(Error::Damaged(format!(
-                "its messages before {first} were removed"
-            )));
+        let stream = journal.stream();
+        let range = stream.bounds().await?.start..journal.last() + 1;
+        // This owner's fence is removed only after a later one's.
+        if range.is_empty() {
+            return Err(Error::Fenced);
         }
+        let mut replay = Replay::run(stream, Vec::new(), range.clone(), &mut each).await?;
+        // Spills are rare, and other takeovers must not wait for the object store.
+        if replay.check().is_err() {
+            let spilled = stream.spilled(range.start).await?;
+            if !spilled.is_empty() {
+                replay = Replay::run(stream, spilled, range.clone(), each).await?;
+            }
+        }
+        // A later owner's trim rests on a snapshot that this replay has not reached.
+        if replay.check().is_err() && stream.bounds().await?.end > range.end {
+            return Err(Error::Fenced);
+        }
+        replay.check()?;
         Ok(Log {
             journal,
-            manifest: watch::Sender::new(manifest),
+            can_trim: replay.can_trim(),
+            manifest: watch::Sender::new(replay.manifest),
             bytes_until_snapshot: 0,
-            can_trim: false,
         })
     }
 
@@ -98,9 +104,18 @@ impl<S: Stream> Log<S> {
 
     /// Removes the messages that only removed segments need, if that is due. Fails like an append.
     pub(crate) async fn trim(&mut self) -> Result<()> {
-        if !self.can_trim || self.bytes_until_snapshot > 0 {
-            return Ok(());
+        match self.can_trim && self.bytes_until_snapshot == 0 {
+            true => self.trim_now().await,
+            false => Ok(()),
         }
+    }
+
+    pub(crate) fn can_trim(&self) -> bool {
+        self.can_trim
+    }
+
+    /// Trims even if the last snapshot is recent.
+    pub(crate) async fn trim_now(&mut self) -> Result<()> {
         let manifest = Box::new(self.manifest.borrow().clone());
         let keep_from = manifest.oldest_write().unwrap_or(self.last() + 1);
         let batch = encode(&[Record::Snapshot(manifest)]);
@@ -112,6 +127,6 @@ impl<S: Stream> Log<S> {
     }
 }
 
-fn encode(records: &[Record]) -> Vec<u8> {
+pub(crate) fn encode(records: &[Record]) -> Vec<u8> {
     postcard::to_stdvec(records).expect("records have known lengths")
 }

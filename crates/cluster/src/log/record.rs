@@ -37,6 +37,15 @@ pub(crate) enum Record {
     Snapshot(Box<Manifest>),
 }
 
+impl Record {
+    pub(crate) fn part(&self) -> Option<Part> {
+        match self {
+            Record::Part(part) => Some(*part),
+            _ => None,
+        }
+    }
+}
+
 /// An object that holds a range of a pack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Part {

@@ -9,8 +9,10 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time;
 
-use super::journal::Stream;
+use super::spills::Spills;
+use super::stream::Stream;
 use crate::error::{Error, Result};
+use crate::objects::Objects;
 
 #[derive(Debug)]
 pub(crate) struct State {
@@ -21,23 +23,37 @@ pub(crate) struct State {
     /// Whether an append must name the right sequence.
     pub(crate) is_fenced: bool,
     pub(crate) message_bytes_max: usize,
+    /// The number of queries that a former leader will answer, with an empty stream.
+    pub(crate) stale_answers: u32,
     rng: fastrand::Rng,
 }
 
 /// Clones share the messages.
 #[derive(Clone, Debug)]
-pub(crate) struct SimulatedStream(Arc<watch::Sender<State>>);
+pub(crate) struct SimulatedStream(Arc<watch::Sender<State>>, Spills);
 
 impl SimulatedStream {
     pub(crate) fn new(seed: u64) -> SimulatedStream {
-        SimulatedStream(Arc::new(watch::Sender::new(State {
+        let state = State {
+            stale_answers: 0,
             messages: BTreeMap::new(),
             next: 1,
             fault_rate: 0.0,
             is_fenced: true,
             message_bytes_max: 64 << 10,
             rng: fastrand::Rng::with_seed(seed),
-        })))
+        };
+        let spills = Spills::new(Objects::in_memory());
+        SimulatedStream(Arc::new(watch::Sender::new(state)), spills)
+    }
+
+    pub(crate) async fn spill(&self) -> Result<()> {
+        let sequence = self.1.copy(self).await?.unwrap_or(0);
+        let purge = move |state: &mut State| {
+            state.messages = state.messages.split_off(&sequence);
+            Ok(())
+        };
+        self.request(purge).await
     }
 
     pub(crate) fn with<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
@@ -96,6 +112,10 @@ impl SimulatedStream {
 
 impl Stream for SimulatedStream {
     async fn bounds(&self) -> Result<Range<u64>> {
+        if self.with(|it| it.stale_answers) > 0 {
+            self.with(|it| it.stale_answers -= 1);
+            return Ok(1..1);
+        }
         let bounds = |it: &mut State| Ok(*it.messages.keys().next().unwrap_or(&it.next)..it.next);
         self.request(bounds).await
     }
@@ -120,6 +140,12 @@ impl Stream for SimulatedStream {
 
     fn trim(&self, sequence: u64) {
         self.later(move |state| state.messages = state.messages.split_off(&sequence));
+        let spills = self.1.clone();
+        tokio::spawn(async move { spills.trim(sequence).await });
+    }
+
+    async fn spilled(&self, sequence: u64) -> Result<Vec<Bytes>> {
+        self.1.before(sequence).await
     }
 
     fn message_bytes_max(&self) -> usize {

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio::time;
 
 use super::simulated::SimulatedStream;
-use super::{Log, Part, Record, Stream as _};
+use super::{Log, Part, Record, Spills, Stream as _, export};
 use crate::error::{Error, Result};
+use crate::objects::Objects;
 
 const SEEDS: u64 = 2_000;
 /// Entries in a segment. Two segments are kept.
@@ -99,6 +100,7 @@ struct Coverage {
     acknowledged: usize,
     fenced: usize,
     trimmed: usize,
+    spilled: usize,
 }
 
 /// Two nodes take the log from each other without regard for leases, and crash at any point. Every entry
@@ -139,7 +141,14 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
             }
         }
     };
-    join(node(0), node(1)).await;
+    let spills = seed.is_multiple_of(3);
+    let spill = async {
+        for _ in 0..if spills { 8 } else { 0 } {
+            time::sleep(Duration::from_millis(seed % 500)).await;
+            let _ = stream.spill().await;
+        }
+    };
+    join3(node(0), node(1), spill).await;
     stream.with(|state| state.fault_rate = 0.0);
     // Lets the requests that are still under way arrive.
     time::sleep(Duration::from_secs(5)).await;
@@ -165,7 +174,10 @@ async fn contend(seed: u64, is_fenced: bool, coverage: &mut Coverage) -> Result<
     }
     coverage.acknowledged += last.entries.len();
     coverage.fenced += errors.iter().filter(|it| **it == Error::Fenced).count();
-    coverage.trimmed += usize::from(stream.with(|state| !state.messages.contains_key(&1)));
+    let first = stream.bounds().await.unwrap().start;
+    coverage.spilled += usize::from(!stream.spilled(first).await.unwrap().is_empty());
+    coverage.trimmed +=
+        usize::from(!spills && stream.with(|state| !state.messages.contains_key(&1)));
     Ok(())
 }
 
@@ -183,10 +195,11 @@ fn rival_owners_lose_nothing_that_was_acknowledged() {
         acknowledged,
         fenced,
         trimmed,
+        spilled,
     } = coverage;
     let seeds = SEEDS as usize;
     assert!(
-        acknowledged > 5 * seeds && fenced > seeds && trimmed > seeds / 4,
+        acknowledged > 5 * seeds && fenced > seeds && trimmed > seeds / 4 && spilled > seeds / 20,
         "{coverage:?}"
     );
 }
@@ -215,6 +228,72 @@ fn a_log_that_has_lost_either_end_is_refused() {
         let headless = Error::Damaged("its messages before 2 were removed".into());
         assert_eq!(open(4, 2).await, Err(headless));
     });
+}
+
+/// Returns a log with this many entries, which was never trimmed.
+async fn filled(entries: usize) -> (SimulatedStream, Owner) {
+    let stream = SimulatedStream::new(0);
+    let mut owner = Owner::open(&stream, 1).await.unwrap();
+    for _ in 0..entries {
+        owner.append(1).await.unwrap();
+    }
+    (stream, owner)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_answer_of_a_former_leader_is_not_taken_for_a_loss() {
+    let (stream, _) = filled(1).await;
+    stream.with(|state| state.stale_answers = 30);
+    assert_eq!(Log::open(stream, 2, 2, |_| Ok(())).await.unwrap().last(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_owner_finishes_a_trim_and_deletes_the_spills() {
+    let (stream, mut first) = filled(4).await;
+    stream.spill().await.unwrap();
+    for _ in 0..5 {
+        first.append(1).await.unwrap();
+    }
+    for (epoch, spilled) in [(2, 4), (3, 0)] {
+        assert_eq!(stream.spilled(5).await.unwrap().len(), spilled);
+        let mut next = Owner::open(&stream, epoch).await.unwrap();
+        assert_eq!((next.entries.len(), next.log.can_trim()), (9, spilled > 0));
+        next.log.trim().await.unwrap();
+        time::sleep(Duration::from_secs(1)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_export_has_the_state_at_its_end_or_fails() {
+    let (stream, mut owner) = filled(10).await;
+    owner.log.trim().await.unwrap();
+    let end = owner.log.last() + 1;
+    for _ in 0..8 {
+        time::sleep(Duration::from_secs(1)).await;
+        let (copy, mut empty) = filled(0).await;
+        empty
+            .log
+            .append(&export(&stream, end).await.unwrap())
+            .await
+            .unwrap();
+        assert_eq!(Owner::open(&copy, 2).await.unwrap().entries, [1; 10]);
+        owner.append(1).await.unwrap();
+        stream.spill().await.unwrap();
+    }
+    owner.log.trim_now().await.unwrap();
+    time::sleep(Duration::from_secs(1)).await;
+    assert!(matches!(export(&stream, end).await, Err(Error::Backup(_))));
+}
+
+#[tokio::test]
+async fn a_stored_spill_is_read_unless_it_is_damaged() {
+    let (objects, stored) = (Objects::in_memory(), include_bytes!("../../tests/spill-1"));
+    let spills = Spills::new(objects.clone());
+    objects.put("7.9", stored[..].into()).await.unwrap();
+    assert_eq!(spills.before(9).await.unwrap(), ["one", "two"]);
+    assert_eq!(spills.before(8).await.unwrap(), ["one"]);
+    objects.put("7.9", stored[1..].into()).await.unwrap();
+    assert!(matches!(spills.before(9).await, Err(Error::Damaged(_))));
 }
 
 /// The messages that format 1 has for the records below.

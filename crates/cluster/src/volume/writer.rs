@@ -8,12 +8,15 @@ use pelton_shard::Done;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task;
-use tokio::time::Instant;
+use tokio::time::{self, Instant};
 
 use super::cache::Cache;
 use crate::error::{Error, Result};
 use crate::log::{Log, Record, Stream};
 use crate::task::boxed;
+
+/// The time without changes after which a trim no longer waits for more of them.
+const IDLE: Duration = Duration::from_secs(1);
 
 type Change = (Vec<Record>, Done<Result<()>>);
 
@@ -103,7 +106,18 @@ async fn run(
 ) {
     let mut waiting = Vec::new();
     let write = async {
-        while changes.recv_many(&mut waiting, usize::MAX).await > 0 {
+        loop {
+            let idle = async { time::sleep(IDLE).await };
+            tokio::select! {
+                biased;
+                count = changes.recv_many(&mut waiting, usize::MAX) => if count == 0 {
+                    return Ok(());
+                },
+                () = idle, if log.can_trim() => {
+                    log.trim_now().await?;
+                    continue;
+                }
+            }
             let records = Vec::from_iter(
                 waiting
                     .iter_mut()
@@ -123,7 +137,6 @@ async fn run(
             waiting.drain(..).for_each(|(_, done)| done(Ok(())));
             log.trim().await?;
         }
-        Ok(())
     };
     let reason = tokio::select! {
         result = write => state.close(result.err().unwrap_or(Error::Closed)),

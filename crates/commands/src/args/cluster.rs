@@ -151,6 +151,10 @@ pub(crate) enum ClusterCommand {
     Resume(NodeArgs),
     /// Creates a cluster with the contents of a stopped server's data directory, which is not changed
     Import(Import),
+    /// Copies a cluster, running or stopped, to a new directory on this machine
+    Backup(Backup),
+    /// Checks a backup, and creates a cluster from it
+    Restore(Backup),
 }
 
 #[derive(Debug, clap::Args)]
@@ -190,4 +194,27 @@ pub(crate) struct Import {
     /// Size of a log segment, which must exceed the largest message
     #[arg(long, value_name = "BYTES", default_value_t = SEGMENT_BYTES, value_parser = segment_bytes)]
     pub(crate) segment_bytes: u32,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Backup {
+    /// The directory of the backup
+    pub(crate) dir: PathBuf,
+
+    #[command(flatten)]
+    cluster: ClusterFlags,
+
+    /// Name of the cluster
+    #[arg(long, value_name = "NAME", default_value = "pelton", value_parser = ClusterName::parse)]
+    pub(crate) cluster_name: ClusterName,
+}
+
+impl Backup {
+    pub(crate) fn options(&self) -> Result<Options, CliError> {
+        let missing =
+            || CliError::Usage("give the cluster with --cluster and --object-store".into());
+        self.cluster
+            .options(&self.cluster_name, &self.dir)?
+            .ok_or_else(missing)
+    }
 }

@@ -79,7 +79,7 @@ pub(crate) enum Command {
     Bench(Box<Bench>),
     /// Checks the host; exits with 1 if a requirement is not met
     Check(Check),
-    /// Shows the state of a cluster, or imports a data directory into a new one
+    /// Shows, changes, backs up or restores a cluster, or imports a data directory into a new one
     #[cfg(feature = "server")]
     Cluster(Box<cluster::Cluster>),
     /// Prints a completion script, e.g. for `source <(pelton completions bash)`

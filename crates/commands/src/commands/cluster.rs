@@ -13,7 +13,7 @@ use pelton_shard::{EngineOptions, Idle, KvWrite, Split};
 use super::explain::shard_table;
 use super::placement;
 use crate::args::AdminArgs;
-use crate::args::cluster::{ClusterCommand, Import as ImportArgs};
+use crate::args::cluster::{Backup, ClusterCommand, Import as ImportArgs};
 use crate::outcome::{CliError, json_line, print, warn};
 
 pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
@@ -24,6 +24,8 @@ pub(crate) fn run(command: &ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Drain(args) => placement::drain(args),
         ClusterCommand::Resume(args) => placement::resume(args),
         ClusterCommand::Import(args) => import(args),
+        ClusterCommand::Backup(args) => back_up(args),
+        ClusterCommand::Restore(args) => restore(args),
     }
 }
 
@@ -35,10 +37,18 @@ fn status(admin: &AdminArgs, json: bool) -> Result<(), CliError> {
         true => json_line(text),
         false => format!("{}\n{}", node_table(&status), shard_table(&status.shards)),
     })?;
-    if !status.has_lease {
+    for node in status.nodes.iter().filter(|it| it.is_live) {
+        if let Some(error) = &node.error {
+            warn(&format!("node {} is failing: {error}", node.name));
+        }
+    }
+    let is_full = status.stores.is_jetstream_full;
+    if is_full {
+        warn("JetStream is full, so writes wait; give it more space");
+    } else if !status.has_lease {
         warn("this node cannot renew its lease in NATS, so its view is old");
     }
-    match status.has_lease && status.shards.iter().all(|it| it.is_serving) {
+    match !is_full && status.has_lease && status.shards.iter().all(|it| it.is_serving) {
         true => Ok(()),
         false => Err(CliError::Reported),
     }
@@ -78,6 +88,25 @@ fn node_table(status: &Status) -> String {
         ],
         status.nodes.iter().map(row),
     )
+}
+
+fn back_up(args: &Backup) -> Result<(), CliError> {
+    let report = pelton_cluster::back_up(args.options()?, &args.dir).map_err(CliError::failed)?;
+    print(&format!(
+        "wrote {} logical shards, {:.1} MiB, to {:?}; writes paused for {} ms\n",
+        report.shards,
+        report.bytes as f64 / f64::from(1 << 20),
+        args.dir,
+        report.pause.as_millis(),
+    ))
+}
+
+fn restore(args: &Backup) -> Result<(), CliError> {
+    let shards = pelton_cluster::restore(args.options()?, &args.dir).map_err(CliError::failed)?;
+    let name = &args.cluster_name;
+    print(&format!(
+        "restored the {shards} logical shards of cluster {name}\n"
+    ))
 }
 
 fn import(args: &ImportArgs) -> Result<(), CliError> {

@@ -18,6 +18,7 @@ use super::packs::{Packs, persist};
 use crate::error::Result;
 use crate::log::Part;
 use crate::objects::Objects;
+use crate::sealed::{decode, encode};
 
 /// The pack numbers in a group. An engine's own packs have odd numbers, so a group has up to 256.
 const GROUP_NUMBERS: u64 = 512;
@@ -72,7 +73,7 @@ impl Directories {
             .map(get)
             .buffer_unordered(REQUESTS_IN_FLIGHT);
         while let Some((group, bundle)) = bundles.next().await {
-            let copies = bundle.and_then(|it| decode(&it)).unwrap_or_default();
+            let copies: Vec<Directory> = bundle.and_then(|it| decode(&it)).unwrap_or_default();
             let mut copies =
                 BTreeMap::from_iter(copies.into_iter().map(|it| (it.last_part.file, it)));
             bundled.insert(group);
@@ -256,22 +257,6 @@ async fn fetch(packs: Packs, last_part: Part) -> Result<Directory> {
         offset,
         bytes: bytes.into(),
     })
-}
-
-/// A bundle is its compressed directories and their CRC32C.
-fn encode(directories: &[Directory]) -> Bytes {
-    let plain = postcard::to_stdvec(directories).expect("directories have known lengths");
-    let mut bundle = lz4_flex::compress_prepend_size(&plain);
-    bundle.extend(crc_fast::crc32_iscsi(&bundle).to_le_bytes());
-    bundle.into()
-}
-
-fn decode(bundle: &[u8]) -> Option<Vec<Directory>> {
-    let (compressed, crc) = bundle.split_last_chunk()?;
-    if crc_fast::crc32_iscsi(compressed) != u32::from_le_bytes(*crc) {
-        return None;
-    }
-    postcard::from_bytes(&lz4_flex::decompress_size_prepended(compressed).ok()?).ok()
 }
 
 #[cfg(test)]

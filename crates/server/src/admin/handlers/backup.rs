@@ -18,7 +18,7 @@ struct Body {
 /// Writes a backup on the server's host, and responds once it is durable.
 pub(in crate::admin) async fn create(cx: &Context) -> Result {
     if cx.front().is_some() {
-        let reason = "a node has no data of its own; back up JetStream and the object store";
+        let reason = "a node has no data of its own; use `pelton cluster backup`";
         return Err(HttpError::invalid(reason));
     }
     let Body { path } = serde_json::from_slice(cx.request().body()).map_err(|error| {

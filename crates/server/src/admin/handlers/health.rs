@@ -17,10 +17,15 @@ pub(in crate::admin) async fn check(cx: &Context) -> Result {
         "the object store fails for this node but not for others; see `pelton cluster status`"
             .to_owned()
     });
-    let lease = status.filter(|it| !it.has_lease);
-    let lease = lease
-        .map(|_| "the node cannot renew its lease in NATS, so its shards are paused".to_owned());
-    match &problems.chain(lease).chain(store).collect::<Vec<_>>()[..] {
+    let nats = status.and_then(|it| match (it.stores.is_jetstream_full, it.has_lease) {
+        (true, _) => {
+            Some("JetStream is full, so writes wait while the logs move to the object store")
+        }
+        (_, false) => Some("the node cannot renew its lease in NATS, so its shards are paused"),
+        _ => None,
+    });
+    let nats = nats.map(str::to_owned);
+    match &problems.chain(nats).chain(store).collect::<Vec<_>>()[..] {
         [] => Ok(response::text("text/plain", "ok")),
         problems => Err(HttpError::unavailable(problems.join("; "))),
     }

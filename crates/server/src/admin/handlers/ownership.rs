@@ -1,7 +1,7 @@
 //! The nodes of a cluster, and the owners of its logical shards.
 
 use pelton_metrics::{Kind, Page};
-use pelton_shard::cluster::{ShardStatus, Status};
+use pelton_shard::cluster::{ShardStatus, Status, StoreStatus};
 
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
@@ -31,6 +31,14 @@ pub(super) fn status(cx: &Context) -> Option<Status> {
         .shards
         .iter_mut()
         .for_each(|it| redact(cx, &mut it.error));
+    // A metric depends on its presence.
+    if let Some(error) = status
+        .object_store_error
+        .as_mut()
+        .filter(|_| cx.is_restricted())
+    {
+        *error = "the object store fails".to_owned();
+    }
     Some(status)
 }
 
@@ -60,6 +68,7 @@ pub(super) fn metrics(
     Status {
         has_lease,
         object_store_error,
+        stores,
         nodes,
         shards,
         ..
@@ -77,6 +86,11 @@ pub(super) fn metrics(
             usize::from(object_store_error.is_some()),
         ),
         (
+            "pelton_cluster_jetstream_full",
+            "1 if writes wait for space in JetStream.",
+            usize::from(stores.is_jetstream_full),
+        ),
+        (
             "pelton_cluster_live_nodes",
             "Nodes that renew their leases.",
             nodes.iter().filter(|it| it.is_live).count(),
@@ -91,6 +105,7 @@ pub(super) fn metrics(
         page.family(name, Kind::Gauge, help);
         page.number(&[], value as u64);
     }
+    store_metrics(page, stores);
     let labelled = || shards.iter().map(|it| (it.shard.to_string(), it));
     page.family(
         "pelton_cluster_shard_owned",
@@ -116,5 +131,38 @@ pub(super) fn metrics(
             &[("shard", &shard)],
             u128::from(it.replication_lag_ms) * 1_000_000,
         );
+    }
+}
+
+fn store_metrics(page: &mut Page, stores: &StoreStatus) {
+    for (name, help, value) in [
+        (
+            "pelton_cluster_jetstream_refusals_total",
+            "Writes of all nodes that a full JetStream has refused.",
+            stores.jetstream_refusals,
+        ),
+        (
+            "pelton_cluster_object_store_requests_total",
+            "Requests to the object store.",
+            stores.object_requests,
+        ),
+        (
+            "pelton_cluster_object_store_failures_total",
+            "Failed requests to the object store.",
+            stores.object_failures,
+        ),
+    ] {
+        page.family(name, Kind::Counter, help);
+        page.number(&[], value);
+    }
+    let help = "Size of each replica of the logical shard's stream.";
+    page.family("pelton_cluster_stream_bytes", Kind::Gauge, help);
+    for (shard, size) in &stores.sizes {
+        page.number(&[("shard", &shard.to_string())], size.stream_bytes);
+    }
+    let help = "Size of the logical shard's packs in the object store.";
+    page.family("pelton_cluster_pack_bytes", Kind::Gauge, help);
+    for (shard, size) in &stores.sizes {
+        page.number(&[("shard", &shard.to_string())], size.pack_bytes);
     }
 }

@@ -1,0 +1,89 @@
+//! The oldest messages of a log, after they have moved to the object store.
+//!
+//! A *spill* is an object named `FIRST.END` with the messages of that range. Messages never change, so
+//! any node can write one at any time, and spills can overlap.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::reader::Reader;
+use super::stream::Stream;
+use crate::error::{Error, Result};
+use crate::objects::Objects;
+use crate::sealed;
+
+const SPILL_BYTES: usize = 4 << 20;
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Spills(Objects);
+
+impl Spills {
+    pub(crate) fn new(folder: Objects) -> Spills {
+        Spills(folder)
+    }
+
+    /// Copies all messages but the last, which a fence must read. Returns the sequence before which the
+    /// stream can then be purged.
+    pub(super) async fn copy(&self, stream: &impl Stream) -> Result<Option<u64>> {
+        let bounds = stream.bounds().await?;
+        let range = bounds.start..bounds.end - 1;
+        let (mut reader, mut end) = (Reader::new(stream, range.clone()), range.start);
+        while end < range.end {
+            let (first, mut messages, mut bytes) = (end, Vec::new(), 0);
+            while end < range.end && bytes < SPILL_BYTES {
+                let message = reader.next().await?;
+                (end, bytes) = (end + 1, bytes + message.len());
+                messages.push(message);
+            }
+            self.0
+                .put(&name(&(first..end)), sealed::encode(&messages))
+                .await?;
+        }
+        Ok((!range.is_empty()).then_some(end))
+    }
+
+    /// Returns the messages that precede `sequence` without a gap.
+    pub(super) async fn before(&self, mut sequence: u64) -> Result<Vec<Bytes>> {
+        let (spills, mut found) = (self.list().await?, Vec::new());
+        while let Some(spill) = spills.iter().find(|it| it.contains(&(sequence - 1))) {
+            // A trim may have deleted it since the listing.
+            let Some(object) = self.0.get(&name(spill)).await? else {
+                break;
+            };
+            let mut messages = sealed::decode::<Vec<Bytes>>(&object)
+                .filter(|it| it.len() as u64 == spill.end - spill.start)
+                .ok_or_else(|| {
+                    Error::Damaged(format!("its spill {} has a wrong checksum", name(spill)))
+                })?;
+            messages.truncate((sequence - spill.start) as usize);
+            found.splice(..0, messages);
+            sequence = spill.start;
+        }
+        Ok(found)
+    }
+
+    /// Deletes the spills that end before `sequence`. Returns whether none is left.
+    pub(super) async fn trim(&self, sequence: u64) -> Result<bool> {
+        let spills = self.list().await?;
+        for spill in &spills {
+            if spill.end <= sequence {
+                self.0.delete(&name(spill)).await?;
+            }
+        }
+        Ok(spills.iter().all(|it| it.end <= sequence))
+    }
+
+    async fn list(&self) -> Result<Vec<Range<u64>>> {
+        let parse = |name: &String| {
+            let (first, end) = name.split_once('.')?;
+            Some(first.parse().ok().filter(|it| *it > 0)?..end.parse().ok()?)
+        };
+        Ok(self.0.names().await?.iter().filter_map(parse).collect())
+    }
+}
+
+fn name(spill: &Range<u64>) -> String {
+    format!("{}.{}", spill.start, spill.end)
+}

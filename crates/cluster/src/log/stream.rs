@@ -1,0 +1,28 @@
+//! The interface between a log and JetStream.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::error::Result;
+
+/// A replicated sequence of messages, numbered from 1.
+pub(crate) trait Stream: Send + Sync {
+    /// Returns the sequences that exist. The answer can be out of date.
+    fn bounds(&self) -> impl Future<Output = Result<Range<u64>>> + Send;
+
+    /// Appends a message if it gets `sequence`. After an error it may have been appended, or may be
+    /// appended later.
+    fn append(&self, sequence: u64, message: Bytes) -> impl Future<Output = Result<()>> + Send;
+
+    /// Returns a message, unless it has been trimmed or is not known to exist yet.
+    fn get(&self, sequence: u64) -> impl Future<Output = Result<Option<Bytes>>> + Send;
+
+    /// Starts to remove the messages before `sequence`. This may fail silently.
+    fn trim(&self, sequence: u64);
+
+    /// Returns the messages in the object store that precede `sequence` without a gap.
+    fn spilled(&self, sequence: u64) -> impl Future<Output = Result<Vec<Bytes>>> + Send;
+
+    fn message_bytes_max(&self) -> usize;
+}

@@ -121,4 +121,23 @@ def capacity(cluster):
             same(read(client, topic), numbers(1, 2))
 
 
-SCENARIOS = (move_and_drain, capacity)
+def interleaved(cluster):
+    """Any 12 of 24 shards in a row are spread evenly, also after a node has joined or left."""
+
+    def is_even(shards):
+        ring = [shard["owner"] for shard in shards] * 2
+        even = {node.name: 12 // len(cluster.running()) for node in cluster.running()}
+        return all(collections.Counter(ring[first : first + 12]) == even for first in range(24))
+
+    cluster.shard_count = 24
+    cluster.start()
+    before = cluster.wait_shards("three nodes are even", is_even)
+    cluster.add_node("n4")
+    cluster.start_nodes()
+    after = cluster.wait_shards("four nodes are even", is_even)
+    same(sum(new["epoch"] - old["epoch"] for old, new in zip(before, after)), 6)
+    cluster.nodes[1].drain()
+    cluster.wait_shards("the other three are even", is_even)
+
+
+SCENARIOS = (move_and_drain, capacity, interleaved)

@@ -224,10 +224,11 @@ impl Tenure {
     /// Returns if the engine stops, or answers nothing although it is not paused.
     async fn sample_load(&self) {
         let (host, shard, session) = (&self.host, self.shard, &self.session);
+        let mut mean = MeanLoad::default();
         let report = |load: ShardLoad| {
+            let mean = mean.add(load.sample.report().score);
             session.running.send_modify(|all| {
-                all.entry(shard)
-                    .and_modify(|it| it.1 = load.sample.report().score);
+                all.entry(shard).and_modify(|it| it.1 = mean);
             });
         };
         let has_lease = || session.view.borrow().has_lease();
@@ -251,13 +252,32 @@ impl Tenure {
     }
 }
 
+/// A shard's load over about three rounds. A node that joins gets its share at once, so one sample must
+/// not decide it.
+#[derive(Default)]
+struct MeanLoad {
+    samples: u8,
+    mean: f64,
+}
+
+impl MeanLoad {
+    fn add(&mut self, load: f64) -> f64 {
+        // The first sample covers only the engine's start.
+        if self.samples > 0 {
+            self.mean += (load - self.mean) / f64::from(self.samples);
+        }
+        self.samples = (self.samples + 1).min(3);
+        self.mean
+    }
+}
+
 /// Asks an engine once a round and reports each answer, until it stops or hangs. An engine without a
 /// lease is paused, so its silence does not count.
 async fn sample<T>(
     is_running: impl Fn() -> bool,
     has_lease: impl Fn() -> bool,
     ask: impl Fn() -> Option<ReplyFrom<T>>,
-    report: impl Fn(T),
+    mut report: impl FnMut(T),
 ) {
     let (mut request, mut silent_rounds) = (None, 0);
     while is_running() && silent_rounds < HUNG_AFTER_ROUNDS {
@@ -280,6 +300,13 @@ mod tests {
     use std::cell::{Cell, RefCell};
 
     use super::*;
+
+    #[test]
+    fn the_mean_load_omits_the_start_and_damps_a_spike() {
+        let mut mean = MeanLoad::default();
+        let means = [90.0, 4.0, 8.0, 6.0, 36.0].map(|it| mean.add(it) as u32);
+        assert_eq!(means, [0, 4, 6, 6, 16]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn an_engine_counts_as_hung_after_30_s_of_silence_with_a_lease() {

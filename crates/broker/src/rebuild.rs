@@ -207,6 +207,7 @@ impl RebuiltMetadata {
             let kept = KeptTopic {
                 key: TopicKey(record.key),
                 description: record.encode(),
+                forgets_sequences: record.forgets_names(),
                 subs: record
                     .subscriptions
                     .iter()

@@ -25,8 +25,8 @@ const DISCARDING_FIELDS: [&str; 4] = [
     "deadLetter",
 ];
 
-/// Ends the durability of a topic with deduplication limits. Releases without them then refuse the
-/// record. They would recover forgotten sequences, and drop new messages as duplicates.
+/// Ends the durability of a topic that has ever had deduplication limits. Releases without them then
+/// refuse the record. They would recover forgotten sequences, and drop new messages as duplicates.
 const FORGETS_NAMES: &str = " with deduplicationLimits";
 
 /// A durable topic, as stored in JSON under [`TOPIC_PREFIX`].
@@ -208,8 +208,18 @@ impl TopicRecord {
     pub(crate) fn set_settings(&mut self, settings: &Settings) {
         self.policy = Some(settings.policy.clone());
         self.settings = settings.stored();
-        self.durability = self.durability.replace(FORGETS_NAMES, "");
         if settings.deduplication_limits.is_some() {
+            self.set_forgets_names();
+        }
+    }
+
+    /// Returns whether the log may have erased sequences of the topic's producers.
+    pub(crate) fn forgets_names(&self) -> bool {
+        self.durability.ends_with(FORGETS_NAMES)
+    }
+
+    pub(crate) fn set_forgets_names(&mut self) {
+        if !self.forgets_names() {
             self.durability += FORGETS_NAMES;
         }
     }

@@ -7,6 +7,7 @@ use super::world::World;
 use crate::{
     BacklogPolicy, DeduplicationLimits, Effect, NamedOp, Numbered, OpenProducer, OpenedProducer,
     Outcome, Policy, ProducerAccess, ProducerId, Refusal, Reply, Request, RequestError, TopicOp,
+    TopicRecord,
 };
 
 impl World {
@@ -493,6 +494,39 @@ fn the_most_recent_names_are_remembered_across_crashes() {
             world = World::reopen(world.disk, Durability::Synced);
         } else {
             world.close_producer(opened.id);
+        }
+    }
+}
+
+#[test]
+fn earlier_releases_refuse_a_topic_even_after_its_name_limits_are_removed() {
+    let mut world = World::with_name_limits(1);
+    for _ in 0..2 {
+        let remove = TopicOp::SetDeduplicationLimits(None);
+        world.ask(Request::Topic(world.topic, remove)).unwrap();
+        let mut records = world.disk.records().into_iter();
+        let record = records.find_map(|(key, value)| TopicRecord::decode(&key, &value).ok());
+        assert_eq!(
+            record.unwrap().durability,
+            "synced with deduplicationLimits"
+        );
+        world = World::reopen(world.disk, Durability::Synced);
+    }
+}
+
+#[test]
+fn a_log_without_its_end_keeps_no_sequence_that_it_may_have_erased() {
+    let mut unlimited = World::with(Durability::Synced);
+    unlimited.policy(deduplicates());
+    for (mut world, expected) in [(unlimited, Some(7)), (World::with_name_limits(9), None)] {
+        for name in ["a", "b"] {
+            let opened = world.publish_as(name, 7);
+            world.close_producer(opened.id);
+        }
+        world.disk.is_cut = true;
+        for name in ["a", "b"] {
+            world = World::reopen(world.disk, Durability::Synced);
+            assert_eq!(world.publish_as(name, 0).last_sequence, expected);
         }
     }
 }

@@ -208,6 +208,7 @@ impl Topic {
         }
         (self.overridden, self.is_partition) = (record.overridden_fields(), record.is_partition);
         self.amendments = record.amendments;
+        self.restore_names(record, &mut cx.log);
         self.access = Access::with_epoch(record.topic_epoch);
         self.update_gate();
         for stored in &record.subscriptions {
@@ -230,6 +231,9 @@ impl Topic {
         };
         if self.has_own_policy {
             record.set_settings(&self.policy);
+        }
+        if self.names.had_limits() {
+            record.set_forgets_names();
         }
         record.set_overridden(&self.overridden);
         record

@@ -11,7 +11,7 @@ use pelton_storage::{Log, Ticket, TopicSlot};
 use super::Topic;
 use super::dedup::SequenceScope;
 use super::producer::Producer;
-use crate::api::{DeduplicationLimits, RecentChunks, producer_number};
+use crate::api::{DeduplicationLimits, RecentChunks, TopicRecord, producer_number};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 
@@ -31,6 +31,14 @@ pub(super) struct Names {
     /// Present while limits apply.
     idle: Option<Box<IdleNames>>,
     deadline: Deadline,
+    had_limits: bool,
+}
+
+impl Names {
+    /// Returns whether limits were ever set. The log's erasures outlast them.
+    pub(super) fn had_limits(&self) -> bool {
+        self.had_limits
+    }
 }
 
 #[derive(Debug, Default)]
@@ -180,7 +188,15 @@ impl Topic {
         }
     }
 
+    pub(super) fn restore_names(&mut self, record: &TopicRecord, log: &mut Log) {
+        self.names.had_limits = record.forgets_names();
+        if self.names.had_limits {
+            log.forget_sequences_if_cut(self.info.slot);
+        }
+    }
+
     pub(super) fn apply_name_limits(&mut self, cx: &mut Ctx) {
+        self.names.had_limits |= self.policy.deduplication_limits.is_some();
         if !self.policy.deduplication_enabled || self.policy.deduplication_limits.is_none() {
             self.names.idle = None;
         } else if self.names.idle.is_none() {

@@ -39,6 +39,8 @@ pub struct Log {
     /// `None` in a log without a disk.
     store: Option<Box<Store>>,
     last_erasure: Ticket,
+    /// It was opened without its last blocks; see [`Options::accept_loss`].
+    is_cut: bool,
 }
 
 /// The result of [`Log::recover`].
@@ -88,7 +90,10 @@ impl Log {
                 .flat_map(|(&key, it)| it.snapshots(key))
                 .collect(),
             topics: with_state(found).collect(),
-            log: Log::new(options, parts.topics, Some(Box::new(parts.store))),
+            log: Log {
+                is_cut: parts.report.reached.is_some(),
+                ..Log::new(options, parts.topics, Some(Box::new(parts.store)))
+            },
             repairs: parts.repairs,
             report: parts.report,
         })
@@ -102,6 +107,7 @@ impl Log {
             events: Events::new(),
             store,
             last_erasure: Ticket(0),
+            is_cut: false,
         }
     }
 

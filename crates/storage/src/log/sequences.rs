@@ -41,6 +41,16 @@ impl Log {
         true
     }
 
+    /// Erases all sequences of a recovered topic if the end of the log is lost, which may have erased
+    /// any of them.
+    pub fn forget_sequences_if_cut(&mut self, slot: TopicSlot) {
+        if self.is_cut {
+            let pairs = Vec::from_iter(self.sequences(slot).map(|it| (FORGET, it.0)));
+            self.raise_sequences(slot, &pairs);
+            self.commit_soon();
+        }
+    }
+
     /// Returns the commit after which no crash brings an erased sequence back.
     #[must_use]
     pub fn last_erasure(&self) -> Ticket {

@@ -273,8 +273,17 @@ impl History {
 
     /// Returns whether blocks are lost that no later checkpoint replaces.
     pub(super) fn has_lost_records(&self) -> bool {
-        let unbroken_from = self.outline.seqs.last().map_or(1, |it| it.start);
-        self.is_cut || self.floor.is_none_or(|floor| floor < unbroken_from)
+        self.is_cut || self.floor.is_none_or(|floor| floor < self.unbroken_from())
+    }
+
+    /// Returns whether no block is lost after an entry that is in block `seq`, or in damaged ones
+    /// just before it.
+    pub(super) fn follows_lost_records(&self, seq: u64) -> bool {
+        !self.is_cut && seq > self.unbroken_from()
+    }
+
+    fn unbroken_from(&self) -> u64 {
+        self.outline.seqs.last().map_or(1, |it| it.start)
     }
 
     /// Returns whether whole segments may be lost without being [`History::missing`].

@@ -32,6 +32,7 @@ use crate::salvage::contents::{Contents, Run, changed, entries, load};
 use crate::salvage::history::History;
 use crate::salvage::losses::Losses;
 use crate::salvage::rewrite::Rewriter;
+use crate::topic::dedup::Sequences;
 use crate::topic::recovered::RecoveredTopic;
 
 pub use self::segment::flipped_tail;
@@ -53,6 +54,9 @@ pub struct KeptTopic {
     pub description: Vec<u8>,
     /// The subscriptions whose cursors are copied.
     pub subs: Vec<SubKey>,
+    /// Whether [`crate::Log::forget_sequences`] may have been used. Lost records may then have erased
+    /// any sequence, so only those of later entries are copied.
+    pub forgets_sequences: bool,
 }
 
 /// A damaged place.
@@ -105,6 +109,8 @@ struct Stored {
     suspects: Vec<(Position, u64)>,
     last: Option<Position>,
     is_stray: bool,
+    /// The sequences of the entries that follow all lost records.
+    sequences_after_loss: Sequences,
 }
 
 /// A damaged log that has been surveyed.
@@ -192,6 +198,10 @@ impl Salvage {
                 if meta.is_numbered && !history.replaces_sequence(run.topic, meta.producer, seq) {
                     let topic = history.topic_mut(run.topic);
                     topic.restore_sequence(meta.producer, meta.sequence);
+                    if seq.is_some_and(|seq| history.follows_lost_records(seq)) {
+                        let sequences = &mut stored.sequences_after_loss;
+                        sequences.restore(meta.producer, meta.sequence);
+                    }
                 }
             }
             if file.is_pack() {
@@ -229,6 +239,13 @@ impl Salvage {
             target.map(|(options, execute)| Rewriter::new(self.fit(options), next_ledger, execute));
         let (mut log, empty) = (log.transpose()?, RecoveredTopic::default());
         let mut copies = BTreeMap::new();
+        for topic in kept {
+            if topic.forgets_sequences && self.history.has_lost_records() {
+                let stored = self.stored.entry(topic.key).or_default();
+                let sequences = std::mem::take(&mut stored.sequences_after_loss);
+                self.history.topic_mut(topic.key).set_sequences(sequences);
+            }
+        }
         for topic in kept {
             let stored = self.stored.remove(&topic.key).unwrap_or_default();
             let state = self.history.topics().get(&topic.key).unwrap_or(&empty);

@@ -6,12 +6,15 @@ use std::ops::Range;
 use super::{World, small};
 use crate::fake::{Disk, Rng};
 use crate::format::BlockHeader;
+use crate::topic::dedup::FORGET;
 use crate::{
     AckDelta, DiskDone, DiskError, DiskOp, KeptTopic, NewEntry, Options, PAGE_BYTES, Position,
-    RecoverError, Salvage, Salvaged, SegmentId, SubKey, TopicKey, flipped_tail,
+    RecoverError, Salvage, Salvaged, SegmentId, SubKey, TopicKey, TopicSlot, flipped_tail,
 };
 
 const TOPICS: u64 = 3;
+/// A topic outside the model that forgets sequences.
+const FORGETTING: u64 = TOPICS + 1;
 const SUBS: [SubKey; 2] = [SubKey(10), SubKey(11)];
 const MARKER: &[u8] = b"<BODY>";
 
@@ -242,6 +245,7 @@ fn kept(key: u64) -> KeptTopic {
         key: TopicKey(key),
         description: format!("topic {key}").into_bytes(),
         subs: SUBS.into(),
+        forgets_sequences: key == FORGETTING,
     }
 }
 
@@ -470,6 +474,19 @@ fn a_flipped_bit_in_the_last_commit_is_told_from_a_torn_write() {
     }
 }
 
+fn publish_numbered(world: &mut World, slot: TopicSlot, producer: u64, sequence: u64) {
+    let entry = NewEntry {
+        body: b"numbered",
+        messages: 1,
+        producer,
+        sequence,
+        is_numbered: true,
+        ..NewEntry::default()
+    };
+    let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
+    world.settle();
+}
+
 #[test]
 fn old_entries_do_not_bring_back_a_forgotten_sequence() {
     // The filler moves the entries behind a checkpoint.
@@ -477,23 +494,11 @@ fn old_entries_do_not_bring_back_a_forgotten_sequence() {
         let mut world = World::new(options());
         let slot = world.topic(1);
         world.log.open_sub(slot, SUBS[0], None);
-        let publish = |world: &mut World, producer: u64, sequence: u64| {
-            let entry = NewEntry {
-                body: b"numbered",
-                messages: 1,
-                producer,
-                sequence,
-                is_numbered: true,
-                ..NewEntry::default()
-            };
-            let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
-            world.settle();
-        };
         for producer in [1, 2, 3] {
-            publish(&mut world, producer, 700);
+            publish_numbered(&mut world, slot, producer, 700);
         }
         assert!(world.log.forget_sequences(slot, &[1, 2]));
-        publish(&mut world, 1, 0);
+        publish_numbered(&mut world, slot, 1, 0);
         for _ in 0..filler {
             world.publish(slot, b"filler");
         }
@@ -506,4 +511,47 @@ fn old_entries_do_not_bring_back_a_forgotten_sequence() {
         let sequences = [1, 2, 3].map(|it| world.log.last_sequence(slot, it));
         assert_eq!(sequences, [Some(0), None, Some(700)], "{filler}");
     }
+}
+
+#[test]
+fn a_lost_erasure_does_not_bring_back_a_sequence() {
+    let mut world = World::new(options());
+    let slot = world.topic(FORGETTING);
+    world.log.open_sub(slot, SUBS[0], None);
+    for producer in [1, 2, 3] {
+        publish_numbered(&mut world, slot, producer, 700);
+    }
+    assert!(world.log.forget_sequences(slot, &[1, 2]));
+    for sequence in 0..3 {
+        publish_numbered(&mut world, slot, 1, sequence);
+    }
+    world.log.begin_close();
+    world.settle();
+    let (reached, sound) = (world.log.synced_sequence(), world.kill());
+    let sequences_without = |pages: usize| {
+        let (mut disk, mut new) = (sound.snapshot(), Disk::default());
+        for file in disk.files.values_mut() {
+            let erases = |page: &[u8]| page.windows(8).any(|it| it == FORGET.to_le_bytes());
+            let from_erasure = file
+                .cached
+                .chunks_mut(PAGE_BYTES)
+                .skip_while(|it| !erases(it));
+            from_erasure.take(pages).for_each(|page| page.fill(0));
+        }
+        let mut read = |id, at, into: &mut [u8]| disk.read(id, at, into);
+        let mut execute = |op| new.execute(op);
+        let salvage = survey(&disk, reached).unwrap();
+        let result = salvage.copy(
+            &[kept(FORGETTING)],
+            &mut read,
+            Some((options(), &mut execute)),
+        );
+        assert_eq!(result.unwrap().has_lost_records, pages > 0);
+        let mut world = World::open(new, options()).unwrap().0;
+        let slot = world.topic(FORGETTING);
+        [1, 2, 3].map(|it| world.log.last_sequence(slot, it))
+    };
+    assert_eq!(sequences_without(0), [Some(2), None, Some(700)]);
+    assert_eq!(sequences_without(1), [Some(2), None, None]);
+    assert_eq!(sequences_without(usize::MAX), [None; 3]);
 }

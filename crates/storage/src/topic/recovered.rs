@@ -72,6 +72,10 @@ impl RecoveredTopic {
         &self.sequences
     }
 
+    pub(crate) fn set_sequences(&mut self, sequences: Sequences) {
+        self.sequences = sequences;
+    }
+
     pub(crate) fn restore_sequence(&mut self, producer: u64, sequence: u64) {
         self.sequences.restore(producer, sequence);
     }

@@ -224,7 +224,7 @@ impl Scan {
             Goal::LoadPages => {
                 return match missing_page(&self.request, topic, subs, log) {
                     None => Ok(Progress::Done),
-                    Some(ordinal) => match log.load_page(slot, ordinal) {
+                    Some(ordinal) => match log.load_page(slot, ordinal, true) {
                         Fetch::NotNeeded => Err(read_failed(topic, ordinal, log)),
                         _ => Ok(Progress::Blocked),
                     },

@@ -75,6 +75,6 @@ pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };
 pub use ready::ReadyWords;
-pub use slots::{SlotReceiver, SlotSender, slots, slots_from};
+pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use sync::{CachePadded, Full, prefetch_for_write};

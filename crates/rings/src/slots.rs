@@ -11,8 +11,8 @@ use crate::positions::{Positions, Reader, Slots, Writer, sides};
 use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
-/// Most of a large number of producers never get further ahead than this.
-const INITIAL_SLOTS: usize = 8;
+/// The slots with which a growing ring starts. Most of a large number of rings never need more.
+pub const INITIAL_SLOTS: usize = 8;
 
 /// Creates a ring that takes `capacity` values, and its two ends. It starts with a few slots, each
 /// `T::default()` at first, and replaces them when values do not fit. That publishes the staged ones.

@@ -66,6 +66,7 @@ pub use position::Position;
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
 pub use salvage::{Damage, Execute, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
+pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_tail::{
     Appender, LeaseReader, ReadLease, SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
 };

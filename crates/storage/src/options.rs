@@ -8,6 +8,10 @@ use crate::page::PAGE_BYTES;
 /// Smallest [`Options::memory_backlog_bytes`].
 const MEMORY_BACKLOG_BYTES_MIN: u64 = 64 << 10;
 
+/// Multiples of `log_bytes` at which the collector stops pausing, and at which appends wait.
+pub(crate) const HURRY_AT: u64 = 2;
+pub(crate) const HOLD_AT: u64 = 4;
+
 /// Ledger ids stay below this, so that they are exact as JSON numbers.
 pub(crate) const LEDGER_LIMIT: u64 = 1 << 53;
 /// The latest [`Options::opened_us`] that counts, in the year 2246.
@@ -122,6 +126,19 @@ impl Options {
         let fits = |class: &u8| class_charge(*class) <= self.memory_backlog_bytes;
         let largest = (0..CLASSES as u8).rev().find(fits);
         largest.map_or(0, class_bytes)
+    }
+
+    /// Returns the length of the log whose index has to fit [`Options::log_index_bytes`]. It is 0 without
+    /// collection, because sealing a segment early then frees nothing.
+    pub(crate) fn indexed_log_bytes(&self) -> u64 {
+        if self.log_bytes == u64::MAX {
+            return 0;
+        }
+        let log_bytes = self.log_bytes.min(Options::default().log_bytes);
+        let log_bytes = log_bytes.max(self.segment_bytes);
+        // The log is longest when the collector starts to hurry, and has yet to write a pack.
+        let pack_bytes = log_bytes / 2;
+        HURRY_AT * log_bytes + pack_bytes
     }
 
     pub(crate) fn segment_sizes(&self) -> RangeInclusive<u64> {

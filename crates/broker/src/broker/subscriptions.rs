@@ -41,14 +41,7 @@ impl Broker {
             ..self.new_sub_record(topic, &request.subscription, key, request.initial)
         };
         let change = Change::NewSubscription(key, request);
-        self.store_sub(
-            id,
-            topic,
-            is_stored,
-            change,
-            stored.name.clone(),
-            Some(stored),
-        )
+        self.store_sub(id, topic, is_stored, change, stored)
     }
 
     pub(super) fn ensure_subscription(
@@ -72,14 +65,7 @@ impl Broker {
             initial,
         };
         let is_stored = self.topics[topic].is_stored();
-        self.store_sub(
-            id,
-            topic,
-            is_stored,
-            change,
-            stored.name.clone(),
-            Some(stored),
-        )
+        self.store_sub(id, topic, is_stored, change, stored)
     }
 
     fn new_sub_record(
@@ -152,7 +138,7 @@ impl Broker {
         }
         let change = Change::Unsubscribe(sub.info().id);
         let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
-        self.store_sub(id, topic, is_stored, change, name, None)
+        self.amend(id, topic, is_stored, change, name, None)
     }
 
     pub(super) fn delete_subscription(&mut self, id: SubId) {
@@ -173,18 +159,23 @@ impl Broker {
         let (topic, is_stored) = (sub.info().topic.id, sub.info().is_stored());
         let mut stored = sub.record();
         edit(&mut stored);
-        self.store_sub(
-            id,
-            topic,
-            is_stored,
-            change,
-            stored.name.clone(),
-            Some(stored),
-        )
+        self.store_sub(id, topic, is_stored, change, stored)
+    }
+
+    fn store_sub(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        is_stored: bool,
+        change: Change,
+        record: SubscriptionRecord,
+    ) -> Response {
+        let name = record.name.clone();
+        self.amend(id, topic, is_stored, change, name, Some(record))
     }
 
     /// Like [`Self::change`], for a change that adds, replaces or removes one subscription's record.
-    fn store_sub(
+    fn amend(
         &mut self,
         id: RequestId,
         topic: TopicId,

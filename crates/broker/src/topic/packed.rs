@@ -59,7 +59,7 @@ impl Topic {
         let is_read = |&at: &u64| {
             at < before
                 && matches!(
-                    log.load_page(slot, log.live_from(slot, at).start),
+                    log.load_page(slot, log.live_from(slot, at).start, true),
                     Fetch::Started | Fetch::AlreadyReading
                 )
         };

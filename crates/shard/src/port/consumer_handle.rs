@@ -6,13 +6,10 @@ use std::task::Waker;
 use pelton_broker::flow::{Account, AckSender, Grant, Granter};
 use pelton_broker::storage::{Position, Taken};
 use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
-use pelton_rings::{Receiver, growing_spsc};
+use pelton_rings::{INITIAL_SLOTS, Receiver, growing_spsc};
 
 use super::lease_holder::LeaseHolder;
 use super::{Arrival, ConsumerSignal, Data, Ports, Route, Settlement, ShardHandle};
-
-/// Most of a large number of consumers never fall further behind than this.
-const INITIAL_SLOTS: usize = 8;
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]

@@ -22,11 +22,11 @@ use crate::collect::pack::PackWriter;
 use crate::collect::sweep::{AckedExtent, Removal, Sweep};
 use crate::entry::TopicSlot;
 use crate::op::DiskDone;
-use crate::options::{Options, PublishTime};
+use crate::options::{HOLD_AT, HURRY_AT, Options, PublishTime};
 use crate::page::PageBuf;
 use crate::read::Fetcher;
 use crate::segment::Io;
-use crate::segment::table::{LiveSegment, RECORD_BYTES, SegmentSlot, Segments};
+use crate::segment::table::{INDEX_RECORD_BYTES, LiveSegment, SegmentSlot, Segments};
 use crate::topic::table::{TopicRef, Topics};
 use crate::write::Writer;
 
@@ -40,9 +40,6 @@ const REST_PER_STEP_NS: u64 = 10_000_000;
 const RETRY_NS: u64 = 60_000_000_000;
 /// How often a step that waits for an index page is retried.
 const POLL_NS: u64 = 1_000_000;
-/// Multiples of `log_bytes` at which the collector stops pausing, and at which appends wait.
-const HURRY_AT: u64 = 2;
-const HOLD_AT: u64 = 4;
 
 /// The log's caller, which knows what subscriptions and retention still need.
 pub trait Readers {
@@ -329,7 +326,7 @@ impl Collector {
         let may_merge = segment.is_none() || self.lag < HURRY_AT && !self.is_stuck;
         // Recovery relies on a block preceding the log's own packs.
         if may_merge && parts.writer.synced_seq() > 0 {
-            let entries_max = self.index_bytes / (2 * RECORD_BYTES);
+            let entries_max = self.index_bytes / (2 * INDEX_RECORD_BYTES);
             self.sources = segments
                 .packs()
                 .to_merge(pack_bytes, entries_max, slack_bytes);

@@ -65,13 +65,9 @@ impl Log {
         extents.map(|it| it.ordinals())
     }
 
-    /// Starts loading the page of an entry and some that follow. [`crate::LogEvent::Fetched`] follows.
-    pub fn load_page(&mut self, slot: TopicSlot, ordinal: u64) -> Fetch {
-        self.load_pages(slot, ordinal, true)
-    }
-
-    /// Like [`Log::load_page`], but without `ahead` only for the one page.
-    pub fn load_pages(&mut self, slot: TopicSlot, ordinal: u64, ahead: bool) -> Fetch {
+    /// Starts loading the page of an entry and, with `ahead`, some after it.
+    /// [`crate::LogEvent::Fetched`] follows.
+    pub fn load_page(&mut self, slot: TopicSlot, ordinal: u64, ahead: bool) -> Fetch {
         match &mut self.store {
             Some(store) => store.load_page(slot, ordinal, ahead, &mut self.topics),
             None => Fetch::NotNeeded,
@@ -82,7 +78,7 @@ impl Log {
     pub fn require_page(&mut self, slot: TopicSlot, ordinal: u64) -> bool {
         let is_missing = self.unloaded(slot, ordinal).is_some();
         if is_missing {
-            self.load_page(slot, ordinal);
+            self.load_page(slot, ordinal, true);
         }
         !is_missing
     }

@@ -9,7 +9,7 @@ pub(crate) use crate::segment::slot::SegmentSlot;
 use crate::stats::LogStats;
 
 /// The memory of an entry's index record. A delivery time or deadline takes as much again.
-pub(crate) const RECORD_BYTES: u64 = 24;
+pub const INDEX_RECORD_BYTES: u64 = 24;
 
 /// The life cycle of a segment, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +59,7 @@ struct Segment {
 
 impl Segment {
     fn index_bytes(&self) -> u64 {
-        (self.live.entries + self.timed.min(self.live.entries)) * RECORD_BYTES
+        (self.live.entries + self.timed.min(self.live.entries)) * INDEX_RECORD_BYTES
     }
 
     fn is_consumed(&self) -> bool {

@@ -104,19 +104,8 @@ impl Writer {
         // A batch of many small groups needs a footer of up to four fifths of its own size.
         let room = block_bytes_max(*options.segment_sizes().start());
         let batch_bytes = (options.block_bytes as usize).min(room / 2);
-        // The log is longest while the collector hurries. Without collection, sealing frees nothing.
-        let longest = match options.log_bytes {
-            u64::MAX => 0,
-            bytes => {
-                bytes
-                    .min(Options::default().log_bytes)
-                    .max(options.segment_bytes)
-                    / 2
-                    * 5
-            }
-        };
         Writer {
-            index_budget: (options.log_index_bytes, longest),
+            index_budget: (options.log_index_bytes, options.indexed_log_bytes()),
             batches: Batches::new(batch_bytes),
             chain,
             checkpoint,

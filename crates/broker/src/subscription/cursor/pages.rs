@@ -62,7 +62,7 @@ impl Estimates {
         let Range { start, end } = ordinals;
         let messages = log.messages_in(slot, start..end);
         if !(log.is_exact_from(slot, start) && log.is_exact_from(slot, end)) {
-            log.load_page(slot, log.live_from(slot, start).start);
+            log.load_page(slot, log.live_from(slot, start).start, true);
             self.0.push((start..end, messages));
         }
         messages
@@ -117,7 +117,7 @@ impl Subscription {
     /// Loads the page of an entry, and with `ahead` some that follow. That schedules a pass.
     pub(in crate::subscription) fn await_page(&mut self, ordinal: u64, ahead: bool, cx: &mut Ctx) {
         self.reads.begin_wait(cx.now.mono_ns);
-        if cx.log.load_pages(self.slot(), ordinal, ahead) == Fetch::NoBuffer {
+        if cx.log.load_page(self.slot(), ordinal, ahead) == Fetch::NoBuffer {
             self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
         }
     }

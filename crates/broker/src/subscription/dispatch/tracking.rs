@@ -3,7 +3,7 @@
 //! The memory is estimated from counts after a pass, so nothing is done for each message. Only entries
 //! that consumers can ack lead to a hold, and those are still redelivered.
 
-use pelton_storage::Log;
+use pelton_storage::{INDEX_RECORD_BYTES, Log};
 
 use super::memory::retry_soon;
 use crate::api::SubscriptionKind;
@@ -14,10 +14,8 @@ use crate::tracking::Charge;
 
 // The sizes allow for deques and B-trees that are half full.
 const STATE_BYTES: u64 = 16;
-/// An index record. It is twice as large with a time, or if it is pinned alone.
-const RECORD_BYTES: u64 = 24;
-/// A run of entries between acked ones.
-const RUN_BYTES: u64 = 48 + RECORD_BYTES;
+/// A run of entries between acked ones. An index record that is pinned alone is twice as large.
+const RUN_BYTES: u64 = 48 + INDEX_RECORD_BYTES;
 /// An ack set, a redelivery count with its timer, or a place in the queue of a key.
 const DETAIL_BYTES: u64 = 80;
 
@@ -95,7 +93,7 @@ impl Subscription {
             (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
                 .min(unacked - self.delayed.entries());
         let record = match self.info.topic.durability.is_stored() {
-            true => RECORD_BYTES << u32::from(self.is_timed),
+            true => INDEX_RECORD_BYTES << u32::from(self.is_timed),
             false => 0,
         };
         entries * (STATE_BYTES + record)

@@ -200,7 +200,7 @@ impl Subscription {
             };
             for ordinal in ordinals.into_iter().flatten() {
                 if !log.has_read_failure(self.slot()) && log.reads(self.slot()).0 < READS_MAX {
-                    log.load_pages(self.slot(), ordinal, false);
+                    log.load_page(self.slot(), ordinal, false);
                 }
             }
         }

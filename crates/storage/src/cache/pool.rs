@@ -313,7 +313,7 @@ impl BufPool {
         self.recycle_oldest(16 * LENT_CHECKS);
     }
 
-    fn recycle_oldest(&mut self, checks: usize) {
+    pub(crate) fn recycle_oldest(&mut self, checks: usize) {
         for _ in 0..checks.min(self.lent.len()) {
             let Some(Lent { buf, kind }) = self.lent.pop_front() else {
                 return;

@@ -43,11 +43,11 @@ impl Log {
         self.topics.cursor_snapshot(slot, sub)
     }
 
-    /// Returns the memory of the acks above a cursor's mark, with B-trees taken as half full.
+    /// Returns the memory of the acks above a cursor's mark.
     #[must_use]
     pub fn cursor_bytes(&self, slot: TopicSlot, sub: SubKey) -> u64 {
         let cursor = self.topics.get(slot).and_then(|it| it.cursors().get(sub));
-        cursor.map_or(0, |it| 2 * it.bitmap_bytes() as u64)
+        cursor.map_or(0, |it| it.bitmap_bytes() as u64)
     }
 
     /// Records acks and returns the ticket that makes them durable. They are committed with the

@@ -23,6 +23,14 @@ impl Log {
         self.topics.cache_mut().set_tracking_bytes(bytes);
     }
 
+    /// Recycles all buffers that deliveries have dropped. A turn checks only a few, so an idle log
+    /// keeps counting the rest.
+    pub fn reclaim_deliveries(&mut self) {
+        let cache = self.topics.cache_mut();
+        cache.pool_mut().recycle_oldest(usize::MAX);
+        cache.settle(&mut self.events);
+    }
+
     /// Returns the memory of entries by use.
     #[must_use]
     pub fn memory_use(&self) -> MemoryUse {
@@ -38,9 +46,7 @@ impl Log {
     #[must_use]
     pub fn topic_bytes(&self) -> usize {
         let states = self.topics.iter_from(TopicSlot(0));
-        states
-            .map(|(.., it)| size_of_val(it) + it.index().tail().spare_bytes())
-            .sum()
+        states.map(|(.., it)| it.fixed_bytes()).sum()
     }
 
     /// Returns the bytes of the memory topics' backlog, and its limit.

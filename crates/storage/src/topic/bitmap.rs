@@ -1,7 +1,10 @@
 //! A set of ordinals that stores long runs as ranges and the rest as bits.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 use std::ops::Range;
+
+use crate::topic::sparse::SparseArray;
 
 const WORDS: usize = 8;
 /// Ordinals per chunk.
@@ -15,12 +18,12 @@ pub struct Bitmap {
     /// Maps the first of consecutive full chunks to their end. The ranges do not touch.
     full: BTreeMap<u64, u64>,
     /// Chunks that are neither full nor empty.
-    mixed: BTreeMap<u64, [u64; WORDS]>,
+    mixed: SparseArray<[u64; WORDS]>,
 }
 
 impl Bitmap {
     pub(super) fn is_empty(&self) -> bool {
-        self.full.is_empty() && self.mixed.is_empty()
+        self.full.is_empty() && self.mixed.len() == 0
     }
 
     /// Returns the end of the full chunks from `chunk` on, if that is full.
@@ -32,7 +35,7 @@ impl Bitmap {
     /// Returns the bits of the ordinals from `64 * index` on.
     pub(super) fn word(&self, index: u64) -> u64 {
         let chunk = index / WORDS as u64;
-        match self.mixed.get(&chunk) {
+        match self.mixed.get(chunk) {
             Some(words) => words[index as usize % WORDS],
             None => self.full_end(chunk).map_or(0, |_| u64::MAX),
         }
@@ -55,7 +58,7 @@ impl Bitmap {
             }
             let stop = end.min((chunk + 1) * CHUNK);
             if self.full_end(chunk).is_none() {
-                let words = self.mixed.entry(chunk).or_default();
+                let words = self.mixed.get_or_default(chunk);
                 for_each_mask(start..stop, |word, mask| words[word] |= mask);
                 if *words == [u64::MAX; WORDS] {
                     self.fill(chunk..chunk + 1);
@@ -65,10 +68,14 @@ impl Bitmap {
         }
     }
 
-    fn fill(&mut self, Range { mut start, mut end }: Range<u64>) {
-        while let Some((&chunk, _)) = self.mixed.range(start..end).next() {
-            self.mixed.remove(&chunk);
+    fn remove_mixed(&mut self, Range { start, end }: Range<u64>) {
+        while let Some(chunk) = self.mixed.next_key(start).filter(|&it| it < end) {
+            self.mixed.remove(chunk);
         }
+    }
+
+    fn fill(&mut self, Range { mut start, mut end }: Range<u64>) {
+        self.remove_mixed(start..end);
         while let Some((&other, &other_end)) = self.full.range(..=end).next_back()
             && other_end >= start
         {
@@ -82,11 +89,12 @@ impl Bitmap {
     pub fn remove(&mut self, Range { start, end }: Range<u64>) {
         while let Some(first) = self.next_set(start).filter(|&first| first < end) {
             let chunk = first / CHUNK;
-            if let Some(words) = self.mixed.get_mut(&chunk) {
+            if self.mixed.get(chunk).is_some() {
+                let words = self.mixed.get_or_default(chunk);
                 let stop = end.min((chunk + 1) * CHUNK);
                 for_each_mask(first..stop, |word, mask| words[word] &= !mask);
                 if *words == [0; WORDS] {
-                    self.mixed.remove(&chunk);
+                    self.mixed.remove(chunk);
                 }
             } else if let Some((&from, &to)) = self.full.range(..=chunk).next_back() {
                 self.full.remove(&from);
@@ -100,7 +108,9 @@ impl Bitmap {
     #[must_use]
     pub fn last_before(&self, end: u64) -> Option<u64> {
         let chunks = ..end.div_ceil(CHUNK);
-        let mixed = self.mixed.range(chunks).rev().find_map(|(&chunk, words)| {
+        let before = |&chunk: &u64| self.mixed.key_before(chunk);
+        let mixed = successors(before(&chunks.end), before).find_map(|chunk| {
+            let words = self.mixed.get(chunk)?;
             let is_set = |at: &u64| words[(at % CHUNK / 64) as usize] >> (at % 64) & 1 == 1;
             (chunk * CHUNK..end.min((chunk + 1) * CHUNK)).rfind(is_set)
         });
@@ -121,11 +131,9 @@ impl Bitmap {
         while let Some(first) = self.full.first_entry().filter(|it| *it.get() <= chunk) {
             first.remove();
         }
-        while let Some(first) = self.mixed.first_entry().filter(|it| *it.key() < chunk) {
-            first.remove();
-        }
+        self.remove_mixed(0..chunk);
         if self.next_set(ordinal).is_none() {
-            self.mixed.remove(&chunk);
+            self.mixed.remove(chunk);
         }
     }
 
@@ -136,8 +144,11 @@ impl Bitmap {
         if self.full_end(chunk).is_some() {
             return Some(from);
         }
-        let mut mixed = self.mixed.range(chunk..);
-        let mixed = mixed.find_map(|(&at, words)| find(at, words, from, 0));
+        let find_in = |chunk| find(chunk, self.mixed.get(chunk)?, from, 0);
+        if let Some(found) = find_in(chunk) {
+            return Some(found);
+        }
+        let mixed = self.mixed.next_key(chunk + 1).and_then(find_in);
         let full = self.full.range(chunk..).next().map(|(at, _)| at * CHUNK);
         mixed.into_iter().chain(full).min()
     }
@@ -146,7 +157,7 @@ impl Bitmap {
     pub(super) fn next_clear(&self, mut from: u64) -> u64 {
         loop {
             let chunk = from / CHUNK;
-            from = match (self.mixed.get(&chunk), self.full_end(chunk)) {
+            from = match (self.mixed.get(chunk), self.full_end(chunk)) {
                 (Some(words), _) => match find(chunk, words, from, u64::MAX) {
                     Some(found) => return found,
                     None => (chunk + 1) * CHUNK,
@@ -157,7 +168,7 @@ impl Bitmap {
         }
     }
 
-    /// Returns the size of the bits and ranges, without the slack of their B-trees.
+    /// Returns the size of the bits and ranges.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.mixed.len() * 8 * WORDS + self.full.len() * 16

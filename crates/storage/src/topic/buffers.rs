@@ -48,6 +48,11 @@ pub(crate) struct Buffers {
 }
 
 impl Buffers {
+    /// Returns the memory of the list of buffers, which keeps the capacity that a backlog gave it.
+    pub(super) fn list_bytes(&self) -> usize {
+        self.frozen.capacity() * size_of::<Frozen>()
+    }
+
     #[inline]
     pub(super) fn has_room(&self, bytes: usize) -> bool {
         self.shell.is_some() && self.open.has_room(bytes)

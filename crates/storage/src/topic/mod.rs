@@ -9,6 +9,7 @@ pub(crate) mod ledgers;
 pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;
+mod sparse;
 pub(crate) mod table;
 
 use std::ops::Range;
@@ -142,6 +143,11 @@ impl TopicState {
 
     pub(crate) fn cursors(&self) -> &Cursors {
         &self.cursors
+    }
+
+    /// Returns the memory that stays when the entries are gone.
+    pub(crate) fn fixed_bytes(&self) -> usize {
+        size_of::<Self>() + self.index.tail().spare_bytes() + self.buffers.list_bytes()
     }
 
     pub(crate) fn sequences(&self) -> &Sequences {

@@ -94,8 +94,8 @@ impl<const A: u64, const B: u64> Runs<A, B> {
         self.by_end.len()
     }
 
-    /// Returns the memory used, with B-trees taken as half full.
+    /// Returns the memory used, with the B-tree taken as half full.
     pub(crate) fn bytes(&self) -> usize {
-        2 * (self.len() * size_of::<[u64; 3]>() + self.bits().map(|it| it.0.bytes()).sum::<usize>())
+        2 * self.len() * size_of::<[u64; 3]>() + self.bits().map(|it| it.0.bytes()).sum::<usize>()
     }
 }

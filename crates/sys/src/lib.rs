@@ -65,5 +65,8 @@ pub use host::limits::{
     raw_write_bytes_per_s, thread_cpu_ns, thread_switches,
 };
 pub use host::loopback::loopback_rtt_ns;
-pub use host::{Fact, HostReport, Verdict, disable_huge_pages, host_report, raise_open_files};
+pub use host::{
+    Fact, HostReport, Verdict, disable_huge_pages, host_report, raise_open_files,
+    release_free_memory,
+};
 pub use send::{SendLimit, check_writable, send};

@@ -78,6 +78,8 @@ pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime,
             }
         }
     }
+    // Recovery has freed its buffers and the directories of the packs.
+    pelton_sys::release_free_memory();
     for _ in &threads {
         let _ = start_tx.send(());
     }

@@ -130,6 +130,16 @@ pub fn disable_huge_pages() {
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
 }
 
+/// Returns the free pages of glibc's allocator to the kernel. It otherwise keeps them in the arena of
+/// the thread that allocated them, where other threads cannot use them.
+pub fn release_free_memory() {
+    #[cfg(all(target_env = "gnu", not(miri)))]
+    // SAFETY: it takes only an integer, and is thread-safe.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 impl fmt::Display for HostReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self

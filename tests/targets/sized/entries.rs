@@ -227,6 +227,18 @@ pub(super) fn unacked(run: &Run) {
     check_limit(run, LIMIT_MIB);
 }
 
+/// Opens an engine again and again in one process, each time to write a backlog and read it.
+pub(super) fn reopen(run: &Run) {
+    for _ in 0..4 {
+        assert!(numbered(run, LIMIT_MIB, run.size).shutdown(LONG).clean);
+        let engine = run.parked().memory_limit(LIMIT_MIB * MIB).open().unwrap();
+        drain(run, &engine, 0..run.size);
+        assert!(engine.shutdown(LONG).clean);
+        run.note("closed_mib", memory_mib("VmRSS"));
+    }
+    check_limit(run, LIMIT_MIB);
+}
+
 pub(super) fn make_holes(run: &Run) {
     let engine = numbered(run, HOLES_LIMIT_MIB, 2 * run.size);
     run.phase("ack", || {

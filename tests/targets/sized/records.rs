@@ -2,13 +2,14 @@
 
 use std::fmt::Debug;
 
-use pelton::{InitialPosition, Message, Pending, SubscriptionKind};
+use pelton::{Builder, Engine, Idle, InitialPosition, Message, Pending, SubscriptionKind};
 
 use super::run::{LONG, Run, SMALL, ack, memory_mib, mib, send, subscribe};
 use super::served::Served;
 
 /// The requests that a program with many of them keeps in flight.
 const IN_FLIGHT: u64 = 100;
+const BURST: u64 = 1_000;
 
 /// Yields the results of `count` requests, [`IN_FLIGHT`] at a time.
 fn in_groups<T, E: Debug>(
@@ -25,9 +26,18 @@ fn in_groups<T, E: Debug>(
     })
 }
 
-/// Compares what the topics add to the resident memory with what they add to the engine's report.
 pub(super) fn topic_handles(run: &Run) {
-    let engine = run.parked().open().unwrap();
+    check_report(run, run.parked());
+}
+
+pub(super) fn memory_topic_handles(run: &Run) {
+    let builder = Engine::in_memory().shards(1);
+    check_report(run, builder.idle(Idle::Park).waiting(Idle::Park));
+}
+
+/// Compares what the topics add to the resident memory with what they add to the engine's report.
+fn check_report(run: &Run, builder: Builder) {
+    let engine = builder.open().unwrap();
     let used = |name: &str| {
         let mut consumer = subscribe(&engine, name, SubscriptionKind::Exclusive);
         let mut producer = engine
@@ -49,19 +59,24 @@ pub(super) fn topic_handles(run: &Run) {
     };
     let _warm_up = used("first");
     let before = memory();
-    let _handles = run.phase("create", || {
+    let compare = |prefix: &str| {
+        let after = memory();
+        let (added, reported) = (after.0 - before.0, after.1 - before.1);
+        run.note(&format!("{prefix}added_mib"), added);
+        run.note(&format!("{prefix}reported_mib"), reported);
+        let error = 100.0 * (reported / added - 1.0).abs();
+        run.target(&format!("{prefix}report_error_percent"), error, 25.0);
+    };
+    let mut handles = run.phase("create", || {
         Vec::from_iter((0..run.size).map(|index| used(&format!("t{index}"))))
     });
-    let after = memory();
-    let (added, reported) = (after.0 - before.0, after.1 - before.1);
     run.target("resident_mib", memory_mib("VmRSS"), 32.0);
-    run.note("added_mib", added);
-    run.note("reported_mib", reported);
-    run.target(
-        "report_error_percent",
-        100.0 * (reported / added - 1.0).abs(),
-        25.0,
-    );
+    compare("");
+    for (producer, consumer) in &mut handles {
+        send(producer, SMALL, BURST);
+        ack(consumer, BURST);
+    }
+    compare("burst_");
 }
 
 pub(super) fn namespace_policy(run: &Run) {

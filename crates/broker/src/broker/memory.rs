@@ -2,6 +2,8 @@
 
 use std::cell::LazyCell;
 
+use pelton_storage::MemoryUse;
+
 use super::Broker;
 use crate::api::{Explanation, MemoryPart, Reason, TopicId, Why};
 use crate::subscription::Subscription;
@@ -30,6 +32,17 @@ impl Broker {
         Some(&self.topics.find(id).ok()?.info().name)
     }
 
+    /// Returns the memory of the log, without the index records that [`Broker::tracking_bytes`] counts.
+    pub fn log_memory(&mut self) -> MemoryUse {
+        self.cx.log.reclaim_deliveries();
+        let mut memory = self.cx.log.memory_use();
+        for topic in self.topics.iter() {
+            let records = topic.subs_in(&self.subs).map(Subscription::record_bytes);
+            memory.index = memory.index.saturating_sub(records.max().unwrap_or(0));
+        }
+        memory
+    }
+
     /// Estimates the memory with which subscriptions track unacked and delayed entries.
     #[must_use]
     pub fn tracking_bytes(&self) -> u64 {
@@ -43,8 +56,12 @@ impl Broker {
     #[must_use]
     pub fn topic_bytes(&self) -> u64 {
         let topics = self.topics.count() * (size_of::<Topic>() + TOPIC_EXTRA_BYTES);
-        let subs =
-            self.subs.iter().count() * (size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES);
+        let fixed = size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
+        let subs: usize = self
+            .subs
+            .iter()
+            .map(|it| fixed + it.key_table_bytes())
+            .sum();
         (topics + subs + self.cx.log.topic_bytes()) as u64
     }
 

@@ -27,6 +27,10 @@ impl KnownOwners {
         self.forget(changes);
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&*self.table)
+    }
+
     fn forget(&mut self, changes: &[Change]) {
         for Change { range, .. } in changes {
             let hashes = usize::from(range.first)..=usize::from(range.last);

@@ -23,7 +23,7 @@ pub struct KeyOrder {
     known: KnownOwners,
     /// `allowOutOfOrderDelivery`: ignore holders and earlier entries.
     out_of_order: bool,
-    /// The index into `states` plus one, by hash.
+    /// The index into `states` plus one, by hash. Empty until the first state is added.
     index: Box<[u16]>,
     states: Vec<HashState>,
     free: Vec<u16>,
@@ -140,7 +140,7 @@ impl KeyOrder {
             owners,
             known: KnownOwners::default(),
             out_of_order,
-            index: vec![0; 1 << 16].into_boxed_slice(),
+            index: Box::default(),
             states: Vec::new(),
             free: Vec::new(),
             waiting: BTreeMap::new(),
@@ -162,6 +162,11 @@ impl KeyOrder {
     #[must_use]
     pub fn is_out_of_order(&self) -> bool {
         self.out_of_order
+    }
+
+    /// Returns the memory of the tables by hash and of the hashes' states.
+    pub(crate) fn table_bytes(&self) -> usize {
+        size_of_val(&*self.index) + size_of_val(&*self.states) + self.known.bytes()
     }
 
     // Membership.
@@ -442,7 +447,7 @@ impl KeyOrder {
     // Hash states.
 
     fn find(&self, hash: u16) -> Option<usize> {
-        usize::from(self.index[usize::from(hash)]).checked_sub(1)
+        usize::from(*self.index.get(usize::from(hash))?).checked_sub(1)
     }
 
     fn state(&self, hash: u16) -> &HashState {
@@ -460,6 +465,9 @@ impl KeyOrder {
             ..HashState::default()
         };
         let number = self.free.pop().unwrap_or_else(|| {
+            if self.index.is_empty() {
+                self.index = vec![0; 1 << 16].into_boxed_slice();
+            }
             self.states.push(state);
             u16::try_from(self.states.len()).expect("hashes are 1 to 65,535")
         });

@@ -60,17 +60,18 @@ fn consume(world: &mut World) -> Vec<u64> {
     entries
 }
 
+/// Also checks that the memory report includes what the explanation counts.
 fn is_held(world: &mut World) -> bool {
-    let is_full = |it: &(u64, Why)| {
-        matches!(
-            it.1,
-            Why::MemoryFull {
-                part: MemoryPart::Tracking,
-                ..
-            }
-        )
-    };
-    world.why().iter().any(is_full)
+    let used = world.why().into_iter().find_map(|(_, why)| match why {
+        Why::MemoryFull {
+            part: MemoryPart::Tracking,
+            used_bytes,
+            ..
+        } => Some(used_bytes),
+        _ => None,
+    });
+    assert!(used <= Some(world.broker.tracking_bytes()));
+    used.is_some()
 }
 
 #[test]
@@ -272,4 +273,15 @@ fn the_memory_of_a_deleted_subscription_goes_to_one_that_waits() {
     world.close(reader);
     world.pass_ns(SECOND_NS);
     assert_eq!(world.got.len(), alone);
+}
+
+#[test]
+fn the_table_of_key_hashes_is_allocated_on_first_use_and_reported() {
+    let mut world = World::with(Durability::Memory);
+    world.config.kind = SubscriptionKind::KeyShared;
+    world.attach(1);
+    let unused = world.broker.topic_bytes();
+    world.publish_with(|publish| publish.key_hash = 1);
+    world.settle();
+    assert!(unused < 16 << 10 && world.broker.topic_bytes() > unused + (128 << 10));
 }

@@ -325,3 +325,24 @@ fn unacked_entries_are_reported_and_hold_their_subscription_at_the_limit() {
     let mut consumer = topic.subscribe("s").open().unwrap();
     assert_eq!(receive(&mut consumer, MESSAGES).len(), MESSAGES);
 }
+
+#[test]
+fn a_shard_that_its_topic_has_left_reports_no_dropped_deliveries() {
+    let dir = tempfile::tempdir().unwrap();
+    let builder = Engine::builder(dir.path()).shards(2).idle(Idle::Park);
+    let engine = builder.open().unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    for _ in 0..200 {
+        producer.send([7; 40_000]).unwrap();
+    }
+    let held = Vec::from_iter((0..200).map(|_| consumer.recv_timeout(LONG).unwrap().unwrap()));
+    let from = topic.shard();
+    engine.move_topic("t", 1 - from as u32, "test").unwrap();
+    let deliveries = || engine.memory().unwrap()[from].deliveries;
+    assert!(deliveries() > 0);
+    held.into_iter().for_each(|it| it.ack());
+    consumer.close().unwrap();
+    assert_eq!(deliveries(), 0);
+}

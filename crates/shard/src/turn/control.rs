@@ -81,7 +81,7 @@ impl Shard {
                 reply.send(MemoryStats::new(
                     self.shared.index,
                     &self.shared.memory,
-                    &self.broker,
+                    &mut self.broker,
                     handles as u64,
                 ));
             }

@@ -8,6 +8,7 @@ use pelton_storage::{INDEX_RECORD_BYTES, Log};
 use super::memory::retry_soon;
 use crate::api::SubscriptionKind;
 use crate::context::Ctx;
+use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::redelivery::delayed_index::LISTED_BYTES;
 use crate::tracking::Charge;
@@ -84,21 +85,29 @@ impl Subscription {
         }
     }
 
-    /// Estimates the memory of the entries that are delivered or wait for redelivery.
-    fn active_bytes(&self) -> u64 {
+    /// Estimates the number of entries that are delivered or wait for redelivery.
+    fn active_entries(&self) -> u64 {
         let window = self.cursor.window();
         let unacked = window.end() - window.floor() - window.acked_entries();
         // The first bound counts the messages of batches, and the second unread entries between acks.
-        let entries =
-            (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
-                .min(unacked - self.delayed.entries());
-        let record = match self.info.topic.durability.is_stored() {
-            true => INDEX_RECORD_BYTES << u32::from(self.is_timed),
-            false => 0,
-        };
-        entries * (STATE_BYTES + record)
-            + window.old_runs().min(entries) * RUN_BYTES
+        (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
+            .min(unacked - self.delayed.entries())
+    }
+
+    fn active_bytes(&self) -> u64 {
+        let entries = self.active_entries();
+        entries * STATE_BYTES
+            + self.record_bytes()
+            + self.cursor.window().old_runs().min(entries) * RUN_BYTES
             + self.details().min(3 * entries) * DETAIL_BYTES
+    }
+
+    /// Estimates the memory of the index records that the active entries keep. A time doubles one.
+    pub(crate) fn record_bytes(&self) -> u64 {
+        match self.info.topic.durability.is_stored() {
+            true => self.active_entries() * (INDEX_RECORD_BYTES << u32::from(self.is_timed)),
+            false => 0,
+        }
     }
 
     fn details(&self) -> u64 {
@@ -111,12 +120,20 @@ impl Subscription {
         self.cursor.partial_entries() + self.redeliveries.len() + keyed
     }
 
-    /// Estimates the memory of all state for single entries, without their index records.
+    /// Estimates the memory of all state for single entries: the charge, and what is outside the limit.
     pub(crate) fn tracking_bytes(&self, log: &Log) -> u64 {
-        self.cursor.window().bytes()
+        let entries =
+            self.cursor.window().bytes() + self.record_bytes() + self.details() * DETAIL_BYTES;
+        entries.max(self.tracked.charge.active)
             + log.cursor_bytes(self.slot(), self.info.key)
             + self.delayed.bytes()
-            + self.details() * DETAIL_BYTES
+    }
+
+    pub(crate) fn key_table_bytes(&self) -> usize {
+        match &self.selector {
+            Selector::KeyShared(order) => order.table_bytes(),
+            _ => 0,
+        }
     }
 
     /// Returns how many delivery times may be kept in memory.

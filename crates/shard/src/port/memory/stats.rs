@@ -37,7 +37,8 @@ pub struct MemoryStats {
     pub deliveries: u64,
     /// The index of durable topics, and the buffer for writing packs.
     pub index: u64,
-    /// Subscription state for unacked and delayed entries, and for the acks between them.
+    /// Subscription state for unacked and delayed entries with their index records, and for the acks
+    /// between them.
     pub tracking: u64,
     /// Empty buffers that are kept for reuse.
     pub free: u64,
@@ -52,10 +53,10 @@ impl MemoryStats {
     pub(crate) fn new(
         shard: u32,
         clients: &ClientMemory,
-        broker: &Broker,
+        broker: &mut Broker,
         handles: u64,
     ) -> MemoryStats {
-        let log = broker.log().memory_use();
+        let log = broker.log_memory();
         let socket_input = clients.input.load(Relaxed);
         MemoryStats {
             shard,

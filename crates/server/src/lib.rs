@@ -26,6 +26,7 @@ mod call;
 mod catalog;
 mod cluster;
 mod error;
+mod listing;
 mod member;
 mod peers;
 mod properties;

@@ -21,10 +21,11 @@ use super::request::Request;
 use super::response::Result;
 use crate::auth::Right;
 use crate::catalog::Catalog;
+use crate::listing::topic_names;
 use crate::member::Member;
 use crate::registry::{OwnerRequest, Registration};
 use crate::state::Shared;
-use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
+use crate::topic::{LISTING_TIMEOUT_NS, TopicPath, namespace_of};
 
 /// An older snapshot does not show the current load, unless measuring takes a good part of that.
 const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
@@ -279,9 +280,14 @@ impl Context {
 
     /// Returns the full names of all topics that clients can reach.
     pub(super) async fn topic_names(&self) -> Result<Vec<String>> {
+        self.topic_names_in(None).await
+    }
+
+    /// Like [`Self::topic_names`], for one namespace if it is given.
+    pub(super) async fn topic_names_in(&self, namespace: Option<&str>) -> Result<Vec<String>> {
         let list = |_, shard| async move {
             let mut names = Vec::new();
-            ShardHandle::topic_names(shard, |page| names.extend(page)).await?;
+            topic_names(shard, namespace, |page| names.extend(page)).await?;
             Ok(names)
         };
         let names = match self.front() {
@@ -290,7 +296,8 @@ impl Context {
         };
         let names = names
             .iter()
-            .filter_map(|name| self.shared.router.full_name(name));
+            .filter_map(|name| self.shared.router.full_name(name))
+            .filter(|name| namespace.is_none_or(|it| it == namespace_of(name)));
         Ok(names.filter(|name| self.is_visible(name)).collect())
     }
 

@@ -84,9 +84,10 @@ impl Node {
         is_tls: bool,
         restricted_to: Option<String>,
     ) -> Result<Context> {
-        let cx = match route.topic(&head.method, &request)? {
+        let topic = route.topic(&head.method, &request)?;
+        let cx = match &topic {
             Some(topic) => {
-                let shard = self.local_shard(&topic, head, is_tls).await?;
+                let shard = self.local_shard(topic, head, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
                 cx.ok_or_else(|| {
                     HttpError::unavailable(format!("logical shard {shard} is changing its owner"))
@@ -100,6 +101,9 @@ impl Node {
         if matches!(path, ["admin", ..]) && !matches!(path, [_, _, "brokers", "health" | "ready"]) {
             let _ = self.member.cluster.refresh_records().await;
             cx.catalog().reload().await??;
+            if let Some(topic) = &topic {
+                cx.catalog().barrier(topic).await??;
+            }
         }
         Ok(cx)
     }

@@ -18,7 +18,7 @@ use super::namespaces::TenantChange;
 use super::policies::InitialPolicies;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
-use super::queue::{Job, Reach};
+use super::queue::{Job, Reach, THREAD_NAME};
 use super::quotas::{QuotaType, Quotas};
 use super::replicated::Replicated;
 use super::rights::Rights;
@@ -62,7 +62,7 @@ impl Catalog {
         let worker = Worker::recover(store, runtime, options)?;
         let published = Arc::clone(&worker.published);
         let (exit, exited) = reply();
-        spawn_named("pelton-catalog", move || {
+        spawn_named(THREAD_NAME, move || {
             worker.run(&receiver);
             drop(claim);
             exit.send(());
@@ -204,7 +204,7 @@ impl Catalog {
 
     /// Returns the topics that have a compaction threshold, with that in bytes.
     pub(crate) fn compaction_thresholds(&self) -> Pending<Vec<(String, u64)>> {
-        self.call(Reach::Everything, |worker| {
+        self.call(Reach::Nothing, |worker| {
             if !worker.policies.any_compaction_threshold() {
                 return Ok(Vec::new());
             }
@@ -290,12 +290,7 @@ impl Catalog {
         field: &'static PolicyField,
         value: Option<Value>,
     ) -> Pending<()> {
-        let reach = match field.name() {
-            // Its target may be in another namespace, and about to get partitions.
-            DEAD_LETTER_POLICY => Reach::Everything,
-            _ => Reach::of(&scope),
-        };
-        self.call(reach, move |worker| {
+        self.call(Reach::of(&scope), move |worker| {
             if let Some(policy) = &value
                 && field.name() == DEAD_LETTER_POLICY
             {
@@ -335,9 +330,14 @@ impl Catalog {
         })
     }
 
-    /// Applies the changes that other servers of the cluster have made.
+    /// Completes after the earlier requests of a topic's namespace, and the changes that a reload found.
+    pub(crate) fn barrier(&self, topic: &str) -> Pending<()> {
+        self.call(Reach::of(topic), |_| Ok(()))
+    }
+
+    /// Takes over the changes that other servers of the cluster have made. Topics get them afterwards.
     pub(crate) fn reload(&self) -> Pending<()> {
-        self.call(Reach::Everything, |worker| {
+        self.call(Reach::Nothing, |worker| {
             if let Err(error) = worker.reload() {
                 worker.store.cluster().inspect(|it| it.invalidate());
                 log!(ERROR, "catalog_not_reloaded", "{error}");
@@ -348,7 +348,7 @@ impl Catalog {
 
     /// Returns the open `server.redb`, for a backup.
     pub(crate) fn database(&self) -> Pending<Option<Kv>> {
-        self.call(Reach::Everything, |worker| Ok(worker.store.database()))
+        self.call(Reach::Nothing, |worker| Ok(worker.store.database()))
     }
 
     /// Returns the server-wide limit on unacked messages.
@@ -357,7 +357,7 @@ impl Catalog {
     }
 
     pub(crate) fn set_unacked_limit(&self, limit: Option<u64>) -> Pending<()> {
-        self.call(Reach::Everything, move |worker| {
+        self.call(Reach::Nothing, move |worker| {
             worker.policies.set_unacked_limit(&worker.store, limit)
         })
     }

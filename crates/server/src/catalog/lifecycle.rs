@@ -235,7 +235,9 @@ impl Worker {
     /// Retries unfinished work. A failure is not fatal: on a full disk, consumers must still be served.
     pub(super) fn retry(&mut self) {
         for topic in self.intents.topics() {
-            if let Err(refusal) = self.complete(&topic) {
+            if !self.queue.is_held(&Reach::of(&topic))
+                && let Err(refusal) = self.complete(&topic)
+            {
                 log!(
                     WARN,
                     "operation_unfinished",
@@ -245,7 +247,12 @@ impl Worker {
             }
         }
         let pending = self.policies.pending();
-        let results = pending.iter().map(|scope| self.spread_policies(scope));
+        let results = pending
+            .iter()
+            .map(|scope| match self.queue.is_held(&Reach::of(scope)) {
+                true => Ok(()),
+                false => self.spread_policies(scope),
+            });
         if let Some(refusal) = Vec::from_iter(results.filter_map(Result::err)).first() {
             log!(
                 WARN,
@@ -286,6 +293,13 @@ impl Worker {
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
     pub(super) fn check_dead_letter(&self, scope: &str, policy: &Value) -> Result<(), Refusal> {
         if let Some(Ok(topic)) = policy["topic"].as_str().map(TopicPath::parse) {
+            if let Some(Intent::Grow { .. }) = self.intents.get(&topic.name) {
+                let text = format!(
+                    "the dead-letter topic {:?} is getting partitions",
+                    topic.name
+                );
+                return Err(Refusal::not_allowed(text));
+            }
             return match self.partitions.admit(&topic, true) {
                 Err(_) if topic.partition.is_some() && self.shards.exists(&topic)? => Ok(()),
                 admitted => admitted,

@@ -1,8 +1,8 @@
 //! Server metadata: tenants, namespaces, partition counts, schemas, policies, permissions and
 //! properties.
 //!
-//! One thread, the [`Worker`], owns the metadata, so changes are serialized and no shard waits for the
-//! disk. Other threads reach it through the [`Catalog`] handle.
+//! The [`Worker`] owns the metadata and runs one job at a time, so changes are serialized and no
+//! shard waits for the disk. Other threads reach it through the [`Catalog`] handle.
 
 mod auto_creation;
 mod compaction;
@@ -30,6 +30,8 @@ mod schemas;
 mod shards;
 mod skip;
 mod store;
+#[cfg(test)]
+mod tests;
 mod throttle;
 
 use std::collections::BTreeSet;
@@ -114,15 +116,15 @@ struct Worker {
 }
 
 impl Worker {
-    /// Loads the store and completes the changes that a previous run left unfinished.
-    fn recover(store: Store, runtime: &Runtime, options: CatalogOptions) -> io::Result<Worker> {
-        let failed = |refusal: Refusal| io::Error::other(refusal.text);
+    fn load(
+        store: Store,
+        shards: Shards,
+        registry: Arc<Registry>,
+        durability: Durability,
+    ) -> io::Result<Worker> {
         let snapshot = store.snapshot()?;
-        let policies = Policies::load(&snapshot, Shards::new(runtime))?;
-        let shards = Shards::new(runtime);
-        let topics = shards.topics(|_| ()).map_err(failed)?;
-        policies.restore_limit().map_err(failed)?;
-        let mut worker = Worker {
+        let policies = Policies::load(&snapshot, shards.clone())?;
+        Ok(Worker {
             published: Arc::new(Published {
                 any_partitioned: AtomicBool::new(false),
                 any_policies: AtomicBool::new(policies.any()),
@@ -139,9 +141,24 @@ impl Worker {
             expiry: Expiry::default(),
             adopted_namespaces: None,
             shards,
-            registry: options.registry,
-            durability: options.durability,
-        };
+            registry,
+            durability,
+        })
+    }
+
+    /// Returns an empty worker, to stand in this one's place while another thread has it.
+    fn vacant(&self) -> Worker {
+        let (shards, registry) = (self.shards.clone(), Arc::clone(&self.registry));
+        Worker::load(Store::Memory, shards, registry, self.durability).expect("no record to decode")
+    }
+
+    /// Loads the store and completes the changes that a previous run left unfinished.
+    fn recover(store: Store, runtime: &Runtime, options: CatalogOptions) -> io::Result<Worker> {
+        let failed = |refusal: Refusal| io::Error::other(refusal.text);
+        let shards = Shards::new(runtime);
+        let mut worker = Worker::load(store, shards, options.registry, options.durability)?;
+        let topics = worker.shards.topics(None, |_| ()).map_err(failed)?;
+        worker.policies.restore_limit().map_err(failed)?;
         if worker.policies.any() {
             worker.apply_policies(&topics).map_err(failed)?;
         }
@@ -169,10 +186,7 @@ impl Worker {
         let (retries, idle) = (tick(RETRY_INTERVAL), never());
         self.queue.connect(jobs.clone());
         loop {
-            while let Some((_, job)) = self.queue.pop() {
-                job(&mut self);
-                self.update_admission();
-            }
+            self.finish_jobs();
             let has_work = !self.intents.is_empty() || self.policies.has_pending();
             let expiry = self.expiry_delay().map_or_else(never, after);
             select! {
@@ -196,7 +210,7 @@ impl Worker {
         self.published
             .rights
             .store(Arc::new(Rights::load(&snapshot)?));
-        let removed = self.policies.reload(&snapshot)?;
+        let (changed, removed) = self.policies.reload(&snapshot)?;
         if let Some(adopted) = &mut self.adopted_namespaces {
             adopted.retain(|it| !removed.contains(it));
         }
@@ -204,7 +218,16 @@ impl Worker {
             self.announce_policies();
         }
         self.producers.apply_rates(&self.policies, "");
-        self.retry();
+        for scope in changed {
+            let reach = Reach::of(&scope);
+            let spread = move |worker: &mut Worker| {
+                // A paused job may have marked the scope as applied since.
+                worker.policies.mark_pending(&scope);
+                // A failure leaves it pending, and the retry logs the cause.
+                let _ = worker.spread_policies(&scope);
+            };
+            self.queue.push_front((reach, Box::new(spread)));
+        }
         self.update_admission();
         Ok(())
     }
@@ -239,12 +262,17 @@ impl Worker {
     /// Removes the records of a deleted namespace or topic, so that a new one of that name
     /// does not get them.
     fn remove_scope(&mut self, scope: &str) -> Result<(), Refusal> {
-        if self.published.rights.load().has_grants(scope) {
-            self.change_rights(|rights, store| rights.put(store, scope, Default::default()))?;
+        self.remove_scopes(&[scope])
+    }
+
+    /// Like [`Self::remove_scope`], with shared commits.
+    fn remove_scopes(&mut self, scopes: &[&str]) -> Result<(), Refusal> {
+        self.change_rights(|rights, store| rights.remove(store, scopes))?;
+        for scope in scopes {
+            self.partitions.forget(scope);
+            self.properties.put(&self.store, scope, Properties::new())?;
         }
-        self.partitions.forget(scope);
-        self.properties.put(&self.store, scope, Properties::new())?;
-        self.policies.remove(&self.store, scope)
+        self.policies.remove(&self.store, scopes)
     }
 
     /// Applies the stored change of a namespace's or topic's policies to its topics.

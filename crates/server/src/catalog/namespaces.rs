@@ -11,7 +11,6 @@ use pelton_wire::{Namespace, ServerError};
 use super::Worker;
 use super::lifecycle::Outcome;
 use super::policies::InitialPolicies;
-use super::queue::Reach;
 use super::rights::Tenant;
 use crate::error::Refusal;
 use crate::topic::{TopicPath, namespace_of, tenant_of};
@@ -96,13 +95,16 @@ impl Worker {
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
         let tenant = tenant_of(name);
+        // First, because it can pause, and another server of a cluster could create the namespace.
+        let has_tenant =
+            self.has_tenant_record(tenant) || !self.namespaces_of(tenant, &elsewhere)?.is_empty();
         if self.is_stored(name)
             || elsewhere.iter().any(|it| namespace_of(it) == name)
             || !self.topics_in(name)?.is_empty()
         {
             return Ok(Outcome::Exists);
         }
-        if !self.has_tenant_record(tenant) && self.namespaces_of(tenant, &elsewhere)?.is_empty() {
+        if !has_tenant {
             return Err(not_found("tenant", tenant));
         }
         if !settings.is_empty() {
@@ -165,14 +167,12 @@ impl Worker {
             .scopes()
             .chain(rights.scopes().filter(|_| with_rights));
         let records = records.chain(self.schemas.topics());
-        for topic in
-            BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace).cloned())
-        {
-            self.schemas.purge(&self.store, &topic)?;
-            self.remove_scope(&topic)?;
-            self.pause(Reach::of(namespace));
-        }
-        Ok(())
+        let topics =
+            BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace).cloned());
+        // No pause: the caller has found the namespace empty, and the library could add a topic.
+        let topics = Vec::from_iter(topics.iter().map(String::as_str));
+        self.schemas.purge_all(&self.store, &topics)?;
+        self.remove_scopes(&topics)
     }
 
     fn has_tenant_record(&self, name: &str) -> bool {
@@ -184,10 +184,8 @@ impl Worker {
         tenant: &str,
         elsewhere: &[String],
     ) -> Result<BTreeSet<String>, Refusal> {
+        let topics = self.topics_in(tenant)?;
         let mut names = self.stored_namespaces();
-        let topics = self.list_topics(&Reach::of(tenant), |_, it| {
-            tenant_of(it.namespace()) == tenant
-        })?;
         let topics = topics.iter().map(|it| &it.name).chain(elsewhere);
         names.extend(topics.map(|it| namespace_of(it).to_owned()));
         names.retain(|name| tenant_of(name) == tenant);

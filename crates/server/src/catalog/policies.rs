@@ -92,21 +92,23 @@ impl Policies {
         })
     }
 
-    /// Replaces all policies, and leaves the changed scopes pending. Returns those that are gone.
-    pub(super) fn reload(&mut self, snapshot: &Snapshot) -> io::Result<Vec<String>> {
+    /// Replaces all policies, and leaves the changed scopes pending. Returns those, and those that are gone.
+    pub(super) fn reload(&mut self, snapshot: &Snapshot) -> io::Result<(Vec<String>, Vec<String>)> {
         let new = Policies::load(snapshot, self.shards.clone())?;
         let mut old = std::mem::replace(self, new);
         self.pending = old.pending;
+        let mut changed = Vec::new();
         for (scope, values) in &self.scopes {
             if old.scopes.remove(scope).as_ref() != Some(values) {
                 self.pending.entry(scope.clone()).or_default();
+                changed.push(scope.clone());
             }
         }
         if self.unacked_limit != old.unacked_limit {
             let limited = self.limit_shards(self.unacked_limit.unwrap_or(0));
             limited.map_err(|it| io::Error::other(it.text))?;
         }
-        Ok(old.scopes.into_keys().collect())
+        Ok((changed, old.scopes.into_keys().collect()))
     }
 
     pub(super) fn any(&self) -> bool {
@@ -176,7 +178,7 @@ impl Policies {
     ) -> Result<(), Refusal> {
         self.store_scope(store, namespace, values)?;
         // A client may have created a topic in it meanwhile.
-        self.pending.entry(namespace.to_owned()).or_default();
+        self.mark_pending(namespace);
         Ok(())
     }
 
@@ -295,6 +297,10 @@ impl Policies {
         self.pending.keys().cloned().collect()
     }
 
+    pub(super) fn mark_pending(&mut self, scope: &str) {
+        self.pending.entry(scope.to_owned()).or_default();
+    }
+
     pub(super) fn on_applied(&mut self, scope: &str) {
         self.pending.remove(scope);
     }
@@ -328,10 +334,10 @@ impl Policies {
             .map(drop)
     }
 
-    /// Removes the record of a deleted topic or namespace.
-    pub(super) fn remove(&mut self, store: &Store, scope: &str) -> Result<(), Refusal> {
-        if self.scopes.contains_key(scope) {
-            store.remove(TABLE, [scope])?;
+    /// Removes the records of deleted topics or namespaces.
+    pub(super) fn remove(&mut self, store: &Store, scopes: &[&str]) -> Result<(), Refusal> {
+        store.remove(TABLE, scopes.iter().filter(|it| self.has(it)))?;
+        for &scope in scopes {
             self.scopes.remove(scope);
             self.expiring.remove(scope);
         }

@@ -14,6 +14,9 @@ use crate::topic::{TopicPath, tenant_of};
 const TABLE: &str = "permissions";
 const TENANT_TABLE: &str = "tenant";
 
+/// The roles with a grant on one scope. They share a record, which each change rewrites.
+const ROLES_MAX: usize = 10_000;
+
 /// Rights by role.
 pub(crate) type Grants = BTreeMap<String, BTreeSet<Right>>;
 
@@ -107,27 +110,30 @@ impl Rights {
         role: String,
         rights: BTreeSet<Right>,
     ) -> Result<(), Refusal> {
+        let is_full = |it: &Grants| it.len() >= ROLES_MAX && !it.contains_key(&role);
+        if !rights.is_empty() && self.scopes.get(scope).is_some_and(is_full) {
+            return Err(Refusal::not_allowed(format!(
+                "{scope:?} has reached the limit of {ROLES_MAX} roles with permissions; revoke one first"
+            )));
+        }
         let mut grants = self.grants(scope);
         match rights.is_empty() {
             true => grants.remove(&role),
             false => grants.insert(role, rights),
         };
-        self.put(store, scope, grants)
+        if grants.is_empty() {
+            return self.remove(store, &[scope]);
+        }
+        store.put(TABLE, scope, &grants)?;
+        self.scopes.insert_mut(scope.to_owned(), grants);
+        Ok(())
     }
 
-    /// Replaces all grants of a scope.
-    pub(super) fn put(
-        &mut self,
-        store: &Store,
-        scope: &str,
-        grants: Grants,
-    ) -> Result<(), Refusal> {
-        if grants.is_empty() {
-            store.remove(TABLE, [scope])?;
+    /// Removes all grants of the scopes.
+    pub(super) fn remove(&mut self, store: &Store, scopes: &[&str]) -> Result<(), Refusal> {
+        store.remove(TABLE, scopes.iter().filter(|it| self.has_grants(it)))?;
+        for &scope in scopes {
             self.scopes.remove_mut(scope);
-        } else {
-            store.put(TABLE, scope, &grants)?;
-            self.scopes.insert_mut(scope.to_owned(), grants);
         }
         Ok(())
     }
@@ -136,6 +142,28 @@ impl Rights {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scope_past_the_limit_refuses_only_new_roles() {
+        let mut rights = Rights::default();
+        let stored = (0..=ROLES_MAX).map(|it| (it.to_string(), [Right::Produce].into()));
+        rights.scopes.insert_mut("a/b".into(), stored.collect());
+        for (role, right, is_accepted) in [
+            ("0", Some(Right::Consume), true),
+            ("0", None, true),
+            ("new", Some(Right::Consume), false),
+            ("1", None, true),
+            ("new", Some(Right::Consume), true),
+        ] {
+            let result = rights.grant(
+                &Store::Memory,
+                "a/b",
+                role.into(),
+                right.into_iter().collect(),
+            );
+            assert_eq!(result.is_ok(), is_accepted, "{role} {right:?}");
+        }
+    }
 
     #[test]
     fn rights_are_per_role_and_namespace_and_persist() {

@@ -196,14 +196,20 @@ impl Schemas {
 
     /// Erases every version in one transaction, and returns the last one if there was any.
     pub(super) fn purge(&mut self, store: &Store, topic: &str) -> Result<Option<u64>, Refusal> {
-        let versions = self.versions(topic);
-        let last = versions.iter().rposition(Option::is_some);
-        store.remove(
-            TABLE,
-            (0..versions.len()).map(|version| key(topic, version)),
-        )?;
-        self.0.remove(topic);
+        let last = self.versions(topic).iter().rposition(Option::is_some);
+        self.purge_all(store, &[topic])?;
         Ok(last.map(|version| version as u64))
+    }
+
+    pub(super) fn purge_all(&mut self, store: &Store, topics: &[&str]) -> Result<(), Refusal> {
+        let keys = topics
+            .iter()
+            .flat_map(|topic| (0..self.versions(topic).len()).map(|it| key(topic, it)));
+        store.remove(TABLE, keys)?;
+        for &topic in topics {
+            self.0.remove(topic);
+        }
+        Ok(())
     }
 
     /// The current schema of a topic, or one version.

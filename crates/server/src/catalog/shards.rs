@@ -12,6 +12,7 @@ use pelton_shard::{
 };
 
 use crate::error::Refusal;
+use crate::listing::topic_names;
 use crate::topic::LISTING_TIMEOUT_NS;
 use crate::topic::TopicPath;
 
@@ -70,6 +71,7 @@ impl Shards {
     /// `filter` removes the unwanted ones from each page.
     pub(super) fn topics(
         &self,
+        scope: Option<&str>,
         filter: impl FnMut(&mut Vec<TopicPath>),
     ) -> Result<Vec<TopicPath>, Refusal> {
         let filter = RefCell::new(filter);
@@ -82,7 +84,7 @@ impl Shards {
                     filter.borrow_mut()(&mut page);
                     names.extend(page.into_iter().map(|it| (it.name.clone(), it)));
                 };
-                shard.topic_names(add).await?;
+                topic_names(shard, scope, add).await?;
             }
             Ok::<_, Refusal>(names)
         }))?;

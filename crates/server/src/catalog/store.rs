@@ -114,6 +114,7 @@ impl Store {
 
     fn apply(&self, table: &str, writes: &[KvWrite]) -> Result<(), Refusal> {
         let (result, remedy) = match self {
+            _ if writes.is_empty() => return Ok(()),
             Store::Memory => return Ok(()),
             Store::File(kv) => (
                 kv.apply(writes),

@@ -145,7 +145,7 @@ pub(in crate::admin) async fn change_topics(
     if let NamespaceChange::PurgeRecords = change {
         return Ok(cx.catalog().purge_namespace(namespace.to_owned()).await??);
     }
-    for path in inside(cx.topic_names().await?)? {
+    for path in inside(cx.topic_names_in(Some(namespace)).await?)? {
         let topic = Topic { cx, path };
         unless_gone(match change.clone() {
             NamespaceChange::ClearBacklog(only) => skip_all(topic, only).await,
@@ -191,7 +191,12 @@ pub(in crate::admin) async fn topics(
     ns: Namespace<'_>,
     domain: Option<Domain>,
 ) -> Result {
-    Ok(topic_list(cx.topic_names().await?, ns, domain))
+    let name = format!("{}/{}", ns.tenant, ns.name);
+    Ok(topic_list(
+        cx.topic_names_in(Some(&name)).await?,
+        ns,
+        domain,
+    ))
 }
 
 pub(in crate::admin) async fn partitioned_topics(
@@ -205,10 +210,13 @@ pub(in crate::admin) async fn partitioned_topics(
 
 /// Returns the namespaces that the caller may see, and `public/default`.
 pub(super) async fn visible(cx: &Context) -> Result<BTreeSet<String>> {
+    visible_among(cx, cx.topic_names().await?).await
+}
+
+async fn visible_among(cx: &Context, topics: Vec<String>) -> Result<BTreeSet<String>> {
     let mut names = cx.catalog().stored_namespaces().await??;
     names.retain(|name| is_visible(cx, name));
     names.insert(pelton_wire::Namespace::DEFAULT.to_string());
-    let topics = cx.topic_names().await?;
     names.extend(topics.iter().map(|it| namespace_of(it).to_owned()));
     Ok(names)
 }
@@ -220,7 +228,8 @@ pub(super) fn is_visible(cx: &Context, namespace: &str) -> bool {
 
 async fn existing(cx: &Context, ns: Namespace<'_>) -> Result<String> {
     let name = ns.validated()?;
-    match visible(cx).await?.contains(&name) {
+    let topics = cx.topic_names_in(Some(&name)).await?;
+    match visible_among(cx, topics).await?.contains(&name) {
         true => Ok(name),
         false => Err(HttpError::not_found(format!("no namespace {name:?}"))),
     }

@@ -167,7 +167,7 @@ impl PulsarFrontend {
             };
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.on_ready(&ready);
-                self.connections.schedule(key);
+                self.connections.schedule_ready(key, ready.closed);
             }
         }
         // A panic while accepting is no fault of an existing connection.
@@ -516,9 +516,7 @@ impl Frontend for PulsarFrontend {
     }
 
     fn has_work(&self) -> bool {
-        !self.connections.scheduled().is_empty()
-            || self.wakes.any()
-            || self.listeners.deadline_ns() == Some(0)
+        self.connections.has_work() || self.wakes.any() || self.listeners.deadline_ns() == Some(0)
     }
 
     fn next_deadline_ns(&self) -> Option<u64> {

@@ -7,6 +7,9 @@ use slab::Slab;
 use crate::pulsar::connection::Connection;
 use crate::registry::{ConnectionId, ConnectionKey};
 
+/// When thousands of clients disconnect at once, the others must not wait for all those closes.
+const HANGUPS_PER_TURN: usize = 8;
+
 /// The connections of a shard.
 ///
 /// Queues may hold the keys of closed connections. If such a key is reused, the new connection gets
@@ -15,6 +18,8 @@ use crate::registry::{ConnectionId, ConnectionKey};
 pub(super) struct ConnectionTable {
     slots: Slab<Slot>,
     run_queue: VecDeque<ConnectionKey>,
+    /// Connections that their peers have closed, and that have yet to join the run queue.
+    hangups: VecDeque<ConnectionKey>,
     timers: BTreeSet<(u64, ConnectionKey)>,
     /// A superset of the connections that are in their handshake, oldest first.
     handshakes: VecDeque<ConnectionId>,
@@ -101,11 +106,26 @@ impl ConnectionTable {
         }
     }
 
+    /// Schedules a connection whose socket is ready.
+    pub(super) fn schedule_ready(&mut self, key: ConnectionKey, is_closed: bool) {
+        match is_closed {
+            true => self.hangups.push_back(key),
+            false => self.schedule(key),
+        }
+    }
+
     pub(super) fn schedule_at(&mut self, key: ConnectionKey, deadline_ns: u64) {
         self.timers.insert((deadline_ns, key));
     }
 
+    /// Schedules the connections that are due in this turn.
     pub(super) fn fire_timers(&mut self, now_ns: u64) {
+        for _ in 0..HANGUPS_PER_TURN {
+            let Some(key) = self.hangups.pop_front() else {
+                break;
+            };
+            self.schedule(key);
+        }
         while let Some(&(deadline_ns, key)) = self.timers.first()
             && deadline_ns <= now_ns
         {
@@ -116,6 +136,10 @@ impl ConnectionTable {
 
     pub(super) fn deadline_ns(&self) -> Option<u64> {
         self.timers.first().map(|&(deadline_ns, _)| deadline_ns)
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.run_queue.is_empty() || !self.hangups.is_empty()
     }
 
     pub(super) fn scheduled(&self) -> &VecDeque<ConnectionKey> {
@@ -151,11 +175,10 @@ mod tests {
     use super::*;
     use crate::pulsar::transport::Socket;
 
-    #[test]
-    fn prioritized_connections_run_first_and_none_is_lost() {
+    fn table_of(connections: usize) -> ConnectionTable {
         let listener = TcpListener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let (address, mut table) = (listener.local_addr().unwrap(), ConnectionTable::default());
-        for _ in 0..5 {
+        for _ in 0..connections {
             let socket = Socket::new(TcpStream::connect(address).unwrap(), None).unwrap();
             let id = table.next_id(0);
             table.insert(Connection::new(
@@ -167,6 +190,27 @@ mod tests {
                 0,
             ));
         }
+        table
+    }
+
+    #[test]
+    fn a_live_connection_overtakes_many_hangups() {
+        let mut table = table_of(21);
+        while table.pop_scheduled().is_some() {}
+        (0..=20).for_each(|key| table.schedule_ready(ConnectionKey(key), key < 20));
+        let mut turns = Vec::new();
+        while table.has_work() {
+            table.fire_timers(0);
+            let keys = std::iter::from_fn(|| Some(table.pop_scheduled()?.id().key.0));
+            turns.push(Vec::from_iter(keys));
+        }
+        assert_eq!(turns[0].len(), 1 + HANGUPS_PER_TURN);
+        assert!(turns.concat().into_iter().eq([20].into_iter().chain(0..20)));
+    }
+
+    #[test]
+    fn prioritized_connections_run_first_and_none_is_lost() {
+        let mut table = table_of(5);
         table.remove(ConnectionKey(1));
         table.prioritize(|connection| connection.id().key.0 >= 3);
         let mut keys = Vec::from_iter(table.scheduled().iter().map(|key| key.0));

@@ -7,8 +7,8 @@ mod hash;
 mod lookup;
 mod order;
 mod owners;
+mod points;
 mod ring;
-mod sorted;
 mod split;
 mod sticky;
 

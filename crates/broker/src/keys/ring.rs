@@ -7,21 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::hash::{Murmur3, fold};
-use crate::keys::sorted::{insert_all, remove_all};
+use crate::keys::points::{Point, Points};
 use crate::keys::{Change, Changes, KeyRange};
 
-/// A hash ring. With n consumers of R points each, a join or leave costs one move of at most
-/// min(nR, 65,536) points and R lookups among the queued claims.
+/// A hash ring. The cost of a join or leave does not depend on the number of consumers.
 #[derive(Debug)]
 pub struct Ring {
     points_per_consumer: u32,
-    /// Places that are taken, ascending.
-    points: Vec<Point>,
-    waiting: BTreeMap<Claim, u32>,
+    points: Points,
     members: BTreeMap<u32, Member>,
     /// Indexes in use among consumers of equal name.
     names: BTreeMap<Box<str>, Indexes>,
-    joins: u64,
 }
 
 /// The indexes below `used + free.len()` that are not in `free`.
@@ -31,25 +27,11 @@ struct Indexes {
     free: BTreeSet<u32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Point {
-    place: u16,
-    owner: u32,
-}
-
-/// A queued claim, ordered by place and then by arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Claim {
-    place: u16,
-    join: u64,
-}
-
 #[derive(Debug)]
 struct Member {
     name: Box<str>,
     /// The lowest index that was free among consumers of this name, as in Pulsar.
     index: u32,
-    join: u64,
 }
 
 impl Ring {
@@ -59,11 +41,9 @@ impl Ring {
     pub fn new(points_per_consumer: u32) -> Self {
         Self {
             points_per_consumer: points_per_consumer.max(1),
-            points: Vec::new(),
-            waiting: BTreeMap::new(),
+            points: Points::new(),
             members: BTreeMap::new(),
             names: BTreeMap::new(),
-            joins: 0,
         }
     }
 
@@ -71,29 +51,25 @@ impl Ring {
         let indexes = self.names.entry(name.into()).or_default();
         let index = indexes.free.pop_first().unwrap_or(indexes.used);
         indexes.used += 1;
-        self.joins += 1;
         let member = Member {
             name: name.into(),
             index,
-            join: self.joins,
         };
-        let mut taken = Vec::new();
-        for place in member.places(self.points_per_consumer) {
-            if self.at(place).is_some() {
-                let join = member.join;
-                self.waiting.insert(Claim { place, join }, consumer);
-            } else {
-                taken.push(place);
-            }
-        }
+        let places = member.places(self.points_per_consumer);
         self.members.insert(consumer, member);
-        let olds: Vec<_> = taken.iter().map(|&place| self.owner(place)).collect();
-        let owner = consumer;
-        let points = Vec::from_iter(taken.iter().map(|&place| Point { place, owner }));
-        insert_all(&mut self.points, &points);
+        let olds = Vec::from_iter(places.iter().map(|&place| self.points.next(place)));
+        for &place in &places {
+            self.points.insert(Point {
+                place,
+                owner: consumer,
+            });
+        }
         let mut changes = Changes::new();
-        for (place, old) in taken.into_iter().zip(olds) {
-            self.push_changes(&mut changes, place, (old, Some(consumer)));
+        for (place, old) in places.into_iter().zip(olds) {
+            if old.is_none_or(|it| it.place != place) {
+                let old = old.map(|it| it.owner);
+                self.push_changes(&mut changes, place, (old, Some(consumer)));
+            }
         }
         changes
     }
@@ -103,36 +79,20 @@ impl Ring {
             return Vec::new();
         };
         self.forget_name(&member);
-        let mut left = Vec::new();
-        for place in member.places(self.points_per_consumer) {
-            let join = member.join;
-            if self.waiting.remove(&Claim { place, join }).is_none() {
-                left.push(place);
-            }
-        }
+        let places = member.places(self.points_per_consumer);
         // Compute the consumer's ranges before its points are removed.
         let mut changes = Changes::new();
-        let mut vacated = Vec::new();
-        for place in left {
-            let at = self.at(place).expect("place is occupied");
-            self.push_changes(&mut changes, place, (Some(consumer), None));
-            let claims = Claim { place, join: 0 }..=Claim {
-                place,
-                join: u64::MAX,
-            };
-            let successor = self
-                .waiting
-                .range(claims)
-                .next()
-                .map(|(&claim, &successor)| (claim, successor));
-            if let Some((claim, successor)) = successor {
-                self.waiting.remove(&claim);
-                self.points[at].owner = successor;
-            } else {
-                vacated.push(at);
+        for &place in &places {
+            if self.owner(place) == Some(consumer) {
+                self.push_changes(&mut changes, place, (Some(consumer), None));
             }
         }
-        remove_all(&mut self.points, &vacated);
+        for place in places {
+            self.points.remove(Point {
+                place,
+                owner: consumer,
+            });
+        }
         for change in &mut changes {
             change.new = self.owner(change.range.last);
         }
@@ -140,14 +100,14 @@ impl Ring {
     }
 
     pub(super) fn owner(&self, hash: u16) -> Option<u32> {
-        let at = self.points.partition_point(|point| point.place < hash);
-        let point = self.points.get(at).or_else(|| self.points.first())?;
-        Some(point.owner)
+        Some(self.points.next(hash)?.owner)
     }
 
     pub(super) fn ranges(&self) -> Vec<(KeyRange, u32)> {
-        let ends = self.points.iter().map(|point| (point.place, point.owner));
-        let wrapped = self.points.first().map(|lowest| (u16::MAX, lowest.owner));
+        let mut previous = None;
+        let owned = (self.points.iter()).filter(|it| previous.replace(it.place) != Some(it.place));
+        let ends = owned.map(|point| (point.place, point.owner));
+        let wrapped = self.owner(0).map(|lowest| (u16::MAX, lowest));
         let ranges = ends.chain(wrapped).scan(Some(0), |next, (last, owner)| {
             let first = std::mem::replace(next, last.checked_add(1))?;
             Some((KeyRange { first, last }, owner))
@@ -166,22 +126,15 @@ impl Ring {
             let range = KeyRange { first, last };
             changes.push(Change { range, old, new });
         };
-        let at = self.at(place).expect("a point of the ring");
-        if at > 0 {
-            push(self.points[at - 1].place + 1, place);
+        if let Some(below) = self.points.below(place) {
+            push(below + 1, place);
             return;
         }
         push(0, place);
-        let highest = self.points[self.points.len() - 1].place;
+        let highest = self.points.iter().next_back().map_or(place, |it| it.place);
         if highest < u16::MAX {
             push(highest + 1, u16::MAX);
         }
-    }
-
-    fn at(&self, place: u16) -> Option<usize> {
-        self.points
-            .binary_search_by_key(&place, |point| point.place)
-            .ok()
     }
 
     fn forget_name(&mut self, member: &Member) {
@@ -224,12 +177,13 @@ mod tests {
     use proptest::prelude::*;
 
     /// Computes the owner from scratch.
-    fn naive_owner(ring: &Ring, hash: u16) -> Option<u32> {
-        let mut claims: Vec<(u16, u64, u32)> = Vec::new();
+    fn naive_owner(ring: &Ring, joins: &[u32], hash: u16) -> Option<u32> {
+        let mut claims: Vec<(u16, Option<usize>, u32)> = Vec::new();
         for (&consumer, member) in &ring.members {
+            let join = joins.iter().rposition(|&it| it == consumer);
             for point in 0..ring.points_per_consumer {
                 let text = format!("{}\0{}\0{point}", member.name, member.index);
-                claims.push((key_hash(text.as_bytes()), member.join, consumer));
+                claims.push((key_hash(text.as_bytes()), join, consumer));
             }
         }
         let at_or_above = claims.iter().filter(|claim| claim.0 >= hash).min();
@@ -246,19 +200,22 @@ mod tests {
             points in 1u32..200,
             hashes in prop::collection::vec(any::<u16>(), 50),
         ) {
-            let mut ring = Ring::new(points);
+            let (mut ring, mut joins) = (Ring::new(points), Vec::new());
             for (consumer, join) in steps {
                 match (join, ring.members.contains_key(&consumer)) {
-                    (true, false) => drop(ring.join(consumer, ["a", "b"][consumer as usize % 2])),
+                    (true, false) => {
+                        ring.join(consumer, ["a", "b"][consumer as usize % 2]);
+                        joins.push(consumer);
+                    }
                     (false, _) => drop(ring.leave(consumer)),
                     _ => {}
                 }
             }
             for hash in hashes {
-                prop_assert_eq!(ring.owner(hash), naive_owner(&ring, hash));
+                prop_assert_eq!(ring.owner(hash), naive_owner(&ring, &joins, hash));
             }
             let claims: usize = ring.members.values().map(|m| m.places(points).len()).sum();
-            prop_assert_eq!(ring.points.len() + ring.waiting.len(), claims);
+            prop_assert_eq!(ring.points.iter().count(), claims);
         }
     }
 
@@ -266,19 +223,19 @@ mod tests {
     fn colliding_points_are_owned_in_join_order() {
         let mut ring = Ring::new(1);
         ring.join(1, "same");
-        let place = ring.points[0].place;
+        let place = ring.points.next(0).unwrap().place;
         // The same name again gets index 1. When the first goes, index 0 is free for a third.
         ring.join(2, "same");
         ring.leave(1);
         ring.join(3, "same");
-        assert!(ring.points.contains(&Point { place, owner: 3 }));
+        assert_eq!(ring.points.next(place), Some(Point { place, owner: 3 }));
         // Insert a collision directly, rather than search for a colliding name.
-        let claim = Claim { place, join: 99 };
-        ring.waiting.insert(claim, 2);
+        ring.points.insert(Point { place, owner: 2 });
+        assert!(ring.ranges().iter().all(|(it, _)| it.first <= it.last));
         assert_eq!(ring.owner(place), Some(3));
         ring.leave(3);
         assert_eq!(ring.owner(place), Some(2));
-        assert!(ring.waiting.is_empty());
+        assert_eq!(ring.points.iter().count(), 2);
     }
 
     #[test]

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::keys::sorted::{insert_all, remove_all};
 use crate::keys::{AssignError, Change, Changes, KeyRange};
 
 /// Disjoint ranges; a hash in a hole has no owner.
 #[derive(Debug, Default)]
 pub struct Sticky {
-    /// Ascending.
+    /// Ascending. A leave only empties its ranges, so that many leaves in a row move nothing.
     ranges: Vec<(KeyRange, u32)>,
+    has_empty: bool,
     /// The same, by owner.
     owned: BTreeMap<u32, Vec<(KeyRange, u32)>>,
 }
@@ -22,6 +22,9 @@ impl Sticky {
     ) -> Result<Changes, AssignError> {
         if ranges.is_empty() {
             return Err(AssignError::NoRanges);
+        }
+        if std::mem::take(&mut self.has_empty) {
+            self.ranges.retain(is_owned);
         }
         let mut wanted = ranges.to_vec();
         wanted.sort_unstable();
@@ -54,8 +57,14 @@ impl Sticky {
             new: None,
         };
         let own = self.owned.remove(&consumer).unwrap_or_default();
-        let indexes = Vec::from_iter(own.iter().flat_map(|it| self.ranges.binary_search(it)));
-        remove_all(&mut self.ranges, &indexes);
+        for (range, _) in &own {
+            let at = self.ranges.partition_point(|(it, _)| it.last < range.last);
+            match range.last.checked_add(1) {
+                Some(past) => self.ranges[at].0.first = past,
+                None => self.ranges.truncate(at),
+            }
+            self.has_empty = true;
+        }
         own.into_iter().map(|(range, _)| change(range)).collect()
     }
 
@@ -66,7 +75,7 @@ impl Sticky {
     }
 
     pub(super) fn ranges(&self) -> Vec<(KeyRange, u32)> {
-        self.ranges.clone()
+        self.ranges.iter().copied().filter(is_owned).collect()
     }
 
     fn overlapping(&self, range: KeyRange) -> Option<KeyRange> {
@@ -78,12 +87,49 @@ impl Sticky {
     }
 }
 
+fn is_owned((range, _): &(KeyRange, u32)) -> bool {
+    range.first <= range.last
+}
+
+/// Inserts `items`, which must be ascending. The others move once, in blocks.
+fn insert_all<T: Copy + Ord>(all: &mut Vec<T>, items: &[T]) {
+    let mut end = all.len();
+    all.extend_from_slice(items);
+    for (before, item) in items.iter().enumerate().rev() {
+        let at = all[..end].partition_point(|other| other < item);
+        all.copy_within(at..end, at + before + 1);
+        all[at + before] = *item;
+        end = at;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn range(first: u16, last: u16) -> KeyRange {
         KeyRange { first, last }
+    }
+
+    #[test]
+    fn every_subset_of_ranges_can_leave_and_join_again() {
+        for subset in 1..63 {
+            let owner = |hash: u16| (subset >> (u16::MAX - hash)) & 1_u32;
+            let all =
+                Vec::from_iter((u16::MAX - 5..=u16::MAX).map(|it| (range(it, it), owner(it))));
+            let of = |owner| Vec::from_iter(all.iter().filter(|it| it.1 == owner).map(|it| it.0));
+            let mut sticky = Sticky::default();
+            sticky.join(0, &of(0)).unwrap();
+            for _ in 0..2 {
+                sticky.join(1, &of(1)).unwrap();
+                assert_eq!(sticky.ranges(), all);
+                sticky.leave(1);
+                assert_eq!(sticky.ranges().len(), of(0).len());
+                for &(range, owner) in &all {
+                    assert_eq!(sticky.owner(range.last), (owner == 0).then_some(0));
+                }
+            }
+        }
     }
 
     #[test]

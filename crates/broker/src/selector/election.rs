@@ -273,9 +273,11 @@ impl Election {
     /// Returns the candidates if they outrank the active consumer.
     fn better(&self) -> &[Member] {
         let candidates = self.candidates();
-        let is_one = |slot| candidates.iter().any(|member| member.slot == slot);
+        // Usually all members have one priority, and then this scans nothing.
+        let others = &self.members[candidates.len()..];
+        let is_outranked = |slot| others.iter().any(|member| member.slot == slot);
         match self.active {
-            Some(active) if !is_one(active) => candidates,
+            Some(active) if is_outranked(active) => candidates,
             _ => &[],
         }
     }

@@ -68,7 +68,9 @@ impl Members {
     }
 
     pub(super) fn remove(&mut self, port: Port) {
-        self.ports.retain(|&other| other != port);
+        if let Some(at) = self.ports.iter().position(|&it| it == port) {
+            self.ports.remove(at);
+        }
     }
 }
 

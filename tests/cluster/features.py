@@ -138,7 +138,8 @@ def partitions(cluster, client, topic):
     names = [f"{topic}-partition-{index}" for index in range(4)]
     cluster.nodes[0].call("PUT", path, 3)
     cluster.nodes[1].call("POST", path, 4)
-    same({cluster.shard_of(name)["shard"] for name in names}, {cluster.shard_of(topic)["shard"]})
+    home = cluster.shard_of(topic)["shard"]
+    same([cluster.shard_of(name)["shard"] for name in names], [(home + index) % SHARDS for index in range(4)])
 
     def is_known():
         everywhere(cluster, path, lambda found: found["partitions"] == 4)

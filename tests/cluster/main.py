@@ -15,6 +15,7 @@ import faults
 import one_port
 import placement
 import recovery
+import spread
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
 from compat import compat, freeze
@@ -25,6 +26,7 @@ from infra import Infra
 from old_entries import many_packs, read_s3_away
 from refusals import isolated_nats, refusals
 from security import credentials, secured
+from spread_features import spread_features
 
 TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
@@ -32,6 +34,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
 }
 TESTS |= {s.__name__: s for s in recovery.SCENARIOS}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
+TESTS |= {s.__name__: s for s in (spread_features, *spread.SCENARIOS)}
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 

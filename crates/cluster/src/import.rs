@@ -8,7 +8,7 @@ use pelton_shard::{KvWrite, Volume};
 
 use crate::backup::{Backup, TRANSFERS};
 use crate::error::{Error, Result};
-use crate::log::{FORMAT, Log, Part, Record};
+use crate::log::{Log, Part, Record};
 use crate::nats::retry_during_election;
 use crate::options::Options;
 use crate::role::Role;
@@ -16,7 +16,7 @@ use crate::session::Session;
 use crate::space::keep_space;
 use crate::task::boxed;
 use crate::threads::Threads;
-use crate::view::{Lease, SETTINGS_KEY, to_json};
+use crate::view::{FORMAT, Lease, SETTINGS_KEY, to_json};
 
 /// A new cluster, which no node can join until [`Import::finish`].
 #[derive(Debug)]

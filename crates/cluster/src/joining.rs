@@ -5,11 +5,10 @@ use tokio::time;
 
 use crate::bucket::Bucket;
 use crate::error::{Error, Result};
-use crate::log::FORMAT;
 use crate::nats::retry_during_election;
 use crate::objects::Objects;
 use crate::options::{Options, SHARDS_DEFAULT};
-use crate::view::{DEAD_AFTER, NodeId, SETTINGS_KEY, Settings, View, to_json};
+use crate::view::{DEAD_AFTER, FORMAT, NodeId, SETTINGS_KEY, Settings, View, to_json};
 
 /// The object that shows that a store is the one that the cluster was created with.
 pub(crate) const MARKER: &str = "cluster";

@@ -53,6 +53,7 @@ mod session;
 mod space;
 mod task;
 mod threads;
+mod upgrade;
 mod view;
 mod volume;
 

@@ -29,7 +29,10 @@ use crate::session::{Access, Session};
 use crate::space::{keep_space, measure};
 use crate::task::boxed;
 use crate::threads::Threads;
-use crate::view::{Activity, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
+use crate::upgrade::upgrade;
+use crate::view::{
+    Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, SPREAD_FORMAT, to_json,
+};
 
 /// The time for all shards to stop and be released.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -155,6 +158,7 @@ async fn send_heartbeats(session: Arc<Session>, endpoints: Endpoints, keys: Opti
         let access = session.access.borrow().clone();
         let heartbeat = Heartbeat {
             authenticates: session.options.authenticates,
+            format: FORMAT,
             failure: access.error().or(failure.map(|(_, error)| error)),
             reaches_store: access == Access::Works,
             name: session.options.node.clone(),
@@ -300,6 +304,15 @@ impl Client {
 impl Cluster for Client {
     fn shards(&self) -> u32 {
         self.session.shards
+    }
+
+    fn spreads_partitions(&self) -> bool {
+        let settings = self.session.view.borrow().settings();
+        settings.is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
+    }
+
+    fn upgrade(&self) -> ReplyFrom<Result<(), String>> {
+        self.spawn(upgrade)
     }
 
     fn has_lease(&self) -> bool {

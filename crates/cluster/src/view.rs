@@ -24,6 +24,11 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 pub(crate) const SETTINGS_KEY: &str = "cluster";
 pub(crate) const DIRECTIVES_KEY: &str = "directives";
 
+/// The newest format of a cluster that this release reads. Formats 1 and 2 are those of the log.
+pub(crate) const FORMAT: u8 = SPREAD_FORMAT;
+/// The format from which the partitions of a topic can be in several logical shards.
+pub(crate) const SPREAD_FORMAT: u8 = 3;
+
 /// Identifies one run of a node. Ids sort by the time of their start.
 pub(crate) type NodeId = String;
 
@@ -110,6 +115,9 @@ pub(crate) struct Heartbeat {
     pub(crate) capacity: Option<u32>,
     pub(crate) phase: Phase,
     pub(crate) authenticates: bool,
+    /// The node's [`FORMAT`], or 0 if that is below 3.
+    #[serde(default)]
+    pub(crate) format: u8,
     /// A recent failure of a shard that may lie with this node, such as a full disk.
     pub(crate) failure: Option<String>,
     /// Whether a probe of the object store has just succeeded.
@@ -352,6 +360,13 @@ impl View {
     pub(crate) fn has_peer_with_store(&self) -> bool {
         let works = |id: &NodeId| !self.is_failing(id) && self.members[id].heartbeat.reaches_store;
         self.has_lease() && self.candidates().any(|id| *id != self.id && works(id))
+    }
+
+    /// Returns the name of a node that cannot read [`FORMAT`]. A dead one counts, since it may return.
+    pub(crate) fn outdated_node(&self) -> Option<&str> {
+        let mut all = self.members.values().map(|it| &it.heartbeat);
+        let found = all.find(|it| it.format < FORMAT && it.phase != Phase::Left);
+        found.map(|it| it.name.as_str())
     }
 
     /// Identifies the last heartbeat of each node that authenticates clients and has not left.

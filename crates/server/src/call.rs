@@ -2,13 +2,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use pelton_shard::broker::Letter;
+use pelton_shard::broker::flow::DispatchRate;
 use pelton_shard::broker::storage::{Durability, Encoding};
+use pelton_shard::broker::{InitialPosition, Letter, SubscriptionOp};
 use pelton_wire::ServerError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
+use crate::properties::Properties;
+use crate::topic::Role;
 
 /// A request to the owner of a logical shard. Nodes of different releases exchange these, as JSON.
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,6 +41,34 @@ pub(crate) enum Call {
         change: NamespaceChange,
         query: String,
     },
+    /// Returns the logical shard of a partition.
+    FindShard {
+        topic: String,
+    },
+    /// Checks the schema of a partition's client at the home, and returns the version of a producer's.
+    AdmitSchema {
+        topic: String,
+        schema: serde_json::Value,
+        role: Role,
+    },
+    /// Runs a step of the catalog's operation on a spread topic.
+    Step {
+        topic: String,
+        step: serde_json::Value,
+    },
+    /// Asks the catalog about the partitions of a spread topic.
+    Query {
+        topic: String,
+        query: serde_json::Value,
+    },
+    /// Runs a part of an admin request. Returns its result, in which an error has an HTTP status.
+    Visit {
+        topic: String,
+        incarnation: u64,
+        visit: Visit,
+        query: String,
+        restricted_to: Option<String>,
+    },
 }
 
 /// The result of a call. An error is the number of a `ServerError` and a message.
@@ -55,6 +86,51 @@ pub(crate) enum NamespaceChange {
     PurgeRecords,
 }
 
+/// The part of an admin request that covers the partitions on one logical shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Visit {
+    /// Only shows that the shard answers.
+    Ping,
+    Stats,
+    InternalStats,
+    InternalInfo,
+    Explain,
+    Subscriptions,
+    CheckTruncate,
+    Terminate,
+    Unload,
+    Compact,
+    CompactionStatus,
+    SubscriptionProperties(String),
+    SubscriptionRate(String),
+    ChangeSubscription(String, SubscriptionChange),
+}
+
+/// A change to a subscription that can apply to all partitions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum SubscriptionChange {
+    SetPaused(bool),
+    SetRate(Option<DispatchRate>),
+    SetProperties(Properties),
+    SeekToEarliest,
+    SeekToLatest,
+    SeekToTime(u64),
+}
+
+impl From<SubscriptionChange> for SubscriptionOp {
+    fn from(change: SubscriptionChange) -> SubscriptionOp {
+        let seek = |to: InitialPosition| SubscriptionOp::Seek(to.into());
+        match change {
+            SubscriptionChange::SetPaused(it) => SubscriptionOp::SetPaused(it),
+            SubscriptionChange::SetRate(it) => SubscriptionOp::SetRate(it),
+            SubscriptionChange::SetProperties(it) => SubscriptionOp::SetProperties(it),
+            SubscriptionChange::SeekToEarliest => seek(InitialPosition::Earliest),
+            SubscriptionChange::SeekToLatest => seek(InitialPosition::Latest),
+            SubscriptionChange::SeekToTime(unix_ms) => seek(InitialPosition::Since(unix_ms)),
+        }
+    }
+}
+
 /// Full topic names.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Listing {
@@ -65,7 +141,7 @@ pub(crate) struct Listing {
 }
 
 pub(crate) fn encode(call: &Call) -> Vec<u8> {
-    serde_json::to_vec(call).expect("a call has no maps")
+    serde_json::to_vec(call).expect("map keys are strings")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(answer: Result<Vec<u8>, String>) -> Result<T, Refusal> {
@@ -123,6 +199,10 @@ impl From<Letter> for RemoteLetter {
 }
 
 impl RemoteLetter {
+    pub(crate) fn topic(&self) -> &str {
+        &self.topic
+    }
+
     pub(crate) fn decode(self) -> Option<Letter> {
         Some(Letter {
             topic: self.topic,

@@ -8,11 +8,13 @@ use std::sync::Arc;
 
 use pelton_shard::broker::Letter;
 use pelton_shard::cluster::{Cluster, ShardStatus, logical_shard};
-use pelton_shard::{Done, LetterRoute, Volume, reply};
+use pelton_shard::{Done, LetterRoute, Volume, partition, reply};
 use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
 
 use crate::call::{Call, Listing, decode, encode};
 use crate::error::Refusal;
+use crate::topic::TopicPath;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
@@ -22,23 +24,64 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    /// Returns the home of a topic.
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {
         logical_shard(topic, self.cluster.shards())
+    }
+
+    /// Returns the logical shard that a partition has if its topic is spread, or else the topic's home.
+    pub(crate) fn spread_shard(&self, topic: &TopicPath) -> u32 {
+        let (index, shards) = (topic.partition.unwrap_or(0), self.cluster.shards());
+        (self.shard_of(&topic.name) + index.cast_unsigned() % shards) % shards
+    }
+
+    /// Returns the other logical shards over which this many partitions of a topic spread.
+    pub(crate) fn spread_peers(&self, topic: &str, partitions: u32) -> Vec<u32> {
+        let (home, shards) = (self.shard_of(topic), self.cluster.shards());
+        let all = (0..partitions.min(shards)).map(|index| (home + index) % shards);
+        all.filter(|it| Some(*it) != self.own_shard()).collect()
+    }
+
+    /// Returns the logical shard of a topic. A partition has two candidates and either of them knows, so
+    /// it stays reachable while the other is down.
+    pub(crate) async fn find_shard(&self, topic: &TopicPath) -> Result<u32, Refusal> {
+        let (home, spread) = (self.shard_of(&topic.name), self.spread_shard(topic));
+        if home == spread || !self.cluster.spreads_partitions() {
+            return Ok(home);
+        }
+        let (to, mut answers) = mpsc::unbounded_channel();
+        for (shard, to) in [(home, to.clone()), (spread, to)] {
+            let call = encode(&Call::FindShard {
+                topic: topic.name.clone(),
+            });
+            self.cluster
+                .call(shard, call, Box::new(move |it| drop(to.send(it))));
+        }
+        let mut found = Err(Refusal::stopping());
+        while found.is_err()
+            && let Some(answer) = answers.recv().await
+        {
+            found = decode(answer);
+        }
+        found
+    }
+
+    pub(crate) fn own_shard(&self) -> Option<u32> {
+        self.shard.as_ref().map(|(own, _)| *own)
     }
 
     pub(crate) fn is_front(&self) -> bool {
         self.shard.is_none()
     }
 
+    /// Returns whether this server is the home of a topic.
     pub(crate) fn serves(&self, topic: &str) -> bool {
-        self.shard
-            .as_ref()
-            .is_some_and(|(own, _)| *own == self.shard_of(topic))
+        self.own_shard() == Some(self.shard_of(topic))
     }
 
-    /// Returns the logical shard of a topic, or fails while no node serves it.
-    pub(crate) fn locate(&self, topic: &str) -> Result<ShardStatus, Refusal> {
-        let status = self.cluster.shard_status(self.shard_of(topic));
+    /// Returns the state of a topic's logical shard, or fails while no node serves it.
+    pub(crate) fn locate(&self, shard: u32, topic: &str) -> Result<ShardStatus, Refusal> {
+        let status = self.cluster.shard_status(shard);
         let ShardStatus {
             shard,
             owner,
@@ -105,7 +148,8 @@ impl RefUnwindSafe for Member {}
 
 impl LetterRoute for Member {
     fn is_local(&self, topic: &str) -> bool {
-        self.serves(topic)
+        // Only the catalog knows where a partition is, so its letters take the way of a call.
+        self.serves(topic) && partition::parse(topic).is_none()
     }
 
     fn send(&self, letter: Box<Letter>, done: Done<Result<(), String>>) {

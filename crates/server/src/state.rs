@@ -10,7 +10,8 @@ use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
 use crate::advertised::Advertised;
 use crate::auth::{Principal, Right, Security};
-use crate::catalog::Catalog;
+use crate::call::Call;
+use crate::catalog::{Catalog, VersionedSchema};
 use crate::cluster::ClusterName;
 use crate::error::Refusal;
 use crate::member::Member;
@@ -143,19 +144,22 @@ impl Shared {
         &self.handles[self.router.shard_of(topic) as usize]
     }
 
-    /// Returns the way to the topic's owner, if that is another server.
+    /// Returns the way to the topic's home, if that is another server.
     pub(crate) fn remote(&self, topic: &str) -> Option<&Member> {
         self.member.as_ref().filter(|it| !it.serves(topic))
     }
 
-    /// Refuses a topic of another server. The client then looks it up again.
-    pub(crate) fn check_served(&self, topic: &str) -> Result<(), Refusal> {
-        match self.remote(topic) {
-            Some(_) => Err(Refusal::not_ready(format!(
-                "topic {topic} is not served here; look it up"
-            ))),
-            None => Ok(()),
-        }
+    /// Returns one version of a topic's schema, or with `None` the current one.
+    pub(crate) async fn schema(
+        &self,
+        topic: TopicPath,
+        version: Option<u64>,
+    ) -> Result<Option<VersionedSchema>, Refusal> {
+        let Some(member) = self.remote(&topic.name) else {
+            return self.catalog.schema(topic, version).await?;
+        };
+        let (home, topic) = (member.shard_of(&topic.name), topic.name);
+        member.call(home, &Call::Schema { topic, version }).await
     }
 
     /// Checks that a principal has one of the rights in a namespace (`tenant/name`) or on a topic.

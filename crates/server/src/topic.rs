@@ -5,6 +5,7 @@ use std::ops::Range;
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, Resource, check_name};
 use pelton_shard::partition;
 use pelton_wire::{Domain, TopicName};
+use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
 
@@ -61,6 +62,16 @@ impl TopicPath {
     pub(crate) fn namespace(&self) -> &str {
         namespace_of(&self.name)
     }
+}
+
+/// The purpose for which a client opens a topic.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Producer,
+    /// With `may_register`, its schema becomes the first one of an unused topic.
+    Consumer {
+        may_register: bool,
+    },
 }
 
 /// Returns the namespace of a full topic name.

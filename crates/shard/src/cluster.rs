@@ -18,8 +18,8 @@ use crate::port::{Done, ReplyFrom, ShardLoad, Volume, partition};
 /// How long a request waits for its logical shard to have an owner. This covers a takeover.
 pub const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the logical shard of a topic. The partitions of a topic share it, so that an operation on
-/// all of them is one owner's.
+/// Returns the home of a topic: the logical shard that has its records, and runs the operations on all
+/// of its partitions. Those are there too, unless the server has spread them.
 #[must_use]
 pub fn logical_shard(topic: &str, shards: u32) -> u32 {
     let mut parent = names::short(topic);
@@ -46,6 +46,12 @@ pub type SharedRecords = BTreeMap<String, (Vec<u8>, u64)>;
 pub trait Cluster: Debug + Send + Sync {
     /// Returns the number of logical shards, which never changes.
     fn shards(&self) -> u32;
+
+    /// Returns whether the cluster's format allows partitions outside the home of their topic.
+    fn spreads_partitions(&self) -> bool;
+
+    /// Raises the cluster's format to that of this release. Fails while a node runs an earlier one.
+    fn upgrade(&self) -> ReplyFrom<Result<(), String>>;
 
     /// Returns [`Status::has_lease`].
     fn has_lease(&self) -> bool;

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::jetstream::JetStream;
 use self::journal::Journal;
-pub(crate) use self::journal::{FORMAT, bounds_reaching};
+pub(crate) use self::journal::bounds_reaching;
 pub(crate) use self::record::{Manifest, Part, Record};
 use self::replay::Replay;
 pub(crate) use self::replay::export;

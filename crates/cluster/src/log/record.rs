@@ -1,7 +1,7 @@
 //! The records of a replicated log, and the state that they add up to.
 //!
 //! These types are a stored format, encoded with postcard: add variants only at the end, and change no
-//! field without a new [`FORMAT`](super::FORMAT).
+//! field without a new [`FORMAT`](super::journal::FORMAT).
 
 use std::collections::BTreeMap;
 

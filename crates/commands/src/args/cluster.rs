@@ -155,6 +155,11 @@ pub(crate) enum ClusterCommand {
     Backup(Backup),
     /// Checks a backup, and creates a cluster from it
     Restore(Backup),
+    /// Turns on the features that need this release on every node; earlier releases can then no longer join
+    Upgrade {
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
 }
 
 #[derive(Debug, clap::Args)]

@@ -115,9 +115,13 @@ impl Context {
     /// Returns the server that has a topic's clients.
     pub(super) fn server_of(&self, topic: &str) -> &Shared {
         let find = || {
-            self.logical
-                .as_ref()?
-                .get(&self.shared.member.as_ref()?.shard_of(topic))
+            let (servers, member) = (self.logical.as_ref()?, self.shared.member.as_ref()?);
+            let path = TopicPath::parse(topic).ok()?;
+            let candidates = [member.shard_of(topic), member.spread_shard(&path)];
+            candidates
+                .iter()
+                .filter_map(|it| servers.get(it))
+                .find(|it| it.catalog.placement().holds(&path))
         };
         find().unwrap_or(&self.shared)
     }
@@ -193,7 +197,11 @@ impl Context {
         match ask.await {
             Ok(mut report) => {
                 self.qualify(&mut report.stats.name);
-                let logical = self.shared.member.as_ref().map(|it| it.shard_of(name));
+                let logical = self
+                    .server_of(name)
+                    .member
+                    .as_ref()
+                    .and_then(Member::own_shard);
                 let shard = logical.unwrap_or(report.shard);
                 Ok(Some((shard, (report.stats, report.delivered))))
             }
@@ -315,6 +323,10 @@ impl Context {
     /// Returns whether the caller may see only some topics, and no free text.
     pub(super) fn is_restricted(&self) -> bool {
         self.restricted_to.is_some()
+    }
+
+    pub(super) fn restricted_to(&self) -> Option<String> {
+        self.restricted_to.clone()
     }
 
     pub(super) async fn partitioned_topics(&self) -> Result<Vec<String>> {

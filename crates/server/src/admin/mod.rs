@@ -25,6 +25,7 @@ mod route;
 mod routes;
 mod stream;
 mod target;
+mod visit;
 
 pub use detail::MetricsDetail;
 pub(crate) use hosted::ShardServers;

@@ -20,6 +20,8 @@ use super::hosted::{Hosted, ShardServers};
 use super::request::Request;
 use super::response::{HttpError, Result};
 use super::route::Route;
+use super::target::Topic;
+use super::visit;
 use crate::call::{Answer, Call, Listing};
 use crate::error::Refusal;
 use crate::member::Member;
@@ -87,7 +89,14 @@ impl Node {
         let topic = route.topic(&head.method, &request)?;
         let cx = match &topic {
             Some(topic) => {
-                let shard = self.local_shard(topic, head, is_tls).await?;
+                let shard = match TopicPath::parse(topic) {
+                    // The home has the schemas of all partitions.
+                    Ok(it) if !matches!(path, ["admin", _, "schemas", ..]) => {
+                        self.member.find_shard(&it).await?
+                    }
+                    _ => self.member.shard_of(topic),
+                };
+                let shard = self.local_shard(shard, topic, head, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
                 cx.ok_or_else(|| {
                     HttpError::unavailable(format!("logical shard {shard} is changing its owner"))
@@ -109,10 +118,16 @@ impl Node {
     }
 
     /// Fails with a redirect if another node serves the topic.
-    async fn local_shard(&self, topic: &str, head: &Parts, is_tls: bool) -> Result<u32> {
+    async fn local_shard(
+        &self,
+        shard: u32,
+        topic: &str,
+        head: &Parts,
+        is_tls: bool,
+    ) -> Result<u32> {
         let deadline = time::Instant::now() + OWNER_TIMEOUT;
         loop {
-            let refusal = match self.member.locate(topic) {
+            let refusal = match self.member.locate(shard, topic) {
                 Ok(owner) if owner.is_local => return Ok(owner.shard),
                 Ok(owner) => {
                     let admin = owner.endpoints.admin_url.unwrap_or_default();
@@ -136,13 +151,18 @@ impl Node {
         let invalid = || Refusal::not_ready("the owner does not know this call; upgrade all nodes");
         let failed = |error: HttpError| Refusal::not_ready(error.into_reason());
         let decoded = serde_json::from_slice(encoded).map_err(|_| invalid())?;
-        let request = Request::of_query(match &decoded {
-            Call::Namespace { query, .. } => query,
-            _ => "",
-        });
+        let (query, restricted_to) = match &decoded {
+            Call::Namespace { query, .. } => (query.as_str(), None),
+            Call::Visit {
+                query,
+                restricted_to,
+                ..
+            } => (query.as_str(), restricted_to.clone()),
+            _ => ("", None),
+        };
         let cx = self
             .hosted
-            .shard_context(shard, request, None)
+            .shard_context(shard, Request::of_query(query), restricted_to)
             .ok_or_else(Refusal::stopping)?;
         let (shared, catalog) = (cx.shared(), cx.catalog());
         Ok(match decoded {
@@ -162,7 +182,45 @@ impl Node {
                 partitioned: catalog.partitioned_topics().await??,
                 partitions: catalog.partition_names().await??,
             }),
+            Call::FindShard { topic } => {
+                json!(catalog.placement().shard_of(&TopicPath::parse(&topic)?))
+            }
+            Call::AdmitSchema {
+                topic,
+                schema,
+                role,
+            } => {
+                let topic = TopicPath::parse(&topic)?;
+                let schema = serde_json::from_value(schema).map_err(|_| invalid())?;
+                json!(catalog.admit_schema(topic, schema, role).await??)
+            }
+            Call::Step { topic, step } => {
+                let step = serde_json::from_value(step).map_err(|_| invalid())?;
+                json!(catalog.step(TopicPath::parse(&topic)?, step).await?)
+            }
+            Call::Query { topic, query } => {
+                let query = serde_json::from_value(query).map_err(|_| invalid())?;
+                catalog.query(TopicPath::parse(&topic)?, query).await?
+            }
+            Call::Visit {
+                topic,
+                incarnation,
+                visit,
+                ..
+            } => {
+                let path = TopicPath::parse(&topic)?;
+                let result = visit::answer(Topic { cx: &cx, path }, incarnation, visit).await;
+                json!(result.map_err(HttpError::into_parts))
+            }
             Call::Letter(letter) => {
+                if let Ok(path) = TopicPath::parse(letter.topic())
+                    && let Err(refusal) = catalog.placement().check_held(&path)
+                {
+                    return match self.member.spread_shard(&path) {
+                        holder if holder == shard => Err(refusal),
+                        holder => self.member.call(holder, &Call::Letter(letter)).await,
+                    };
+                }
                 let letter = letter.decode().ok_or_else(invalid)?.into();
                 let request = broker::Request::Shard(broker::ShardOp::DeadLetter(letter));
                 json!(

@@ -137,6 +137,20 @@ impl HttpError {
         self.status == StatusCode::SERVICE_UNAVAILABLE
     }
 
+    /// Returns the status and the reason, for another node.
+    pub(super) fn into_parts(self) -> (u16, String) {
+        (self.status.as_u16(), self.reason)
+    }
+
+    pub(super) fn from_parts((status, reason): (u16, String)) -> Self {
+        Self::new(
+            status
+                .try_into()
+                .unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
+            reason,
+        )
+    }
+
     pub(super) fn into_reason(self) -> String {
         self.reason
     }

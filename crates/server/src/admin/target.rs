@@ -8,10 +8,12 @@ use pelton_shard::broker::{
 };
 use pelton_shard::{ShardHandle, partition};
 use pelton_wire::Domain;
+use serde::de::DeserializeOwned;
 
 use super::call::call;
 use super::context::Context;
 use super::response::{self, HttpError, Result};
+use crate::call::{Call, SubscriptionChange, Visit};
 use crate::catalog::Operation;
 use crate::properties::Properties;
 use crate::topic::TopicPath;
@@ -95,9 +97,36 @@ impl<'a> Topic<'a> {
         }
     }
 
-    /// Returns the partitions, or the topic itself.
+    pub(super) fn is_spread(&self) -> bool {
+        self.cx.catalog().placement().is_spread(&self.path.name)
+    }
+
+    /// Runs `visit` on the other logical shards of a spread topic, and returns the result of each.
+    pub(super) async fn elsewhere<T: DeserializeOwned>(&self, visit: Visit) -> Result<Vec<T>> {
+        let (cx, topic) = (self.cx, &self.path.name);
+        let Some(member) = cx.shared().member.as_ref().filter(|_| self.is_spread()) else {
+            return Ok(Vec::new());
+        };
+        let call = Call::Visit {
+            topic: topic.clone(),
+            incarnation: cx.catalog().placement().get(topic).incarnation,
+            visit,
+            query: cx.request().raw_query().to_owned(),
+            restricted_to: cx.restricted_to(),
+        };
+        let peers = member.spread_peers(topic, self.partition_count().await?);
+        let mut results = Vec::new();
+        for answer in Vec::from_iter(peers.into_iter().map(|it| member.call(it, &call))) {
+            let result: std::result::Result<T, _> = answer.await?;
+            results.push(result.map_err(HttpError::from_parts)?);
+        }
+        Ok(results)
+    }
+
+    /// Returns the partitions on this server, or the topic itself.
     pub(super) async fn members(&self) -> Result<Vec<Topic<'a>>> {
-        let paths = self.path.or_partitions(self.member_count().await?);
+        let mut paths = self.path.or_partitions(self.member_count().await?);
+        paths.retain(|it| self.cx.catalog().placement().holds(it));
         let member = |path| Topic { cx: self.cx, path };
         Ok(paths.into_iter().map(member).collect())
     }
@@ -130,25 +159,30 @@ impl<'a> Topic<'a> {
         }
     }
 
-    pub(super) fn partition_names(&self, count: u32) -> BTreeSet<String> {
-        (0..count)
-            .map(|index| partition::name(&self.path.name, index))
-            .collect()
+    /// Returns the partitions on this server.
+    pub(super) async fn partitions(&self) -> Result<Vec<TopicPath>> {
+        let count = self.partition_count().await?;
+        Ok(self.cx.catalog().placement().held(&self.path, 0..count))
     }
 
-    /// Returns the subscriptions of the topic, or those of each of its partitions.
-    pub(super) async fn subscriptions(&self) -> Result<Vec<SubscriptionStats>> {
-        let partitions = self.partition_names(self.partition_count().await?);
+    /// Returns the subscriptions of the topic or of all its partitions, and whether each is durable.
+    pub(super) async fn subscriptions(&self) -> Result<Vec<(String, bool)>> {
+        let mut all = self.elsewhere(Visit::Subscriptions).await?;
+        all.push(self.subscriptions_here().await?);
+        Ok(all.concat())
+    }
+
+    pub(super) async fn subscriptions_here(&self) -> Result<Vec<(String, bool)>> {
+        let (partitions, mut all) = (self.partitions().await?, Vec::new());
         if partitions.is_empty() {
-            return Ok(self.stats().await?.subscriptions);
+            all = self.stats().await?.subscriptions;
         }
-        let mut subscriptions = Vec::new();
-        for name in &partitions {
-            if let Some((_, stats)) = self.cx.topic_stats(name).await? {
-                subscriptions.extend(stats.subscriptions);
+        for path in &partitions {
+            if let Some((_, stats)) = self.cx.topic_stats(&path.name).await? {
+                all.extend(stats.subscriptions);
             }
         }
-        Ok(subscriptions)
+        Ok(all.into_iter().map(|it| (it.name, it.durable)).collect())
     }
 
     pub(super) async fn stats(&self) -> Result<TopicStats> {
@@ -162,7 +196,7 @@ impl<'a> Topic<'a> {
 
     pub(super) async fn subscription_names(&self) -> Result<BTreeSet<String>> {
         let subscriptions = self.subscriptions().await?;
-        Ok(subscriptions.into_iter().map(|it| it.name).collect())
+        Ok(subscriptions.into_iter().map(|(name, _)| name).collect())
     }
 
     pub(super) fn no_subscription(&self, name: &str) -> HttpError {
@@ -224,8 +258,7 @@ impl<'a> Subscription<'a> {
         Ok(Subscription { topic, name })
     }
 
-    /// Returns the subscription of each partition that has it, or that of the topic itself. Fails with
-    /// 404 if there is none.
+    /// Returns the subscription of each partition on this server that has it, or that of the topic itself.
     pub(super) async fn members(&self) -> Result<Vec<Subscription<'a>>> {
         let mut members = Vec::new();
         for topic in self.topic.members().await? {
@@ -237,18 +270,40 @@ impl<'a> Subscription<'a> {
                 });
             }
         }
-        match members.is_empty() {
+        Ok(members)
+    }
+
+    /// Joins the results of this server's members and of all others. Fails with 404 if there is none.
+    pub(super) async fn gather<T: DeserializeOwned>(
+        &self,
+        mut here: Vec<T>,
+        visit: impl FnOnce(String) -> Visit,
+    ) -> Result<Vec<T>> {
+        let others: Vec<Vec<T>> = self.topic.elsewhere(visit(self.name.clone())).await?;
+        here.extend(others.into_iter().flatten());
+        match here.is_empty() {
             true => Err(self.topic.no_subscription(&self.name)),
-            false => Ok(members),
+            false => Ok(here),
         }
     }
 
-    /// Like [`Self::call`], for each of [`Self::members`] in turn.
-    pub(super) async fn call_each(self, op: SubscriptionOp) -> Result {
-        for member in self.members().await? {
-            member.call(op.clone()).await?;
-        }
+    /// Changes the subscription on each partition that has it, or on the topic itself.
+    pub(super) async fn change(self, change: SubscriptionChange) -> Result {
+        self.topic.elsewhere::<()>(Visit::Ping).await?;
+        let here = self.change_here(change.clone()).await?;
+        self.gather(here, |name| Visit::ChangeSubscription(name, change))
+            .await?;
         Ok(response::no_content())
+    }
+
+    /// Returns the topics on which it has changed.
+    pub(super) async fn change_here(&self, change: SubscriptionChange) -> Result<Vec<String>> {
+        let mut changed = Vec::new();
+        for member in self.members().await? {
+            changed.push(member.topic.path.name.clone());
+            member.call(change.clone().into()).await?;
+        }
+        Ok(changed)
     }
 
     pub(super) async fn stats(&self) -> Result<SubscriptionStats> {

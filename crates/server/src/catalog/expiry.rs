@@ -9,6 +9,9 @@ use pelton_shard::log;
 
 use super::Worker;
 use super::inactivity::{Expired, Timers};
+use super::intents::Intent;
+use super::peer::Query;
+use super::placement::Fence;
 use super::queue::{BATCH_TOPICS, Reach};
 use crate::error::Refusal;
 use crate::registry::Claim;
@@ -98,7 +101,11 @@ impl Worker {
         if self.intents.get(name).is_some() || self.intents.get(&topic.parent).is_some() {
             return Ok(());
         }
-        let (members, mut is_inactive) = (topic.or_partitions(partitions), true);
+        let (mut members, mut is_inactive) = (
+            topic.or_partitions(partitions),
+            self.placement().is_home(name),
+        );
+        members.retain(|it| self.placement().holds(it));
         for member in &members {
             if members.len() > BATCH_TOPICS {
                 self.pause(Reach::of(name));
@@ -109,7 +116,7 @@ impl Worker {
                 self.expire_subscriptions(member, &expired.subscriptions)?;
             }
         }
-        match is_inactive {
+        match is_inactive && self.is_inactive_elsewhere(&topic)? {
             true => self.expire_topic(&topic, partitions, &members),
             false => Ok(()),
         }
@@ -149,14 +156,18 @@ impl Worker {
         let _fences: Vec<Claim> = members.iter().map(fence).collect();
         // No pause until the deletion: the library could publish to a partition that was checked.
         for member in members {
-            if self.registry.has_clients(&member.name) || !self.check_timers(member)?.is_topic {
+            if !self.is_inactive(member)? {
                 return Ok(());
             }
         }
         for member in members {
             self.expiry.timers.remove(&member.name);
         }
-        if !self.delete_if_unused(topic, partitions)? {
+        let is_deleted = match self.placement().is_spread(&topic.name) {
+            true => self.expire_spread(topic, partitions)?,
+            false => self.delete_if_unused(topic, partitions)?,
+        };
+        if !is_deleted {
             return Ok(());
         }
         log!(
@@ -166,6 +177,28 @@ impl Worker {
             topic.name
         );
         Ok(())
+    }
+
+    /// Returns whether the other shards were still inactive behind their fences.
+    fn expire_spread(&mut self, topic: &TopicPath, partitions: u32) -> Result<bool, Refusal> {
+        let delete = Intent::Delete {
+            partitions,
+            keep_schema: false,
+        };
+        self.behind_fence(topic, Fence::Topic, |it| {
+            match it.is_inactive_elsewhere(topic)? {
+                true => it.commit(topic, delete, Vec::new()).map(|_| true),
+                false => Ok(false),
+            }
+        })
+    }
+
+    fn is_inactive_elsewhere(&mut self, topic: &TopicPath) -> Result<bool, Refusal> {
+        Ok(!self.ask_peers(topic, &Query::IsInactive)?.contains(&false))
+    }
+
+    pub(super) fn is_inactive(&mut self, topic: &TopicPath) -> Result<bool, Refusal> {
+        Ok(!self.registry.has_clients(&topic.name) && self.check_timers(topic)?.is_topic)
     }
 
     fn check_timers(&mut self, topic: &TopicPath) -> Result<Expired, Refusal> {

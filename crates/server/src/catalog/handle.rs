@@ -15,6 +15,7 @@ use super::evolution::Strategy;
 use super::lifecycle::{Operation, Outcome};
 use super::link::LinkClaim;
 use super::namespaces::TenantChange;
+use super::placement::Placement;
 use super::policies::InitialPolicies;
 use super::policy_fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::producers::ProducerPermit;
@@ -29,7 +30,7 @@ use super::{CatalogOptions, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::properties::Properties;
-use crate::topic::TopicPath;
+use crate::topic::{Role, TopicPath};
 
 /// The result of a queued request. Dropping it does not cancel the request.
 type Pending<T> = ReplyFrom<Result<T, Refusal>>;
@@ -70,6 +71,10 @@ impl Catalog {
         Ok((Catalog { jobs, published }, exited))
     }
 
+    pub(crate) fn placement(&self) -> &Placement {
+        &self.published.placement
+    }
+
     pub(crate) fn rights(&self) -> Guard<Arc<Rights>> {
         self.published.rights.load()
     }
@@ -85,39 +90,32 @@ impl Catalog {
         self.published.any_partitioned.load(Ordering::Acquire)
     }
 
-    /// Checks that a producer may attach, registers its schema and returns the schema's version.
+    /// Checks that a client may attach with its schema, and returns the version of a producer's.
     /// `exists` is true if the topic exists or the client may create it.
     pub(crate) fn admit(
         &self,
         topic: TopicPath,
         exists: bool,
-        schema: Option<StoredSchema>,
+        schema: Option<(StoredSchema, Role)>,
     ) -> Pending<Option<u64>> {
         self.call(Reach::of(&topic.name), move |worker| {
             worker.admit_client(&topic, exists)?;
-            let strategy = worker.policies.schema_strategy(&topic);
-            schema
-                .map(|schema| {
-                    worker
-                        .schemas
-                        .register(&worker.store, &topic, schema, strategy)
-                })
-                .transpose()
+            schema.map_or(Ok(None), |(it, role)| worker.admit_schema(&topic, it, role))
         })
     }
 
-    /// Like [`Self::admit`], for a consumer. Its schema is checked, and with `may_register` becomes
-    /// the first one of an unused topic.
-    pub(crate) fn admit_consumer(
+    /// Checks the schema of a client that another shard has admitted to a partition, and returns the
+    /// version of a producer's.
+    pub(crate) fn admit_schema(
         &self,
         topic: TopicPath,
-        exists: bool,
-        schema: Option<StoredSchema>,
-        may_register: bool,
-    ) -> Pending<()> {
+        schema: StoredSchema,
+        role: Role,
+    ) -> Pending<Option<u64>> {
         self.call(Reach::of(&topic.name), move |worker| {
-            worker.admit_client(&topic, exists)?;
-            schema.map_or(Ok(()), |it| worker.admit_reader(&topic, it, may_register))
+            // The topic may have been deleted since, and must not leave a schema behind.
+            worker.partitions.admit(&topic, true)?;
+            worker.admit_schema(&topic, schema, role)
         })
     }
 
@@ -218,14 +216,16 @@ impl Catalog {
 
     pub(crate) fn partitioned_topics(&self) -> Pending<Vec<String>> {
         self.call(Reach::Nothing, |worker| {
-            Ok(worker.partitions.topics().cloned().collect())
+            let topics = worker.partitions.topics().cloned();
+            Ok(topics.filter(|it| worker.placement().is_home(it)).collect())
         })
     }
 
     /// Returns the name of every partition of every topic.
     pub(crate) fn partition_names(&self) -> Pending<Vec<String>> {
         self.call(Reach::Nothing, |worker| {
-            Ok(worker.partitions.names().collect())
+            let names = worker.partitions.names();
+            Ok(names.filter(|it| worker.placement().is_home(it)).collect())
         })
     }
 
@@ -297,12 +297,14 @@ impl Catalog {
                 worker.check_dead_letter(&scope, policy)?;
             }
             worker.announce_policies();
-            worker.policies.set(&worker.store, &scope, field, value)?;
-            if field.name() == PUBLISH_RATE_POLICY {
-                worker.producers.apply_rates(&worker.policies, &scope);
-            }
-            worker.update_admission();
-            worker.spread_policies(&scope)
+            worker.change_policies(&scope, |worker| {
+                worker.policies.set(&worker.store, &scope, field, value)?;
+                if field.name() == PUBLISH_RATE_POLICY {
+                    worker.producers.apply_rates(&worker.policies, &scope);
+                }
+                worker.update_admission();
+                worker.spread_policies(&scope)
+            })
         })
     }
 
@@ -315,10 +317,12 @@ impl Catalog {
     ) -> Pending<()> {
         self.call(Reach::of(&scope), move |worker| {
             worker.announce_policies();
-            worker
-                .policies
-                .set_quotas(&worker.store, &scope, only, quotas)?;
-            worker.spread_policies(&scope)
+            worker.change_policies(&scope, |worker| {
+                worker
+                    .policies
+                    .set_quotas(&worker.store, &scope, only, quotas)?;
+                worker.spread_policies(&scope)
+            })
         })
     }
 

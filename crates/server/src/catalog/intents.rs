@@ -29,6 +29,8 @@ pub(super) enum Intent {
     Unsubscribe { name: String },
     /// Acks the backlog of each subscription through its target.
     Skip(Vec<Target>),
+    /// Copies the policies of a spread topic to its other shards, and lifts their fences.
+    Sync,
 }
 
 /// Unfinished operations by topic, each with the fences that keep clients out until it is done.
@@ -85,6 +87,7 @@ mod tests {
             r#"{"delete":{"partitions":2,"keep_schema":true}}"#,
             r#"{"subscribe":{"name":"s","earliest":true}}"#,
             r#"{"unsubscribe":{"name":"s"}}"#,
+            r#""sync""#,
             r#"{"skip":[{"subscription":"s","ledger":1,"entry":2}]}"#,
             r#"{"skip":[{"partition":3,"subscription":"s","ledger":1,"entry":2}]}"#,
         ] {

@@ -16,6 +16,8 @@ use serde_json::Value;
 
 use super::auto_creation::AutoCreation;
 use super::intents::Intent;
+use super::peer::Query;
+use super::placement::Fence;
 use super::policies::is_dead_letter_target;
 use super::queue::Reach;
 use super::{Worker, unfinished};
@@ -23,7 +25,7 @@ use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
 
-/// A change to a topic. `fences` keep new clients out; the caller has dealt with attached ones.
+/// A change to a topic. `fences` keep new clients out; the caller has dealt with those attached here.
 #[derive(Debug)]
 pub(crate) enum Operation {
     /// Creates a topic without partitions.
@@ -45,6 +47,7 @@ pub(crate) enum Operation {
     Unsubscribe {
         partitions: u32,
         name: String,
+        force: bool,
         fences: Vec<Claim>,
     },
     /// Acks the oldest part of the backlog of each subscription, on all `partitions` or with 0 on the
@@ -84,15 +87,19 @@ impl Worker {
                 subscriptions,
                 to,
             } => {
-                let targets = self
+                let mut targets = self
                     .shards
                     .plan_skip(topic, partitions, &subscriptions, to)?;
+                targets.extend(self.plan_skip_elsewhere(topic, subscriptions, to)?);
                 if targets.is_empty() {
                     return Ok(Outcome::Done);
                 }
                 match self.commit(topic, Intent::Skip(targets.clone()), Vec::new()) {
                     // Skipping is how an operator frees a full disk, so it must work without an intent.
-                    Err(_) if self.intents.get(&topic.name).is_none() => {
+                    Err(_)
+                        if self.intents.get(&topic.name).is_none()
+                            && !self.placement().is_spread(&topic.name) =>
+                    {
                         self.shards.skip(topic, &targets).map(|()| Outcome::Done)
                     }
                     result => result,
@@ -117,7 +124,10 @@ impl Worker {
                 self.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
                 Ok(Outcome::Done)
             }
-            Operation::Grow(_) if count == 0 => Err(no_topic(topic)),
+            Operation::Grow(_)
+            | Operation::Delete {
+                partitions: 1.., ..
+            } if count == 0 => Err(no_topic(topic)),
             Operation::CreatePartitioned(to) | Operation::Grow(to) => self.grow(topic, to),
             Operation::Delete { partitions, .. } | Operation::Unsubscribe { partitions, .. }
                 if partitions > 0 && partitions != count =>
@@ -143,14 +153,11 @@ impl Worker {
                         .delete(std::slice::from_ref(topic))
                         .map(|()| Outcome::Done);
                 }
-                self.commit(
-                    topic,
-                    Intent::Delete {
-                        partitions,
-                        keep_schema,
-                    },
-                    fences,
-                )
+                let intent = Intent::Delete {
+                    partitions,
+                    keep_schema,
+                };
+                self.commit_deletion(topic, intent, force, fences)
             }
             Operation::Subscribe { name, earliest } => {
                 check_name(Resource::Subscription, &name)?;
@@ -160,12 +167,19 @@ impl Worker {
                 if found.is_empty() {
                     return Err(no_topic(topic));
                 }
-                if found.iter().all(|(_, it)| it.subscriptions.contains(&name)) {
+                let mut each = self.subscriptions_elsewhere(topic, count)?;
+                each.extend(found.into_iter().map(|(_, it)| it.subscriptions));
+                if each.iter().all(|it| it.contains(&name)) {
                     return Ok(Outcome::Exists);
                 }
                 self.commit(topic, Intent::Subscribe { name, earliest }, Vec::new())
             }
-            Operation::Unsubscribe { name, fences, .. } => {
+            Operation::Unsubscribe {
+                name,
+                force,
+                fences,
+                ..
+            } => {
                 if !self
                     .inherited(topic, count)?
                     .subscriptions()
@@ -176,7 +190,7 @@ impl Worker {
                         format!("no subscription {name:?}"),
                     ));
                 }
-                self.commit(topic, Intent::Unsubscribe { name }, fences)
+                self.commit_deletion(topic, Intent::Unsubscribe { name }, force, fences)
             }
         }
     }
@@ -185,6 +199,10 @@ impl Worker {
     /// cannot have that many partitions.
     pub(super) fn auto_partition(&mut self, topic: &TopicPath, count: u32) -> Result<u32, Refusal> {
         self.check_namespace(topic.namespace())?;
+        // The client must not take a topic that is being created for one without partitions.
+        if let Some(Intent::Grow { .. }) = self.intents.get(&topic.name) {
+            self.complete(&topic.name)?;
+        }
         let policy = self.policies.auto_creation(topic);
         let count = policy.map_or(count, |it| it.partitions());
         // A consumer may open a dead-letter topic before the policy that feeds it is set.
@@ -207,6 +225,7 @@ impl Worker {
 
     fn admit(&mut self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         check_name(Resource::Topic, &topic.name)?;
+        self.placement().check_held(topic)?;
         for name in [&topic.name, &topic.parent] {
             let is_blocked = match self.intents.get(name) {
                 Some(Intent::Delete { .. }) => true,
@@ -246,6 +265,11 @@ impl Worker {
                 );
             }
         }
+        for topic in std::mem::take(&mut self.unrepaired) {
+            if self.repair(&topic).is_err() {
+                self.unrepaired.insert(topic);
+            }
+        }
         let pending = self.policies.pending();
         let results = pending
             .iter()
@@ -267,7 +291,11 @@ impl Worker {
     /// of older versions, which created a partition on first use.
     pub(super) fn repair_all(&mut self) {
         for topic in &Vec::from_iter(self.partitions.topics().cloned()) {
-            if self.intents.get(topic).is_none()
+            if self.placement().is_spread(topic) {
+                if self.repair(topic).is_err() {
+                    self.unrepaired.insert(topic.clone());
+                }
+            } else if self.intents.get(topic).is_none()
                 && let Err(refusal) = self.repair(topic)
             {
                 log!(
@@ -282,12 +310,26 @@ impl Worker {
 
     fn repair(&mut self, topic: &str) -> Result<(), Refusal> {
         let (count, topic) = (self.partitions.count(topic), TopicPath::parse(topic)?);
+        if self.placement().is_spread(&topic.name) && !self.lacks_partitions(&topic)? {
+            return Ok(());
+        }
         let mut partitions = topic.partitions(0..count);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name(Resource::Topic, &it.name).is_ok());
-        let inherited = self.inherited(&topic, count)?;
+        // A non-persistent partition keeps no messages, so it need not wait for other shards.
+        let inherited = match topic.persistent {
+            true => self.inherited(&topic, count)?,
+            false => self.inherited_here(&topic, count)?,
+        };
         self.create_missing(&partitions, &inherited)?;
         self.in_batches(&partitions, |it, batch| it.shards.announce(batch))
+    }
+
+    pub(super) fn lacks_partitions(&self, topic: &TopicPath) -> Result<bool, Refusal> {
+        let held = self
+            .placement()
+            .held(topic, 0..self.partitions.count(&topic.name));
+        Ok(self.shards.find(&held)?.len() < held.len())
     }
 
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
@@ -335,12 +377,33 @@ impl Worker {
         self.commit(topic, Intent::Grow { from, to }, Vec::new())
     }
 
-    fn commit(
+    /// Without `force`, fails if a client is attached on another shard.
+    fn commit_deletion(
+        &mut self,
+        topic: &TopicPath,
+        intent: Intent,
+        force: bool,
+        fences: Vec<Claim>,
+    ) -> Result<Outcome, Refusal> {
+        let fence = match &intent {
+            Intent::Unsubscribe { name } => Fence::Subscription(name.clone()),
+            _ => Fence::Topic,
+        };
+        self.behind_fence(topic, fence, |it| {
+            if !force {
+                it.ask_peers::<()>(topic, &Query::CheckUnused)?;
+            }
+            it.commit(topic, intent, fences)
+        })
+    }
+
+    pub(super) fn commit(
         &mut self,
         topic: &TopicPath,
         intent: Intent,
         fences: Vec<Claim>,
     ) -> Result<Outcome, Refusal> {
+        self.check_spread(topic, &intent)?;
         self.published
             .any_partitioned
             .store(true, Ordering::Release);
@@ -349,18 +412,20 @@ impl Worker {
         self.complete(&topic.name).map(|()| Outcome::Done)
     }
 
-    fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
+    pub(super) fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
         let Some(intent) = self.intents.get(topic).cloned() else {
             return Ok(());
         };
-        self.run_steps(&TopicPath::parse(topic)?, intent)
+        self.run_everywhere(&TopicPath::parse(topic)?, intent)
             .and_then(|()| self.intents.remove(&self.store, topic))
             .map_err(|refusal| unfinished(&refusal))
     }
 
-    fn run_steps(&mut self, topic: &TopicPath, intent: Intent) -> Result<(), Refusal> {
+    /// Runs the steps for the partitions on this server.
+    pub(super) fn run_steps(&mut self, topic: &TopicPath, intent: Intent) -> Result<(), Refusal> {
         let all = topic.partitions(0..self.partitions.count(&topic.name));
         match intent {
+            Intent::Sync => Ok(()),
             Intent::Skip(targets) => self.shards.skip(topic, &targets),
             Intent::Grow { from, to } => {
                 let (new, inherited) = (topic.partitions(from..to), self.inherited(topic, from)?);
@@ -471,7 +536,34 @@ impl Worker {
     }
 
     /// What a new partition gets from the first `count`. The rest of its policy comes from its scopes.
-    fn inherited(&mut self, topic: &TopicPath, count: u32) -> Result<Inherited, Refusal> {
+    pub(super) fn inherited(
+        &mut self,
+        topic: &TopicPath,
+        count: u32,
+    ) -> Result<Inherited, Refusal> {
+        let elsewhere = self.subscriptions_elsewhere(topic, count)?;
+        let mut inherited = self.inherited_here(topic, count)?;
+        inherited.add_subscriptions(elsewhere.concat());
+        Ok(inherited)
+    }
+
+    /// Returns the durable subscriptions of each of the first `count` partitions that other shards hold.
+    fn subscriptions_elsewhere(
+        &mut self,
+        topic: &TopicPath,
+        count: u32,
+    ) -> Result<Vec<Vec<String>>, Refusal> {
+        match count {
+            0 => Ok(Vec::new()),
+            _ => self.ask_peers(topic, &Query::Subscriptions(count)),
+        }
+    }
+
+    pub(super) fn inherited_here(
+        &mut self,
+        topic: &TopicPath,
+        count: u32,
+    ) -> Result<Inherited, Refusal> {
         let partitions = topic.partitions(0..count);
         let mut found = Vec::new();
         self.in_batches(&partitions, |it, batch| {
@@ -481,7 +573,7 @@ impl Worker {
         Ok(Inherited::from_iter(found).overridden_only())
     }
 
-    fn create_missing(
+    pub(super) fn create_missing(
         &mut self,
         topics: &[TopicPath],
         inherited: &Inherited,
@@ -496,7 +588,9 @@ impl Worker {
             .into_iter()
             .map(|(it, _)| &it.name)
             .collect();
-        let missing = topics.iter().filter(|it| !existing.contains(&it.name));
+        let missing = topics
+            .iter()
+            .filter(|it| !existing.contains(&it.name) && self.placement().holds(it));
         self.shards.run(missing.map(|topic| {
             // The library opens all partitions with one durability.
             let durability = match inherited.first() {

@@ -9,6 +9,7 @@ mod compaction;
 mod evolution;
 mod expiry;
 mod handle;
+mod home;
 mod inactivity;
 mod intents;
 mod letters;
@@ -17,6 +18,8 @@ mod lifecycle;
 mod link;
 mod namespaces;
 mod partitions;
+mod peer;
+mod placement;
 mod policies;
 mod policy_fields;
 mod producers;
@@ -34,7 +37,7 @@ mod store;
 mod tests;
 mod throttle;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,11 +64,12 @@ pub(crate) use schemas::{StoredSchema, VersionedSchema};
 use crate::error::Refusal;
 use crate::member::Member;
 use crate::properties::Properties;
-use crate::registry::Registry;
+use crate::registry::{Claim, Registry};
 use crate::topic::TopicPath;
 use expiry::Expiry;
 use intents::Intents;
 use partitions::Partitions;
+use placement::Placement;
 use policies::Policies;
 use producers::ProducerLimits;
 use properties::TopicProperties;
@@ -93,6 +97,7 @@ struct Published {
     any_partitioned: AtomicBool,
     any_policies: AtomicBool,
     rights: ArcSwap<Rights>,
+    placement: Arc<Placement>,
 }
 
 /// The state of the catalog thread. Each part writes to the store before it changes in memory.
@@ -106,6 +111,11 @@ struct Worker {
     schemas: Schemas,
     producers: ProducerLimits,
     expiry: Expiry,
+    /// The claims that enforce the stored fences of spread topics.
+    spread_fences: BTreeMap<String, Vec<Claim>>,
+    /// The spread topics that lack partitions here, until their other shards have answered.
+    unrepaired: BTreeSet<String>,
+    is_recovered: bool,
     /// If namespaces must be created, those that existed at startup or that the library has used.
     adopted_namespaces: Option<BTreeSet<String>>,
     shards: Shards,
@@ -123,12 +133,15 @@ impl Worker {
         durability: Durability,
     ) -> io::Result<Worker> {
         let snapshot = store.snapshot()?;
-        let policies = Policies::load(&snapshot, shards.clone())?;
+        let member = store.cluster().map(|it| it.member().clone());
+        let placement = Arc::new(Placement::load(&snapshot, member)?);
+        let policies = Policies::load(&snapshot, shards.clone(), Arc::clone(&placement))?;
         Ok(Worker {
             published: Arc::new(Published {
                 any_partitioned: AtomicBool::new(false),
                 any_policies: AtomicBool::new(policies.any()),
                 rights: ArcSwap::from_pointee(Rights::load(&snapshot)?),
+                placement,
             }),
             queue: Queue::default(),
             store,
@@ -139,6 +152,9 @@ impl Worker {
             properties: TopicProperties::load(&snapshot)?,
             producers: ProducerLimits::default(),
             expiry: Expiry::default(),
+            spread_fences: BTreeMap::new(),
+            unrepaired: BTreeSet::new(),
+            is_recovered: false,
             adopted_namespaces: None,
             shards,
             registry,
@@ -167,6 +183,9 @@ impl Worker {
             worker.adopt_namespaces(&topics);
         }
         worker.count_all_partitions(&topics).map_err(failed)?;
+        for topic in worker.placement().topics() {
+            worker.update_fence(&TopicPath::parse(&topic).map_err(failed)?);
+        }
         worker.retry();
         let removed = worker.remove_stale_counts(&topics);
         worker.repair_all();
@@ -179,7 +198,12 @@ impl Worker {
             );
         }
         worker.update_admission();
+        worker.is_recovered = true;
         Ok(worker)
+    }
+
+    fn placement(&self) -> &Placement {
+        &self.published.placement
     }
 
     fn run(mut self, jobs: &Receiver<Job>) {
@@ -187,7 +211,9 @@ impl Worker {
         self.queue.connect(jobs.clone());
         loop {
             self.finish_jobs();
-            let has_work = !self.intents.is_empty() || self.policies.has_pending();
+            let has_work = !self.intents.is_empty()
+                || self.policies.has_pending()
+                || !self.unrepaired.is_empty();
             let expiry = self.expiry_delay().map_or_else(never, after);
             select! {
                 recv(jobs) -> job => match job {

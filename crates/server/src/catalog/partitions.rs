@@ -27,7 +27,7 @@ pub(super) struct Partitions {
 
 impl Partitions {
     pub(super) fn load(snapshot: &Snapshot) -> io::Result<Partitions> {
-        let stored = snapshot.table(TABLE)?;
+        let stored = snapshot.table_where(TABLE, |key| !key.starts_with("spread/"))?;
         let counts = stored.clone();
         Ok(Partitions {
             stored,

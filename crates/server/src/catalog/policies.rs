@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 use pelton_shard::block_on;
 use pelton_shard::broker::{DeadLetter, FoundTopic, Request, Settings, ShardOp, TopicOp};
@@ -21,6 +22,7 @@ use super::evolution::{STRATEGY_POLICY, Strategy};
 use super::inactivity::{
     INACTIVE_TOPIC_POLICY, InactiveTopicPolicy, SUBSCRIPTION_EXPIRY_POLICY, SubscriptionExpiry,
 };
+use super::placement::Placement;
 use super::policy_fields::{DEAD_LETTER_POLICY, POLICY_FIELDS, PolicyField};
 use super::quotas::{QUOTA_POLICY, QuotaType, Quotas};
 use super::shards::Shards;
@@ -33,7 +35,7 @@ const CONFIG_TABLE: &str = "configuration";
 const UNACKED_KEY: &str = "maxUnackedMessagesPerBroker";
 
 /// Values by field name. `None` marks a field that was unset, whose old value topics may still have.
-type Values = BTreeMap<String, Option<Value>>;
+pub(super) type Values = BTreeMap<String, Option<Value>>;
 
 /// The policies of a new namespace.
 #[derive(Debug, Default)]
@@ -74,10 +76,15 @@ pub(super) struct Policies {
     /// Scopes with a stored change that has not reached all of their topics, and the changed fields.
     pending: BTreeMap<String, BTreeSet<&'static str>>,
     shards: Shards,
+    placement: Arc<Placement>,
 }
 
 impl Policies {
-    pub(super) fn load(snapshot: &Snapshot, shards: Shards) -> io::Result<Policies> {
+    pub(super) fn load(
+        snapshot: &Snapshot,
+        shards: Shards,
+        placement: Arc<Placement>,
+    ) -> io::Result<Policies> {
         let scopes: BTreeMap<String, Values> = snapshot.table(TABLE)?;
         let expiring = scopes.iter().filter(|(_, values)| sets_expiry(values));
         Ok(Policies {
@@ -89,12 +96,13 @@ impl Policies {
             unacked_limit: snapshot.table(CONFIG_TABLE)?.remove(UNACKED_KEY),
             pending: BTreeMap::new(),
             shards,
+            placement,
         })
     }
 
     /// Replaces all policies, and leaves the changed scopes pending. Returns those, and those that are gone.
     pub(super) fn reload(&mut self, snapshot: &Snapshot) -> io::Result<(Vec<String>, Vec<String>)> {
-        let new = Policies::load(snapshot, self.shards.clone())?;
+        let new = Policies::load(snapshot, self.shards.clone(), Arc::clone(&self.placement))?;
         let mut old = std::mem::replace(self, new);
         self.pending = old.pending;
         let mut changed = Vec::new();
@@ -180,6 +188,23 @@ impl Policies {
         // A client may have created a topic in it meanwhile.
         self.mark_pending(namespace);
         Ok(())
+    }
+
+    pub(super) fn values(&self, scope: &str) -> Values {
+        self.scopes.get(scope).cloned().unwrap_or_default()
+    }
+
+    /// Stores the values that the home of a spread topic has.
+    pub(super) fn copy(
+        &mut self,
+        store: &Store,
+        topic: &str,
+        values: Values,
+    ) -> Result<(), Refusal> {
+        match values == self.values(topic) {
+            true => Ok(()),
+            false => self.store_scope(store, topic, values),
+        }
     }
 
     pub(super) fn has(&self, scope: &str) -> bool {
@@ -272,7 +297,7 @@ impl Policies {
         name: &'static str,
         value: Option<Value>,
     ) -> Result<(), Refusal> {
-        let mut values = self.scopes.get(scope).cloned().unwrap_or_default();
+        let mut values = self.values(scope);
         values.insert(name.to_owned(), value);
         self.store_scope(store, scope, values)?;
         self.pending
@@ -405,6 +430,9 @@ impl Policies {
                 field.put(&mut policy, value)?;
             }
         }
+        self.placement.divide(path, &mut policy.dispatch_rate);
+        self.placement
+            .divide(path, &mut policy.subscription_dispatch_rate);
         // A dead-letter topic that inherits this policy must not dead-letter into itself.
         let is_own = |dead_letter: &mut DeadLetter| dead_letter.topic.as_ref() == Some(&path.name);
         if !found.overridden.contains(DEAD_LETTER_POLICY)

@@ -43,6 +43,10 @@ impl Replicated {
         }
     }
 
+    pub(super) fn member(&self) -> &Member {
+        &self.member
+    }
+
     /// Makes changes to existing shared records fail until the next load, because the catalog could not
     /// take over the last one.
     pub(super) fn invalidate(&self) {
@@ -142,6 +146,14 @@ mod tests {
         }
 
         fn shards(&self) -> u32 {
+            unreachable!()
+        }
+
+        fn spreads_partitions(&self) -> bool {
+            unreachable!()
+        }
+
+        fn upgrade(&self) -> ReplyFrom<Result<(), String>> {
             unreachable!()
         }
 

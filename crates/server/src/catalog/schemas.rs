@@ -13,10 +13,11 @@ use serde_json::Value;
 
 use super::Worker;
 use super::evolution::{Definition, STRATEGY_POLICY, Strategy};
+use super::peer::Query;
 use super::schema_keys::{TABLE, key, topic_of_key};
 use super::store::{Snapshot, Store};
 use crate::error::Refusal;
-use crate::topic::TopicPath;
+use crate::topic::{Role, TopicPath};
 
 /// A schema and its version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,9 +244,28 @@ impl Schemas {
 }
 
 impl Worker {
+    /// Registers the schema of a producer and returns its version, or checks that of a consumer.
+    pub(super) fn admit_schema(
+        &mut self,
+        path: &TopicPath,
+        schema: StoredSchema,
+        role: Role,
+    ) -> Result<Option<u64>, Refusal> {
+        let strategy = self.policies.schema_strategy(path);
+        match role {
+            Role::Producer => self
+                .schemas
+                .register(&self.store, path, schema, strategy)
+                .map(Some),
+            Role::Consumer { may_register } => {
+                self.admit_reader(path, schema, may_register).map(|()| None)
+            }
+        }
+    }
+
     /// Checks the schema of a consumer. It says nothing about stored data, so it is registered only
     /// as the first one of an unused topic.
-    pub(super) fn admit_reader(
+    fn admit_reader(
         &mut self,
         path: &TopicPath,
         schema: StoredSchema,
@@ -257,11 +277,15 @@ impl Worker {
         }
         // A schema applies to all partitions.
         let count = self.partitions.count(&path.parent);
+        let parent = TopicPath::parse(&path.parent)?;
         let topics = match may_register && self.partitions.contains(path) {
-            true => TopicPath::parse(&path.parent)?.partitions(0..count),
+            true => parent.partitions(0..count),
             false => vec![path.clone()],
         };
-        match self.shards.is_any_written(&topics)? {
+        let query = Query::IsWritten(path.partition.filter(|_| !may_register));
+        match self.shards.is_any_written(&topics)?
+            || self.ask_peers(&parent, &query)?.contains(&true)
+        {
             true if strategy == Strategy::AlwaysCompatible => Ok(()),
             true => Err(Refusal::new(
                 ServerError::IncompatibleSchema,

@@ -139,10 +139,19 @@ impl Snapshot {
         &self,
         table: &str,
     ) -> io::Result<BTreeMap<String, T>> {
+        self.table_where(table, |_| true)
+    }
+
+    /// Like [`Self::table`], for the selected keys.
+    pub(super) fn table_where<T: DeserializeOwned>(
+        &self,
+        table: &str,
+        selects: impl Fn(&str) -> bool,
+    ) -> io::Result<BTreeMap<String, T>> {
         let prefix = format!("{table}/");
         let mut records = BTreeMap::new();
         for (key, value) in &self.0 {
-            if let Some(key) = key.strip_prefix(&prefix) {
+            if let Some(key) = key.strip_prefix(&prefix).filter(|it| selects(it)) {
                 records.insert(key.to_owned(), serde_json::from_slice(value)?);
             }
         }

@@ -23,7 +23,7 @@ use crate::call::Call;
 use crate::catalog::VersionedSchema;
 use crate::error::Refusal;
 use crate::state::Shared;
-use crate::topic::{LISTING_TIMEOUT_NS, TopicPath};
+use crate::topic::{LISTING_TIMEOUT_NS, Role, TopicPath};
 
 /// Clients query topics in this namespace to detect transaction support.
 const SYSTEM_NAMESPACE: &str = "://pulsar/system/";
@@ -34,11 +34,13 @@ pub(crate) struct Lookups {
 }
 
 enum Event {
+    /// The listener that a lookup names, and its topic with the logical shard.
+    Located(Option<String>, Result<(TopicPath, u32), Refusal>),
     Partitions(Result<u32, Refusal>),
     /// `Ok(false)` if a topic moved during the scan.
     Scanned(Listing, Result<bool, Refusal>),
     Schema(Result<Option<VersionedSchema>, Refusal>),
-    Registered(Result<u64, Refusal>),
+    Registered(Result<Option<u64>, Refusal>),
 }
 
 impl Lookups {
@@ -56,6 +58,26 @@ impl Lookups {
         self.tasks.clear();
     }
 
+    pub(crate) fn lookup(&mut self, command: &Lookup<'_>, session: &mut Session, cx: &Context) {
+        let (request_id, listener) = (command.request_id, command.listener());
+        let path = session.authorize_topic(command.topic, Right::ANY, cx);
+        let Some(member) = cx.shared.member.clone() else {
+            let found = path.map(|path| {
+                let shard = cx.shared.router.shard_of(&path.name);
+                (path, shard)
+            });
+            return send_location(request_id, listener, found, session, cx);
+        };
+        let listener = listener.map(str::to_owned);
+        self.tasks.start(async move {
+            let found = match path {
+                Ok(path) => member.find_shard(&path).await.map(|shard| (path, shard)),
+                Err(refusal) => Err(refusal),
+            };
+            (request_id, Event::Located(listener, found))
+        });
+    }
+
     pub(crate) fn partitions(
         &mut self,
         command: &PartitionedMetadata<'_>,
@@ -71,7 +93,8 @@ impl Lookups {
             Arc::clone(&cx.shared),
             command.metadata_auto_creation_enabled(),
         );
-        if may_create && shared.remote(&path.name).is_none() && is_unpartitioned(&shared, &path) {
+        let is_known = path.partition.is_some() || shared.remote(&path.name).is_none();
+        if may_create && is_known && is_unpartitioned(&shared, &path) {
             return send_partitions(request_id, Ok(0), session);
         }
         self.tasks.start(async move {
@@ -110,17 +133,12 @@ impl Lookups {
         let Ok(version) = version.transpose() else {
             return send_schema(request_id, None, session);
         };
-        if let Some(member) = cx.shared.remote(&path.name) {
-            let (shard, topic) = (member.shard_of(&path.name), path.name);
-            let found = member.call(shard, &Call::Schema { topic, version });
-            return self
-                .tasks
-                .push(async move { (request_id, Event::Schema(found.await)) });
-        }
-        let reply = cx.shared.catalog.schema(path, version);
-        self.tasks.push(async move {
-            let found = reply.await.unwrap_or_else(|error| Err(error.into()));
-            (request_id, Event::Schema(found))
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.start(async move {
+            (
+                request_id,
+                Event::Schema(shared.schema(path, version).await),
+            )
         });
     }
 
@@ -132,17 +150,24 @@ impl Lookups {
     ) {
         let request_id = command.request_id;
         let path = session.authorize_topic(command.topic, &[Right::Produce], cx);
-        let path = match path.and_then(|it| cx.shared.check_served(&it.name).map(|()| it)) {
-            Ok(path) => path,
-            Err(refusal) => return send_version(request_id, Err(refusal), session),
-        };
+        let path =
+            match path.and_then(|it| cx.shared.catalog.placement().check_held(&it).map(|()| it)) {
+                Ok(path) => path,
+                Err(refusal) => return send_version(request_id, Err(refusal), session),
+            };
         let Some(schema) = topic::declared_schema(Some(command.schema)) else {
             return send_version(request_id, Ok(None), session);
         };
+        if let Some(member) = cx.shared.remote(&path.name).cloned() {
+            return self.tasks.start(async move {
+                let version = topic::admit_at_home(&member, &path, &schema, Role::Producer).await;
+                (request_id, Event::Registered(version))
+            });
+        }
         let reply = cx.shared.catalog.register_schema(path, schema);
         self.tasks.push(async move {
             let version = reply.await.unwrap_or_else(|error| Err(error.into()));
-            (request_id, Event::Registered(version))
+            (request_id, Event::Registered(version.map(Some)))
         });
     }
 
@@ -152,9 +177,12 @@ impl Lookups {
         while let Some((request_id, event)) = self.tasks.next(&mut pass) {
             count += 1;
             match event {
+                Event::Located(listener, found) => {
+                    send_location(request_id, listener.as_deref(), found, session, cx)
+                }
                 Event::Partitions(result) => send_partitions(request_id, result, session),
                 Event::Schema(Ok(found)) => send_schema(request_id, found, session),
-                Event::Registered(result) => send_version(request_id, result.map(Some), session),
+                Event::Registered(result) => send_version(request_id, result, session),
                 Event::Scanned(listing, Ok(true)) => listing.send(request_id, session),
                 Event::Scanned(listing, Ok(false)) => match listing.check_retry(cx.now.mono_ns) {
                     Ok(()) => self.scan(request_id, listing, cx),
@@ -178,19 +206,23 @@ impl Lookups {
 }
 
 /// Responds with the URLs of the shard that owns a topic.
-pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) {
-    let request_id = command.request_id;
-    let path = session.authorize_topic(command.topic, Right::ANY, cx);
-    let (advertised, name) = (&cx.shared.advertised, command.listener());
+fn send_location(
+    request_id: u64,
+    name: Option<&str>,
+    found: Result<(TopicPath, u32), Refusal>,
+    session: &mut Session,
+    cx: &Context,
+) {
+    let advertised = &cx.shared.advertised;
     let mut owner = None;
-    let location = path.and_then(|path| {
+    let location = found.and_then(|(path, shard)| {
         let listener = advertised.listener(name).ok_or_else(|| {
             let name = name.unwrap_or_default();
             // Clients match on this text.
             Refusal::not_ready(format!("the broker do not have {name} listener"))
         })?;
         if let Some(member) = &cx.shared.member {
-            let owner = owner.insert(member.locate(&path.name)?);
+            let owner = owner.insert(member.locate(shard, &path.name)?);
             let is_proxied = advertised.relays_to(&*member.cluster, owner.shard);
             let endpoints = &mut owner.endpoints;
             if is_proxied && endpoints.tls_url.is_none() {
@@ -203,7 +235,7 @@ pub(crate) fn lookup(command: &Lookup<'_>, session: &mut Session, cx: &Context) 
                 is_proxied,
             });
         }
-        Ok(advertised.lookup(listener, cx.shared.router.shard_of(&path.name)))
+        Ok(advertised.lookup(listener, shard))
     });
     let error = location.as_ref().err().map(|it| session.report(it));
     session.send(match &location {

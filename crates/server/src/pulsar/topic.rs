@@ -8,10 +8,12 @@ use pelton_shard::{CallError, ShardCall, ShardHandle};
 use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
 use super::tasks::call;
+use crate::call::Call;
 use crate::catalog::StoredSchema;
 use crate::error::Refusal;
+use crate::member::Member;
 use crate::state::Shared;
-use crate::topic::TopicPath;
+use crate::topic::{Role, TopicPath};
 
 /// An open topic. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -32,15 +34,6 @@ pub(crate) struct OpenOptions {
     pub(crate) role: Role,
 }
 
-/// The purpose for which a client opens a topic.
-pub(crate) enum Role {
-    Producer,
-    /// With `may_register`, its schema becomes the first one of an unused topic.
-    Consumer {
-        may_register: bool,
-    },
-}
-
 impl Topic {
     /// Checks the client's schema, opens or creates the topic and applies its policies. Also returns
     /// the version of a producer's schema.
@@ -49,7 +42,7 @@ impl Topic {
         path: &TopicPath,
         options: OpenOptions,
     ) -> Result<(Topic, Option<u64>), Refusal> {
-        shared.check_served(&path.name)?;
+        shared.catalog.placement().check_held(path)?;
         let default = shared.durability_of(path);
         let found = match options.may_create {
             true => Some(default),
@@ -139,15 +132,33 @@ async fn admit(
     if exists && options.schema.is_none() && is_plain {
         return Ok(None);
     }
-    let (path, schema) = (path.clone(), options.schema);
-    let catalog = &shared.catalog;
-    match options.role {
-        Role::Producer => catalog.admit(path, exists, schema).await?,
-        Role::Consumer { may_register } => {
-            let reply = catalog.admit_consumer(path, exists, schema, may_register);
-            reply.await?.map(|()| None)
-        }
+    let mut schema = options.schema.map(|it| (it, options.role));
+    let for_home = schema.take_if(|_| shared.remote(&path.name).is_some());
+    let version = shared.catalog.admit(path.clone(), exists, schema).await??;
+    match shared.member.as_ref().zip(for_home) {
+        Some((member, (schema, role))) => admit_at_home(member, path, &schema, role).await,
+        None => Ok(version),
     }
+}
+
+/// Passes a client's schema to the home of a spread topic, which has all its versions.
+pub(crate) async fn admit_at_home(
+    member: &Member,
+    path: &TopicPath,
+    schema: &StoredSchema,
+    role: Role,
+) -> Result<Option<u64>, Refusal> {
+    let (topic, schema) = (path.name.clone(), serde_json::json!(schema));
+    member
+        .call(
+            member.shard_of(&topic),
+            &Call::AdmitSchema {
+                topic,
+                schema,
+                role,
+            },
+        )
+        .await
 }
 
 /// Returns a client's schema, unless its type stands for "no schema".

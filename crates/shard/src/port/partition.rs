@@ -68,6 +68,11 @@ impl Inherited {
         &self.subscriptions
     }
 
+    /// Adds the subscriptions of partitions that other engines have.
+    pub fn add_subscriptions(&mut self, names: impl IntoIterator<Item = String>) {
+        self.subscriptions.extend(names);
+    }
+
     /// Returns the first of the existing partitions.
     #[must_use]
     pub fn first(&self) -> Option<&FoundTopic> {

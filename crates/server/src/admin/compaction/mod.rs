@@ -23,6 +23,7 @@ use pelton_shard::broker::{
     COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, SubscriptionOp,
 };
 use pelton_shard::{Clock, ShardCall, log};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::{task, time};
 
@@ -59,7 +60,7 @@ pub(super) struct Turns {
 
 /// The state of a topic's last job. The order matters: a partitioned topic reports the last variant
 /// that any of its partitions has.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Status {
     Success,
     NotRun,

@@ -62,7 +62,12 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
             for closed in closing {
                 closed.await?;
             }
-            target.operate(Operation::Resume).await
+            let resumed = target.operate(Operation::Resume).await?;
+            // With one of its logical shards down, a spread topic is refused before the commit.
+            match target.is_spread() {
+                true => Err(error),
+                false => Ok(resumed),
+            }
         }
         result => result,
     }
@@ -82,6 +87,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         let operation = Operation::Unsubscribe {
             partitions,
             name: sub.name,
+            force,
             fences,
         };
         return sub.topic.operate(operation).await;

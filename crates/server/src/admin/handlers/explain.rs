@@ -9,6 +9,7 @@ use super::ownership;
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
+use crate::call::Visit;
 use crate::topic::TopicPath;
 
 /// Lists waiting subscriptions, optionally filtered by `topic` and `subscription`.
@@ -21,10 +22,21 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
         Some(topic) => explain_topic(topic).await?,
         None => cx.explanations().await?,
     };
+    let mut elsewhere = Vec::new();
+    // The report on the logical shards names one that is down.
+    let is_served = logical_shards.iter().flatten().all(|it| it.is_serving);
+    if let Some(topic) = topic.as_ref().filter(|_| is_served) {
+        elsewhere = topic
+            .elsewhere::<Vec<Value>>(Visit::Explain)
+            .await?
+            .concat();
+    }
     if let Some(name) = cx.request().query("subscription")? {
+        elsewhere.retain(|it| it["subscription"] == *name);
         waiting.retain(|it| it.subscription == name);
         if let Some(topic) = topic
             && waiting.is_empty()
+            && is_served
             && !topic.subscription_names().await?.contains(&*name)
         {
             return Err(topic.no_subscription(&name));
@@ -33,7 +45,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let now_unix_ms = cx.now_unix_ms();
     Ok(response::json(Report {
         now_unix_ms,
-        waiting,
+        waiting: (waiting, elsewhere),
         logical_shards,
         node: ownership::status(cx).map(|it| it.node),
     }))
@@ -43,8 +55,9 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
 #[serde(rename_all = "camelCase")]
 struct Report {
     now_unix_ms: u64,
+    /// Those of this server, and of the other logical shards of a spread topic.
     #[serde(serialize_with = "one_by_one")]
-    waiting: Vec<Explanation>,
+    waiting: (Vec<Explanation>, Vec<Value>),
     #[serde(skip_serializing_if = "Option::is_none")]
     logical_shards: Option<Vec<ShardStatus>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,10 +66,10 @@ struct Report {
 
 /// A JSON tree of all explanations would be ten times as large as their text.
 fn one_by_one<S: Serializer>(
-    all: &[Explanation],
+    (here, elsewhere): &(Vec<Explanation>, Vec<Value>),
     serializer: S,
 ) -> std::result::Result<S::Ok, S::Error> {
-    serializer.collect_seq(all.iter().map(to_json))
+    serializer.collect_seq(here.iter().map(to_json).chain(elsewhere.iter().cloned()))
 }
 
 /// Explains one subscription. It has no reasons if it is making progress.
@@ -75,6 +88,10 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     Ok(response::json(to_json(&explanation)))
 }
 
+pub(in crate::admin) async fn partitions_here(topic: &Topic<'_>) -> Result<Vec<Value>> {
+    Ok(explain_topic(topic).await?.iter().map(to_json).collect())
+}
+
 async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
     // Checked first, so that the status does not reveal whether a hidden topic exists.
     if !topic.cx.is_visible(&topic.path.name) {
@@ -83,13 +100,13 @@ async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
             topic.path.name
         )));
     }
-    let partitions = topic.partition_names(topic.partition_count().await?);
+    let partitions = topic.partitions().await?;
     if partitions.is_empty() {
         let (shard, found) = topic.find().await?;
         return topic.cx.explain(shard, found.id).await;
     }
     let mut waiting = Vec::new();
-    for name in &partitions {
+    for TopicPath { name, .. } in &partitions {
         waiting.extend(topic.cx.explanations_of(name).await?);
     }
     Ok(waiting)

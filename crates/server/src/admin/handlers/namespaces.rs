@@ -153,6 +153,12 @@ pub(in crate::admin) async fn change_topics(
                 delete::subscription(Subscription { topic, name }).await
             }
             NamespaceChange::Unload => topics::unload(topic).await,
+            // The home of a spread topic deletes all its partitions.
+            NamespaceChange::DeleteTopics
+                if cx.catalog().placement().is_spread(&topic.path.parent) =>
+            {
+                continue;
+            }
             NamespaceChange::DeleteTopics => delete::topic(topic, 0).await,
             NamespaceChange::PurgeRecords => continue,
         })?;

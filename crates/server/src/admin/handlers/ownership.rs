@@ -16,7 +16,10 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let member = cx.shared().member.as_ref();
     let member = member.ok_or_else(|| HttpError::not_found("this server is not in a cluster"))?;
     Ok(match cx.request().query("topic")? {
-        Some(topic) => response::json(status_of(cx, member, &TopicPath::parse(&topic)?)),
+        Some(topic) => {
+            let shard = member.find_shard(&TopicPath::parse(&topic)?).await?;
+            response::json(status_of(cx, member, shard))
+        }
         None => response::json(status(cx)),
     })
 }
@@ -42,8 +45,8 @@ pub(super) fn status(cx: &Context) -> Option<Status> {
     Some(status)
 }
 
-fn status_of(cx: &Context, member: &Member, topic: &TopicPath) -> ShardStatus {
-    let mut status = member.cluster.shard_status(member.shard_of(&topic.name));
+fn status_of(cx: &Context, member: &Member, shard: u32) -> ShardStatus {
+    let mut status = member.cluster.shard_status(shard);
     redact(cx, &mut status.error);
     status
 }
@@ -53,10 +56,15 @@ fn redact(cx: &Context, error: &mut Option<String>) {
     error.take_if(|_| cx.is_restricted());
 }
 
-/// Returns the logical shard of `topic`, or without one those that are not served or that lag.
+/// Returns the logical shards of `topic`, or without one those that are not served or that lag.
 pub(super) fn explain(cx: &Context, topic: Option<&TopicPath>) -> Option<Vec<ShardStatus>> {
     if let Some(topic) = topic {
-        return Some(vec![status_of(cx, cx.shared().member.as_ref()?, topic)]);
+        let member = cx.shared().member.as_ref()?;
+        let shards = member
+            .own_shard()
+            .into_iter()
+            .chain(cx.catalog().placement().peers(&topic.name));
+        return Some(shards.map(|it| status_of(cx, member, it)).collect());
     }
     let mut shards = status(cx)?.shards;
     shards.retain(|it| !it.is_serving || it.replication_lag_ms >= LAG_MS_MIN);

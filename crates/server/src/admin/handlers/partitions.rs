@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use super::{messages, properties, topics};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
+use crate::call::Visit;
 use crate::catalog::Operation;
 use crate::properties::Properties;
 
@@ -50,31 +51,47 @@ pub(in crate::admin) async fn grow(topic: Topic<'_>) -> Result {
 
 /// Creates the declared partitions that do not exist.
 pub(in crate::admin) async fn create_missed(topic: Topic<'_>) -> Result {
-    topic.require_partitions().await?;
+    let count = topic.require_partitions().await?;
+    if topic.is_spread() {
+        return topic.operate(Operation::Grow(count)).await;
+    }
     let path = topic.path.partitions(0..1).swap_remove(0);
     Topic { path, ..topic }.operate(Operation::Create).await
 }
 
 /// Responds with the last message id of each partition.
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
+    topic.require_partitions().await?;
+    topic.elsewhere::<()>(Visit::Ping).await?;
+    let mut ids = topic.elsewhere(Visit::Terminate).await?;
+    ids.push(terminate_here(&topic).await?);
+    Ok(response::json(Map::from_iter(ids.into_iter().flatten())))
+}
+
+pub(in crate::admin) async fn terminate_here(topic: &Topic<'_>) -> Result<Map<String, Value>> {
     let (cx, mut ids) = (topic.cx, Map::new());
-    let paths = topic.path.partitions(0..topic.require_partitions().await?);
-    for (index, path) in paths.into_iter().enumerate() {
+    for path in topic.partitions().await? {
+        let index = path.partition.unwrap_or_default();
         let partition = Topic { cx, path };
         partition
             .call(|topic| Request::Topic(topic, TopicOp::Terminate))
             .await?;
         ids.insert(index.to_string(), messages::last_id_of(&partition).await?);
     }
-    Ok(response::json(ids))
+    Ok(ids)
 }
 
 /// Unloads each partition, or the topic itself.
 pub(in crate::admin) async fn unload(topic: Topic<'_>) -> Result {
+    topic.elsewhere::<()>(Visit::Unload).await?;
+    unload_here(&topic).await.map(|()| response::no_content())
+}
+
+pub(in crate::admin) async fn unload_here(topic: &Topic<'_>) -> Result<()> {
     for member in topic.members().await? {
         topics::unload(member).await?;
     }
-    Ok(response::no_content())
+    Ok(())
 }
 
 /// Gives a missing topic the partitions that a client's first use would, and returns their count.

@@ -2,26 +2,51 @@
 
 use pelton_shard::ShardCall;
 use pelton_shard::broker::flow::DispatchRate;
-use pelton_shard::broker::{Request, ShardOp, SubscriptionOp};
+use pelton_shard::broker::{Request, ShardOp};
 
 use crate::admin::call::call;
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Subscription;
+use crate::call::{SubscriptionChange, Visit};
 
 pub(in crate::admin) async fn get_subscription(sub: Subscription<'_>) -> Result {
-    let sub = sub.members().await?.swap_remove(0);
+    let rates = sub
+        .gather(first_here(&sub).await?, Visit::SubscriptionRate)
+        .await?;
+    Ok(rates[0].map_or_else(response::no_content, response::json))
+}
+
+/// Returns the rate on the first partition that has the subscription, if this server has one.
+pub(in crate::admin) async fn first_here(
+    sub: &Subscription<'_>,
+) -> Result<Vec<Option<DispatchRate>>> {
+    let Some(sub) = sub.members().await?.into_iter().next() else {
+        return Ok(Vec::new());
+    };
     let mut rate = sub.stats().await?.dispatch_rate;
     if sub.topic.cx.request().flag("applied", false)? {
         let (_, found) = sub.topic.find().await?;
         rate.get_or_insert(found.settings.subscription_dispatch_rate);
     }
-    Ok(rate.map_or_else(response::no_content, response::json))
+    Ok(vec![rate])
 }
 
 /// Overrides the topic's `subscriptionDispatchRate` for one subscription.
 pub(in crate::admin) async fn set_subscription(sub: Subscription<'_>) -> Result {
     let rate = parse(sub.topic.cx)?;
+    if rate.whole_topic
+        && sub
+            .topic
+            .cx
+            .catalog()
+            .placement()
+            .is_spread(&sub.topic.path.parent)
+    {
+        return Err(HttpError::invalid(
+            "one subscription cannot have a wholeTopic rate on partitions in several logical shards; set a rate per partition, or the topic's subscriptionDispatchRate",
+        ));
+    }
     limit_subscription(sub, Some(rate)).await
 }
 
@@ -48,7 +73,7 @@ pub(in crate::admin) async fn unset_server(cx: &Context) -> Result {
 }
 
 async fn limit_subscription(sub: Subscription<'_>, rate: Option<DispatchRate>) -> Result {
-    sub.call_each(SubscriptionOp::SetRate(rate)).await
+    sub.change(SubscriptionChange::SetRate(rate)).await
 }
 
 async fn limit_server(cx: &Context, rate: DispatchRate) -> Result {

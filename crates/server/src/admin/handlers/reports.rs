@@ -7,6 +7,7 @@ use super::{position, stats};
 use crate::admin::context::Context;
 use crate::admin::response::{self, Result};
 use crate::admin::target::Topic;
+use crate::call::Visit;
 
 /// Every namespace is reported as one bundle.
 const BUNDLE: &str = "0x00000000_0xffffffff";
@@ -36,14 +37,21 @@ pub(in crate::admin) async fn internal_info(topic: Topic<'_>) -> Result {
     if count == 0 {
         return info_of(&topic).await.map(response::json);
     }
-    let mut partitions = Map::new();
-    for member in topic.members().await? {
-        partitions.insert(member.path.name.clone(), info_of(&member).await?);
-    }
+    let mut parts = topic.elsewhere(Visit::InternalInfo).await?;
+    parts.push(info_here(&topic).await?);
+    let partitions = Map::from_iter(parts.into_iter().flatten());
     Ok(response::json(json!({
         "partitionTopicMetaData": { "partitions": count },
         "partitions": partitions,
     })))
+}
+
+pub(in crate::admin) async fn info_here(topic: &Topic<'_>) -> Result<Map<String, Value>> {
+    let mut partitions = Map::new();
+    for member in topic.members().await? {
+        partitions.insert(member.path.name.clone(), info_of(&member).await?);
+    }
+    Ok(partitions)
 }
 
 async fn info_of(topic: &Topic<'_>) -> Result<Value> {

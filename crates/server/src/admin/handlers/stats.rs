@@ -16,6 +16,7 @@ use crate::admin::measured::Measured;
 use crate::admin::request::Request;
 use crate::admin::response::{self, Result};
 use crate::admin::target::Topic;
+use crate::call::Visit;
 use crate::registry::Registration;
 
 /// A counter reported as a rate: its JSON key, its metric name and help if it has a metric, and its
@@ -71,20 +72,28 @@ fn without_excluded(mut stats: Value, request: &Request) -> Result<Value> {
 /// Reports the sum over all partitions, and each partition.
 pub(in crate::admin) async fn partitioned(target: Topic<'_>) -> Result {
     let cx = target.cx;
-    let names = target.partition_names(target.require_partitions().await?);
-    let (mut total, mut partitions) =
-        (json!({ "publishers": [], "subscriptions": {} }), Map::new());
-    for measured in cx.measure(&names).await? {
-        let part = without_excluded(topic(cx, &measured).await?, cx.request())?;
-        add("", &mut total, &part);
-        partitions.insert(measured.stats().name.clone(), part);
-    }
+    let count = target.require_partitions().await?;
+    let mut parts = target.elsewhere(Visit::Stats).await?;
+    parts.push(partitions_here(&target).await?);
+    let mut partitions = Map::from_iter(parts.into_iter().flatten());
+    let mut total = json!({ "publishers": [], "subscriptions": {} });
+    partitions.values().for_each(|it| add("", &mut total, it));
     if !cx.request().flag("perPartition", true)? {
         partitions.clear();
     }
-    total["metadata"] = json!({ "partitions": names.len() });
+    total["metadata"] = json!({ "partitions": count });
     total["partitions"] = partitions.into();
     Ok(response::json(total))
+}
+
+pub(in crate::admin) async fn partitions_here(target: &Topic<'_>) -> Result<Map<String, Value>> {
+    let (cx, mut partitions) = (target.cx, Map::new());
+    let names = target.partitions().await?.into_iter().map(|it| it.name);
+    for measured in cx.measure(&names.collect()).await? {
+        let part = without_excluded(topic(cx, &measured).await?, cx.request())?;
+        partitions.insert(measured.stats().name.clone(), part);
+    }
+    Ok(partitions)
 }
 
 /// Adds a partition's field to the total. Timestamps keep the latest; positions and shards are
@@ -123,15 +132,22 @@ pub(in crate::admin) async fn internal(target: Topic<'_>) -> Result {
 }
 
 pub(in crate::admin) async fn partitioned_internal(target: Topic<'_>) -> Result {
-    let (cx, count) = (target.cx, target.require_partitions().await?);
-    let mut partitions = Map::new();
-    for path in target.path.partitions(0..count) {
-        let stats = Topic { cx, path }.stats().await?;
-        partitions.insert(stats.name.clone(), internal_of(&stats));
-    }
+    let count = target.require_partitions().await?;
+    let mut parts = target.elsewhere(Visit::InternalStats).await?;
+    parts.push(internal_here(&target).await?);
+    let partitions = Map::from_iter(parts.into_iter().flatten());
     Ok(response::json(
         json!({ "metadata": { "partitions": count }, "partitions": partitions }),
     ))
+}
+
+pub(in crate::admin) async fn internal_here(target: &Topic<'_>) -> Result<Map<String, Value>> {
+    let (cx, mut partitions) = (target.cx, Map::new());
+    for path in target.partitions().await? {
+        let stats = Topic { cx, path }.stats().await?;
+        partitions.insert(stats.name.clone(), internal_of(&stats));
+    }
+    Ok(partitions)
 }
 
 fn internal_of(topic: &TopicStats) -> Value {

@@ -1,23 +1,32 @@
 //! The properties of subscriptions.
 
-use pelton_shard::broker::SubscriptionOp;
 use serde_json::Value;
 
 use super::properties::{parse, parse_body};
 use super::subscriptions;
 use crate::admin::response::{self, Result};
 use crate::admin::target::Subscription;
+use crate::call::{SubscriptionChange, Visit};
 use crate::properties::{Properties, collect};
 use crate::topic::refuse_compaction;
 
 /// On a partitioned topic, responds with the properties of all partitions together.
 pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
-    let mut all = Properties::new();
+    let all = sub
+        .gather(get_here(&sub).await?, Visit::SubscriptionProperties)
+        .await?;
+    Ok(response::json(Properties::from_iter(
+        all.into_iter().flatten(),
+    )))
+}
+
+pub(in crate::admin) async fn get_here(sub: &Subscription<'_>) -> Result<Vec<Properties>> {
+    let mut all = Vec::new();
     for member in sub.members().await? {
         let (_, mut found) = member.topic.find().await?;
-        all.extend(found.properties.remove(&member.name).unwrap_or_default());
+        all.push(found.properties.remove(&member.name).unwrap_or_default());
     }
-    Ok(response::json(all))
+    Ok(all)
 }
 
 pub(in crate::admin) async fn replace(sub: Subscription<'_>) -> Result {
@@ -39,7 +48,7 @@ pub(in crate::admin) async fn create_subscription(sub: Subscription<'_>) -> Resu
 }
 
 async fn set(sub: Subscription<'_>, properties: Properties) -> Result {
-    sub.call_each(SubscriptionOp::SetProperties(properties))
+    sub.change(SubscriptionChange::SetProperties(properties))
         .await
 }
 

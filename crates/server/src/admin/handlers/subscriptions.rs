@@ -10,6 +10,7 @@ use crate::admin::path::Dialect;
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
+use crate::call::{SubscriptionChange, Visit};
 use crate::catalog::Operation;
 use crate::topic::refuse_compaction;
 
@@ -61,7 +62,10 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
         ));
     }
     let existing = topic.subscriptions().await?;
-    if existing.iter().any(|it| it.name == name && !it.durable) {
+    if existing
+        .iter()
+        .any(|(it, is_durable)| *it == name && !is_durable)
+    {
         return Err(HttpError::conflict(format!(
             "a non-durable subscription {name:?} exists"
         )));
@@ -70,7 +74,7 @@ async fn create_on_partitions(topic: Topic<'_>, name: String, initial: InitialPo
 }
 
 pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) -> Result {
-    sub.call_each(SubscriptionOp::SetPaused(paused)).await
+    sub.change(SubscriptionChange::SetPaused(paused)).await
 }
 
 /// Seeks to a publish time, or without one to the position in the body.
@@ -79,16 +83,21 @@ pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>)
         Some(unix_ms) => InitialPosition::Since(number(unix_ms)?).into(),
         None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
     };
-    let is_id = matches!(
-        to,
-        SeekTo::Start(InitialPosition::At(_)) | SeekTo::Message { .. }
-    );
-    if is_id && sub.topic.member_count().await? > 0 {
-        return Err(HttpError::invalid(
-            "a message id belongs to one partition: reset the cursor of that partition",
-        ));
-    }
-    sub.call_each(SubscriptionOp::Seek(to)).await
+    let change = match to {
+        SeekTo::Start(InitialPosition::Earliest) => SubscriptionChange::SeekToEarliest,
+        SeekTo::Start(InitialPosition::Latest) => SubscriptionChange::SeekToLatest,
+        SeekTo::Start(InitialPosition::Since(unix_ms)) => SubscriptionChange::SeekToTime(unix_ms),
+        _ if sub.topic.member_count().await? > 0 => {
+            return Err(HttpError::invalid(
+                "a message id belongs to one partition: reset the cursor of that partition",
+            ));
+        }
+        id => {
+            sub.stats().await?;
+            return sub.call(SubscriptionOp::Seek(id)).await;
+        }
+    };
+    sub.change(change).await
 }
 
 pub(in crate::admin) async fn skip_all(sub: Subscription<'_>) -> Result {
@@ -134,6 +143,12 @@ pub(in crate::admin) async fn expire_all(topic: Topic<'_>, seconds: &str) -> Res
 /// Clears every backlog. Refuses if a new subscription could still read messages afterwards, because
 /// shards have no request that drops retained entries.
 pub(in crate::admin) async fn truncate(topic: Topic<'_>) -> Result {
+    check_truncate(&topic).await?;
+    topic.elsewhere::<()>(Visit::CheckTruncate).await?;
+    skip_each(&topic, topic.subscription_names().await?, SkipTo::End).await
+}
+
+pub(in crate::admin) async fn check_truncate(topic: &Topic<'_>) -> Result<()> {
     for member in topic.members().await? {
         let (_, found) = member.find().await?;
         let retention = found.settings.retention;
@@ -152,7 +167,7 @@ pub(in crate::admin) async fn truncate(topic: Topic<'_>) -> Result {
             )));
         }
     }
-    skip_each(&topic, topic.subscription_names().await?, SkipTo::End).await
+    Ok(())
 }
 
 async fn skip_to(Subscription { topic, name }: Subscription<'_>, to: SkipTo) -> Result {

@@ -19,7 +19,7 @@ use pelton_wire::{NO_ID, ServerError, Split, frame_bytes_max, split};
 use super::close::CloseReason;
 use super::consumer::Consumers;
 use super::context::Context;
-use super::lookup::{Lookups, lookup};
+use super::lookup::Lookups;
 use super::producer::Producers;
 use super::session::{Closing, Session};
 use super::transport::{HIGH_WATER_BYTES, READS_PER_TURN, Socket, Transport};
@@ -294,7 +294,7 @@ impl Connection {
             Command::Seek(it) => consumers.seek(it, session),
             Command::GetLastMessageId(it) => consumers.last_message_id(*it, session),
             Command::ConsumerStats(it) => consumers.stats(*it, session),
-            Command::Lookup(it) => lookup(it, session, cx),
+            Command::Lookup(it) => lookups.lookup(it, session, cx),
             Command::PartitionedMetadata(it) => lookups.partitions(it, session, cx),
             Command::GetTopicsOfNamespace(it) => lookups.topics(it, session, cx),
             Command::GetSchema(it) => lookups.schema(it, session, cx),

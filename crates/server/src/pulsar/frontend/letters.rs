@@ -18,7 +18,7 @@ pub(super) async fn import_schema(
     let (Ok(from), Ok(to)) = (TopicPath::parse(from), TopicPath::parse(to)) else {
         return Ok(None);
     };
-    let Some(found) = shared.catalog.schema(from, Some(version)).await?? else {
+    let Some(found) = shared.schema(from, Some(version)).await? else {
         return Ok(None);
     };
     let schema = found.schema;

@@ -1,0 +1,42 @@
+//! Runs the part of an admin request that the home of a spread topic has passed to this logical shard.
+
+use serde_json::{Value, json};
+
+use super::handlers::{
+    compaction, explain, partitions, rates, reports, stats, subscription_properties, subscriptions,
+};
+use super::response::{HttpError, Result};
+use super::target::{Subscription, Topic};
+use crate::call::Visit;
+
+pub(super) async fn answer(topic: Topic<'_>, incarnation: u64, visit: Visit) -> Result<Value> {
+    let name = &topic.path.name;
+    // A late request must not reach a new topic of the same name.
+    if topic.cx.catalog().placement().get(name).incarnation != incarnation {
+        return Err(HttpError::unavailable(format!(
+            "topic {name} is being created or deleted; try again"
+        )));
+    }
+    let sub = |name| Subscription {
+        topic: topic.clone(),
+        name,
+    };
+    Ok(match visit {
+        Visit::Ping => Value::Null,
+        Visit::Stats => stats::partitions_here(&topic).await?.into(),
+        Visit::InternalStats => stats::internal_here(&topic).await?.into(),
+        Visit::InternalInfo => reports::info_here(&topic).await?.into(),
+        Visit::Explain => explain::partitions_here(&topic).await?.into(),
+        Visit::Subscriptions => json!(topic.subscriptions_here().await?),
+        Visit::CheckTruncate => subscriptions::check_truncate(&topic).await?.into(),
+        Visit::Terminate => partitions::terminate_here(&topic).await?.into(),
+        Visit::Unload => partitions::unload_here(&topic).await?.into(),
+        Visit::Compact => compaction::start_here(&topic).await?.into(),
+        Visit::CompactionStatus => json!(compaction::status_here(&topic).await?),
+        Visit::SubscriptionProperties(name) => {
+            json!(subscription_properties::get_here(&sub(name)).await?)
+        }
+        Visit::SubscriptionRate(name) => json!(rates::first_here(&sub(name)).await?),
+        Visit::ChangeSubscription(name, change) => sub(name).change_here(change).await?.into(),
+    })
+}

@@ -1,0 +1,268 @@
+"""Partitions in several logical shards: their balance, faults during their operations, and the upgrade."""
+
+import collections
+import contextlib
+import itertools
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from clients import connect, read, same, send
+from faults import report
+from node import binary, pelton, topic_path
+from trial import Trial
+from waiting import NotYet, until
+
+DEFAULT = "persistent://public/default"
+
+
+def partitions_of(topic, count):
+    return [f"{topic}-partition-{index}" for index in range(count)]
+
+
+def shards_of(cluster, topics):
+    return [cluster.shard_of(topic)["shard"] for topic in topics]
+
+
+def listed(node, topic):
+    return sorted(it for it in node.get(topic_path(topic).rsplit("/", 1)[0]) if it.startswith(f"{topic}-partition-"))
+
+
+def change(node, method, path, body=None):
+    """A request that got 503 can be committed, so its repetition may find its work done."""
+    answer = until(f"an answer to {method} {path}", lambda: node.ask(method, path, body))
+    assert answer.status in (204, {"PUT": 409, "DELETE": 404}.get(method)), f"{method} {path}: {answer}"
+
+
+class PartitionedTrial(Trial):
+    """The load goes to one topic, which has as many partitions as there are logical shards."""
+
+    parent = f"{DEFAULT}/load"
+
+    def create_topics(self, parent=parent):
+        change(self.cluster.nodes[0], "PUT", f"{topic_path(parent)}/partitions", self.cluster.shard_count)
+        self.prepare(parent)
+        return partitions_of(parent, self.cluster.shard_count)
+
+
+def spread_balance(cluster):
+    cluster.shard_count = 12
+    trial = PartitionedTrial(cluster)
+    same(sorted(shards_of(cluster, trial.topics)), list(range(12)))
+    check_shares(trial)
+    before = cluster.shards()
+    cluster.add_node("n4")
+    cluster.start_nodes()
+    cluster.wait_even()
+    # In one round no shard moves twice, or between the first three nodes.
+    moves = [(now["owner"], now["epoch"] - old["epoch"]) for old, now in zip(before, cluster.shards())]
+    same([it for it in moves if it[1]], [("n4", 1)] * 3)
+    check_shares(trial)
+    trial.finish()
+
+
+def check_shares(trial):
+    """Compares the bytes that each node itself counts, over 200 messages per partition."""
+    nodes = trial.cluster.nodes
+
+    def received(node):
+        (bundle,) = node.get("/admin/v2/broker-stats/topics")["public/default"].values()
+        return sum(it["bytesInCounter"] for it in bundle["persistent"].values())
+
+    trial.wait_receipts(time.monotonic())
+    before, receipts = [received(node) for node in nodes], len(trial.history.events("receipted"))
+    until("more receipts", lambda: len(trial.history.events("receipted")) > receipts + 200 * len(trial.topics))
+    carried = [received(node) - old for node, old in zip(nodes, before)]
+    shares = [it / sum(carried) for it in carried]
+    print("     shares of the bytes:", *(f"{it:.1%}" for it in shares))
+    assert all(abs(it * len(nodes) - 1) <= 0.1 for it in shares), carried
+
+
+class Trap:
+    """Cuts a link at the chunk with this number, counting from 0 those that contain a pattern."""
+
+    def __init__(self, link, pattern, number):
+        self.sprung, seen = threading.Event(), itertools.count()
+
+        def on_sent(chunk):
+            if pattern in chunk and next(seen) == number:
+                link.cut()
+                self.sprung.set()
+
+        link.on_sent = on_sent
+
+
+# The method, and the partition counts before and after.
+OPERATIONS = {"create": ("PUT", 0, 3), "raise": ("POST", 2, 4), "delete": ("DELETE", 3, 0)}
+
+
+def create(node, topic, count):
+    change(node, "PUT", f"{topic_path(topic)}/partitions", count)
+    change(node, "PUT", f"{topic_path(topic)}/subscription/s")
+
+
+def fill(cluster, names):
+    with connect(cluster.nodes) as client:
+        for name in names:
+            send(client, name, [name.encode()])
+
+
+def check_filled(cluster, names):
+    with connect(cluster.nodes) as client:
+        for name in names:
+            same(set(read(client, name)), {name.encode()})
+
+
+def across_nodes(cluster, stem):
+    """Returns a name whose first two partitions get different nodes, and those."""
+    owners = [it["owner"] for it in cluster.wait_shards("two nodes serve", lambda now: len({s["owner"] for s in now}) > 1)]
+    home = next(index for index, (a, b) in enumerate(itertools.pairwise(owners)) if a != b)
+    nodes = {node.name: node for node in cluster.nodes}
+    return cluster.topic_on(home, stem), nodes[owners[home]], nodes[owners[home + 1]]
+
+
+def begin(node, method, topic, count):
+    """Returns a future of the status, which is None without an answer."""
+
+    def ask():
+        with contextlib.suppress(NotYet):
+            return node.ask(method, f"{topic_path(topic)}/partitions", count or None).status
+
+    return ThreadPoolExecutor(1).submit(ask)
+
+
+def kill_at(cluster, operation, is_home, number):
+    """Kills a node at one of its writes or calls for an operation. Returns the outcome, or None if it has fewer."""
+    method, before, after = OPERATIONS[operation]
+    topic, home, peer = across_nodes(cluster, f"{operation}-{is_home}-{number}")
+    victim, path = home if is_home else peer, topic_path(topic)
+    if before:
+        create(home, topic, before)
+        # The home does not know this one.
+        change(home, "PUT", f"{path}-partition-1/subscription/far")
+        fill(cluster, partitions_of(topic, before))
+    link, shards = cluster.links[victim.name], cluster.shards()
+    trap, status = Trap(link, topic.encode(), number), begin(home, method, topic, after)
+    until("the step, or the end", lambda: trap.sprung.is_set() or status.done())
+    link.on_sent = None
+    if not trap.sprung.is_set():
+        same(status.result(), 204)
+        return None
+    victim.kill()
+    cluster.wait_taken_from(victim, shards)
+    link.heal()
+    cluster.start_nodes()
+    cluster.wait_even()
+
+    def settled():
+        answer = home.ask("GET", f"{path}/partitions")
+        count = 0 if answer.status == 404 else answer.json()["partitions"]
+        return listed(home, topic) == partitions_of(topic, count) and [count]
+
+    until("the operation is complete or undone, without another request", settled)
+    # A committed operation may not have begun yet. This refused one waits for it.
+    refusal = until("the topic is idle", lambda: home.ask("PUT", f"{path}/partitions", 0))
+    assert refusal.status in (409, 412), refusal
+    (count,) = until("the count matches the partitions", settled)
+    assert count == after or (count == before and status.result() != 204), (count, status.result())
+    if count == 0:
+        create(home, topic, 3)
+        same(home.get(f"{path}/subscriptions"), ["s"])
+        same(home.get(f"{path}/partitioned-stats")["pelton"]["entries"], 0)
+    elif before == 0:
+        change(home, "PUT", f"{path}/subscription/s")
+    else:
+        for name in partitions_of(topic, count)[before:]:
+            same(home.get(f"{topic_path(name)}/subscriptions"), ["far", "s"])
+    names = partitions_of(topic, count or 3)
+    same(len(set(shards_of(cluster, names))), len(names))
+    fill(cluster, names[min(before, count) :])
+    check_filled(cluster, names)
+    return "completed" if count == after else "undone"
+
+
+def kill_at_each_step(cluster, operation):
+    trial = PartitionedTrial(cluster, has_proxies=True)
+    for is_home in (True, False):
+        outcomes = (kill_at(cluster, operation, is_home, number) for number in itertools.count())
+        found = collections.Counter(itertools.takewhile(bool, outcomes))
+        print(f"     kills of {'the home' if is_home else 'another shard'}: {dict(found)}")
+        assert found["completed"] >= 2, found
+    trial.finish()
+
+
+def kill_creating(cluster):
+    kill_at_each_step(cluster, "create")
+
+
+def kill_raising(cluster):
+    kill_at_each_step(cluster, "raise")
+
+
+def kill_deleting(cluster):
+    kill_at_each_step(cluster, "delete")
+
+
+def late_step(cluster):
+    """A deposed home's deletion arrives after its successor has finished it, and the topic was created again."""
+    trial = PartitionedTrial(cluster, has_proxies=True)
+    for number in range(int(os.environ.get("LATE_STEPS", "2"))):
+        topic, home, peer = across_nodes(cluster, f"late-{number}")
+        names, link = partitions_of(topic, 2), cluster.links[home.name]
+        create(home, topic, 2)
+        trap, shards = Trap(link, b'"intent":{"delete"', 0), cluster.shards()
+        begin(home, "DELETE", topic, 0)
+        until("the home sends the step", trap.sprung.is_set)
+        cluster.wait_taken_from(home, shards)
+        until("the successor deletes the topic", lambda peer=peer, topic=topic: not listed(peer, topic))
+        create(peer, topic, 2)
+        with connect([peer]) as client:
+            for name in names:
+                send(client, name, [name.encode()])
+        link.heal()
+        line = f'of "{topic}", which is at step'
+        until("the late step is refused", lambda peer=peer, line=line: line in peer.output())
+        cluster.wait_even()
+        check_filled(cluster, names)
+    trial.finish()
+
+
+def rolling_upgrade(cluster):
+    old = Path(os.environ.get("PELTON_72DCD2D", binary().with_name("pelton-72dcd2d"))).resolve()
+    assert old.exists(), f"{old} is missing: run tests/cluster/build_old.sh"
+    trial = PartitionedTrial(cluster, program=old)
+    since, first = time.monotonic(), cluster.nodes[0]
+    unspread = [trial.parent]
+    for node in cluster.nodes:
+        node.drain()
+        node.set_program(binary())
+        cluster.start_nodes()
+        cluster.wait_even()
+        trial.confirm_acks()
+        own = next(it["shard"] for it in cluster.shards() if it["owner"] == node.name)
+        unspread.append(cluster.topic_on(own, f"mixed-{node.name}"))
+        create(node, unspread[-1], 3)
+        upgrade = pelton("cluster", "upgrade", "--url", node.admin_url)
+        if node is cluster.nodes[-1]:
+            same(upgrade.returncode, 0)
+        else:
+            assert upgrade.returncode == 1 and "runs an earlier release" in upgrade.stderr, upgrade
+    report("the longest pause of a partition", trial.longest_pause_s(since))
+    for topic in unspread:
+        first.call("POST", f"{topic_path(topic)}/partitions", 8)
+        same(set(shards_of(cluster, partitions_of(topic, 8))), {cluster.shard_of(topic)["shard"]})
+    new = trial.create_topics(f"{DEFAULT}/new")
+    same(sorted(shards_of(cluster, new)), list(range(cluster.shard_count)))
+    trial.topics += new
+    trial.start_load("first", "produce,consume", cluster.nodes, new)
+
+    late = cluster.add_node("old", program=old)
+    late.start()
+    assert late.wait() != 0 and "upgrade this node" in late.output(), late.output()
+    cluster.nodes.remove(late)
+    trial.finish()
+
+
+SCENARIOS = [spread_balance, kill_creating, kill_raising, kill_deleting, late_step, rolling_upgrade]

@@ -23,6 +23,9 @@ const MEAN_POINTS: f64 = 50.0;
 /// How long a directive does not send a shard back to a node on which it has failed.
 const RETURN_DELAY: Duration = Duration::from_secs(60);
 
+/// The rounds in which a shard that has just started may report no load: two samples and a heartbeat.
+const UNMEASURED_ROUNDS: u32 = 3;
+
 /// A new lease, and the revision that it replaces.
 #[derive(Debug)]
 pub(crate) struct Change {
@@ -90,6 +93,9 @@ pub(crate) struct Balancer {
     has_newcomer: bool,
     state: State,
     round: u64,
+    /// The sum of the epochs of the served shards, and the rounds to skip since it has changed.
+    epochs: u64,
+    unmeasured_rounds: u32,
     /// Where and when each shard was last seen to fail.
     failures: BTreeMap<u32, (NodeId, Instant)>,
 }
@@ -159,6 +165,9 @@ impl Balancer {
         let Some(reports) = self.reports(view, shards) else {
             return Vec::new();
         };
+        if !self.are_loads_measured(view, shards) && !self.has_newcomer {
+            return Vec::new();
+        }
         // Equal numbers of shards are tried first, because the noise in their loads does not change them.
         let is_eager = std::mem::take(&mut self.has_newcomer);
         let changes = match is_eager
@@ -178,6 +187,17 @@ impl Balancer {
             self.state.forbid(UnitId(change.shard.into()), grace_end);
         }
         changes
+    }
+
+    /// Counts a round. A node that has just taken busy shards looks idle, and would attract more.
+    fn are_loads_measured(&mut self, view: &View, shards: u32) -> bool {
+        let leases = (0..shards).map(|shard| view.lease(shard).0);
+        let epochs: u64 = leases.filter(Lease::is_settled).map(|it| it.epoch).sum();
+        self.unmeasured_rounds = match std::mem::replace(&mut self.epochs, epochs) == epochs {
+            true => self.unmeasured_rounds.saturating_sub(1),
+            false => UNMEASURED_ROUNDS,
+        };
+        self.unmeasured_rounds == 0
     }
 
     /// Load must stay uneven for some rounds before anything moves, but an empty node is no noise. The

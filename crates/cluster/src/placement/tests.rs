@@ -267,6 +267,25 @@ fn any_12_shards_in_a_row_are_spread_evenly() {
 }
 
 #[test]
+fn shards_that_have_just_started_do_not_count_as_idle() {
+    let mut cluster = Cluster::new(SHARDS, 0.0, 0);
+    cluster.loads = loaded(70.0, 0.0, 0);
+    cluster.add("a", SHARDS);
+    cluster.rounds(1);
+    cluster.loads.clear();
+    cluster.add("b", SHARDS);
+    assert_eq!(cluster.rounds(1), 6);
+    for shard in 0..SHARDS {
+        let mut lease = cluster.view.lease(shard).0;
+        lease.epoch += u64::from(!cluster.view.is_mine(&lease));
+        cluster.view.set_lease(shard, lease);
+    }
+    assert_eq!(cluster.rounds(3), 0);
+    // By now they are known to be idle.
+    assert!(cluster.rounds(50) > 0);
+}
+
+#[test]
 fn no_node_gets_more_than_its_capacity() {
     for seed in 0..50 {
         let mut cluster = Cluster::new(SHARDS, 100.0, seed);

@@ -359,7 +359,21 @@ impl View {
     /// Returns whether another node can take shards and has shown that it can use the object store.
     pub(crate) fn has_peer_with_store(&self) -> bool {
         let works = |id: &NodeId| !self.is_failing(id) && self.members[id].heartbeat.reaches_store;
-        self.has_lease() && self.candidates().any(|id| *id != self.id && works(id))
+        // A shard that no peer has room for would only come back.
+        let has_room = |id: &NodeId| {
+            self.shards_of(&self.id) == 0 || self.shards_of(id) < self.capacity(id) as usize
+        };
+        self.has_lease()
+            && self
+                .candidates()
+                .any(|id| *id != self.id && works(id) && has_room(id))
+    }
+
+    fn shards_of(&self, id: &str) -> usize {
+        let leases = self.leases.values();
+        leases
+            .filter(|(it, _)| it.owner.as_deref() == Some(id))
+            .count()
     }
 
     /// Returns the name of a node that cannot read [`FORMAT`]. A dead one counts, since it may return.
@@ -435,11 +449,7 @@ impl View {
             it.heartbeat.phase != Phase::Left && !(it.is_dead() && has_live(&it.heartbeat.name))
         };
         let status = |(id, it): (&NodeId, &Member)| NodeStatus {
-            shards: self
-                .leases
-                .values()
-                .filter(|(lease, _)| lease.owner.as_ref() == Some(id))
-                .count(),
+            shards: self.shards_of(id),
             error: it.heartbeat.failure.clone(),
             name: it.heartbeat.name.clone(),
             endpoints: it.heartbeat.endpoints.clone(),
@@ -505,6 +515,25 @@ mod tests {
             view.beat("b", ms, BTreeMap::new());
         }
         assert!(view.is_dead("a") && view.is_coordinator());
+    }
+
+    #[test]
+    fn a_node_gives_way_only_to_a_peer_with_room() {
+        for (owners, capacity, expected) in [
+            (["a", "b"], 2, true),
+            (["a", "b"], 1, false),
+            (["a", "a"], 2, true),
+        ] {
+            let mut view = pair();
+            view.members.get_mut("a").unwrap().heartbeat.reaches_store = true;
+            view.set_capacity("a", Some(capacity));
+            for (shard, id) in (0..).zip(owners) {
+                let mut lease = view.lease(shard).0;
+                lease.owner = Some(id.to_owned());
+                view.set_lease(shard, lease);
+            }
+            assert_eq!(view.has_peer_with_store(), expected, "{owners:?}");
+        }
     }
 
     #[test]

@@ -9,11 +9,12 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from clients import connect, read, same, send
+from clients import backlog, connect, read, same, send
 from faults import report
-from node import binary, pelton, topic_path
+from node import SMALL_SIZES, binary, pelton, topic_path
 from trial import Trial
 from waiting import NotYet, until
+from web import request
 
 DEFAULT = "persistent://public/default"
 
@@ -229,6 +230,75 @@ def late_step(cluster):
     trial.finish()
 
 
+def late_seek(cluster):
+    """A deposed home's seek to the end would drop the messages that were sent since."""
+    cluster.start(has_proxies=True)
+    topic, home, peer = across_nodes(cluster, "seek")
+    name, link = partitions_of(topic, 2)[1], cluster.links[home.name]
+    create(home, topic, 2)
+    trap, shards = Trap(link, b"ChangeSubscription", 0), cluster.shards()
+    ThreadPoolExecutor(1).submit(home.ask, "POST", f"{topic_path(topic)}/subscription/s/resetcursor/{1 << 50}")
+    until("the home sends the seek", trap.sprung.is_set)
+    cluster.wait_taken_from(home, shards)
+    with connect([peer]) as client:
+        send(client, name, [name.encode()])
+    link.heal()
+    until("the seek is refused", lambda: "whose home has changed its owner" in peer.output())
+    cluster.wait_even()
+    check_filled(cluster, [name])
+
+
+def shard_down(cluster):
+    """No node has room for the shards of another, so they stay down."""
+    cluster.start(sizes=[*SMALL_SIZES, "--max-owned-shards", "2"], has_proxies=True)
+    topic, home, peer = across_nodes(cluster, "down")
+    path, names = topic_path(topic), partitions_of(topic, 2)
+    create(home, topic, 2)
+    fill(cluster, names)
+
+    def kill(node, other):
+        node.kill()
+        until("its shards are down", lambda: sum(it["is_serving"] for it in cluster.shards(other)) == 4)
+
+    def revive():
+        cluster.start_nodes()
+        cluster.wait_even()
+
+    def is_refused(method, route, body=None):
+        answer = request(method, home.admin_url + path + route, body, timeout_s=30)
+        assert answer.status == 503 and "committed" not in answer.text, (method, route, answer)
+
+    kill(home, peer)
+    with connect([peer]) as client:
+        send(client, names[1], [names[1].encode()])
+    revive()
+    kill(peer, home)
+    is_refused("POST", "/partitions", 4)
+    is_refused("POST", "/messageTTL", 1)
+    is_refused("POST", "/subscription/s/skip_all")
+    is_refused("DELETE", "/partitions?force=true")
+    is_refused("DELETE", "-partition-0")
+    revive()
+    same((listed(home, topic), home.get(f"{path}/policies")), (names, {}))
+    check_filled(cluster, names)
+
+    # The other shard dies at its first write for each of these, which is then committed.
+    link, far = cluster.links[peer.name], topic_path(names[1])
+    for method, route, body, is_done in [
+        ("POST", "/messageTTL", 600, lambda: home.get(f"{far}/messageTTL?applied=true") == 600),
+        ("PUT", "/subscription/t", None, lambda: home.get(f"{far}/subscriptions") == ["s", "t"]),
+        ("POST", "/subscription/s/skip_all", None, lambda: backlog(home, names[1]) == 0),
+    ]:
+        trap = Trap(link, b"partitions/spread/", 0)
+        answer = ThreadPoolExecutor(1).submit(request, method, home.admin_url + path + route, body, 30)
+        until("the other shard writes", trap.sprung.is_set)
+        kill(peer, home)
+        link.heal()
+        revive()
+        assert answer.result().status == 503 and "committed" in answer.result().text, answer.result()
+        until(f"{route} is completed", is_done)
+
+
 def rolling_upgrade(cluster):
     old = Path(os.environ.get("PELTON_72DCD2D", binary().with_name("pelton-72dcd2d"))).resolve()
     assert old.exists(), f"{old} is missing: run tests/cluster/build_old.sh"
@@ -265,4 +335,4 @@ def rolling_upgrade(cluster):
     trial.finish()
 
 
-SCENARIOS = [spread_balance, kill_creating, kill_raising, kill_deleting, late_step, rolling_upgrade]
+SCENARIOS = [spread_balance, kill_creating, kill_raising, kill_deleting, late_step, late_seek, shard_down, rolling_upgrade]

@@ -65,6 +65,8 @@ pub(crate) enum Call {
     Visit {
         topic: String,
         incarnation: u64,
+        /// That of the home's owner.
+        epoch: u64,
         visit: Visit,
         query: String,
         restricted_to: Option<String>,

@@ -25,19 +25,19 @@ pub(crate) struct Member {
 
 impl Member {
     /// Returns the home of a topic.
-    pub(crate) fn shard_of(&self, topic: &str) -> u32 {
+    pub(crate) fn home_of(&self, topic: &str) -> u32 {
         logical_shard(topic, self.cluster.shards())
     }
 
     /// Returns the logical shard that a partition has if its topic is spread, or else the topic's home.
     pub(crate) fn spread_shard(&self, topic: &TopicPath) -> u32 {
         let (index, shards) = (topic.partition.unwrap_or(0), self.cluster.shards());
-        (self.shard_of(&topic.name) + index.cast_unsigned() % shards) % shards
+        (self.home_of(&topic.name) + index.cast_unsigned() % shards) % shards
     }
 
     /// Returns the other logical shards over which this many partitions of a topic spread.
     pub(crate) fn spread_peers(&self, topic: &str, partitions: u32) -> Vec<u32> {
-        let (home, shards) = (self.shard_of(topic), self.cluster.shards());
+        let (home, shards) = (self.home_of(topic), self.cluster.shards());
         let all = (0..partitions.min(shards)).map(|index| (home + index) % shards);
         all.filter(|it| Some(*it) != self.own_shard()).collect()
     }
@@ -45,7 +45,7 @@ impl Member {
     /// Returns the logical shard of a topic. A partition has two candidates and either of them knows, so
     /// it stays reachable while the other is down.
     pub(crate) async fn find_shard(&self, topic: &TopicPath) -> Result<u32, Refusal> {
-        let (home, spread) = (self.shard_of(&topic.name), self.spread_shard(topic));
+        let (home, spread) = (self.home_of(&topic.name), self.spread_shard(topic));
         if home == spread || !self.cluster.spreads_partitions() {
             return Ok(home);
         }
@@ -75,8 +75,8 @@ impl Member {
     }
 
     /// Returns whether this server is the home of a topic.
-    pub(crate) fn serves(&self, topic: &str) -> bool {
-        self.own_shard() == Some(self.shard_of(topic))
+    pub(crate) fn is_home(&self, topic: &str) -> bool {
+        self.own_shard() == Some(self.home_of(topic))
     }
 
     /// Returns the state of a topic's logical shard, or fails while no node serves it.
@@ -149,11 +149,11 @@ impl RefUnwindSafe for Member {}
 impl LetterRoute for Member {
     fn is_local(&self, topic: &str) -> bool {
         // Only the catalog knows where a partition is, so its letters take the way of a call.
-        self.serves(topic) && partition::parse(topic).is_none()
+        self.is_home(topic) && partition::parse(topic).is_none()
     }
 
     fn send(&self, letter: Box<Letter>, done: Done<Result<(), String>>) {
-        let (shard, call) = (self.shard_of(&letter.topic), Call::Letter((*letter).into()));
+        let (shard, call) = (self.home_of(&letter.topic), Call::Letter((*letter).into()));
         let done = |answer| done(decode(answer).map_err(|it| it.text));
         self.cluster.call(shard, encode(&call), Box::new(done));
     }

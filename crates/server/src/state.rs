@@ -146,7 +146,7 @@ impl Shared {
 
     /// Returns the way to the topic's home, if that is another server.
     pub(crate) fn remote(&self, topic: &str) -> Option<&Member> {
-        self.member.as_ref().filter(|it| !it.serves(topic))
+        self.member.as_ref().filter(|it| !it.is_home(topic))
     }
 
     /// Returns one version of a topic's schema, or with `None` the current one.
@@ -158,7 +158,7 @@ impl Shared {
         let Some(member) = self.remote(&topic.name) else {
             return self.catalog.schema(topic, version).await?;
         };
-        let (home, topic) = (member.shard_of(&topic.name), topic.name);
+        let (home, topic) = (member.home_of(&topic.name), topic.name);
         member.call(home, &Call::Schema { topic, version }).await
     }
 

@@ -117,7 +117,7 @@ impl Context {
         let find = || {
             let (servers, member) = (self.logical.as_ref()?, self.shared.member.as_ref()?);
             let path = TopicPath::parse(topic).ok()?;
-            let candidates = [member.shard_of(topic), member.spread_shard(&path)];
+            let candidates = [member.home_of(topic), member.spread_shard(&path)];
             candidates
                 .iter()
                 .filter_map(|it| servers.get(it))

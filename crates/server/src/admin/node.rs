@@ -94,7 +94,7 @@ impl Node {
                     Ok(it) if !matches!(path, ["admin", _, "schemas", ..]) => {
                         self.member.find_shard(&it).await?
                     }
-                    _ => self.member.shard_of(topic),
+                    _ => self.member.home_of(topic),
                 };
                 let shard = self.local_shard(shard, topic, head, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
@@ -205,14 +205,23 @@ impl Node {
             Call::Visit {
                 topic,
                 incarnation,
+                epoch,
                 visit,
                 ..
             } => {
                 let path = TopicPath::parse(&topic)?;
-                let result = visit::answer(Topic { cx: &cx, path }, incarnation, visit).await;
+                let result =
+                    visit::answer(Topic { cx: &cx, path }, incarnation, epoch, visit).await;
                 json!(result.map_err(HttpError::into_parts))
             }
             Call::Letter(letter) => {
+                // The engine notices the partitions only while it has the first one.
+                if catalog.placement().is_spread(letter.topic()) {
+                    return Err(Refusal::not_allowed(format!(
+                        "topic {} has partitions",
+                        letter.topic()
+                    )));
+                }
                 if let Ok(path) = TopicPath::parse(letter.topic())
                     && let Err(refusal) = catalog.placement().check_held(&path)
                 {

@@ -107,9 +107,16 @@ impl<'a> Topic<'a> {
         let Some(member) = cx.shared().member.as_ref().filter(|_| self.is_spread()) else {
             return Ok(Vec::new());
         };
+        let home = member.locate(member.home_of(topic), topic)?;
+        if !home.is_local {
+            return Err(HttpError::unavailable(format!(
+                "the home of {topic} has changed its owner; try again"
+            )));
+        }
         let call = Call::Visit {
             topic: topic.clone(),
             incarnation: cx.catalog().placement().get(topic).incarnation,
+            epoch: home.epoch,
             visit,
             query: cx.request().raw_query().to_owned(),
             restricted_to: cx.restricted_to(),

@@ -1,5 +1,6 @@
 //! Runs the part of an admin request that the home of a spread topic has passed to this logical shard.
 
+use pelton_shard::log;
 use serde_json::{Value, json};
 
 use super::handlers::{
@@ -9,8 +10,22 @@ use super::response::{HttpError, Result};
 use super::target::{Subscription, Topic};
 use crate::call::Visit;
 
-pub(super) async fn answer(topic: Topic<'_>, incarnation: u64, visit: Visit) -> Result<Value> {
+pub(super) async fn answer(
+    topic: Topic<'_>,
+    incarnation: u64,
+    epoch: u64,
+    visit: Visit,
+) -> Result<Value> {
     let name = &topic.path.name;
+    // A deposed owner's seek must not undo its successor's. A newer epoch is refused too, so that this
+    // node knows of every owner whose request it has run.
+    if let Some(member) = &topic.cx.shared().member
+        && member.cluster.shard_status(member.home_of(name)).epoch != epoch
+    {
+        let text = format!("refused a request about {name:?}, whose home has changed its owner");
+        log!(WARN, "late_step", "{text}");
+        return Err(HttpError::unavailable(text));
+    }
     // A late request must not reach a new topic of the same name.
     if topic.cx.catalog().placement().get(name).incarnation != incarnation {
         return Err(HttpError::unavailable(format!(

@@ -58,8 +58,7 @@ impl Worker {
     ) -> Result<(), Refusal> {
         let (record, none) = (self.placement().get(&topic.name), BTreeSet::new());
         // A shard that is down must not keep the fences of the others in place.
-        let lifts_fence = matches!(intent, Intent::Sync) && record.fence.is_some();
-        if !lifts_fence && !self.check_spread(topic, &intent)? {
+        if !matches!(intent, Intent::Sync) && !self.check_spread(topic, &intent)? {
             return self.run_steps(topic, intent);
         }
         let fence = match &intent {
@@ -128,7 +127,7 @@ impl Worker {
         if !self.placement().is_spread(scope) {
             return change(self);
         }
-        self.complete(scope)?;
+        self.complete_earlier(scope)?;
         self.synced(&TopicPath::parse(scope)?, change)
     }
 
@@ -150,6 +149,9 @@ impl Worker {
     }
 
     fn begin_sync(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        let mut record = self.placement().get(&topic.name);
+        record.step += 1;
+        self.put_spread(topic, record)?;
         (self.intents).insert(&self.store, &topic.name, Intent::Sync, Vec::new())
     }
 
@@ -200,7 +202,10 @@ impl Worker {
         subscriptions: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
         self.check_recovered()?;
-        record.step += 1;
+        // A sync has its number already, and its retries must not fill the logs while a shard is down.
+        if !matches!(intent, Intent::Sync) || record != self.placement().get(&topic.name) {
+            record.step += 1;
+        }
         self.put_spread(topic, record.clone())?;
         let step = json!(Step {
             record,

@@ -77,8 +77,8 @@ impl Worker {
         topic: &TopicPath,
         operation: Operation,
     ) -> Result<Outcome, Refusal> {
-        self.complete(&topic.parent)?;
-        self.complete(&topic.name)?;
+        self.complete_earlier(&topic.parent)?;
+        self.complete_earlier(&topic.name)?;
         let count = self.partitions.count(&topic.name);
         match operation {
             Operation::Resume => Ok(Outcome::Done),
@@ -142,9 +142,13 @@ impl Worker {
                 force,
                 fences,
             } => {
-                if partitions == 0 && !self.shards.exists(topic)? {
+                if partitions == 0
+                    && (self.placement().is_spread(&topic.name) || !self.shards.exists(topic)?)
+                {
                     return Err(no_topic(topic));
                 }
+                // A single partition comes back with the subscriptions that the other shards report.
+                self.check_spread(&TopicPath::parse(&topic.parent)?, &Intent::Sync)?;
                 let has_records = self.has_scope(&topic.name) || self.schemas.has(&topic.parent);
                 if partitions == 0 && !force && !has_records && !self.partitions.contains(topic) {
                     // A single step needs no intent, and so no extra space on a full disk.
@@ -266,7 +270,7 @@ impl Worker {
             }
         }
         for topic in std::mem::take(&mut self.unrepaired) {
-            if self.repair(&topic).is_err() {
+            if self.queue.is_held(&Reach::of(&topic)) || self.repair(&topic).is_err() {
                 self.unrepaired.insert(topic);
             }
         }
@@ -313,7 +317,8 @@ impl Worker {
         if self.placement().is_spread(&topic.name) && !self.lacks_partitions(&topic)? {
             return Ok(());
         }
-        let mut partitions = topic.partitions(0..count);
+        let mut partitions = self.placement().held(&topic, 0..count);
+        let before = self.placement().get(&topic.name);
         // Older versions declared partitions whose names no topic can have.
         partitions.retain(|it| check_name(Resource::Topic, &it.name).is_ok());
         // A non-persistent partition keeps no messages, so it need not wait for other shards.
@@ -321,6 +326,11 @@ impl Worker {
             true => self.inherited(&topic, count)?,
             false => self.inherited_here(&topic, count)?,
         };
+        if self.placement().get(&topic.name) != before {
+            return Err(Refusal::not_ready(
+                "the topic has changed during its repair",
+            ));
+        }
         self.create_missing(&partitions, &inherited)?;
         self.in_batches(&partitions, |it, batch| it.shards.announce(batch))
     }
@@ -410,6 +420,16 @@ impl Worker {
         self.intents
             .insert(&self.store, &topic.name, intent, fences)?;
         self.complete(&topic.name).map(|()| Outcome::Done)
+    }
+
+    /// Like [`Self::complete`], for a new request, which must not look committed.
+    pub(super) fn complete_earlier(&mut self, topic: &str) -> Result<(), Refusal> {
+        self.complete(topic).map_err(|refusal| match self.placement().is_spread(topic) {
+true => Refusal::not_ready(format!(
+                "an earlier change of {topic} waits for a logical shard; see `pelton cluster status`, and try again"
+)),
+false => refusal,
+})
     }
 
     pub(super) fn complete(&mut self, topic: &str) -> Result<(), Refusal> {

@@ -131,6 +131,9 @@ impl Worker {
         self.policies.copy(&self.store, name, step.policies)?;
         self.producers.apply_rates(&self.policies, name);
         let held = self.held(topic);
+        if let Intent::Unsubscribe { name } = &step.intent {
+            self.reset_expiry(&held, name);
+        }
         match step.intent {
             Intent::Grow { from, to } => {
                 let mut inherited = self.inherited_here(topic, from)?;
@@ -148,7 +151,9 @@ impl Worker {
             Intent::Delete { .. } => self.delete_held(topic, &held)?,
             Intent::Sync => self.apply_policies(&held)?,
             // The repair may have read the subscriptions of the other shards already.
-            Intent::Subscribe { .. } if self.lacks_partitions(topic)? => {
+            Intent::Subscribe { .. } | Intent::Unsubscribe { .. }
+                if self.lacks_partitions(topic)? =>
+            {
                 return Err(Refusal::not_ready(
                     "a deleted partition is being created again",
                 ));

@@ -79,7 +79,7 @@ impl Placement {
     }
 
     pub(crate) fn is_home(&self, topic: &str) -> bool {
-        self.member().is_none_or(|it| it.serves(topic))
+        self.member().is_none_or(|it| it.is_home(topic))
     }
 
     /// Returns the logical shard of a topic. Only its home and its [`Member::spread_shard`] know it.
@@ -88,7 +88,7 @@ impl Placement {
         let is_spread = |index: i32| index.cast_unsigned() < self.get(&topic.parent).partitions;
         Some(match topic.partition.is_some_and(is_spread) {
             true => member.spread_shard(topic),
-            false => member.shard_of(&topic.name),
+            false => member.home_of(&topic.name),
         })
     }
 

@@ -266,7 +266,7 @@ pub(crate) async fn count_partitions(
     may_create: bool,
 ) -> Result<u32, Refusal> {
     if let Some(member) = shared.remote(&path.name) {
-        let (shard, topic) = (member.shard_of(&path.name), path.name);
+        let (shard, topic) = (member.home_of(&path.name), path.name);
         return member
             .call(shard, &Call::Partitions { topic, may_create })
             .await;

@@ -151,7 +151,7 @@ pub(crate) async fn admit_at_home(
     let (topic, schema) = (path.name.clone(), serde_json::json!(schema));
     member
         .call(
-            member.shard_of(&topic),
+            member.home_of(&topic),
             &Call::AdmitSchema {
                 topic,
                 schema,

@@ -7,6 +7,7 @@ use pelton_shard::broker::{RequestError, Resource, SubscriptionOp};
 use crate::admin::context::Context;
 use crate::admin::response::{HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
+use crate::call::Visit;
 use crate::catalog::Operation;
 use crate::registry::{Claim, OwnerRequest, Registration};
 use crate::topic::TopicPath;
@@ -23,8 +24,9 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
     let keep_schema = !cx.request().flag("deleteSchema", true)?;
     let registry = &cx.shared().registry;
     let topics = target.path.or_partitions(partitions);
-    // Earlier work first, so that a 503 below can only mean that this deletion is committed.
+    // Earlier work and shards that are down fail the request before it closes any client.
     target.operate(Operation::Resume).await?;
+    target.elsewhere::<()>(Visit::Ping).await?;
     let consumers = |topic: &str| registry.consumers().of_topic(topic);
     let clients = |topic: &str| [consumers(topic), registry.producers().of_topic(topic)].concat();
     let delete = |force, fences| {
@@ -62,11 +64,11 @@ pub(in crate::admin) async fn topic(target: Topic<'_>, partitions: u32) -> Resul
             for closed in closing {
                 closed.await?;
             }
-            let resumed = target.operate(Operation::Resume).await?;
-            // With one of its logical shards down, a spread topic is refused before the commit.
+            let resumed = target.operate(Operation::Resume).await;
+            // Only the first error says whether the deletion of a spread topic is committed.
             match target.is_spread() {
                 true => Err(error),
-                false => Ok(resumed),
+                false => resumed,
             }
         }
         result => result,
@@ -80,6 +82,7 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
     let partitions = sub.topic.partition_count().await?;
     let topics = sub.topic.path.or_partitions(partitions);
     let consumers = |topic: &str| cx.shared().registry.consumers().of(topic, &sub.name);
+    sub.topic.elsewhere::<()>(Visit::Ping).await?;
     refuse_library_users(cx, &topics, Some(&sub.name)).await?;
     let fences = exclude_clients(cx, &topics, Some(&sub.name), force, consumers).await?;
     cx.catalog().reset_expiry(topics, sub.name.clone());

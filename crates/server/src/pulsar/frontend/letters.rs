@@ -24,7 +24,7 @@ pub(super) async fn import_schema(
     let schema = found.schema;
     let version = match shared.remote(&to.name) {
         Some(member) => {
-            let (shard, topic) = (member.shard_of(&to.name), to.name);
+            let (shard, topic) = (member.home_of(&to.name), to.name);
             let schema = serde_json::json!(schema);
             let call = Call::ImportSchema { topic, schema };
             member.call(shard, &call).await?

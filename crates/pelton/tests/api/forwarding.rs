@@ -579,11 +579,7 @@ fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
             ["a", "b"].map(|it| driver.run_until(engine.topic(it).begin()).unwrap());
         let mut consumer = driver.run_until(target.subscribe("s").begin()).unwrap();
         let mut to = driver.run_until(target.begin_forwarder()).unwrap();
-        let builder = match is_exactly_once {
-            true => source.subscribe("s").exactly_once(),
-            false => source.subscribe("s"),
-        };
-        let handler = builder.begin_handler(move |entry| {
+        let handler = move |entry: &pelton::HandlerDelivery<'_>| {
             hands.set_ns(clock.now_ns() + 10);
             for step in PLANS[number_of(entry.payload()) as usize % PLANS.len()].chars() {
                 match step {
@@ -593,7 +589,11 @@ fn a_fast_handlers_entry_keeps_its_place_among_its_other_outputs() {
                 }
             }
             Verdict::Ack
-        });
+        };
+        let handler = match is_exactly_once {
+            true => source.subscribe("s").exactly_once().begin_handler(handler),
+            false => source.subscribe("s").begin_handler(handler),
+        };
         let _guard = driver.run_until(handler).unwrap();
         let mut producer = driver.run_until(source.producer().begin()).unwrap();
         let mut expected = Vec::new();

@@ -12,6 +12,7 @@ from cluster import SHARDS
 from node import pelton, topic_path
 from processes import kill_all
 from proxy import Link
+from seaweed import KEY
 from trial import Trial
 from waiting import until
 
@@ -53,7 +54,11 @@ def back_up_while_deleting(cluster, trial, path, doomed):
         cluster.nodes[0].call("DELETE", topic_path(doomed))
         trial.wait_receipts(time.monotonic() + 3)
         assert not done.done(), done.result()
-        link.bytes_per_s = None
+        # The remaining downloads are refused for a while.
+        link.bytes_per_s, link.rewrite = None, (KEY.encode(), KEY.upper().encode())
+        trial.wait_receipts(time.monotonic() + 2)
+        assert not done.done(), done.result()
+        link.rewrite = None
         assert done.result().returncode == 0, done.result()
     print("    ", done.result().stdout.strip())
     until("the topic's packs are deleted after all", lambda: packs - trial.objects())

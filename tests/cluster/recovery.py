@@ -1,6 +1,8 @@
 """A cluster comes back with its data, or says why it cannot."""
 
+import base64
 import contextlib
+import json
 import random
 import re
 import shutil
@@ -189,19 +191,31 @@ def cut_nats_leader(cluster):
         trial.finish()
 
 
+def set_limit(jetstream, limit):
+    kill_all(jetstream.servers)
+    for server in jetstream.servers:
+        server.configure(limit)
+        server.start()
+        until(f"{server.name} is ready", lambda server=server: "Server is ready" in server.output())
+
+
+def fill_up(cluster, trial):
+    """Fills JetStream with logs that cannot shrink, and leaves the object store paused."""
+    cluster.infra.s3.signal(signal.SIGSTOP)
+    trial.start_load("second", "fill,produce", cluster.nodes, trial.topics)
+    for node in cluster.nodes:
+        until("health names the cause", lambda node=node: "JetStream is full" in health(node).text)
+        assert health(node).status == 503 and "lease" not in health(node).text, health(node)
+
+
 def survive_full(cluster, trial):
-    """Fills JetStream with logs that cannot shrink, since the object store is away, and then lets that return."""
     node, s3 = cluster.nodes[0], cluster.infra.s3
     acked, skipped, deleted = (cluster.topic_on(shard, "old") for shard in range(3))
     with connect(cluster.nodes) as client:
         for topic in (acked, skipped, deleted):
             subscribe(client, topic).close()
             send(client, topic, numbers(1, 2))
-    s3.signal(signal.SIGSTOP)
-    trial.start_load("second", "fill,produce", cluster.nodes, trial.topics)
-    for each in cluster.nodes:
-        until("health names the cause", lambda each=each: "JetStream is full" in health(each).text)
-        assert health(each).status == 503 and "lease" not in health(each).text, health(each)
+    fill_up(cluster, trial)
     same(metric(cluster.nodes, "jetstream_full"), 3)
     status = pelton("cluster", "status", "--url", node.admin_url)
     assert status.returncode == 1 and "JetStream is full" in status.stderr, status
@@ -235,11 +249,8 @@ def full_servers(cluster):
         trial.stop_load()
 
         before, used = cluster.shards(), jetstream.servers[0].report("jsz")["storage"]
-        kill_all([*cluster.nodes, *jetstream.servers])
-        for server in jetstream.servers:
-            server.configure(used - (1 << 20))
-            server.start()
-            until(f"{server.name} is ready", lambda server=server: "Server is ready" in server.output())
+        kill_all(cluster.nodes)
+        set_limit(jetstream, used - (1 << 20))
         cluster.start_nodes()
         cluster.wait_new_epochs(before)
         assert all("JetStream is full" in node.output() for node in cluster.nodes)
@@ -255,6 +266,33 @@ def full_account(cluster):
         survive_full(cluster, trial)
         cluster.restart_wiped()
         trial.check()
+
+
+def full_without_s3(cluster):
+    """A higher limit ends the wait, although no log can move."""
+    with own_nats(cluster, limit=FULL_BYTES) as jetstream:
+        trial = Trial(cluster)
+        fill_up(cluster, trial)
+        set_limit(jetstream, None)
+        until("writes resume", lambda: not metric(cluster.nodes, "jetstream_full"))
+        cluster.nodes[0].call("PUT", topic_path(cluster.topic_on(0, "new")))
+        cluster.infra.s3.signal(signal.SIGCONT)
+        trial.finish()
+
+
+def full_before_upgrade(cluster):
+    """Logs stay in JetStream while an earlier release may have to read them."""
+    with own_nats(cluster, limit=FULL_BYTES) as jetstream:
+        trial, key = Trial(cluster), f"$KV.{cluster.name}-leases.cluster"
+        stored = jetstream.call(f"STREAM.MSG.GET.KV_{cluster.name}-leases", {"last_by_subj": key})["message"]["data"]
+        jetstream.publish(key, json.dumps(json.loads(base64.b64decode(stored)) | {"format": 2}).encode(), "format")
+        fill_up(cluster, trial)
+        cluster.infra.s3.signal(signal.SIGCONT)
+        set_limit(jetstream, None)
+        seen = set()
+        until("writes resume", lambda: seen.update(spills(cluster)) or not metric(cluster.nodes, "jetstream_full"))
+        assert not seen, seen
+        trial.finish()
 
 
 def rival_changes(cluster):
@@ -279,6 +317,8 @@ SCENARIOS = [
     cut_nats_leader,
     full_servers,
     full_account,
+    full_without_s3,
+    full_before_upgrade,
     rival_changes,
     backup,
 ]

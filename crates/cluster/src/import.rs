@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pelton_shard::{KvWrite, Volume};
 
@@ -10,6 +11,7 @@ use crate::backup::{Backup, TRANSFERS};
 use crate::error::{Error, Result};
 use crate::log::{Log, Part, Record};
 use crate::nats::retry_during_election;
+use crate::objects::retry_briefly;
 use crate::options::Options;
 use crate::role::Role;
 use crate::session::Session;
@@ -97,19 +99,35 @@ impl Import {
         let session = Arc::clone(&self.session);
         self.threads.run(async move {
             for record in records {
-                session.write_record(record, 0).await?;
+                retry_during_election(|| create_record(&session, &record)).await?;
             }
             let (mut settings, revision) = session.view.borrow().settings().ok_or(Error::Closed)?;
             settings.is_importing = false;
             settings.format = format.unwrap_or(settings.format);
-            let updated = session
-                .leases
-                .update(SETTINGS_KEY, to_json(&settings), revision)
-                .await?;
-            updated.map(drop).ok_or_else(|| {
-                Error::nats("finish the import", "the cluster's settings have changed")
-            })
+            let update = || {
+                session
+                    .leases
+                    .update(SETTINGS_KEY, to_json(&settings), revision)
+            };
+            // A conflict can be with an earlier attempt.
+            retry_during_election(update).await?;
+            let stored = session.view.borrow().settings();
+            stored
+                .filter(|(it, _)| !it.is_importing)
+                .map(drop)
+                .ok_or_else(|| {
+                    Error::nats("finish the import", "the cluster's settings have changed")
+                })
         })
+    }
+}
+
+/// Succeeds also if an earlier attempt has arrived.
+async fn create_record(session: &Session, record: &KvWrite) -> Result<()> {
+    let written = session.write_record(record.clone(), 0).await;
+    match session.records.borrow().0.contains_key(&record.key) {
+        true => Ok(()),
+        false => written.map(drop),
     }
 }
 
@@ -153,9 +171,8 @@ pub fn restore(mut options: Options, dir: &Path) -> Result<u32> {
 async fn restore_shard(session: &Session, backup: &Backup, shard: u32, epoch: u64) -> Result<u64> {
     let (records, packs) = (backup.log(shard)?, &session.packs(shard));
     let upload = |part: Part| async move {
-        packs
-            .put(&part.object(), backup.part(shard, part)?.into())
-            .await
+        let (object, bytes) = (part.object(), Bytes::from(backup.part(shard, part)?));
+        retry_briefly(|| packs.put(&object, bytes.clone())).await
     };
     let parts = Vec::from_iter(records.iter().filter_map(Record::part));
     let uploads = stream::iter(parts).map(upload).buffer_unordered(TRANSFERS);

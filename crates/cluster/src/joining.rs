@@ -8,6 +8,7 @@ use crate::error::{Error, Result};
 use crate::nats::retry_during_election;
 use crate::objects::Objects;
 use crate::options::{Options, SHARDS_DEFAULT};
+use crate::role::Role;
 use crate::view::{DEAD_AFTER, FORMAT, NodeId, SETTINGS_KEY, Settings, View, to_json};
 
 /// The object that shows that a store is the one that the cluster was created with.
@@ -16,7 +17,7 @@ pub(crate) const MARKER: &str = "cluster";
 pub(crate) struct Joining<'a> {
     pub(crate) options: &'a Options,
     pub(crate) id: &'a NodeId,
-    pub(crate) is_import: bool,
+    pub(crate) role: Role,
     pub(crate) leases: &'a Bucket,
     pub(crate) view: &'a watch::Receiver<View>,
 }
@@ -51,7 +52,7 @@ impl Joining<'_> {
             )));
         };
         self.check_authentication().await?;
-        if !self.is_import && marker != self.started_marker() {
+        if self.role == Role::Node && marker != self.started_marker() {
             objects.put(MARKER, self.started_marker().into()).await?;
         }
         Ok((settings.shards, objects))
@@ -95,7 +96,7 @@ impl Joining<'_> {
             format: FORMAT,
             id: self.id.clone(),
             shards,
-            is_importing: self.is_import,
+            is_importing: self.role == Role::Import,
         };
         let objects = store.folder(&new.id);
         objects
@@ -116,10 +117,10 @@ impl Joining<'_> {
         let Settings { format, shards, .. } = *settings;
         let problem = if format > FORMAT {
             format!("has format {format} and this release reads up to {FORMAT}; upgrade this node")
-        } else if self.is_import && *self.id != settings.id {
+        } else if self.role == Role::Import && *self.id != settings.id {
             "exists; import into a new one, under another name or after deleting its streams and objects"
                 .to_owned()
-        } else if !self.is_import && settings.is_importing {
+        } else if self.role != Role::Import && settings.is_importing {
             "is being imported, or its import has failed; wait for it, or delete its streams and import again".to_owned()
         } else if let Some(asked) = self.options.shards.filter(|it| *it != shards) {
             format!("has {shards} logical shards, not {asked}; that number cannot change")
@@ -135,7 +136,7 @@ impl Joining<'_> {
     /// One node without authentication would open the whole cluster to anyone.
     async fn check_authentication(&self) -> Result<()> {
         let before = self.view.borrow().authenticating();
-        if self.options.authenticates || before.is_empty() {
+        if self.role != Role::Node || self.options.authenticates || before.is_empty() {
             return Ok(());
         }
         // Only a new heartbeat shows that such a node is alive.

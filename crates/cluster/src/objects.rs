@@ -166,6 +166,19 @@ impl Objects {
     }
 }
 
+/// Repeats a request for about half a minute, so that a short outage does not end a long copy.
+pub(crate) async fn retry_briefly<T, F: Future<Output = Result<T>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T> {
+    for seconds in [1, 2, 4, 8, 16] {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(_) => tokio::time::sleep(Duration::from_secs(seconds)).await,
+        }
+    }
+    attempt().await
+}
+
 /// The client panics on an endpoint without a scheme, and names no variable when it refuses HTTP.
 fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
     let allows_http =

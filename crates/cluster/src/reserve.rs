@@ -36,8 +36,16 @@ impl<'a> Reserve<'a> {
         (shards + 2).min(64)
     }
 
-    pub(crate) async fn exists(&self) -> bool {
-        self.nats.jetstream.get_stream(&self.name).await.is_ok()
+    /// Raises the size of a reserve that had to be made smaller.
+    pub(crate) async fn enlarge(&self, messages: u32) -> Result<()> {
+        let stream = self.nats.jetstream.get_stream(&self.name).await.ok();
+        let config = stream.map(|it| it.cached_info().config.clone());
+        if let Some(mut config) = config.filter(|it| it.max_messages < i64::from(messages)) {
+            config.max_messages = messages.into();
+            let updated = self.nats.setup.update_stream(config).await;
+            updated.map_err(|it| self.failed("enlarge", it))?;
+        }
+        Ok(())
     }
 
     /// Creates it with this many of the largest messages, or completes the one that exists. Stops at the

@@ -102,9 +102,11 @@ impl Session {
             format!("{}-leases", options.name),
             Reserve::new(&control, &options.name),
         );
-        let leases = reserve
-            .release_if_stuck(Bucket::open(&control, &name, apply))
-            .await?;
+        let open = Bucket::open(&control, &name, apply);
+        let leases = match role {
+            Role::Node => reserve.release_if_stuck(open).await?,
+            Role::Import | Role::Backup => open.await?,
+        };
         let (changes, records) = watch::channel((SharedRecords::new(), 0));
         let apply = move |key: &str, value: &[u8], revision| {
             let key = URL_SAFE_NO_PAD
@@ -120,7 +122,7 @@ impl Session {
         let joining = Joining {
             options: &options,
             id: &id,
-            is_import: role == Role::Import,
+            role,
             leases: &leases,
             view: &view,
         };

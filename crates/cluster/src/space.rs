@@ -16,9 +16,16 @@ use crate::log::JetStream;
 use crate::nats::retry_during_election;
 use crate::reserve::Reserve;
 use crate::session::Session;
+use crate::view::SPREAD_FORMAT;
 
 /// NATS servers take up to 1.5 s to tell each other what an account uses.
 const ACCOUNTING_DELAY: Duration = Duration::from_secs(2);
+
+/// The time that other nodes get to move the logs, if this one cannot.
+const SPILL_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// How often a missing reserve is replaced.
+const REFILL_INTERVAL: Duration = Duration::from_secs(60);
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -30,32 +37,69 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
     let holds = &session.nats.holds;
     let reserve = Reserve::new(&session.nats, &session.options.name);
     let usual = Reserve::messages_for(session.shards);
-    warn(retry_during_election(|| reserve.fill(usual, 0)).await);
+    // Releases before that format take a log with spills for a damaged one.
+    let can_spill = || {
+        let settings = session.view.borrow().settings();
+        settings.is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
+    };
+    warn(reserve.enlarge(usual).await);
     loop {
-        holds.wait_until_full().await;
+        let refusals = holds.refusals();
+        if can_spill() && !holds.is_full() {
+            warn(retry_during_election(|| reserve.fill(usual, refusals)).await);
+        }
+        if time::timeout(REFILL_INTERVAL, holds.wait_until_full())
+            .await
+            .is_err()
+        {
+            continue;
+        }
         log!(
             ERROR,
             "jetstream_full",
-            "JetStream is full, so writes wait while the logs move to the object store; give it more space"
+            "JetStream is full, so writes wait; give it more space"
         );
-        let mut messages = usual;
-        while holds.is_full() {
-            warn(retry_during_election(|| reserve.release()).await);
-            loop {
-                let is_spilled = warn(spill_all(&session).await);
-                time::sleep(ACCOUNTING_DELAY).await;
-                // Another node may have succeeded.
-                if is_spilled || reserve.exists().await {
-                    break;
-                }
-            }
-            let refusals = holds.refusals();
-            warn(retry_during_election(|| reserve.fill(messages, refusals)).await);
+        match can_spill() {
+            true => free_space(&session, &reserve, usual).await,
+            false => wait_for_space(&session, &reserve).await,
+        }
+        log!(INFO, "jetstream_freed", "writes to JetStream resume");
+    }
+}
+
+/// Returns once appends can proceed. `messages` is the size of the reserve.
+async fn free_space(session: &Session, reserve: &Reserve<'_>, mut messages: u32) {
+    let holds = &session.nats.holds;
+    while holds.is_full() {
+        warn(retry_during_election(|| reserve.release()).await);
+        let is_spilled = warn(spill_all(session).await);
+        time::sleep(if is_spilled {
+            ACCOUNTING_DELAY
+        } else {
+            SPILL_RETRY_DELAY
+        })
+        .await;
+        // Even after a failure, since another node or an operator may have made room.
+        let refusals = holds.refusals();
+        let is_filled = warn(retry_during_election(|| reserve.fill(messages, refusals)).await);
+        if is_spilled || is_filled {
             holds.on_space_freed(refusals);
-            // If it did not fit, the cluster can still run with a smaller one.
+        }
+        // If it does not fit beside empty logs, the cluster can still run with a smaller one.
+        if is_spilled {
             messages = messages.div_ceil(2);
         }
-        log!(INFO, "jetstream_freed", "JetStream has space again");
+    }
+}
+
+async fn wait_for_space(session: &Session, reserve: &Reserve<'_>) {
+    let holds = &session.nats.holds;
+    while holds.is_full() {
+        let refusals = holds.refusals();
+        time::sleep(MEASURE_INTERVAL).await;
+        if !reserve.is_needed().await {
+            holds.on_space_freed(refusals);
+        }
     }
 }
 

@@ -22,6 +22,7 @@ use crate::error::{Error, Result};
 use crate::holds::{Hold, NOTICE_INTERVAL, Notice};
 use crate::log::{JetStream, Part, Record, Stream as _, bounds_reaching, export};
 use crate::nats::retry_during_election;
+use crate::objects::retry_briefly;
 use crate::options::Options;
 use crate::role::Role;
 use crate::session::Session;
@@ -50,9 +51,7 @@ pub struct BackupReport {
 /// # Errors
 /// The directory exists or cannot be written, the cluster does not exist, or NATS or the object store
 /// fails. No directory is left behind.
-pub fn back_up(mut options: Options, dir: &Path) -> Result<BackupReport> {
-    // It serves no clients, so it opens the cluster to nobody.
-    options.authenticates = true;
+pub fn back_up(options: Options, dir: &Path) -> Result<BackupReport> {
     let (draft, threads) = (Draft::create(dir)?, Threads::start()?);
     let data = threads.data.clone();
     let session = threads.run(Session::open(options, data.clone(), Role::Backup, |_| {
@@ -121,7 +120,8 @@ async fn copy(
     }
     holds.send_replace(vec![Hold::Deletes]);
     let download = |(shard, part): (u32, Part)| async move {
-        (shard, part, session.packs(shard).get(&part.object()).await)
+        let (packs, object) = (session.packs(shard), part.object());
+        (shard, part, retry_briefly(|| packs.get(&object)).await)
     };
     let mut downloads = stream::iter(parts)
         .map(download)

@@ -18,9 +18,7 @@ pub(in crate::admin) async fn check(cx: &Context) -> Result {
             .to_owned()
     });
     let nats = status.and_then(|it| match (it.stores.is_jetstream_full, it.has_lease) {
-        (true, _) => {
-            Some("JetStream is full, so writes wait while the logs move to the object store")
-        }
+        (true, _) => Some("JetStream is full, so writes wait; give it more space"),
         (_, false) => Some("the node cannot renew its lease in NATS, so its shards are paused"),
         _ => None,
     });

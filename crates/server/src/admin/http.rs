@@ -101,10 +101,12 @@ pub(crate) fn start(
             task::spawn_local(Rc::clone(&compactor).enforce_thresholds(clock.clone()));
             let start_node =
                 |link| Node::start(link, Arc::clone(&shared), clock.clone(), metrics_detail);
+            let connections = DescriptorBudget::new(shared.handles.len()).admin_connections();
             let service = Rc::new(Service {
                 admin: Rc::new(Admin::new(metrics_detail, compactor)),
                 node: node.map(start_node),
                 relayed,
+                forwards: Semaphore::new(connections / 2),
                 quotas: RefCell::default(),
                 logins: Logins::new(clock.clone()),
                 shared,
@@ -129,6 +131,9 @@ struct Service {
     /// Present in a cluster.
     node: Option<Rc<Node>>,
     relayed: Option<Relayed>,
+    /// A forwarded request holds a connection here while it needs one at the owner. If they could take
+    /// all, two nodes would wait for each other.
+    forwards: Semaphore,
     /// Request quotas by client address, because each request takes time on the shards.
     quotas: RefCell<BTreeMap<IpAddr, Admission>>,
     logins: Logins,
@@ -297,6 +302,10 @@ impl Service {
                 "logical shard {shard} is changing its owner"
             ))),
             Some((shard, member)) if self.shared.advertised.relays_to(&*member.cluster, shard) => {
+                let _permit = self
+                    .forwards
+                    .try_acquire()
+                    .map_err(|_| HttpError::unavailable("too many requests are being forwarded"))?;
                 forward::to_owner(&*member.cluster, shard, peer, head.clone(), body).await
             }
             _ => Err(error),

@@ -17,7 +17,7 @@ pub(crate) use pelton_shard::port::{
     MoveTopic, NoReply, Outline, Popped, Ports, ProducerHandle, ProducerSignal, ProducerState,
     PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
     ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats, UnattachedConsumer,
-    UnattachedProducer, UserWaker, block_on, on_shard_thread, partition, reply,
+    UnattachedProducer, UserWaker, block_on, delete_topics, on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan};
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -4,10 +4,7 @@ use super::Engine;
 use crate::error::{DeleteError, Failure};
 use crate::link::then_report;
 use crate::pending::Pending;
-use crate::port::{
-    CallError, NamedOp, Request, RequestError, ShardCall, ShardOp, partition, reply,
-};
-use crate::shards::Shards;
+use crate::port::{CallError, NamedOp, Request, delete_topics, partition, reply};
 
 impl Engine {
     /// Deletes a topic with its subscriptions and entries. Blocks until the deletion is durable.
@@ -44,7 +41,10 @@ impl Engine {
         let names = Vec::from_iter(indices.iter().map(|&it| partition::name(name, it)));
         // Other requests wait for a prepared deletion, so it cannot depend on the caller's polls.
         let (done, result) = reply();
-        let delete = async move { done.send(delete_all(&shards, names).await) };
+        let delete = async move {
+            let deleted = delete_topics(names, |it| shards.owner_of(it), |_| true).await;
+            done.send(deleted.map(drop));
+        };
         drop(Pending::of_future(wait, delete).complete_on_drop());
         let shards = self.context.shards.clone();
         let deleted = Pending::of_future(wait, async move {
@@ -53,53 +53,4 @@ impl Engine {
         });
         then_report(wait, deleted, move || link.deleted(&topic))
     }
-}
-
-/// Deletes topics of any shards atomically, by a two-phase commit.
-async fn delete_all(shards: &Shards, names: Vec<String>) -> Result<(), CallError> {
-    let mut prepared = Vec::new();
-    let result = prepare_and_commit(shards, names, &mut prepared).await;
-    let is_committed = result.is_ok();
-    let finish = |name: String| {
-        let shard = shards.owner_of(&name);
-        shard.call(Request::Named(name, NamedOp::FinishDelete { is_committed }))
-    };
-    for finished in Vec::from_iter(prepared.into_iter().map(finish)) {
-        // Only a shard that has stopped fails, and the records decide what it has after a restart.
-        let _ = finished.await;
-    }
-    result
-}
-
-/// Adds the topics that are prepared to `prepared`, even if it fails.
-async fn prepare_and_commit(
-    shards: &Shards,
-    names: Vec<String>,
-    prepared: &mut Vec<String>,
-) -> Result<(), CallError> {
-    let (mut stored, mut not_found) = (Vec::new(), Ok(()));
-    // One at a time and in order, so that two deletions cannot wait for each other.
-    for name in names {
-        let shard = shards.owner_of(&name);
-        match shard.call(ShardCall::prepare_delete(name)).await {
-            Ok(found) => {
-                let record = (found.name.clone(), found.amendments);
-                stored.extend(found.durability.is_stored().then_some(record));
-                prepared.push(found.name);
-            }
-            Err(error @ CallError::Refused(RequestError::NotFound { .. })) => {
-                not_found = Err(error)
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    let Some(first) = prepared.first() else {
-        return not_found;
-    };
-    if !stored.is_empty() {
-        // This shard does not stop before its partition is finished.
-        let commit = Request::Shard(ShardOp::DeleteRecords(stored));
-        shards.owner_of(first).call(commit).await?;
-    }
-    Ok(())
 }

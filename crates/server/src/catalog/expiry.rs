@@ -154,7 +154,8 @@ impl Worker {
     ) -> Result<(), Refusal> {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
         let _fences: Vec<Claim> = members.iter().map(fence).collect();
-        // No pause until the deletion: the library could publish to a partition that was checked.
+        // Fences do not keep the library out, so the deletion fails if this has changed by then.
+        let found = self.shards.find(members)?;
         for member in members {
             if !self.is_inactive(member)? {
                 return Ok(());
@@ -165,7 +166,12 @@ impl Worker {
         }
         let is_deleted = match self.placement().is_spread(&topic.name) {
             true => self.expire_spread(topic, partitions)?,
-            false => self.delete_if_unused(topic, partitions)?,
+            // An intent would be retried until the program detaches, and then delete its new messages.
+            false if self.shards.delete_unchanged(&found)? => {
+                self.remove_records(topic, partitions, false)?;
+                true
+            }
+            false => false,
         };
         if !is_deleted {
             return Ok(());

@@ -496,29 +496,6 @@ false => refusal,
         self.in_batches(topics, |it, batch| it.shards.delete(batch))
     }
 
-    /// Deletes a topic unless a shard finds it in use, and returns whether it did.
-    ///
-    /// Fences do not keep the library out. So this stores no intent, which would be retried until the
-    /// program detaches and then delete its new messages.
-    pub(super) fn delete_if_unused(
-        &mut self,
-        topic: &TopicPath,
-        partitions: u32,
-    ) -> Result<bool, Refusal> {
-        let topics = topic.or_partitions(partitions);
-        // A handle for all partitions attaches to the first one first, which then saves the others.
-        let (first, rest) = topics.split_at(1);
-        let deleted = self.shards.delete(first);
-        if let Err(refusal) = deleted.and_then(|()| self.shards.delete(rest)) {
-            self.repair(&topic.name)?;
-            return match refusal.is_in_use() {
-                true => Ok(false),
-                false => Err(refusal),
-            };
-        }
-        self.remove_records(topic, partitions, false).map(|()| true)
-    }
-
     /// Removes what the catalog knows of a topic that the shards have deleted.
     pub(super) fn remove_records(
         &mut self,

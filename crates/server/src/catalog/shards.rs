@@ -9,6 +9,7 @@ use pelton_shard::broker::{
 use pelton_shard::partition::Inherited;
 use pelton_shard::{
     CallError, CallReply, Clock, Retry, Router, Runtime, ShardCall, ShardHandle, block_on,
+    delete_topics,
 };
 
 use crate::error::Refusal;
@@ -198,6 +199,25 @@ impl Shards {
             .iter()
             .map(|topic| (topic, Request::Named(topic.name.clone(), NamedOp::Delete)));
         self.run(requests).map(drop)
+    }
+
+    /// Deletes all topics that [`Self::find`] has returned, or none if one has had an entry or a new
+    /// subscription since. Returns whether it did.
+    pub(super) fn delete_unchanged(
+        &self,
+        found: &[(&TopicPath, Box<FoundTopic>)],
+    ) -> Result<bool, Refusal> {
+        let earlier = BTreeMap::from_iter(found.iter().map(|(_, it)| (it.id, it)));
+        let is_unchanged = |now: &FoundTopic| {
+            (earlier.get(&now.id))
+                .is_some_and(|it| it.last == now.last && it.subscriptions == now.subscriptions)
+        };
+        let names = Vec::from_iter(found.iter().map(|(it, _)| it.name.clone()));
+        let owner_of = |name: &str| &self.handles[self.router.shard_of(name) as usize];
+        match block_on(delete_topics(names, owner_of, is_unchanged)).map_err(Refusal::from) {
+            Err(refusal) if refusal.is_in_use() => Ok(false),
+            result => result,
+        }
     }
 
     fn owner(&self, topic: &TopicPath) -> &ShardHandle {

@@ -129,6 +129,23 @@ fn expiry_keeps_a_topic_that_the_library_uses_during_any_pause() {
 }
 
 #[test]
+fn a_change_after_the_last_check_saves_every_partition() {
+    with_worker(|worker| {
+        let (topic, shards) = (path("a/x/t"), worker.shards.clone());
+        worker.operate(&topic, Operation::CreatePartitioned(3))?;
+        let members = topic.or_partitions(3);
+        let found = shards.find(&members)?;
+        shards.subscribe(&members[2..], "s", InitialPosition::Latest)?;
+        assert!(!shards.delete_unchanged(&found)?);
+        let found = shards.find(&members)?;
+        assert_eq!(found.len(), 3);
+        assert!(shards.delete_unchanged(&found)?);
+        assert!(shards.find(&members)?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
 fn a_namespace_is_deleted_without_a_pause() {
     with_worker(|worker| {
         worker.operate(&path("b/x/t"), Operation::CreatePartitioned(200))?;

@@ -158,9 +158,13 @@ def last_id(node: Node, topic: str) -> list[int]:
     return [found["ledgerId"], found["entryId"]]
 
 
-def compat(cluster: Cluster) -> None:
-    """Starts on the streams, buckets and objects of 72dcd2d."""
-    files = archive.unpack(ROOT / "crates/cluster/tests/72dcd2d.tar.gz")
+def compat_spread(cluster: Cluster) -> None:
+    compat(cluster, "format-3", partition_shards=len(PARTITIONS))
+
+
+def compat(cluster: Cluster, fixture: str = "72dcd2d", partition_shards: int = 1) -> None:
+    """Starts on the streams, buckets and objects of a fixture."""
+    files = archive.unpack(ROOT / f"crates/cluster/tests/{fixture}.tar.gz")
     notes = json.loads(files["notes.json"])
     leases = archive.below(files, f"streams/KV_{NAME}-leases/")
     epochs = {int(name.split(".")[-1]): json.loads(it)["epoch"] for name, it in leases.items() if ".shard." in name}
@@ -172,6 +176,7 @@ def compat(cluster: Cluster) -> None:
         cluster.wait_even()
         for node in cluster.nodes:
             verify_catalog(node)
+        same(len({cluster.shard_of(name)["shard"] for name in PARTITIONS}), partition_shards)
         same({topic: last_id(cluster.nodes[0], topic) for topic in LOGS}, notes["last_ids"])
         with connect(cluster.nodes) as client:
             same(read(client, PACKED), packed_backlog(notes["packed_messages"]))

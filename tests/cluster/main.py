@@ -18,7 +18,7 @@ import recovery
 import spread
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
-from compat import compat, freeze
+from compat import compat, compat_spread, freeze
 from embedded import pair
 from features import features
 from importing import import_directory
@@ -34,7 +34,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
 }
 TESTS |= {s.__name__: s for s in recovery.SCENARIOS}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
-TESTS |= {s.__name__: s for s in (spread_features, *spread.SCENARIOS)}
+TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS)}
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}
 
 

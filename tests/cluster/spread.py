@@ -251,6 +251,8 @@ def late_seek(cluster):
 def shard_down(cluster):
     """No node has room for the shards of another, so they stay down."""
     cluster.start(sizes=[*SMALL_SIZES, "--max-owned-shards", "2"], has_proxies=True)
+    for it in cluster.shards():
+        cluster.nodes[0].call("PUT", f"/pelton/cluster/shards/{it['shard']}/pin?node={it['owner']}")
     topic, home, peer = across_nodes(cluster, "down")
     path, names = topic_path(topic), partitions_of(topic, 2)
     create(home, topic, 2)

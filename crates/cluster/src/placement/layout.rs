@@ -13,6 +13,13 @@ const TOLERANCE: f64 = 0.3;
 /// The number of consecutive shards that are spread best. It divides evenly among 2, 3, 4 and 6 nodes.
 const PERIOD: u32 = 12;
 
+/// The cost of two shards a whole number of periods apart. It outweighs that of close neighbours, so
+/// that the layout repeats.
+const REPETITION_COST: f64 = -10.0;
+
+/// Divided by the distance, this keeps shards apart that share no period.
+const NEARNESS_COST: f64 = 0.3;
+
 pub(super) struct Layout<'a> {
     view: &'a View,
     shards: u32,
@@ -135,6 +142,7 @@ impl<'a> Layout<'a> {
             };
             self.give(shard, to);
             moves.push((shard, self.nodes[to].id));
+            // An offer of the same node gains a neighbour at `to`, and also loses one where it is.
             offers.retain_mut(|(other, holder, cost)| {
                 *cost += self.closeness(shard, *other) * if *holder == from { 2.0 } else { 1.0 };
                 *other != shard
@@ -178,11 +186,11 @@ impl<'a> Layout<'a> {
         let distance = a.abs_diff(b).min(self.shards - a.abs_diff(b));
         match distance {
             0 => 0.0,
-            _ if self.repeats() && distance.is_multiple_of(PERIOD) => -10.0,
+            _ if self.repeats() && distance.is_multiple_of(PERIOD) => REPETITION_COST,
             // The part of a period that they share, and a little that keeps any two apart.
             _ => {
                 f64::from(PERIOD.saturating_sub(distance)) / f64::from(PERIOD)
-                    + 0.3 / f64::from(distance)
+                    + NEARNESS_COST / f64::from(distance)
             }
         }
     }

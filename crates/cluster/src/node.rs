@@ -30,9 +30,7 @@ use crate::space::{keep_space, measure};
 use crate::task::boxed;
 use crate::threads::Threads;
 use crate::upgrade::upgrade;
-use crate::view::{
-    Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, SPREAD_FORMAT, to_json,
-};
+use crate::view::{Activity, FORMAT, HEARTBEAT_INTERVAL, Heartbeat, Lease, Phase, to_json};
 
 /// The time for all shards to stop and be released.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -307,8 +305,7 @@ impl Cluster for Client {
     }
 
     fn spreads_partitions(&self) -> bool {
-        let settings = self.session.view.borrow().settings();
-        settings.is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
+        self.session.view.borrow().has_spread_format()
     }
 
     fn upgrade(&self) -> ReplyFrom<Result<(), String>> {

@@ -1,4 +1,4 @@
-//! What a connection to a cluster is for, and what NATS must hold for that.
+//! The role of a connection to a cluster, and its preconditions in NATS.
 
 use futures_util::TryStreamExt as _;
 

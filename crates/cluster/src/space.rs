@@ -16,7 +16,6 @@ use crate::log::JetStream;
 use crate::nats::retry_during_election;
 use crate::reserve::Reserve;
 use crate::session::Session;
-use crate::view::SPREAD_FORMAT;
 
 /// NATS servers take up to 1.5 s to tell each other what an account uses.
 const ACCOUNTING_DELAY: Duration = Duration::from_secs(2);
@@ -38,10 +37,7 @@ pub(crate) async fn keep_space(session: Arc<Session>) {
     let reserve = Reserve::new(&session.nats, &session.options.name);
     let usual = Reserve::messages_for(session.shards);
     // Releases before that format take a log with spills for a damaged one.
-    let can_spill = || {
-        let settings = session.view.borrow().settings();
-        settings.is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
-    };
+    let can_spill = || session.view.borrow().has_spread_format();
     warn(reserve.enlarge(usual).await);
     loop {
         let refusals = holds.refusals();

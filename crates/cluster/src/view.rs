@@ -62,7 +62,7 @@ pub(crate) struct Settings {
     pub(crate) is_importing: bool,
 }
 
-/// What operators have asked for. It has the names of nodes, which outlast their restarts.
+/// The pinned shards and drained nodes. Nodes are given by name, which outlasts a restart.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Directives {
     pub(crate) pins: BTreeMap<u32, String>,
@@ -243,6 +243,11 @@ impl View {
     /// Returns the settings and their revision.
     pub(crate) fn settings(&self) -> Option<(Settings, u64)> {
         self.settings.clone()
+    }
+
+    /// Returns whether the cluster has [`SPREAD_FORMAT`] or a later one.
+    pub(crate) fn has_spread_format(&self) -> bool {
+        (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
     }
 
     /// Returns the directives and their revision.

@@ -65,7 +65,7 @@ pub(crate) struct AdminHandle {
     _stop: oneshot::Sender<Infallible>,
 }
 
-/// What a node needs to take the clients that others relay to it.
+/// The keys and the relay with which a node accepts relayed clients.
 #[derive(Debug)]
 pub(crate) struct Relayed {
     pub(crate) identity: Identity,
@@ -113,7 +113,7 @@ pub(crate) fn start(
                 clock,
                 hosts,
             });
-            let Err(error) = service.accept(listener).await;
+            let Err(error) = service.accept(listener, connections).await;
             pelton_shard::log!(ERROR, "admin_failed", "the admin API stopped: {error}");
         });
         let _ = tasks.block_on(&runtime, stopped);
@@ -140,11 +140,14 @@ struct Service {
 }
 
 impl Service {
-    async fn accept(self: Rc<Self>, listener: std::net::TcpListener) -> io::Result<Infallible> {
+    async fn accept(
+        self: Rc<Self>,
+        listener: std::net::TcpListener,
+        connections: usize,
+    ) -> io::Result<Infallible> {
         let listener = TcpListener::from_std(listener)?;
         // Further connections wait in the listen backlog.
-        let budget = DescriptorBudget::new(self.shared.handles.len());
-        let permits = Arc::new(Semaphore::new(budget.admin_connections()));
+        let permits = Arc::new(Semaphore::new(connections));
         loop {
             let permit = Arc::clone(&permits).acquire_owned().await;
             let permit = permit.map_err(io::Error::other)?;

@@ -9,6 +9,7 @@ use pelton_shard::broker::{
 use pelton_shard::{ShardHandle, partition};
 use pelton_wire::Domain;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use super::call::call;
 use super::context::Context;
@@ -128,6 +129,17 @@ impl<'a> Topic<'a> {
             results.push(result.map_err(HttpError::from_parts)?);
         }
         Ok(results)
+    }
+
+    /// Joins the results by partition of `visit` on the other logical shards, and of `here`.
+    pub(super) async fn gather(
+        &self,
+        visit: Visit,
+        here: impl Future<Output = Result<Map<String, Value>>>,
+    ) -> Result<Map<String, Value>> {
+        let mut parts = self.elsewhere(visit).await?;
+        parts.push(here.await?);
+        Ok(parts.into_iter().flatten().collect())
     }
 
     /// Returns the partitions on this server, or the topic itself.

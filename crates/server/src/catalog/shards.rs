@@ -57,7 +57,7 @@ impl Shards {
         &self,
         requests: I,
     ) -> impl Future<Output = Result<Vec<Option<T>>, Refusal>> + use<'a, T, R, I> {
-        let send = |(topic, request): (&TopicPath, R)| self.owner(topic).call(request);
+        let send = |(topic, request): (&TopicPath, R)| self.owner(&topic.name).call(request);
         let sent: Vec<CallReply<T>> = requests.into_iter().map(send).collect();
         async move {
             let mut replies = Vec::new();
@@ -126,7 +126,10 @@ impl Shards {
         let Some((_, found)) = self.find(std::slice::from_ref(topic))?.pop() else {
             return Ok(None);
         };
-        let report = wait(self.owner(topic).call(ShardCall::topic_stats(found.id)))?;
+        let report = wait(
+            self.owner(&topic.name)
+                .call(ShardCall::topic_stats(found.id)),
+        )?;
         Ok(report.map(|it| (*found, it.stats)))
     }
 
@@ -213,15 +216,15 @@ impl Shards {
                 .is_some_and(|it| it.last == now.last && it.subscriptions == now.subscriptions)
         };
         let names = Vec::from_iter(found.iter().map(|(it, _)| it.name.clone()));
-        let owner_of = |name: &str| &self.handles[self.router.shard_of(name) as usize];
+        let owner_of = |name: &str| self.owner(name);
         match block_on(delete_topics(names, owner_of, is_unchanged)).map_err(Refusal::from) {
             Err(refusal) if refusal.is_in_use() => Ok(false),
             result => result,
         }
     }
 
-    fn owner(&self, topic: &TopicPath) -> &ShardHandle {
-        &self.handles[self.router.shard_of(&topic.name) as usize]
+    fn owner(&self, topic: &str) -> &ShardHandle {
+        &self.handles[self.router.shard_of(topic) as usize]
     }
 }
 

@@ -63,9 +63,8 @@ pub(in crate::admin) async fn create_missed(topic: Topic<'_>) -> Result {
 pub(in crate::admin) async fn terminate(topic: Topic<'_>) -> Result {
     topic.require_partitions().await?;
     topic.elsewhere::<()>(Visit::Ping).await?;
-    let mut ids = topic.elsewhere(Visit::Terminate).await?;
-    ids.push(terminate_here(&topic).await?);
-    Ok(response::json(Map::from_iter(ids.into_iter().flatten())))
+    let ids = topic.gather(Visit::Terminate, terminate_here(&topic));
+    Ok(response::json(ids.await?))
 }
 
 pub(in crate::admin) async fn terminate_here(topic: &Topic<'_>) -> Result<Map<String, Value>> {

@@ -37,9 +37,7 @@ pub(in crate::admin) async fn internal_info(topic: Topic<'_>) -> Result {
     if count == 0 {
         return info_of(&topic).await.map(response::json);
     }
-    let mut parts = topic.elsewhere(Visit::InternalInfo).await?;
-    parts.push(info_here(&topic).await?);
-    let partitions = Map::from_iter(parts.into_iter().flatten());
+    let partitions = topic.gather(Visit::InternalInfo, info_here(&topic)).await?;
     Ok(response::json(json!({
         "partitionTopicMetaData": { "partitions": count },
         "partitions": partitions,

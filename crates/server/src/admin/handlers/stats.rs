@@ -73,9 +73,9 @@ fn without_excluded(mut stats: Value, request: &Request) -> Result<Value> {
 pub(in crate::admin) async fn partitioned(target: Topic<'_>) -> Result {
     let cx = target.cx;
     let count = target.require_partitions().await?;
-    let mut parts = target.elsewhere(Visit::Stats).await?;
-    parts.push(partitions_here(&target).await?);
-    let mut partitions = Map::from_iter(parts.into_iter().flatten());
+    let mut partitions = target
+        .gather(Visit::Stats, partitions_here(&target))
+        .await?;
     let mut total = json!({ "publishers": [], "subscriptions": {} });
     partitions.values().for_each(|it| add("", &mut total, it));
     if !cx.request().flag("perPartition", true)? {
@@ -133,9 +133,9 @@ pub(in crate::admin) async fn internal(target: Topic<'_>) -> Result {
 
 pub(in crate::admin) async fn partitioned_internal(target: Topic<'_>) -> Result {
     let count = target.require_partitions().await?;
-    let mut parts = target.elsewhere(Visit::InternalStats).await?;
-    parts.push(internal_here(&target).await?);
-    let partitions = Map::from_iter(parts.into_iter().flatten());
+    let partitions = target
+        .gather(Visit::InternalStats, internal_here(&target))
+        .await?;
     Ok(response::json(
         json!({ "metadata": { "partitions": count }, "partitions": partitions }),
     ))

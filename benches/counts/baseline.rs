@@ -25,6 +25,7 @@ const BASELINE: &[(&str, u64)] = &[
     ("recorded_lone_message_x1000", 1_097_080),
     ("lone_message_without_idle_turns_x1024", 572_963),
     ("stream_x10000", 3_951_155),
+    ("key_shared_backlog_x10000", 36_063_356),
     ("empty_turn_x1000", 607_405),
     ("limits_off_1_x100", 54_931),
     ("limits_1_scope_1_x100", 95_243),

@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use gungraun::prelude::*;
-use pelton::{Clock, Consumer, Driver, Engine, ManualClock, Producer};
+use pelton::{Clock, Consumer, Driver, Engine, ManualClock, Message, Producer, SubscriptionKind};
 
 use crate::baseline::limit;
 
@@ -14,7 +14,7 @@ struct Driven {
     driver: Driver,
     clock: ManualClock,
     now_ns: u64,
-    _engine: Engine,
+    engine: Engine,
 }
 
 impl Driven {
@@ -38,7 +38,7 @@ impl Driven {
             driver,
             clock,
             now_ns: 0,
-            _engine: engine,
+            engine,
         };
         (0..4_096).for_each(|_| driven.pass_message());
         driven.turn();
@@ -137,6 +137,48 @@ fn stream_x10000(mut driven: Driven) -> Driven {
     driven
 }
 
+/// Two Key_Shared consumers with a backlog of 64 keys in turn.
+fn keyed_backlog() -> (Driven, [Consumer; 2]) {
+    let mut driven = Driven::warm();
+    let Driven { driver, engine, .. } = &mut driven;
+    let topic = driver
+        .run_until(engine.topic("keyed").begin())
+        .expect("opens");
+    let consumers = ["a", "b"].map(|name| {
+        let subscribe = topic.subscribe("s").kind(SubscriptionKind::KeyShared);
+        driver
+            .run_until(subscribe.name(name).window(100).begin())
+            .expect("opens")
+    });
+    let mut producer = driver.run_until(topic.producer().begin()).expect("opens");
+    for number in 0..10_000_u32 {
+        let key = [(number % 64) as u8];
+        let receipt = producer.send_message(Message::new(&[7; 64]).key(&key));
+        driver
+            .run_until(receipt.expect("it fits"))
+            .expect("it is stored");
+    }
+    (driven, consumers)
+}
+
+// A backlog is delivered by passes, and most entries wait for their owner's permits.
+#[library_benchmark(config = limit("key_shared_backlog_x10000"))]
+#[bench::run(keyed_backlog())]
+fn key_shared_backlog_x10000(mut all: (Driven, [Consumer; 2])) -> (Driven, [Consumer; 2]) {
+    let (driven, consumers) = &mut all;
+    let mut left = 10_000;
+    while left > 0 {
+        driven.turn();
+        for consumer in &mut *consumers {
+            while let Ok(Some(delivery)) = consumer.try_recv() {
+                delivery.ack();
+                left -= 1;
+            }
+        }
+    }
+    all
+}
+
 #[library_benchmark(config = limit("empty_turn_x1000"))]
 #[bench::run(Driven::warm())]
 fn empty_turn_x1000(mut driven: Driven) -> Driven {
@@ -151,6 +193,7 @@ library_benchmark_group!(
         recorded_lone_message_x1000,
         lone_message_without_idle_turns_x1024,
         stream_x10000,
+        key_shared_backlog_x10000,
         empty_turn_x1000
     ]
 );

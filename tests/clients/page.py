@@ -139,7 +139,7 @@ def names_stay_text(page):
     expect(names(page, "topics")).to_have_text([HOSTILE])
     page.click("#topics a")
     expect(page.locator("#topic-name")).to_have_text(f"persistent://public/default/{HOSTILE}")
-    expect(names(page, "subscriptions", column=2)).to_have_text([f"</script>{HOSTILE}"])
+    expect(names(page, "subscriptions", column=2)).to_have_text([f"</script>{HOSTILE}" + r"\u{202e}\u{200b}"])
     expect(page.locator("img")).to_have_count(0)
 
 
@@ -160,7 +160,7 @@ def slow_and_failed_updates_are_retried_later(page):
 def main():
     client = pulsar.Client(URL, logger=pulsar.ConsoleLogger(pulsar.LoggerLevel.Error))
     ask("PUT", f"{TOPICS}/idle/partitions", b"30")
-    held = [fill(client, "held", "s", 1500), fill(client, HOSTILE, f"</script>{HOSTILE}", 1)]
+    held = [fill(client, "held", "s", 1500), fill(client, HOSTILE, f"</script>{HOSTILE}\u202e\u200b", 1)]
     stop = threading.Event()
     load = threading.Thread(target=keep_busy, args=(*fill(client, "busy", "s", 2000), stop), daemon=True)
     load.start()

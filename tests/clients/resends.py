@@ -200,12 +200,14 @@ def full_log(_):
             producer.send_async(bytes(3 << 20), lambda result, _: results.put(result))
             return results.get(timeout=30)
 
-        paths = [(f"{directory}/shard-{shard}", f"{directory}/.away-{shard}") for shard in range(2)]
-        for segments, away in paths:
-            os.rename(segments, away)
+        # A folder with the name of a future segment makes the creation of that segment fail.
+        segments = [f"{directory}/shard-{shard}/seg-{n:016x}.log" for shard in range(2) for n in range(256)]
+        obstacles = [path for path in segments if not os.path.exists(path)]
+        for path in obstacles:
+            os.mkdir(path)
         assert any(send() == pulsar.Result.Timeout for _ in range(100))
-        for segments, away in paths:
-            os.rename(away, segments)
+        for path in obstacles:
+            os.rmdir(path)
         assert any(send() == pulsar.Result.Ok for _ in range(30))
 
 

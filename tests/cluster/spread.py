@@ -206,7 +206,19 @@ def shard_down(cluster):
     with connect([peer]) as client:
         send(client, names[1], [names[1].encode()])
     revive()
+    # The persistent topic of this name belongs to `home`, and the non-persistent one to `peer`.
+    new = next(
+        f"public/default/new-{n}"
+        for n in itertools.count()
+        if [cluster.owner(f"{it}://public/default/new-{n}") for it in ("persistent", "non-persistent")] == [home, peer]
+    )
     kill(peer, home)
+    schema = f"{home.admin_url}/admin/v2/schemas/{new}/schema"
+    statuses = [
+        request(method, schema, body, timeout_s=30).status
+        for method, body in [("DELETE", None), ("POST", {"type": "STRING"}), ("GET", None)]
+    ]
+    same(statuses, [503, 200, 200])
     is_refused("POST", "/partitions", 4)
     is_refused("POST", "/messageTTL", 1)
     is_refused("POST", "/subscription/s/skip_all")

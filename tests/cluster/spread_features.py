@@ -16,6 +16,7 @@ from spread import (
     shards_of,
 )
 from waiting import until
+from web import request
 
 # More than there are logical shards.
 COUNT = 8
@@ -29,7 +30,7 @@ def spread_features(cluster):
             topic = f"{DEFAULT}/{check.__name__}"
             create(cluster.nodes[0], topic, COUNT)
             check(cluster.nodes[1], client, topic, partitions_of(topic, COUNT))
-        for check in (namespace, topic_limit, namesake, non_persistent, mutual_calls, takeover):
+        for check in (namespace, topic_limit, namesake, non_persistent, schema_redirect, mutual_calls, takeover):
             check(cluster, client)
 
 
@@ -106,8 +107,12 @@ def policies(node, client, topic, names):
     node.call("POST", f"{path}/dispatchRate", {"dispatchThrottlingRateInMsg": 900, "wholeTopic": True})
     node.call("POST", f"{path}/permissions/clerk", ["consume"])
     node.call("PUT", f"{path}/subscription/s/properties", {"k": "v"})
+    node.call("POST", f"{path}/subscription/s/pause")
     node.call("POST", f"{path}/partitions", 9)
     names = partitions_of(topic, 9)
+    # This one is alone in its shard.
+    node.call("DELETE", topic_path(names[4]))
+    same([it["subscriptions"]["s"]["pelton"]["paused"] for it in each(node, names, "stats")], [True] * 9)
     same(each(node, names, "subscription/s/properties"), [{"k": "v"}] * 9)
     same(each(node, names, "messageTTL?applied=true"), [600, 60, *[600] * 7])
     rates = [it["dispatchThrottlingRateInMsg"] for it in each(node, names[:6], "dispatchRate?applied=true")]
@@ -135,6 +140,8 @@ def limits(node, client, topic, names):
     with contextlib.closing(subscribe(client, names[2])):
         refuses(pulsar.ConsumerBusy, lambda: client.subscribe(names[2], "other"))
     node.call("POST", f"{path}/maxSubscriptionsPerTopic", 2)
+    with contextlib.closing(client.create_reader(names[2], pulsar.MessageId.earliest)):
+        same(node.ask("PUT", f"{path}/subscription/second").status, 409)
     node.call("PUT", f"{topic_path(names[2])}/subscription/second")
     same([node.ask("PUT", f"{topic_path(it)}/subscription/third").status for it in (topic, names[2])], [409] * 2)
     send(client, names[2], numbers(1, 2))
@@ -154,6 +161,9 @@ def schemas(node, client, topic, names):
     text, order = pulsar.schema.StringSchema(), pulsar.schema.JsonSchema(Order)
     send(client, names[3], [b"untyped"])
     refuses(pulsar.IncompatibleSchema, lambda: client.subscribe(names[1], "s", schema=text))
+    node.call("POST", f"{topic_path(names[4])}/terminate")
+    refuses(pulsar.TopicTerminated, lambda: client.create_producer(names[4], schema=order))
+    same(node.ask("GET", schema_path(topic)).status, 404)
     with contextlib.closing(client.create_producer(names[1], schema=text)) as producer:
         producer.send("typed")
     same([node.get(schema_path(it))["type"] for it in (topic, names[2])], ["STRING"] * 2)
@@ -295,6 +305,17 @@ def non_persistent(cluster, client):
     with contextlib.closing(subscribe(client, topic)) as consumer:
         send_each(client, names, 1)
         same(sorted(receive(consumer).topic_name() for _ in names), names)
+
+
+def schema_redirect(cluster, _client):
+    """An earlier release redirects the request to the home of the persistent name, which must end the loop."""
+    topic = "non-persistent://public/default/fleeting"
+    owner = cluster.owner(topic)
+    other = next(node for node in cluster.nodes if node is not owner)
+    redirect = request("GET", other.admin_url + schema_path(topic))
+    same((redirect.status, request("GET", redirect.location).json()["type"]), (307, "STRING"))
+    again = request("GET", redirect.location.replace(owner.admin_url, other.admin_url))
+    assert again.status == 503 and "earlier release" in again.text, again
 
 
 def mutual_calls(cluster, _client):

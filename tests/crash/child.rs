@@ -1,11 +1,11 @@
-//! The child process, which runs a synced workload and prints its confirmations until killed.
+//! The child process, which runs a durable workload and prints its confirmations until killed.
 
 use std::collections::VecDeque;
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pelton::{Consumer, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
+use pelton::{Consumer, Durability, Engine, InitialPosition, MoveError, Receipt, SubscriptionKind};
 
 /// Environment variable with the child's data directory.
 pub(crate) const DIR_VARIABLE: &str = "PELTON_CRASH_CHILD_DIR";
@@ -32,10 +32,14 @@ pub(crate) enum Workload {
     Shrinking,
     /// The same, after repairing a log and the metadata.
     Repairing,
+    /// Like `Plain`, on a `Written` topic with a mapped tail.
+    Mapped,
+    /// The same, during continuous migrations and backups.
+    MappedMoving,
 }
 
 impl Workload {
-    const ALL: [Workload; 7] = [
+    const ALL: [Workload; 9] = [
         Self::Plain,
         Self::Moving,
         Self::Collecting,
@@ -43,10 +47,16 @@ impl Workload {
         Self::Upgrading,
         Self::Shrinking,
         Self::Repairing,
+        Self::Mapped,
+        Self::MappedMoving,
     ];
 
     fn collects(self) -> bool {
-        !matches!(self, Self::Plain | Self::Moving)
+        !matches!(self, Self::Plain | Self::Moving) && !self.is_mapped()
+    }
+
+    pub(crate) fn is_mapped(self) -> bool {
+        matches!(self, Self::Mapped | Self::MappedMoving)
     }
 
     /// Returns whether the work under test is done while the directory is opened.
@@ -97,6 +107,8 @@ impl Workload {
             Self::Moving => &["m"],
             Self::Collecting => &["f"],
             Self::MovingPacks => &["m", "l"],
+            Self::Mapped => &["d"],
+            Self::MappedMoving => &["d", "m", "b"],
         }
     }
 
@@ -112,11 +124,16 @@ impl Workload {
             false => Engine::builder(dir).segment_bytes(SEGMENT_BYTES),
         };
         let shards = match self {
-            Self::Plain | Self::Collecting | Self::Shrinking | Self::Repairing => 1,
-            Self::Moving | Self::MovingPacks | Self::Upgrading => 2,
+            Self::Plain | Self::Collecting | Self::Shrinking | Self::Repairing | Self::Mapped => 1,
+            Self::Moving | Self::MovingPacks | Self::Upgrading | Self::MappedMoving => 2,
         };
-        let engine = builder.shards(shards).open();
-        engine.unwrap_or_else(|error| panic!("open failed: {error}"))
+        let engine = builder.shards(shards).mapped_tail(self.is_mapped()).open();
+        let engine = engine.unwrap_or_else(|error| panic!("open failed: {error}"));
+        if self.is_mapped() {
+            let topic = engine.topic(TOPIC).durability(Durability::Written);
+            topic.open().expect("the topic opens");
+        }
+        engine
     }
 }
 
@@ -156,6 +173,11 @@ pub(crate) fn subscribe_to(engine: &Engine, topic: &str, kind: SubscriptionKind)
         .expect("the subscription attaches")
 }
 
+/// Returns the folder for the backups of the data directory `dir`.
+pub(crate) fn backups_of(dir: &Path) -> PathBuf {
+    dir.with_extension("backups")
+}
+
 /// Runs the workload forever if this process is the child.
 pub(crate) fn run_if_child() -> bool {
     let Ok(dir) = std::env::var(DIR_VARIABLE) else {
@@ -180,11 +202,16 @@ pub(crate) fn run_if_child() -> bool {
     let topic = engine.topic(TOPIC).open().expect("the topic opens");
     let mut producer = topic.producer().open().expect("the producer attaches");
     let mut out = std::io::stdout();
-    let mut moving = None;
+    let (mut moving, mut backup) = (None, None);
+    // A flush of acks also writes the entries, and a kill should find some that are not written.
+    let flush_every = if workload.is_mapped() { 512 } else { 32 };
     let mut owed: VecDeque<(u64, Receipt)> = VecDeque::new();
     let mut acked: Vec<u64> = Vec::new();
     for next in first.. {
         let receipt = producer.send(payload(next)).expect("send succeeds");
+        if workload.is_mapped() && receipt.try_get().is_some() {
+            writeln!(out, "d {next}").expect("the parent reads");
+        }
         owed.push_back((next, receipt));
         // Vary the messages in flight up to 16, so that commits differ in size.
         while owed.len() > (next % 16) as usize {
@@ -192,7 +219,20 @@ pub(crate) fn run_if_child() -> bool {
             receipt.wait().expect("it becomes durable");
             writeln!(out, "r {number}").expect("the parent reads");
         }
-        if workload == Workload::Moving {
+        // The pauses between backups and between migrations let a mapped tail open.
+        if workload == Workload::MappedMoving && (backup.is_some() || next.is_multiple_of(700)) {
+            let backups = backups_of(Path::new(&dir));
+            let begin = || engine.begin_backup(backups.join(next.to_string()));
+            std::fs::create_dir_all(&backups).expect("a folder");
+            if let Some(report) = backup.get_or_insert_with(begin).try_take() {
+                backup = None;
+                std::fs::remove_dir_all(report.expect("a backup").path).expect("it is removed");
+                writeln!(out, "b {next}").expect("the parent reads");
+            }
+        }
+        if workload == Workload::Moving
+            || workload == Workload::MappedMoving && (moving.is_some() || next.is_multiple_of(300))
+        {
             let there = 1 - topic.shard() as u32;
             let begin = || engine.begin_move_topic(TOPIC, there, "crash");
             if let Some(moved) = moving.get_or_insert_with(begin).try_take() {
@@ -215,7 +255,7 @@ pub(crate) fn run_if_child() -> bool {
                 acked.push(number);
             }
         }
-        if next.is_multiple_of(32) && !acked.is_empty() {
+        if next.is_multiple_of(flush_every) && !acked.is_empty() {
             consumer.flush_acks().expect("the acks become durable");
             for number in acked.drain(..) {
                 writeln!(out, "a {number}").expect("the parent reads");

@@ -1,10 +1,12 @@
 //! The library on a full file system, which `tests/full_disk.sh` provides.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use pelton::{Consumer, Durability, Engine, Producer, ReceiptError, SendError};
+use pelton::{Consumer, Durability, Engine, OpenError, Producer, ReceiptError, SendError};
 
 use crate::child::{SEGMENT_BYTES, SUBSCRIPTION, TOPIC, number, payload, subscribe};
 use crate::faults::{DEADLINE, MESSAGES_MAX, fill, producer, send};
@@ -225,4 +227,36 @@ fn a_disk_that_fills_while_segments_grow_can_be_drained_repeatedly() {
             engine.abort();
         }
     }
+}
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_mapped_tail_loses_no_receipt_when_the_disk_fills() {
+    let (folder, mut backlog) = (folder(), Backlog::default());
+    fill_except(folder.path(), 40 << 20);
+    // The later opens replay on a full disk, and may find no room for a new tail file.
+    for round in 0..3 {
+        let builder = Engine::builder(folder.path().join("data")).segment_bytes(SEGMENT_BYTES);
+        let engine = match builder.mapped_tail(true).open() {
+            Err(OpenError::MapTail { source, .. }) if source.kind() == ErrorKind::Unsupported => {
+                let kind = Command::new("stat")
+                    .args(["-fc", "%T"])
+                    .arg(folder.path())
+                    .output();
+                return assert_eq!(kind.expect("it runs").stdout, b"btrfs\n");
+            }
+            opened => opened.expect("it opens"),
+        };
+        let topic = engine.topic(TOPIC).durability(Durability::Written);
+        topic.open().expect("the topic opens");
+        drop(subscribe(&engine));
+        let consumer = backlog.consume(&engine, Some(500), |_| round == 2);
+        consumer.close().expect("space is reserved for acks");
+        if round == 2 {
+            backlog.await_room(&mut producer(&engine));
+        }
+        backlog.send_until_refused(&engine);
+        engine.abort();
+    }
+    backlog.consume(&open(folder.path(), 1 << 30), None, |_| false);
 }

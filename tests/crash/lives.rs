@@ -9,7 +9,8 @@ use std::time::Duration;
 use pelton::{Engine, SubscriptionKind};
 
 use crate::child::{
-    DIR_VARIABLE, FIRST_VARIABLE, SUBSCRIPTION, WORKLOAD_VARIABLE, Workload, number, subscribe_to,
+    DIR_VARIABLE, FIRST_VARIABLE, SUBSCRIPTION, WORKLOAD_VARIABLE, Workload, backups_of, number,
+    subscribe_to,
 };
 use crate::power::LoopDisk;
 
@@ -76,17 +77,29 @@ impl CrashLoop {
         if upgrades {
             self.receipted.clear();
         }
+        let first = self.next;
+        self.end_one(self.workload.works_at_open() && self.runs % 3 != 2 && self.runs > 1);
+        let is_killed = matches!(self.home, Storage::Directory(_));
+        if self.workload.is_mapped() && is_killed && self.runs.is_multiple_of(2) {
+            // The next child has the tail file to replay.
+            self.end_one(true);
+        }
+        self.check(first);
+    }
+
+    fn end_one(&mut self, is_during_open: bool) {
         let mut child = self.start();
         let mut highest = self.listen(&mut child, 1);
         let works_at_open = self.workload.works_at_open();
-        if works_at_open && self.runs % 3 != 2 && self.runs > 1 {
+        if is_during_open {
             // The child is about to open the directory, which takes about as long as the last time.
             let wait_us = self.rng.u64(..=self.child_open_us);
             std::thread::park_timeout(Duration::from_micros(wait_us));
         } else {
             let clock = pelton::Clock::new();
             let started_ns = clock.now_ns();
-            highest = highest.max(self.listen(&mut child, u64::from(works_at_open)));
+            let times_open = works_at_open || self.workload.is_mapped();
+            highest = highest.max(self.listen(&mut child, times_open.into()));
             self.child_open_us = (clock.now_ns() - started_ns) / 1_000;
             let confirmations = self.rng.u64(..if works_at_open { 1_000 } else { 3_000 });
             highest = highest.max(self.listen(&mut child, confirmations));
@@ -111,7 +124,7 @@ impl CrashLoop {
             disk.swap();
         }
         self.next = self.next.max(highest + 10_000);
-        self.check();
+        let _ = std::fs::remove_dir_all(backups_of(self.home.path()));
     }
 
     fn has_all_events(&self) -> bool {
@@ -154,7 +167,9 @@ impl CrashLoop {
                     "r" => self.receipts += u64::from(self.receipted.insert(number)),
                     "a" => assert!(self.acked.insert(number), "{number} was acked twice"),
                     "i" => _ = self.undecided.insert(number),
-                    "o" | "m" | "f" | "l" => *self.events.entry(told.0.into()).or_default() += 1,
+                    "o" | "m" | "f" | "l" | "d" | "b" => {
+                        *self.events.entry(told.0.into()).or_default() += 1
+                    }
                     _ => heard -= 1,
                 }
             }
@@ -163,8 +178,9 @@ impl CrashLoop {
         highest
     }
 
-    /// Checks that every receipted, unacked message is recovered once and in order.
-    fn check(&mut self) {
+    /// Checks that every receipted, unacked message is recovered once and in order. `first` is the
+    /// first number that was sent since the previous check.
+    fn check(&mut self, first: u64) {
         let clock = pelton::Clock::new();
         let started_ns = clock.now_ns();
         let engine = self.workload.open(self.home.path());
@@ -173,12 +189,26 @@ impl CrashLoop {
         if self.workload == Workload::Upgrading {
             crate::upgrade::check(&engine);
         }
+        let stats = engine.stats().expect("the engine answers");
+        let mut notes = stats.shards.iter().flat_map(|it| &it.notes);
+        if notes.any(|it| it.contains("replayed") && !it.contains("replayed 0 ")) {
+            *self.events.entry("replays".into()).or_default() += 1;
+        }
+        // A power cut may take the newest entries and acks of a `Written` topic, but no entry before
+        // one that is left.
+        let may_lose_newest = self.workload.is_mapped() && matches!(self.home, Storage::Disk(_));
+        if may_lose_newest {
+            self.undecided.append(&mut self.acked);
+        }
         let mut seen = BTreeSet::new();
         for topic in self.workload.topics() {
             self.read_backlog(&engine, topic, &mut seen);
         }
+        let newest = seen.last().copied().max(first.checked_sub(1));
         for lost in self.receipted.difference(&seen) {
-            let gone = self.acked.contains(lost) || self.undecided.contains(lost);
+            let gone = self.acked.contains(lost)
+                || self.undecided.contains(lost)
+                || may_lose_newest && Some(*lost) > newest;
             assert!(gone, "{lost} was receipted and is lost ({self:?})");
         }
         // Recovery has resolved the unconfirmed acks.

@@ -1,4 +1,4 @@
-//! Kills a synced workload at random points. Receipted messages must survive, acked ones must not
+//! Kills a durable workload at random points. Receipted messages must survive, acked ones must not
 //! return, and only published ones may be delivered.
 //!
 //! The test runs itself as a child, which prints `r N` when message N is receipted and `a N` when
@@ -20,6 +20,8 @@ mod faults;
 #[cfg(test)]
 mod full;
 mod lives;
+#[path = "../mappable.rs"]
+mod mappable;
 mod power;
 #[path = "../skip.rs"]
 mod skip;
@@ -99,6 +101,20 @@ mod tests {
     fn nothing_promised_is_lost_when_the_process_is_killed_while_shrinking_or_repairing() {
         kill(Workload::Shrinking);
         kill(Workload::Repairing);
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_process_is_killed_with_a_mapped_tail() {
+        for workload in [Workload::Mapped, Workload::MappedMoving] {
+            if let Some(dir) = crate::mappable::mappable_dir() {
+                lives(Storage::Directory(dir), workload, number("CRASH_RUNS", 10));
+            }
+        }
+    }
+
+    #[test]
+    fn nothing_promised_is_lost_when_the_power_is_cut_with_a_mapped_tail() {
+        cut_power(&[Workload::Mapped]);
     }
 
     #[test]

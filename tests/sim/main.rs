@@ -103,19 +103,27 @@ mod tests {
         let totals = run_all(run_tails, 1);
         assert!(totals.appended > totals.entries / 4 && totals.leased > totals.delivered / 16);
         assert!(totals.switches > 0 && totals.revocations > 0 && totals.moves > 0);
+        assert!(totals.taken_by_turn > 0 && totals.taken_by_key > 0);
+        assert!(totals.rated > 0 && totals.timed > 0 && totals.expired > 0);
+        assert!(totals.numbered > 0 && totals.duplicates > 0 && totals.under_quota > 0);
     }
 
     #[test]
     fn regression_seeds_pass() {
         let general =
             [3_415, 3_568, 3_903, 4_966, 4_991, 47_321].map(|seed| (run_seed as Run, seed));
-        let others: [(Run, u64); 6] = [
+        let others: [(Run, u64); 11] = [
             (run_packs, 97),
             (run_packs, 76),
             (run_times, 7_756),
             (run_moves, 3_601),
             (run_packs, 623),
             (run_packs, 718),
+            (run_tails, 8_224),
+            (run_tails, 2_680),
+            (run_tails, 7_929),
+            (run_tails, 1_746),
+            (run_tails, 8_704),
         ];
         for (run, seed) in general.into_iter().chain(others) {
             if let Err(failure) = run(seed, STEPS as usize) {

@@ -80,7 +80,7 @@ const ALLOWED: [(&str, &[&str]); 20] = [
     ("pelton-rings", &[]),
     ("pelton-sys", &[]),
     ("pelton-flow", &[]),
-    ("pelton-storage", &["pelton-rings"]),
+    ("pelton-storage", &["pelton-rings", "pelton-flow"]),
     ("pelton-wire", &[]),
     ("pelton-balance", &[]),
     ("pelton-metrics", &[]),

@@ -232,12 +232,13 @@ impl Scan {
             }
         };
         let progress = self.step_by_time(since_ms, format, topic, log)?;
+        let has_gap = || topic.has_gap_from(&InitialPosition::Since(since_ms).into(), log, 0);
         if matches!(progress, Progress::Done)
-            && sought_subscription(&self.request).is_some()
+            && (sought_subscription(&self.request).is_some() || has_gap())
             && self.next <= log.first(slot)
             && self.next == log.first_published_since(slot, since_ms)
         {
-            // The time leads to the same entry, and tells the seek whether it is out of range.
+            // The time leads to the same entry, and tells the request whether it is out of range.
             return Ok(progress);
         }
         if let (Progress::Done, Some(start)) = (&progress, start_mut(&mut self.request)) {

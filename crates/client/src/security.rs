@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::error::ClientError;
 
 /// The files that [`Security`] is read from.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct SecurityFiles {
     /// A file with one token.
     pub token: Option<PathBuf>,
@@ -22,6 +22,13 @@ pub struct SecurityFiles {
     pub tls_ca: Option<PathBuf>,
     /// A client certificate chain and its private key, in PEM.
     pub tls_identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// Omits the paths, since users also give a credential in place of one.
+impl fmt::Debug for SecurityFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SecurityFiles").finish_non_exhaustive()
+    }
 }
 
 /// Credentials and trusted certificates. The default has no credentials.
@@ -128,10 +135,16 @@ fn file_error(
     path: &Path,
     remedy: &'static str,
 ) -> impl Fn(String) -> ClientError {
-    move |why| ClientError::File {
-        what,
-        path: path.to_owned(),
-        why,
-        remedy,
+    move |why| {
+        let (path, why) = match text::shown_path(path) {
+            Some(path) => (path.into(), why),
+            None => (text::REDACTED.into(), text::HIDDEN_PATH.to_owned()),
+        };
+        ClientError::File {
+            what,
+            path,
+            why,
+            remedy,
+        }
     }
 }

@@ -25,10 +25,11 @@
 //! | `bucket`, `servers`, `nats`, `objects` | key-value mirrors, connections to NATS and the object store |
 //! | `elections` | announces the new leaders of streams |
 //! | `holds` | delays writes for a backup or a full JetStream |
-//! | `security` | credentials and TLS for NATS |
+//! | `security`, `aws_variables` | credentials and TLS for NATS; the settings of the object store |
 //! | `threads`, `options`, `sealed`, `error` | runtimes, configuration, checksummed values and errors |
 #![forbid(unsafe_code)]
 
+mod aws_variables;
 mod backup;
 mod bucket;
 mod calls;

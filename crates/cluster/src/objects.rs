@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
-use pelton_shard::text::without_secrets;
+use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
+use pelton_shard::text::{argument_without_secrets, without_secrets};
 
+use crate::aws_variables::Variables;
 use crate::error::{Error, Result};
 use crate::holds::{Hold, Holds};
 
@@ -39,14 +39,15 @@ impl Objects {
         let invalid = || {
             Error::Options(format!(
                 "the object store {:?} is not of the form s3://BUCKET/PREFIX",
-                without_secrets(url)
+                argument_without_secrets(url)
             ))
         };
         let rest = url.strip_prefix("s3://").ok_or_else(invalid)?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        // Keys in the URL would be sent as the name of the bucket.
-        let has_keys = bucket.contains('@') || (bucket.contains(':') && prefix.contains('@'));
-        let is_bucket = !bucket.is_empty() && !has_keys;
+        // Keys in the URL would be sent as the name of the bucket. Ceph has names like `tenant:bucket`.
+        let has_keys = bucket.contains(':') && prefix.contains('@');
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte);
+        let is_bucket = !bucket.is_empty() && bucket.bytes().all(is_allowed) && !has_keys;
         let prefix = Path::parse(prefix).ok().filter(|_| is_bucket);
         let prefix = prefix.ok_or_else(invalid)?;
         // The HTTP client uses the process's provider. A program may have installed its own.
@@ -57,10 +58,11 @@ impl Objects {
             retry_timeout: Duration::from_secs(5),
             ..RetryConfig::default()
         };
-        let builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-        check_endpoint(&builder)?;
-        check_keys(&builder)?;
-        let store = Arc::new(builder.with_retry(retry).build().map_err(failed)?);
+        let variables = Variables::new(std::env::vars_os())?;
+        let store = variables.builder(bucket)?.with_retry(retry).build();
+        let store = Arc::new(
+            store.map_err(|error| variables.blame(&error).unwrap_or_else(|| failed(error)))?,
+        );
         Ok(Objects::with_store(store, prefix))
     }
 
@@ -179,49 +181,6 @@ pub(crate) async fn retry_briefly<T, F: Future<Output = Result<T>>>(
     attempt().await
 }
 
-/// The client panics on an endpoint without a scheme, and names no variable when it refuses HTTP.
-fn check_endpoint(builder: &AmazonS3Builder) -> Result<()> {
-    let allows_http =
-        builder.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
-    let allows_http = allows_http
-        .is_some_and(|it| ["1", "true", "on", "yes", "y"].contains(&&*it.to_lowercase()));
-    let set = |key, variable| Some((builder.get_config_value(&key)?, variable));
-    let used = set(AmazonS3ConfigKey::S3Endpoint, "AWS_ENDPOINT_URL_S3")
-        .or_else(|| set(AmazonS3ConfigKey::Endpoint, "AWS_ENDPOINT"));
-    let Some((endpoint, variable)) = used else {
-        return Ok(());
-    };
-    let url = reqwest::Url::parse(&endpoint)
-        .ok()
-        .filter(|_| !endpoint.contains(char::is_whitespace));
-    let remedy = match url.as_ref().map(reqwest::Url::scheme) {
-        Some("https") => return Ok(()),
-        Some("http") if allows_http => return Ok(()),
-        Some("http") => "use https://, or set AWS_ALLOW_HTTP=true",
-        _ => "expected https://HOST[:PORT]",
-    };
-    Err(Error::Options(format!(
-        "{variable} is {:?}: {remedy}",
-        without_secrets(&endpoint)
-    )))
-}
-
-/// The client panics on a value that cannot be sent in a header.
-fn check_keys(builder: &AmazonS3Builder) -> Result<()> {
-    for (key, variable) in [
-        (AmazonS3ConfigKey::AccessKeyId, "AWS_ACCESS_KEY_ID"),
-        (AmazonS3ConfigKey::Token, "AWS_SESSION_TOKEN"),
-    ] {
-        let value = builder.get_config_value(&key).unwrap_or_default();
-        if value.contains(char::is_control) {
-            return Err(Error::Options(format!(
-                "{variable} contains a line break or another control character; remove it"
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// The message of a failed request names its cause only in its sources.
 fn failed(error: object_store::Error) -> Error {
     let sources = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
@@ -249,20 +208,17 @@ mod tests {
             store: "S3",
             source: body.into(),
         });
-        let builder = AmazonS3Builder::new;
         for (error, cause) in [
             (Err(refusal), "It has expired."),
             (Objects::new("s3://me:hunter2@b/p").map(drop), "s3://BUCKET"),
             (Objects::new("s3://me:hunter2/x@b").map(drop), "s3://BUCKET"),
             (Objects::new("http://me:hunter2@b").map(drop), "s3://BUCKET"),
+            (Objects::new("s3://me:hunter2 x@b").map(drop), "s3://BUCKET"),
             (
-                check_endpoint(&builder().with_endpoint("http://me:hunter2@s3")),
-                "AWS_ALLOW_HTTP",
+                Objects::new("s3://b?secret=hunter2").map(drop),
+                "s3://BUCKET",
             ),
-            (
-                check_keys(&builder().with_token("hunter2\n")),
-                "AWS_SESSION_TOKEN",
-            ),
+            (Objects::new("s3://my bucket").map(drop), "s3://BUCKET"),
         ] {
             let text = error.unwrap_err().to_string();
             assert!(text.contains(cause) && !text.contains("hunter2"), "{text}");

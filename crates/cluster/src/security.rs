@@ -63,7 +63,7 @@ pub(crate) fn secure(
     if let Some(path) = &options.credentials {
         let added =
             std::fs::read(path).and_then(|it| connect.credentials(&text::decode_armored(&it)));
-        connect = added.map_err(|it| unusable(path, it))?;
+        connect = added.map_err(|it| unusable("credentials", path, it))?;
     }
     if options.tls_ca.is_some() || options.tls_identity.is_some() {
         connect = connect
@@ -85,7 +85,8 @@ pub(crate) fn refusal_hint(options: &Options) -> String {
 }
 
 fn tls_config(options: &Options) -> Result<ClientConfig> {
-    let read_roots = |path| tls::read_roots(path).map_err(|it| unusable(path, it));
+    let read_roots =
+        |path| tls::read_roots(path).map_err(|it| unusable("CA certificates", path, it));
     let builder = tls::client_config(options.tls_ca.as_deref().map(read_roots).transpose()?);
     let Some((chain, key)) = options.tls_identity.clone() else {
         return Ok(builder.with_no_client_auth());
@@ -104,10 +105,13 @@ struct Identity {
 
 impl Identity {
     fn read(&self) -> Result<CertifiedKey> {
-        let chain = tls::read_certificates(&self.chain).map_err(|it| unusable(&self.chain, it))?;
-        let key = tls::read_private_key(&self.key).map_err(|it| unusable(&self.key, it))?;
+        let chain = tls::read_certificates(&self.chain)
+            .map_err(|it| unusable("client certificate", &self.chain, it))?;
+        let key = tls::read_private_key(&self.key)
+            .map_err(|it| unusable("private key", &self.key, it))?;
         CertifiedKey::from_der(chain, key, &tls::provider()).map_err(|it| {
             unusable(
+                "private key",
                 &self.key,
                 format_args!("it is not a key of {}: {it}", self.chain.display()),
             )
@@ -128,9 +132,12 @@ impl ResolvesClientCert for Identity {
     }
 }
 
-fn unusable(path: &Path, cause: impl Display) -> Error {
-    let path = text::without_secrets(&path.to_string_lossy());
-    Error::Options(format!("cannot use {path}: {cause}"))
+/// `what` is the expected content of the file, which stands for a path that cannot be shown.
+fn unusable(what: &str, path: &Path, cause: impl Display) -> Error {
+    Error::Options(match text::shown_path(path) {
+        Some(path) => format!("cannot use {path}: {cause}"),
+        None => format!("cannot use the NATS {what}: {}", text::HIDDEN_PATH),
+    })
 }
 
 #[cfg(test)]
@@ -144,6 +151,33 @@ mod tests {
             let connect = secure(ConnectOptions::new(), &Options::default(), &servers).unwrap();
             let setting = format!("\"tls_required\": {is_required}");
             assert!(format!("{connect:?}").contains(&setting), "{connect:?}");
+        }
+    }
+
+    #[test]
+    fn a_secret_in_place_of_its_path_is_not_shown() {
+        let seed = || Some(PathBuf::from("SUAHUNTER2"));
+        for options in [
+            Options {
+                credentials: seed(),
+                ..Options::default()
+            },
+            Options {
+                tls_ca: seed(),
+                ..Options::default()
+            },
+            Options {
+                tls_identity: seed().zip(seed()),
+                ..Options::default()
+            },
+        ] {
+            let error = secure(ConnectOptions::new(), &options, &[])
+                .unwrap_err()
+                .to_string();
+            assert!(
+                error.contains("no such file") && !error.contains("HUNTER2"),
+                "{error}"
+            );
         }
     }
 

@@ -1,6 +1,6 @@
 //! The threads of a node.
 
-use pelton_shard::reply;
+use pelton_shard::{reply, start_threads};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 
@@ -27,12 +27,14 @@ pub(crate) struct DataThreads {
 impl Threads {
     pub(crate) fn start() -> Result<Threads> {
         let start = |name| {
-            let mut builder = Builder::new_multi_thread();
-            let runtime = builder
-                .worker_threads(1)
-                .thread_name(name)
-                .enable_all()
-                .build();
+            let runtime = start_threads(|prepare| {
+                Builder::new_multi_thread()
+                    .worker_threads(1)
+                    .thread_name(name)
+                    .on_thread_start(prepare)
+                    .enable_all()
+                    .build()
+            });
             runtime.map_err(|error| {
                 Error::Local(format!("cannot start the cluster's threads: {error}"))
             })
@@ -80,4 +82,23 @@ pub(crate) async fn run_on<T: Send + 'static>(
         .await
         .and_then(Result::ok)
         .unwrap_or(Err(Error::Closed))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn workers_and_blocking_threads_block_sigterm() {
+        fn blocks_sigterm() -> bool {
+            let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+            let mask = status.lines().find_map(|it| it.strip_prefix("SigBlk:\t"));
+            u64::from_str_radix(mask.unwrap(), 16).unwrap() & 1 << 14 != 0
+        }
+        let threads = Threads::start().unwrap();
+        let blocking = threads.data.bulk.spawn_blocking(blocks_sigterm);
+        let both = threads.run(async { Ok((blocks_sigterm(), blocking.await.unwrap())) });
+        assert_eq!(both.unwrap(), (true, true));
+        assert!(!blocks_sigterm());
+    }
 }

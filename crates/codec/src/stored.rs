@@ -67,5 +67,7 @@ fn looks_like_pulsar(body: &[u8]) -> bool {
 #[must_use]
 pub fn pulsar_publish_time(body: &[u8]) -> Option<u64> {
     let entry = looks_like_pulsar(body).then(|| Entry::decode_trusted(body))?;
-    Some(entry.ok()?.metadata.publish_time)
+    // Clients write a time before 1970 as a negative number in the unsigned field.
+    let unix_ms = entry.ok()?.metadata.publish_time.cast_signed();
+    Some(unix_ms.max(0).cast_unsigned())
 }

@@ -11,7 +11,7 @@ use clap::{ArgMatches, Args, Command};
 use pelton_load::text;
 use toml::{Spanned, Value};
 
-use crate::outcome::CliError;
+use crate::outcome::{CliError, usage_error_text};
 
 /// Flags that have no configuration key.
 pub(crate) const NOT_KEYS: [&str; 2] = ["config", "print_config"];
@@ -97,7 +97,7 @@ pub(crate) fn command<T: Args>(name: &'static str) -> Command {
 }
 
 fn first_line(error: &clap::Error) -> String {
-    let text = error.to_string();
+    let text = usage_error_text(error);
     let line = text.lines().next().unwrap_or_default();
     line.trim_start_matches("error: ").to_owned()
 }

@@ -6,10 +6,11 @@ use std::{
     process::ExitCode,
 };
 
+use clap::error::ContextKind;
 use pelton_client::ClientError;
 use pelton_load::LoadError;
 use pelton_load::render::style::{BOLD_RED, PLAIN};
-use pelton_load::text::{is_unprintable, printable, without_secrets};
+use pelton_load::text::{argument_without_secrets, is_unprintable, printable, without_secrets};
 
 /// The reason for a non-zero exit code.
 #[derive(Debug)]
@@ -62,7 +63,11 @@ pub(crate) fn json_line(json: impl fmt::Display) -> String {
     let mut line = String::new();
     for c in json.to_string().trim_end().chars() {
         match is_unprintable(c) && !c.is_ascii_whitespace() {
-            true => line += &format!("\\u{:04x}", u32::from(c)),
+            true => {
+                for unit in c.encode_utf16(&mut [0; 2]) {
+                    line += &format!("\\u{unit:04x}");
+                }
+            }
             false => line.push(c),
         }
     }
@@ -93,11 +98,26 @@ pub(crate) fn fail(line: &str, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Like [`clap::Error::exit`], but hides credentials in the arguments that the error quotes.
+/// Returns the text of a usage error. In the arguments that it quotes, credentials are hidden and control
+/// characters are escaped.
+pub(crate) fn usage_error_text(error: &clap::Error) -> String {
+    let mut text = error.to_string();
+    let kinds = [
+        ContextKind::InvalidValue,
+        ContextKind::InvalidArg,
+        ContextKind::InvalidSubcommand,
+    ];
+    for argument in kinds.into_iter().filter_map(|kind| error.get(kind)) {
+        let argument = argument.to_string();
+        text = text.replace(&argument, &printable(&argument_without_secrets(&argument)));
+    }
+    without_secrets(&text)
+}
+
+/// Like [`clap::Error::exit`], with the text of [`usage_error_text`].
 pub(crate) fn exit_with(error: &clap::Error) -> ! {
-    let text = error.to_string();
-    let hidden = without_secrets(&text);
-    if !error.use_stderr() || hidden == text {
+    let hidden = usage_error_text(error);
+    if !error.use_stderr() || hidden == error.to_string() {
         error.exit();
     }
     let _ = writeln!(io::stderr(), "{}", hidden.trim_end());
@@ -107,4 +127,17 @@ pub(crate) fn exit_with(error: &clap::Error) -> ! {
 /// Prints a remark to standard error.
 pub(crate) fn warn(line: &str) {
     let _ = writeln!(io::stderr(), "pelton: {}", printable(line));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_lines_escape_invisible_characters_and_keep_their_value() {
+        let name = serde_json::json!("a\u{202e}\u{200b}\u{e0041}");
+        let line = json_line(&name);
+        assert_eq!(line, "\"a\\u202e\\u200b\\udb40\\udc41\"\n");
+        assert_eq!(line.parse::<serde_json::Value>().unwrap(), name);
+    }
 }

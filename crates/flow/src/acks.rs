@@ -1,7 +1,10 @@
 //! A consumer's acks, kept as ranges in shared words.
 
 use std::ops::Range;
+use std::sync::OnceLock;
 
+use crate::counted::Counted;
+use crate::scattered::ScatteredAcks;
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// A word has the count in its low bits, then [`QUIET`], and then the end of the range.
@@ -12,19 +15,7 @@ const END_MAX: u64 = u64::MAX >> END_SHIFT;
 
 /// The words for acks that do not continue the first. A Shared consumer has a range for every turn
 /// that it gets: 25 in half of the default window.
-const EXTRA_WORDS: usize = if cfg!(loom) { 1 } else { 29 };
-
-/// The outcome of adding acks to a consumer's counter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum Counted {
-    /// Counted, and the shard must be told.
-    Notify,
-    /// Counted. The shard was told of earlier ones, or collects them in its own time.
-    Quiet,
-    /// Not counted: they continue no range, and no word is free.
-    Refused,
-}
+const EXTRA_WORDS: usize = if cfg!(loom) { 1 } else { 27 };
 
 /// The ranges of acked ordinals that the shard has not collected yet.
 ///
@@ -33,12 +24,14 @@ pub enum Counted {
 // Acks are frequent, and must not evict the permits that every delivery reads.
 #[repr(C, align(128))]
 pub(crate) struct AckCounter {
-    /// Only this word can be [`QUIET`].
+    /// The extra words are never [`QUIET`].
     first: AtomicU64,
     /// Set before an extra word is first used, so that the shard need not read them until then.
     has_extras: AtomicBool,
     /// The extra word that was used last.
     latest: AtomicU64,
+    /// Takes the place of the extra words for a consumer whose entries are not consecutive.
+    scattered: OnceLock<Box<ScatteredAcks>>,
     extras: [AtomicU64; EXTRA_WORDS],
 }
 
@@ -75,6 +68,7 @@ impl AckCounter {
             first: AtomicU64::new(0),
             has_extras: AtomicBool::new(false),
             latest: AtomicU64::new(0),
+            scattered: OnceLock::new(),
             extras: std::array::from_fn(|_| AtomicU64::new(0)),
         }
     }
@@ -101,10 +95,20 @@ impl AckCounter {
         if first > END_MAX - COUNT_MAX {
             return Counted::Refused;
         }
-        match extend(&self.first, first, entries) {
+        let mut counted = extend(&self.first, first, entries);
+        if let (Counted::Refused, Some(scattered)) = (counted, self.scattered.get()) {
+            counted = scattered.add(first, entries);
+        }
+        match counted {
             Counted::Refused => self.add_extra(first, entries),
             counted => counted,
         }
+    }
+
+    /// Makes room for acks of entries that are not consecutive. Acks must not be quiet.
+    pub(crate) fn expect_scattered(&self) {
+        self.has_extras.store(true, Ordering::Relaxed);
+        (self.scattered).get_or_init(|| Box::new(ScatteredAcks::new()));
     }
 
     #[inline(always)]
@@ -144,6 +148,9 @@ impl AckCounter {
         let words = older.iter().chain(newer);
         let used = words.filter(|it| it.load(Ordering::Relaxed) != 0);
         ranges.extend(used.map(take_range));
+        if let Some(scattered) = self.scattered.get() {
+            scattered.take(ranges);
+        }
     }
 
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.
@@ -152,7 +159,8 @@ impl AckCounter {
             true => self.first.fetch_or(QUIET, Ordering::AcqRel),
             false => self.first.fetch_and(!QUIET, Ordering::AcqRel),
         };
-        word & COUNT_MAX != 0
+        let scattered = self.scattered.get();
+        scattered.is_some_and(|it| it.set_quiet(is_quiet)) || word & COUNT_MAX != 0
     }
 }
 

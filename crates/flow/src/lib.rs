@@ -5,18 +5,26 @@
 //!
 //! A dispatch pass gets an [`Allowance`] from the [`Limiter`], plans its reads with a [`Budget`],
 //! and reports what it spent. [`Coordinator`] and [`Lessee`] share a limit across shards.
+//!
+//! A consumer with a read lease needs no pass. It stays within [`LeaseTerms`], for which the shard has
+//! reserved [`LeaseTokens`]. A [`Judge`] decides about each entry in both cases.
 #![forbid(unsafe_code)]
 
 mod acks;
 mod admission;
 mod average;
+mod counted;
+mod judge;
 mod lease;
+mod lease_tokens;
 mod limiter;
 mod permits;
 mod rate;
 mod read_plan;
+mod scattered;
 mod scope;
 mod sync;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -24,15 +32,21 @@ mod timings;
 mod token_bucket;
 mod units;
 
-pub use acks::Counted;
 pub use admission::{Admission, CONTROL_BURST, CONTROL_PER_S, ControlQuota};
 pub use average::Average;
+pub use counted::Counted;
+pub use judge::{
+    Admit, Filter, Halt, HashSet16, Judge, Judged, Judgement, PermitsLeft, Unlimited, expires_ms,
+    routing_hash,
+};
 pub use lease::{Coordinator, Lease, LeaseRequest, Lessee};
+pub use lease_tokens::{LeaseTokens, Spent};
 pub use limiter::{Allowance, Limiter, PassOutcome, Reservation, Terms};
 pub use permits::{AVAILABLE_MAX, Account, AckSender, Grant, Granter, Permits};
 pub use rate::{DispatchRate, Limits, PublishRate, Rate, is_exempt};
 pub use read_plan::{Budget, Stop};
 pub use scope::{Scope, ScopeKind, Unit, Wake};
+pub use terms::{Amounts, LeaseRules, LeaseTerms, Need, SharedTerms};
 pub use throttle::{Throttle, ThrottleCounts, Withheld};
 pub use timings::Timing;
 pub use token_bucket::TokenBucket;

@@ -227,6 +227,12 @@ impl Allowance {
         self.first_counts || self.entries.0 > 0
     }
 
+    /// Returns whether a bucket has no token left for the pass.
+    #[must_use]
+    pub fn is_spent(&self) -> bool {
+        self.left().is_spent()
+    }
+
     /// Returns whether a step is in progress and tokens remain for it.
     fn is_cut_short(&self) -> bool {
         self.messages > 0 && self.bytes > 0 && self.step.is_some_and(|step| step.begun)

@@ -9,7 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Messages;
-use crate::acks::{AckCounter, Counted};
+use crate::acks::AckCounter;
+use crate::counted::Counted;
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::timings::{Timing, Timings};
 
@@ -181,7 +182,7 @@ pub struct AckSender(Arc<Permits>);
 
 impl AckSender {
     /// Acks `entries` (at least 1) ordinals from `first` on, for [`Account::take_acks`]. The
-    /// acks that have not been taken yet can form 30 ranges of 65,535.
+    /// acks that have not been taken yet can form 28 ranges of 65,535.
     #[inline(always)]
     pub fn add(&self, first: u64, entries: u32) -> Counted {
         self.0.acks.add(first, entries)
@@ -241,6 +242,12 @@ impl Account {
     /// Sets whether later acks are [`Counted::Quiet`]. Returns whether any are waiting.
     pub fn set_quiet_acks(&self, is_quiet: bool) -> bool {
         self.permits.acks.set_quiet(is_quiet)
+    }
+
+    /// Sets aside 4 KiB in which the consumer can count acks of entries that are not consecutive.
+    /// Acks must not be [quiet](Account::set_quiet_acks) at the time.
+    pub fn expect_scattered_acks(&self) {
+        self.permits.acks.expect_scattered();
     }
 
     /// Removes the consumer's oldest latency sample, if its ordinal is below `end`.

@@ -109,6 +109,12 @@ impl TokenBucket {
         }
     }
 
+    /// Ends a reservation of `tokens` that were all spent by `by_ns`, which may be in the past. The
+    /// bucket refills from then on as if they had been debited at that time.
+    pub fn spend_reserved(&mut self, by_ns: u64, tokens: u64) {
+        self.settle(by_ns.max(self.refilled_ns), tokens, tokens);
+    }
+
     /// Returns the earliest nanosecond at which the balance reaches `tokens`. This is the last
     /// refill time if it already has, and `u64::MAX` if refill alone cannot reach it because tokens
     /// are reserved or leased.

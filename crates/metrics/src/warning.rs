@@ -13,9 +13,11 @@ pub enum Warning {
     DelayIgnored,
     /// An entry was receipted and discarded, because its topic has no subscription or retention.
     NoSubscription,
-    /// A seek landed later than asked, because the entries at its target were acked and removed.
-    /// Counts seeks, not messages.
+    /// A seek, or a new subscription or reader, skipped entries from its target on because they were
+    /// acked and removed. Counts these requests, not messages.
     SeekOutOfRange,
+    /// An entry was removed before a reader or non-durable subscription had received it.
+    ReaderOvertaken,
 }
 
 impl Warning {
@@ -25,6 +27,7 @@ impl Warning {
         Warning::DelayIgnored,
         Warning::NoSubscription,
         Warning::SeekOutOfRange,
+        Warning::ReaderOvertaken,
     ];
 
     /// Returns the `event` field of its log lines, which is also the `kind` label of its metric.
@@ -35,6 +38,7 @@ impl Warning {
             Warning::DelayIgnored => "delay_ignored",
             Warning::NoSubscription => "no_subscription",
             Warning::SeekOutOfRange => "seek_out_of_range",
+            Warning::ReaderOvertaken => "reader_overtaken",
         }
     }
 }

@@ -36,6 +36,7 @@ use std::time::Duration;
 use pelton_cluster::{Node, Options};
 use pelton_shard::cluster::{Endpoints, Host};
 use pelton_shard::fork::Process;
+use pelton_shard::text::make_absolute_unless_secret;
 use pelton_shard::{DROP_DEADLINE, ReplyFrom, ShardLoad, Volume, host_name, make_absolute, reply};
 
 use crate::error::FORKED;
@@ -130,7 +131,8 @@ impl PairBuilder {
         let identity = identity.flat_map(|(chain, key)| [chain, key]);
         let files = [&mut options.credentials, &mut options.tls_ca];
         let paths = identity.chain(files.into_iter().flatten());
-        paths.chain([&mut options.cache]).for_each(make_absolute);
+        paths.for_each(make_absolute_unless_secret);
+        make_absolute(&mut options.cache);
     }
 }
 

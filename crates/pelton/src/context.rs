@@ -109,8 +109,8 @@ impl TopicContext {
         let Some(cancellation) = cancellation else {
             return pending;
         };
-        let (shards, name) = (self.shards().clone(), self.name.clone());
-        let cancel = move || shards.detach(|| shards.owner_of(&name), cancellation);
+        let (shards, name, id) = (self.shards().clone(), self.name.clone(), self.id);
+        let cancel = move || shards.detach(id, || shards.owner_of(&name), cancellation);
         pending.cancel_on_drop(Box::new(cancel))
     }
 

@@ -154,12 +154,14 @@
 //! | [`Warning::DelayIgnored`] | [`SubscribeBuilder::delayed_delivery`] |
 //! | [`Warning::NoSubscription`] | [`Topic::create_subscription`] |
 //! | [`Warning::SeekOutOfRange`] | [`Policy::retention`] |
+//! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
 //!
 //! # Threads
 //!
 //! Each topic belongs to one [shard](Builder::shards), a thread named `pelton-shard-N`. Handles
-//! communicate with shards through ring buffers. On a memory topic, a plain message goes from its
-//! producer straight to a subscription's only consumer, and the shard accounts for it afterwards.
+//! communicate with shards through ring buffers. On a memory topic, a message usually goes from its
+//! producer straight to the consumers, within limits that the shard has set, and the shard accounts
+//! for it afterwards.
 //!
 //! - [`Engine`] and [`Topic`] can be shared between threads.
 //! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or clone a
@@ -213,6 +215,8 @@
 mod consumer;
 mod context;
 mod coop;
+mod crowd;
+mod eager;
 mod engine;
 mod error;
 mod link;
@@ -263,10 +267,10 @@ pub use pelton_shard::broker::keys::KeyRange;
 pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
     BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
-    DeadlineAction, DeduplicationLimits, Explanation, InitialPosition, KeyStats,
+    DeadlineAction, DeduplicationLimits, Explanation, FastPath, InitialPosition, KeyStats,
     MESSAGES_PER_ENTRY_MAX, MemoryPart, Obstacle, PausedBy, Policy, ProducerAccess, Properties,
-    Reason, Retention, SeekTo, StorageStats, SubscriptionKind, SubscriptionStats, Timestamps,
-    Tokens, TopicStats, TopicSummary, Waited, Why,
+    Reason, ReceiveFallback, Retention, SeekTo, SendFallback, StorageStats, SubscriptionKind,
+    SubscriptionPath, SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, Why,
 };
 // The machine baselines of `pelton bench`.
 #[doc(hidden)]

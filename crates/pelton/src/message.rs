@@ -67,10 +67,16 @@ impl Timestamp {
 
     /// Returns Unix milliseconds, or 0 if unset. Reads the clock only for a relative time.
     pub(crate) fn unix_ms(self, clock: &Clock) -> u64 {
+        self.resolve(|| clock.wall_ms())
+    }
+
+    /// Like [`Timestamp::unix_ms`], with another source of the present time.
+    #[inline(always)]
+    pub(crate) fn resolve(self, now_ms: impl FnOnce() -> u64) -> u64 {
         match self {
             Timestamp::Unset => 0,
             Timestamp::At(unix_ms) => unix_ms,
-            Timestamp::After(ms) => clock.wall_ms().saturating_add(ms),
+            Timestamp::After(ms) => now_ms().saturating_add(ms),
         }
     }
 }
@@ -135,6 +141,8 @@ impl<'a> Message<'a> {
     /// Only Shared and KeyShared subscriptions delay messages. The others deliver immediately, in
     /// order, unless they set [`delayed_delivery`](crate::SubscribeBuilder::delayed_delivery). A
     /// batch uses its latest time. The topic's [`Policy`](crate::Policy) can disable or limit delays.
+    /// A delay that does not end at least 100 ms before the topic's TTL is refused as
+    /// [`DelayTooLong`](crate::ReceiptError::DelayTooLong).
     #[must_use]
     pub fn deliver_at_ms(mut self, unix_ms: u64) -> Message<'a> {
         self.deliver = Timestamp::At(unix_ms);
@@ -194,6 +202,11 @@ impl<'a> Message<'a> {
             (self.deliver, self.deadline, self.sequence),
             (Timestamp::Unset, Timestamp::Unset, None)
         )
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_delayed(&self) -> bool {
+        !matches!(self.deliver, Timestamp::Unset)
     }
 
     /// Returns the encoded size of the message, including its header.

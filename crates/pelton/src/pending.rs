@@ -1,5 +1,6 @@
 //! Requests in flight.
 
+use std::cell::Cell;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::port::{Control, NoReply, PushError, ReplyFrom, ShardHandle};
+use crate::port::{NoReply, ReplyFrom};
 use crate::wait::{WaitPolicy, Waiter};
 
 /// The future result of a request, returned by the `begin` methods.
@@ -18,9 +19,16 @@ use crate::wait::{WaitPolicy, Waiter};
 /// executor, call [`wait`](Pending::wait), or pass it to
 /// [`Driver::run_until`](crate::Driver::run_until). Do not poll it after it has completed.
 ///
+/// # Order
+/// A send that follows the `begin` call is stored after the request has taken effect, if the request
+/// decides what becomes of the entry: it creates, attaches to, moves, pauses or deletes a
+/// subscription, changes a policy or a rate, terminates the topic or fences its producers. You need
+/// not await the result first. The topic's sends wait in their queues meanwhile, which on a durable
+/// topic can take as long as a write of its metadata.
+///
 /// # Cancel safety
-/// Dropping a `Pending` does not cancel a request that the shard has accepted. If the request opens
-/// a producer, consumer or handler, that handle is closed again before any later open.
+/// Dropping a `Pending` does not cancel the request. If the request opens a producer, consumer or
+/// handler, that handle is closed again before any later open.
 #[must_use = "dropping a `Pending` discards its result and closes any handle it opens"]
 pub struct Pending<T> {
     /// `None` once complete.
@@ -155,8 +163,31 @@ impl WaitPolicy {
         if !self.may_block() {
             return Err(would_block);
         }
-        begin().wait().unwrap_or(Err(would_block))
+        let pending = with_blocking_call(true, begin);
+        pending.wait().unwrap_or(Err(would_block))
     }
+}
+
+thread_local! {
+    static IS_BLOCKING_CALL: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Returns whether the caller will block for the result of a request that is begun now. No send can
+/// then be known to follow the request, so the topic's other producers need not wait for it.
+pub(crate) fn is_blocking_call() -> bool {
+    IS_BLOCKING_CALL.get()
+}
+
+/// Runs `begin` with that result of [`is_blocking_call`].
+pub(crate) fn with_blocking_call<T>(is_blocking: bool, begin: impl FnOnce() -> T) -> T {
+    struct Restore(bool);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            IS_BLOCKING_CALL.set(self.0);
+        }
+    }
+    let _restore = Restore(IS_BLOCKING_CALL.replace(is_blocking));
+    begin()
 }
 
 impl<T> Drop for Pending<T> {
@@ -202,9 +233,6 @@ struct Orphan<T> {
 }
 
 impl<T: 'static> Orphan<T> {
-    /// The request is abandoned if the control lane is still full after this many attempts.
-    const ATTEMPTS: u32 = 100;
-
     fn adopt(attempt: Attempt<T>) {
         let (put, take) = bounded(1);
         let _ = put.try_send(attempt);
@@ -218,7 +246,7 @@ impl<T: 'static> Orphan<T> {
 
     fn run(self: Arc<Self>) {
         let waker = Waker::from(Arc::clone(&self));
-        for _ in 0..Self::ATTEMPTS {
+        loop {
             let Ok(mut attempt) = self.take.try_recv() else {
                 return;
             };
@@ -232,7 +260,6 @@ impl<T: 'static> Orphan<T> {
                 return;
             }
         }
-        drop(self.take.try_recv());
     }
 }
 
@@ -240,44 +267,6 @@ impl<T: 'static> Wake for Orphan<T> {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::Release);
         self.run();
-    }
-}
-
-/// A control item on its way into a shard's lane.
-pub(crate) struct Outgoing {
-    handle: ShardHandle,
-    unsent: Option<Control>,
-}
-
-impl Outgoing {
-    pub(crate) fn new(handle: ShardHandle, control: Control) -> Outgoing {
-        let unsent = Some(control);
-        Outgoing { handle, unsent }
-    }
-
-    /// Sends the item unless it has been sent, and then polls for its reply. Fails with `stopped` if the
-    /// shard has stopped.
-    pub(crate) fn poll<T, E>(
-        &mut self,
-        waker: Option<&Waker>,
-        stopped: E,
-        reply: impl FnOnce() -> Option<Result<T, E>>,
-    ) -> Option<Result<T, E>> {
-        let Some(control) = self.unsent.take() else {
-            return reply();
-        };
-        match self.handle.control(control) {
-            Ok(()) => reply(),
-            Err(PushError::Closed(_)) => Some(Err(stopped)),
-            Err(PushError::Full(control)) => {
-                self.unsent = Some(control);
-                // Lanes do not signal free space, but this one is short, so poll again at once.
-                if let Some(waker) = waker {
-                    waker.wake_by_ref();
-                }
-                None
-            }
-        }
     }
 }
 

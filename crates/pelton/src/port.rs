@@ -6,18 +6,19 @@ pub(crate) use pelton_shard::broker::storage::{
     Encoding, EntryBuf, EntryMeta, Options as LogOptions, SHARED_BODY_BYTES_MAX, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, ConsumerId, ConsumerOp, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered,
-    OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
-    RequestError, Run, ShardOp, StopOn, Subscribe, SubscriptionOp, TopicId, TopicOp,
+    AckSet, Address, ConsumerId, ConsumerOp, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
+    Numbered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply,
+    Request, RequestError, Run, ShardOp, StopOn, Subscribe, SubscriptionOp, TopicId, TopicOp,
     producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason, ConsumerHandle,
     ConsumerSignal, Control, Data, Forwarding, Handle, Handler, HandlerDelivery as ShardDelivery,
-    MoveTopic, NoReply, Outline, Popped, Ports, ProducerHandle, ProducerSignal, ProducerState,
-    PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
-    ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats, UnattachedConsumer,
-    UnattachedProducer, UserWaker, block_on, delete_topics, on_shard_thread, partition, reply,
+    MoveTopic, NoReply, Outline, Popped, Ports, Precedence, Precedences, ProducerHandle,
+    ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
+    ReceiptPages, ReceiptState, ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats,
+    UnattachedConsumer, UnattachedProducer, UserWaker, block_on, delete_topics, on_shard_thread,
+    partition, reply,
 };
-pub(crate) use pelton_shard::rings::{Lender, Loan};
+pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use crate::error::Failure;
 use crate::ownership::{Loss, Ownership};
-use crate::pending::{Outgoing, Pending};
+use crate::pending::{Pending, is_blocking_call};
 use crate::port::{
-    CallError, Control, Data, NamedOp, Owners, Ports, PushError, Request, Route, ShardCall,
-    ShardHandle,
+    Address, CallError, Control, Data, NamedOp, Owners, Ports, Precedence, Precedences, PushError,
+    Request, Route, ShardCall, ShardHandle, TopicId,
 };
 use crate::wait::WaitPolicy;
 
@@ -19,6 +19,7 @@ pub(crate) struct Shards {
     owners: Owners,
     wait: WaitPolicy,
     ownership: Arc<Ownership>,
+    precedences: Arc<Precedences>,
 }
 
 /// The library's handles follow a migrated topic to its new shard.
@@ -32,6 +33,7 @@ impl Route for Shards {
 impl Shards {
     pub(crate) fn new(owners: Owners, wait: WaitPolicy, ownership: Ownership) -> Shards {
         Shards {
+            precedences: Arc::new(owners.new_precedences()),
             owners,
             wait,
             ownership: Arc::new(ownership),
@@ -57,6 +59,23 @@ impl Shards {
         self.wait
     }
 
+    /// Returns `None` in a forked child, where the table may be locked for good.
+    pub(crate) fn precedences(&self) -> Option<&Precedences> {
+        (!self.wait.is_forked()).then_some(&self.precedences)
+    }
+
+    /// Makes later sends wait for `request`, if it decides what becomes of them. `topic` is that of
+    /// the consumer, if the request addresses one.
+    fn precede(&self, request: &Request, topic: Option<TopicId>) -> Precedence {
+        let is_needed = request.handling().precedes_sends && !is_blocking_call();
+        match (self.precedences().filter(|_| is_needed), request.address()) {
+            (Some(all), Address::Topic(topic)) => all.begin(topic),
+            (Some(all), Address::Shard) => all.begin_all(),
+            (Some(all), _) => topic.map(|it| all.begin(it)).unwrap_or_default(),
+            (None, _) => Precedence::default(),
+        }
+    }
+
     /// Sends a request, and converts its result with `finish`.
     pub(crate) fn request<R: 'static, T: 'static>(
         &self,
@@ -72,20 +91,22 @@ impl Shards {
         );
         let is_refused = self.ownership.is_standby() && !opens;
         let shards = self.clone();
-        let (control, reply) = call.into_control();
-        let mut outgoing = (!is_refused).then(|| Outgoing::new(shard.clone(), control));
+        let reply = (!is_refused).then(|| {
+            let precedence = self.precede(call.request(), None);
+            let (mut control, reply) = call.into_control();
+            control.set_precedence(precedence);
+            shard.send_control(control);
+            reply
+        });
         let mut finish = Some(finish);
         Pending::new(self.wait, move |waker| {
-            let take_reply = || match waker.map(|waker| reply.poll(waker)) {
-                Some(Poll::Ready(result)) => Some(result),
-                Some(Poll::Pending) => None,
-                None => reply.try_take(),
-            };
-            let result = match &mut outgoing {
-                Some(it) => it
-                    .poll(waker, CallError::NoReply, take_reply)?
-                    .map_err(|error| shards.failure(error)),
-                None => Err(Failure::Lost(Loss::NotOwner)),
+            let result = match (&reply, waker) {
+                (None, _) => Err(Failure::Lost(Loss::NotOwner)),
+                (Some(reply), None) => reply.try_take()?.map_err(|it| shards.failure(it)),
+                (Some(reply), Some(waker)) => match reply.poll(waker) {
+                    Poll::Ready(result) => result.map_err(|it| shards.failure(it)),
+                    Poll::Pending => return None,
+                },
             };
             finish.take().map(|finish| finish(result))
         })
@@ -113,35 +134,26 @@ impl Shards {
     /// thread that must not block. The item is discarded if the shard has stopped.
     pub(crate) fn push(&self, shard: &ShardHandle, data: Data) {
         if let Err(PushError::Full(data)) = shard.data(data) {
-            self.retry(
-                data,
-                |data| shard.data(data),
-                |data| drop(shard.keep_data(data)),
-            );
+            self.retry(shard, data);
         }
     }
 
-    /// Sends a close request to the topic's `owner` without waiting for its reply. A full lane is
-    /// handled as in [`Shards::push`].
+    /// Sends a close request to the topic's `owner` without waiting for its reply.
     ///
     /// If the topic migrated meanwhile, sends it to the new shard too, so that a later open cannot
     /// overtake it while it is being forwarded.
-    #[expect(clippy::result_large_err, reason = "a full lane returns the item")]
     pub(crate) fn detach<'s>(
         &self,
+        topic: TopicId,
         owner: impl Fn() -> &'s ShardHandle,
         request: impl Fn() -> Request,
     ) {
         loop {
-            let shard = owner();
-            let (control, _reply) = Control::request(request(), Ports::None);
-            if let Err(PushError::Full(control)) = shard.control(control) {
-                self.retry(
-                    control,
-                    |control| shard.control(control),
-                    |control| drop(shard.keep_control(control)),
-                );
-            }
+            let (shard, request) = (owner(), request());
+            let precedence = self.precede(&request, Some(topic));
+            let (mut control, _reply) = Control::request(request, Ports::None);
+            control.set_precedence(precedence);
+            shard.send_control(control);
             if owner().index() == shard.index() {
                 return;
             }
@@ -150,14 +162,9 @@ impl Shards {
 
     /// Retries with backoff, because lanes do not signal free space.
     #[cold]
-    fn retry<T>(
-        &self,
-        mut item: T,
-        push: impl Fn(T) -> Result<(), PushError<T>>,
-        overflow: impl FnOnce(T),
-    ) {
+    fn retry(&self, shard: &ShardHandle, mut data: Data) {
         if !self.wait.may_block() {
-            return overflow(item);
+            return drop(shard.keep_data(data));
         }
         for attempt in 0u32.. {
             match attempt {
@@ -166,9 +173,9 @@ impl Shards {
                 // A shard drains a full lane of 16,384 items in about a millisecond.
                 _ => std::thread::park_timeout(Duration::from_micros(100)),
             }
-            match push(item) {
+            match shard.data(data) {
                 Ok(()) | Err(PushError::Closed(_)) => return,
-                Err(PushError::Full(returned)) => item = returned,
+                Err(PushError::Full(returned)) => data = returned,
             }
         }
     }

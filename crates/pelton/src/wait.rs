@@ -13,12 +13,17 @@ use std::time::Duration;
 use pelton_shard::fork::Process;
 
 use crate::port::{nanos, on_shard_thread};
-use crate::{Clock, Idle};
+use crate::{Clock, Idle, crowd};
 
 /// The default spin time, roughly the cost of a wake-up.
 const SPIN_NS_DEFAULT: u64 = 20_000;
 
 const SPINS_PER_CLOCK_READ: u32 = 32;
+
+/// A [crowded](crowd) waiter spins for this long, and then yields between polls. It does that at least
+/// this many times, since other threads may use up the whole spin time during one yield.
+const CROWDED_SPIN_NS: u64 = 2_000;
+const YIELDS_MIN: u32 = 4;
 
 /// Spinning is suspended after this many consecutive unsuccessful spins.
 const MISSES_MAX: u32 = 8;
@@ -186,6 +191,8 @@ impl Waiter {
             Idle::Park => return None,
             Idle::Adaptive { .. } if self.skip > 0 => {
                 self.skip -= 1;
+                // It will need a CPU when it is woken.
+                crowd::join(clock.now_ns());
                 return None;
             }
             Idle::Adaptive { ceiling_ns } => match std::mem::take(&mut self.is_long_spin_due) {
@@ -194,17 +201,28 @@ impl Waiter {
             },
             Idle::Busy => u64::MAX,
         };
-        let end_ns = clock.now_ns().saturating_add(ceiling_ns);
-        let end_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
+        let start_ns = clock.now_ns();
+        let end_ns = start_ns.saturating_add(ceiling_ns);
+        // `Idle::Busy` asks for a CPU of its own.
+        let is_crowded = ceiling_ns != u64::MAX && crowd::join(start_ns);
+        let (mut now_ns, mut yields) = (start_ns, 0);
         loop {
-            for _ in 0..SPINS_PER_CLOCK_READ {
+            let does_yield = is_crowded && now_ns.saturating_sub(start_ns) >= CROWDED_SPIN_NS;
+            if does_yield {
+                std::thread::yield_now();
+                yields += 1;
+            }
+            let polls = if does_yield { 1 } else { SPINS_PER_CLOCK_READ };
+            for _ in 0..polls {
                 if let Some(value) = attempt(None) {
                     self.misses = 0;
                     return Some(value);
                 }
                 std::hint::spin_loop();
             }
-            if clock.now_ns() >= end_ns {
+            now_ns = clock.now_ns();
+            let is_over = now_ns >= end_ns && (!does_yield || yields >= YIELDS_MIN);
+            if is_over || deadline_ns.is_some_and(|deadline_ns| now_ns >= deadline_ns) {
                 break;
             }
         }
@@ -217,8 +235,7 @@ impl Waiter {
 }
 
 /// Returns the default for handles: spin only if the shards leave a CPU free.
-pub(crate) fn default_waiting(shards: usize) -> Idle {
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+pub(crate) fn default_waiting(shards: usize, cpus: usize) -> Idle {
     if cpus > shards {
         Idle::Adaptive {
             ceiling_ns: SPIN_NS_DEFAULT,

@@ -1,6 +1,11 @@
 //! Engines and handles in a forked child. A single test runs the cases one after the other, because
 //! another test's thread could hold a lock of the standard library during the fork.
 
+#[path = "../../../tests/mappable.rs"]
+mod mappable;
+#[path = "../../../tests/skip.rs"]
+mod skip;
+
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::os::fd::AsRawFd;
@@ -14,6 +19,7 @@ use pelton::{
     SendError, Verdict,
 };
 use pelton_sys::fork::run_in_child;
+use tempfile::TempDir;
 
 const LONG: Duration = Duration::from_secs(60);
 
@@ -38,7 +44,11 @@ fn with_fork<T>(handles: T, child: impl FnOnce(T)) -> T {
 #[test]
 fn forks() {
     for durability in [Durability::Memory, Durability::Synced] {
-        every_handle_fails_in_the_child_and_works_in_the_parent(durability);
+        let dir = tempfile::tempdir().unwrap();
+        every_handle_fails_in_the_child_and_works_in_the_parent(durability, dir);
+    }
+    if let Some(dir) = mappable::mappable_dir() {
+        every_handle_fails_in_the_child_and_works_in_the_parent(Durability::Written, dir);
     }
     for disk in [Disk::Auto, Disk::Pread] {
         a_driver_does_nothing_in_the_child(disk);
@@ -50,9 +60,10 @@ fn forks() {
     forks_in_the_middle_of_traffic_do_not_hang();
 }
 
-fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durability) {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = small(&dir.path().join("data")).shards(2).open().unwrap();
+fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durability, dir: TempDir) {
+    let builder = small(&dir.path().join("data")).shards(2);
+    let is_mapped = durability == Durability::Written;
+    let engine = builder.mapped_tail(is_mapped).open().unwrap();
     let topic = engine.topic("t").durability(durability).open().unwrap();
     let mut consumer = topic.subscribe("s").open().unwrap();
     let reader = topic.reader(InitialPosition::Earliest).open().unwrap();
@@ -67,7 +78,7 @@ fn every_handle_fails_in_the_child_and_works_in_the_parent(durability: Durabilit
         parts.subscribe("s", |it| it).unwrap(),
     );
     engine.balance().history().unwrap();
-    // On the memory topic, these open the shared tail and get the consumer a lease.
+    // Unless the topic is synced, these open the shared tail and get the consumer a lease.
     let sent = 600u32;
     for number in 0..sent {
         producer.send(number.to_le_bytes()).unwrap();

@@ -8,16 +8,16 @@ use std::fmt;
 use std::ops::Range;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::cell::{Cell, RECORD, SEAL};
+use crate::block_memory::{
+    BYTES_PER_CELL, BlockMemory, LABEL_WORDS, LentMemory, STAMP_BYTES, Stamper,
+};
+use crate::cell::{Cell, RECORD, SEAL, Shape, offset_of};
 use crate::sync::{CACHE_LINE_BYTES, CachePadded, prefetch_for_read, prefetch_for_write};
 
 /// The size of the largest block. A cell has 16 bits for an offset.
 pub const BLOCK_BYTES_MAX: usize = 1 << 16;
-
-/// A block has a cell for every this many bytes.
-const BYTES_PER_CELL: usize = 64;
 
 /// A writer reserves this fraction of a block at a time.
 const RESERVATIONS: usize = 16;
@@ -32,8 +32,7 @@ const PREFETCH_CELLS: usize = 24;
 #[repr(align(128))]
 pub struct Block<H> {
     /// The filled cells are a prefix. The last one can only become the seal.
-    cells: Box<[Cell]>,
-    bytes: Box<[UnsafeCell<u64>]>,
+    memory: BlockMemory,
     header: H,
     /// The bytes that writers have reserved. It may exceed their number.
     reserved: CachePadded<AtomicUsize>,
@@ -45,44 +44,6 @@ unsafe impl<H: Sync> Sync for Block<H> {}
 
 // A panic while a record is written leaves it unpublished.
 impl<H: RefUnwindSafe> RefUnwindSafe for Block<H> {}
-
-/// The sizes of a record's two parts, and a number that is read without touching them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
-    /// The length of the first part, which starts at a multiple of 8.
-    pub head: u8,
-    /// The length of the part that follows it.
-    pub body: u16,
-    /// Any number below 2^23.
-    pub tag: u32,
-}
-
-impl Shape {
-    #[inline(always)]
-    fn len(self) -> usize {
-        usize::from(self.head).wrapping_add(self.body.into())
-    }
-
-    /// `offset` must be below [`BLOCK_BYTES_MAX`].
-    #[inline(always)]
-    fn to_word(self, offset: usize) -> u64 {
-        let (head, body, tag) = (self.head, self.body, self.tag);
-        RECORD
-            | u64::from(tag) << 40
-            | u64::from(head) << 32
-            | u64::from(body) << 16
-            | offset as u64
-    }
-
-    #[inline(always)]
-    fn of(word: u64) -> Shape {
-        Shape {
-            head: (word >> 32) as u8,
-            body: (word >> 16) as u16,
-            tag: ((word & !RECORD) >> 40) as u32,
-        }
-    }
-}
 
 /// The state of a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +63,7 @@ pub struct Filled {
     /// The number of records before it.
     pub index: u32,
     /// The bits of the readers that [slept](Block::sleep) on it.
-    pub sleepers: u8,
+    pub sleepers: u64,
 }
 
 impl<H> Block<H> {
@@ -112,14 +73,36 @@ impl<H> Block<H> {
     /// If `bytes` is not a power of two from 256 to [`BLOCK_BYTES_MAX`].
     #[must_use]
     pub fn new(bytes: usize, header: H) -> Block<H> {
+        Block::with_memory(bytes, BlockMemory::allocate, header)
+    }
+
+    /// Creates an empty block in `memory`, which may be a part of a mapped file.
+    ///
+    /// # Panics
+    /// Like [`Block::new`], and unless `memory` has [`lent_words`](crate::lent_words) zeros.
+    #[must_use]
+    pub fn within(bytes: usize, memory: LentMemory, header: H) -> Block<H> {
+        Block::with_memory(bytes, |bytes| BlockMemory::borrow(bytes, memory), header)
+    }
+
+    fn with_memory(bytes: usize, memory: impl FnOnce(usize) -> BlockMemory, header: H) -> Block<H> {
         assert!(bytes.is_power_of_two() && (256..=BLOCK_BYTES_MAX).contains(&bytes));
-        let cells = (0..bytes / BYTES_PER_CELL).map(|_| Cell::default());
         Block {
-            cells: cells.collect(),
-            bytes: (0..bytes / 8).map(|_| UnsafeCell::new(0)).collect(),
+            memory: memory(bytes),
             header,
             reserved: CachePadded::default(),
         }
+    }
+
+    /// Returns the words that precede the cells, if the block lies [within](Block::within) lent memory.
+    #[inline]
+    pub fn label(&self) -> Option<&[AtomicU64; LABEL_WORDS]> {
+        self.memory.label()
+    }
+
+    #[inline(always)]
+    fn cells(&self) -> &[Cell] {
+        self.memory.cells()
     }
 
     /// Returns the memory of a block of `bytes`, including its cells.
@@ -132,7 +115,7 @@ impl<H> Block<H> {
     pub fn reset(&mut self, header: H) {
         // Only the cell after the records can hold the seal or sleepers.
         let records = self.count_records(0) as usize;
-        self.cells[..=records].fill_with(Cell::default);
+        self.memory.cells_mut()[..=records].fill_with(Cell::default);
         (self.header, *self.reserved.get_mut()) = (header, 0);
     }
 
@@ -145,7 +128,7 @@ impl<H> Block<H> {
     /// Returns the bytes that records can take.
     #[inline(always)]
     pub fn capacity(&self) -> usize {
-        size_of_val(&*self.bytes)
+        size_of_val(self.memory.bytes())
     }
 
     /// Returns the state of a cell.
@@ -154,7 +137,7 @@ impl<H> Block<H> {
     /// May panic if an earlier cell is not a record.
     #[inline(always)]
     pub fn find(&self, index: u32) -> Found {
-        match self.cells[index as usize].load() {
+        match self.cells()[index as usize].load() {
             word @ RECORD.. => Found::Record(Shape::of(word)),
             SEAL => Found::Seal,
             _ => Found::Empty,
@@ -164,7 +147,7 @@ impl<H> Block<H> {
     /// Returns the shapes of the records from `index` on, until there are no more.
     #[inline(always)]
     pub fn shapes_from(&self, index: u32) -> impl Iterator<Item = Shape> {
-        let words = self.cells[index as usize..].iter().map(Cell::load);
+        let words = self.cells()[index as usize..].iter().map(Cell::load);
         words.take_while(|&word| word >= RECORD).map(Shape::of)
     }
 
@@ -172,7 +155,7 @@ impl<H> Block<H> {
     #[inline]
     pub fn count_records(&self, index: u32) -> u32 {
         // The records are a prefix, so one cell stands for those of its cache line.
-        let (lines, _) = self.cells[index as usize..].as_chunks::<8>();
+        let (lines, _) = self.cells()[index as usize..].as_chunks::<8>();
         let full = lines.iter().take_while(|it| it[7].load() >= RECORD).count() as u32 * 8;
         full + self.shapes_from(index + full).count() as u32
     }
@@ -182,7 +165,7 @@ impl<H> Block<H> {
     pub fn totals(&self, indexes: Range<u32>) -> (u64, u64) {
         // One addition sums both: the bodies of a block have fewer than 2^24 bytes.
         const FIELDS: u64 = 0x7F_FFFF << 24 | 0xFFFF;
-        let cells = &self.cells[indexes.start as usize..indexes.end as usize];
+        let cells = &self.cells()[indexes.start as usize..indexes.end as usize];
         let fields = cells.iter().map(|cell| cell.load() >> 16 & FIELDS);
         let sums = fields.fold(0, u64::wrapping_add);
         (sums >> 24, sums & 0xFF_FFFF)
@@ -191,7 +174,7 @@ impl<H> Block<H> {
     /// Returns the shapes of cells that are known to be records.
     #[inline(always)]
     pub fn shapes(&self, indexes: Range<u32>) -> impl ExactSizeIterator<Item = Shape> + Clone {
-        let cells = &self.cells[indexes.start as usize..indexes.end as usize];
+        let cells = &self.cells()[indexes.start as usize..indexes.end as usize];
         cells.iter().map(|cell| Shape::of(cell.load()))
     }
 
@@ -201,7 +184,7 @@ impl<H> Block<H> {
     /// If the cell is not a record.
     #[inline(always)]
     pub fn record(&self, index: u32) -> (&[u8], &[u8], u32) {
-        let word = self.cells[index as usize].load();
+        let word = self.cells()[index as usize].load();
         assert!(word >= RECORD, "the cell holds no record");
         let shape = Shape::of(word);
         // SAFETY: only `BlockWriter::append` stores such a word, for bytes of this block that it has
@@ -215,19 +198,32 @@ impl<H> Block<H> {
     #[inline(always)]
     pub fn prefetch(&self, index: u32) {
         // An empty cell gives the start of the block, which is harmless and saves a branch.
-        if let Some(cell) = self.cells.get(index as usize) {
+        if let Some(cell) = self.cells().get(index as usize) {
             let start = self.at(offset_of(cell.load()));
             prefetch_for_read(start);
             prefetch_for_read(start.wrapping_add(CACHE_LINE_BYTES));
         }
     }
 
-    /// Registers the waiter bit `sleeper` in a cell. Returns `false` if the cell is already filled.
-    /// All earlier cells must be records.
+    /// Registers waiter bits in a cell. Returns `false` if the cell is already filled. All earlier
+    /// cells must be records.
+    ///
+    /// # Panics
+    /// If one of the two highest bits is set.
     #[inline]
-    pub fn sleep(&self, index: u32, sleeper: u8) -> bool {
-        debug_assert!(index == 0 || self.cells[index as usize - 1].load() >= RECORD);
-        self.cells[index as usize].sleep(sleeper)
+    pub fn sleep(&self, index: u32, sleepers: u64) -> bool {
+        // Those bits would turn the cell into the seal, or into a record that nobody has written.
+        assert!(sleepers < SEAL);
+        debug_assert!(index == 0 || self.cells()[index as usize - 1].load() >= RECORD);
+        self.cells()[index as usize].sleep(sleepers)
+    }
+
+    /// Moves the bits of readers that have no interest in the record at `index` to the next cell, so
+    /// that they sleep on. Returns `false` if that cell is already filled, and they must be woken.
+    #[inline]
+    #[must_use]
+    pub fn pass_over(&self, index: u32, sleepers: u64) -> bool {
+        self.sleep(index + 1, sleepers)
     }
 
     /// Ends the block, unless it has ended. All cells before `from` must be records.
@@ -235,7 +231,7 @@ impl<H> Block<H> {
         let mut index = from;
         loop {
             index = self.skip_records(index);
-            match self.cells[index as usize].fill(SEAL) {
+            match self.cells()[index as usize].fill(SEAL) {
                 Ok(sleepers) => return Filled { index, sleepers },
                 Err(SEAL) => return Filled { index, sleepers: 0 },
                 Err(_) => {}
@@ -245,8 +241,8 @@ impl<H> Block<H> {
 
     /// Returns whether the block had ended before this call.
     pub fn is_sealed(&self) -> bool {
-        let end = self.cells.partition_point(|cell| cell.load() >= RECORD);
-        self.cells[end].load() == SEAL
+        let end = self.cells().partition_point(|cell| cell.load() >= RECORD);
+        self.cells()[end].load() == SEAL
     }
 
     /// Loading a cell, unlike trying to fill it, leaves its cache line with the readers.
@@ -256,14 +252,9 @@ impl<H> Block<H> {
 
     #[inline(always)]
     fn at(&self, offset: usize) -> *mut u8 {
-        let start = UnsafeCell::raw_get(self.bytes.as_ptr());
+        let start = UnsafeCell::raw_get(self.memory.bytes().as_ptr());
         start.cast::<u8>().wrapping_add(offset)
     }
-}
-
-#[inline(always)]
-fn offset_of(word: u64) -> usize {
-    usize::from(word as u16)
 }
 
 impl<H: fmt::Debug> fmt::Debug for Block<H> {
@@ -276,8 +267,11 @@ impl<H: fmt::Debug> fmt::Debug for Block<H> {
 #[derive(Debug)]
 pub struct BlockWriter<H> {
     block: Arc<Block<H>>,
-    /// All cells before this one are records.
+    /// All cells before this one are records. In a writer that stamps, it is the last cell instead,
+    /// which takes no record. Its appends thus take the slow path, at no cost to other writers.
     index: u32,
+    /// The stamper of such a writer, and the index that it would have had.
+    stamping: Option<(Stamper, u32)>,
     /// The reserved bytes that are left. Both are multiples of 8, and within the block.
     offset: usize,
     end: usize,
@@ -290,9 +284,24 @@ impl<H> BlockWriter<H> {
         BlockWriter {
             block,
             index: 0,
+            stamping: None,
             offset: 0,
             end: 0,
         }
+    }
+
+    /// Creates a writer that puts a stamp before each record; see [`StoredBlock`](crate::StoredBlock).
+    #[must_use]
+    pub fn stamping(block: Arc<Block<H>>, stamper: Stamper) -> BlockWriter<H> {
+        BlockWriter {
+            index: block.cells().len() as u32 - 1,
+            stamping: Some((stamper, 0)),
+            ..BlockWriter::new(block)
+        }
+    }
+
+    fn index_mut(&mut self) -> &mut u32 {
+        (self.stamping.as_mut()).map_or(&mut self.index, |(_, index)| index)
     }
 
     /// Returns the block.
@@ -325,18 +334,20 @@ impl<H> BlockWriter<H> {
         let (head, body) = record.split_at_mut(shape.head.into());
         fill(head, body);
         let (word, index) = (shape.to_word(offset), self.index);
-        if let [cell, _, ..] = &self.block.cells[index as usize..]
+        if let [cell, _, ..] = &self.block.cells()[index as usize..]
             && let Ok(sleepers) = cell.fill(word)
         {
             self.index = index.wrapping_add(1);
             return Ok(Filled { index, sleepers });
         }
-        self.publish_later(word)
+        // Copying the result lets the path above return its own in registers.
+        let copy = |it: Filled| Filled { ..it };
+        self.publish_later(word).map(copy).map_err(copy)
     }
 
     #[inline(always)]
     fn prefetch(&self, record: *const u8, bytes: usize) {
-        let cell = (self.block.cells.as_ptr()).wrapping_add(self.index as usize);
+        let cell = (self.block.cells().as_ptr()).wrapping_add(self.index as usize);
         prefetch_for_write(cell.wrapping_add(PREFETCH_CELLS));
         let ahead = record.wrapping_add(PREFETCH_BYTES);
         prefetch_for_write(ahead);
@@ -348,18 +359,34 @@ impl<H> BlockWriter<H> {
         }
     }
 
-    /// Publishes a record whose cell another writer has taken.
+    /// Publishes a record whose cell another writer has taken, or that needs a stamp.
     #[inline(never)]
     fn publish_later(&mut self, word: u64) -> Result<Filled, Filled> {
+        let stamp = self.stamping.map(|(stamper, _)| {
+            // The next record's stamp needs room too.
+            self.offset = self.end.min(self.offset + STAMP_BYTES);
+            let (shape, start) = (Shape::of(word), self.block.at(offset_of(word)));
+            // SAFETY: `append` has just written these bytes, which are not published.
+            stamper.stamp(shape, unsafe {
+                std::slice::from_raw_parts(start, shape.len())
+            })
+        });
         loop {
-            self.index = self.block.skip_records(self.index);
-            let index = self.index;
-            let [cell, _, ..] = &self.block.cells[index as usize..] else {
+            let from = *self.index_mut();
+            let index = self.block.skip_records(from);
+            *self.index_mut() = index;
+            let [cell, _, ..] = &self.block.cells()[index as usize..] else {
                 return Err(self.seal());
             };
+            // The stamp precedes the cell, because the process can die at any time after that.
+            if let Some(stamp) = stamp {
+                let place = self.block.at(offset_of(word) - STAMP_BYTES).cast::<u64>();
+                // SAFETY: a writer that stamps leaves this aligned word of its own before each record.
+                unsafe { place.write(stamp | u64::from(index)) };
+            }
             match cell.fill(word) {
                 Ok(sleepers) => {
-                    self.index += 1;
+                    *self.index_mut() += 1;
                     return Ok(Filled { index, sleepers });
                 }
                 Err(SEAL) => return Err(Filled { index, sleepers: 0 }),
@@ -372,13 +399,15 @@ impl<H> BlockWriter<H> {
     #[inline(never)]
     fn reserve(&mut self, bytes: usize) -> bool {
         let capacity = self.block.capacity();
-        let wanted = bytes.max(capacity / RESERVATIONS);
+        let gap = self.stamping.map_or(0, |_| STAMP_BYTES);
+        let wanted = (gap + bytes).max(capacity / RESERVATIONS);
         let start = self.block.reserved.fetch_add(wanted, Ordering::Relaxed);
         if start >= capacity {
             return false;
         }
-        if start != self.end {
-            self.offset = start;
+        // Bytes that are left are kept if the new ones follow them. They start after a stamp's room.
+        if start != self.end || self.offset == self.end {
+            self.offset = start + gap;
         }
         self.end = capacity.min(start + wanted);
         self.end - self.offset >= bytes
@@ -386,8 +415,9 @@ impl<H> BlockWriter<H> {
 
     #[cold]
     fn seal(&mut self) -> Filled {
-        let seal = self.block.seal(self.index);
-        self.index = seal.index;
+        let from = *self.index_mut();
+        let seal = self.block.seal(from);
+        *self.index_mut() = seal.index;
         seal
     }
 }

@@ -9,9 +9,53 @@ pub(crate) const RECORD: u64 = 1 << 63;
 /// The value of the cell after a block's last record.
 pub(crate) const SEAL: u64 = 1 << 62;
 
+/// The sizes of a record's two parts, and a number that is read without touching them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shape {
+    /// The length of the first part, which starts at a multiple of 8.
+    pub head: u8,
+    /// The length of the part that follows it.
+    pub body: u16,
+    /// Any number below 2^23.
+    pub tag: u32,
+}
+
+impl Shape {
+    #[inline(always)]
+    pub(crate) fn len(self) -> usize {
+        usize::from(self.head).wrapping_add(self.body.into())
+    }
+
+    /// `offset` must be below [`BLOCK_BYTES_MAX`](crate::BLOCK_BYTES_MAX).
+    #[inline(always)]
+    pub(crate) fn to_word(self, offset: usize) -> u64 {
+        let (head, body, tag) = (self.head, self.body, self.tag);
+        RECORD
+            | u64::from(tag) << 40
+            | u64::from(head) << 32
+            | u64::from(body) << 16
+            | offset as u64
+    }
+
+    #[inline(always)]
+    pub(crate) fn of(word: u64) -> Shape {
+        Shape {
+            head: (word >> 32) as u8,
+            body: (word >> 16) as u16,
+            tag: ((word & !RECORD) >> 40) as u32,
+        }
+    }
+}
+
+#[inline(always)]
+pub(crate) fn offset_of(word: u64) -> usize {
+    usize::from(word as u16)
+}
+
 /// One place in a block's order. It is empty, with a bit for each reader that sleeps on it, until one
 /// compare-exchange makes it a record or the seal.
 #[derive(Debug, Default)]
+#[repr(transparent)]
 pub(crate) struct Cell(AtomicU64);
 
 impl Cell {
@@ -23,22 +67,22 @@ impl Cell {
 
     /// Stores a record or the seal. Returns the sleepers to wake, or the word that came first.
     #[inline(always)]
-    pub(crate) fn fill(&self, word: u64) -> Result<u8, u64> {
+    pub(crate) fn fill(&self, word: u64) -> Result<u64, u64> {
         let mut sleepers = 0;
         loop {
             // Acquire: makes visible what a sleeper has registered.
             match (self.0).compare_exchange(sleepers, word, Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) => return Ok(sleepers as u8),
+                Ok(_) => return Ok(sleepers),
                 Err(found @ SEAL..) => return Err(found),
                 Err(found) => sleepers = found,
             }
         }
     }
 
-    /// Registers a waiter bit. Returns `true` if the cell is still empty, so the reader may park.
+    /// Registers waiter bits, which must be below [`SEAL`]. Returns `true` if the cell is still empty, so the reader may park.
     #[inline]
-    pub(crate) fn sleep(&self, sleeper: u8) -> bool {
-        let mark = |word| (word < SEAL).then_some(word | u64::from(sleeper));
+    pub(crate) fn sleep(&self, sleepers: u64) -> bool {
+        let mark = |word| (word < SEAL).then_some(word | sleepers);
         let marked = (self.0).fetch_update(Ordering::AcqRel, Ordering::Acquire, mark);
         marked.is_ok()
     }

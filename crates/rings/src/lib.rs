@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | [`spsc()`] | one thread, by value | deliveries, mesh |
 //! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes |
-//! | [`Block`] | any thread, in place; any number of readers | the shared tail of a memory topic |
+//! | [`Block`] | any thread, in place; any number of readers | the shared tail of a topic, in memory or in a mapped file |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
+//! | [`ReplyState`] | the first responder, in place | the reply to a request |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
 //!
 //! # Publishing and waking
@@ -51,9 +52,11 @@
 mod sync;
 
 mod block;
+mod block_memory;
 mod cell;
 mod loan;
 mod positions;
+mod reply;
 mod slots;
 mod spsc;
 
@@ -66,8 +69,9 @@ mod ready;
 #[cfg(test)]
 mod tests;
 
-pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found, Shape};
-pub use cell::RevocableCursor;
+pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found};
+pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, lent_words};
+pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Wake};
 pub use loan::{Lender, Loan};
@@ -75,6 +79,7 @@ pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };
 pub use ready::ReadyWords;
+pub use reply::{Replied, ReplyState};
 pub use slots::{INITIAL_SLOTS, SlotReceiver, SlotSender, slots, slots_from};
 pub use spsc::{Receiver, Sender, growing_spsc, spsc};
 pub use sync::{CachePadded, Full, prefetch_for_write};

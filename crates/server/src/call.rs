@@ -49,11 +49,14 @@ pub(crate) enum Call {
     FindShard {
         topic: String,
     },
-    /// Checks the schema of a partition's client at the home, and returns the version of a producer's.
+    /// Checks the schema of a partition's client at the home, and returns the version that it uses.
     AdmitSchema {
         topic: String,
         schema: serde_json::Value,
         role: Role,
+        /// Leaves a new schema unregistered. Earlier releases ignore this, and register it.
+        #[serde(default)]
+        is_trial: bool,
     },
     /// Runs a step of the catalog's operation on a spread topic.
     Step {
@@ -148,6 +151,17 @@ pub(crate) struct Listing {
     /// See [`pelton_shard::Router::recent_deletions`].
     #[serde(default)]
     pub(crate) deletions: Vec<(u64, String)>,
+}
+
+/// The answer to a call that a node cannot decode. Every release uses this text.
+const UNKNOWN: &str = "the owner does not know this call; upgrade all nodes";
+
+pub(crate) fn unknown() -> Refusal {
+    Refusal::not_ready(UNKNOWN)
+}
+
+pub(crate) fn is_unknown(refusal: &Refusal) -> bool {
+    refusal.text == UNKNOWN
 }
 
 pub(crate) fn encode(call: &Call) -> Vec<u8> {

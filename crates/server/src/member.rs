@@ -133,12 +133,21 @@ impl Member {
         shards: impl IntoIterator<Item = u32>,
         call: &Call,
     ) -> Result<Vec<T>, Refusal> {
+        self.answers(shards, call).await.into_iter().collect()
+    }
+
+    /// Like [`Self::call_each`], with the result of each shard.
+    pub(crate) async fn answers<T: DeserializeOwned>(
+        &self,
+        shards: impl IntoIterator<Item = u32>,
+        call: &Call,
+    ) -> Vec<Result<T, Refusal>> {
         let sent = Vec::from_iter(shards.into_iter().map(|shard| self.call(shard, call)));
         let mut answers = Vec::new();
         for answer in sent {
             answers.push(answer.await);
         }
-        answers.into_iter().collect()
+        answers
     }
 
     /// Lists the topics of the whole cluster.

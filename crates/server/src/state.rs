@@ -1,11 +1,10 @@
 //! State shared by the admin API and all connections.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::{Backups, Router, ShardHandle};
+use pelton_shard::{AnchoredPath, Backups, Router, ShardHandle};
 use pelton_wire::{MESSAGE_BYTES_MAX, PRELOGIN_FRAME_BYTES_MAX, ServerError};
 
 use crate::advertised::Advertised;
@@ -24,8 +23,8 @@ pub(crate) struct Shared {
     pub(crate) handles: Vec<ShardHandle>,
     pub(crate) router: Router,
     pub(crate) backups: Backups,
-    /// Where temporary files go.
-    pub(crate) scratch_dir: PathBuf,
+    /// Where temporary files go, instead of the system's directory for them.
+    pub(crate) scratch_dir: Option<AnchoredPath>,
     /// The default listener's URLs, starting with shard 0; empty if only the admin API is served.
     pub(crate) urls: Vec<String>,
     pub(crate) advertised: Advertised,

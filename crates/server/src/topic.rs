@@ -65,7 +65,7 @@ impl TopicPath {
 }
 
 /// The purpose for which a client opens a topic.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) enum Role {
     Producer,
     /// With `may_register`, its schema becomes the first one of an unused topic.

@@ -144,6 +144,26 @@ pub enum OpenError {
         /// The expected path of the folder.
         dir: PathBuf,
     },
+    /// A shard cannot create and map its tail file.
+    #[error("map {}: {source}; use another directory, or open it without mapped_tail", path.display())]
+    MapTail {
+        /// The tail file.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The entries that a crash has left in a tail file cannot be moved to the log. They are kept.
+    #[error(
+        "replay {}: {source}; keep that file, which holds receipted entries, and make sure that the \
+         disk is healthy and has space",
+        path.display()
+    )]
+    ReplayTail {
+        /// The tail file.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
 }
 
 impl OpenError {

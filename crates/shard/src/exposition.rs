@@ -3,7 +3,7 @@
 //! Each function takes the figures of every shard, by index. Topic and subscription series have
 //! Pulsar's names.
 
-use pelton_broker::{Delivered, StorageStats, SubscriptionStats, Tokens, TopicStats};
+use pelton_broker::{Delivered, FastPath, StorageStats, SubscriptionStats, Tokens, TopicStats};
 use pelton_metrics::{Kind, Page};
 use pelton_sys::{Kv, logging};
 
@@ -130,6 +130,33 @@ pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
         |sub| sub.consumers.len() as u64,
     ),
 ];
+
+/// Writes the series of one topic, given its labels.
+pub type FastPathSeries = fn(&mut Page, &[(&str, &str)], &FastPath);
+
+/// The name, help text and series of the gauges that tell whether messages bypass the shard.
+pub const FAST_PATH_FAMILIES: [(&str, &str, FastPathSeries); 2] = [
+    (
+        "pelton_topic_fast_path",
+        "1 if sends bypass the shard. Otherwise `fallback` says why they do not.",
+        |page, labels, path| fast_path(page, labels, path.send_fallback.map(|it| it.name())),
+    ),
+    (
+        "pelton_subscription_fast_path",
+        "1 if receives bypass the shard. Otherwise `fallback` says why they do not.",
+        |page, labels, path| {
+            for sub in &path.subscriptions {
+                let labels = [labels, &[("subscription", &sub.name)]].concat();
+                fast_path(page, &labels, sub.receive_fallback.map(|it| it.name()));
+            }
+        },
+    ),
+];
+
+fn fast_path(page: &mut Page, labels: &[(&str, &str)], fallback: Option<&str>) {
+    let labels = [labels, &[("fallback", fallback.unwrap_or("none"))]].concat();
+    page.number(&labels, fallback.is_none().into());
+}
 
 #[rustfmt::skip]
 const STORAGE_FAMILIES: [(&str, Kind, &str, Get<StorageStats>); 9] = [

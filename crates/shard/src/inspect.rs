@@ -18,12 +18,12 @@ use pelton_broker::storage::{
     TopicKey, TopicSlot, flipped_tail,
 };
 use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
-use pelton_sys::{Kv, private_file};
+use pelton_sys::{AnchoredPath, Kv, private_file};
 
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, count_shards, lacks_metadata, list_segments, shard_dir,
+    META_FILE, Records, count_shards, lacks_metadata, list_segments, open_dir, shard_dir,
 };
 use crate::backend::recovery::SegmentReader;
 use crate::error::OpenError;
@@ -217,6 +217,7 @@ fn inspect_dir(
     damage: &mut Vec<BadEntry>,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
 ) -> Result<DirReport, OpenError> {
+    let dir = &open_dir(dir)?;
     let folders = count_shards(dir)?;
     let metadata = Metadata::new(&read_store(&dir.join(META_FILE))?.unwrap_or_default())?;
     let shards = metadata.count_shards(dir, folders)?;
@@ -263,7 +264,7 @@ impl Metadata {
     }
 
     /// Returns the block that the log in a shard's `folder` is known to have reached.
-    pub(crate) fn reached(&self, shard: u32, folder: &Path, files: &[SegmentInfo]) -> u64 {
+    pub(crate) fn reached(&self, shard: u32, folder: &AnchoredPath, files: &[SegmentInfo]) -> u64 {
         // Without a mark, these still show that the log has lost its start.
         let has_packs = files.iter().any(|file| file.id.is_own_pack());
         let is_gone = !folder.exists() && self.keys(shard).next().is_some();
@@ -278,12 +279,16 @@ impl Metadata {
 
     /// Returns the number of shards of a directory with this many `folders`, some of which may be
     /// lost.
-    pub(crate) fn count_shards(&self, dir: &Path, folders: usize) -> Result<usize, OpenError> {
+    pub(crate) fn count_shards(
+        &self,
+        dir: &AnchoredPath,
+        folders: usize,
+    ) -> Result<usize, OpenError> {
         let owners = self.topics.keys().map(|&(shard, _)| shard as usize + 1);
         let shards = owners.fold(folders.max(self.reached.len()), usize::max);
         if shards == 0 {
             return Err(OpenError::Directory {
-                path: dir.to_owned(),
+                path: dir.shown(),
                 source: io::Error::new(io::ErrorKind::NotFound, "it contains no engine data"),
             });
         }
@@ -293,9 +298,9 @@ impl Metadata {
 
 /// Returns the records of a store, or `None` if it is missing or empty. Opening a store writes to
 /// it, so a copy is opened.
-pub(crate) fn read_store(path: &Path) -> Result<Option<Records>, OpenError> {
+pub(crate) fn read_store(path: &AnchoredPath) -> Result<Option<Records>, OpenError> {
     static COPIES: AtomicU64 = AtomicU64::new(0);
-    if path.metadata().map_or(0, |file| file.len()) == 0 {
+    if path.status().map_or(0, |file| file.bytes) == 0 {
         return Ok(None);
     }
     let number = COPIES.fetch_add(1, Ordering::Relaxed);
@@ -303,7 +308,8 @@ pub(crate) fn read_store(path: &Path) -> Result<Option<Records>, OpenError> {
     let copy = std::env::temp_dir().join(name);
     let _ = fs::remove_file(&copy); // left by a killed process with the same ID
     // `fs::copy` would also copy read-only permissions.
-    let records = fs::read(path)
+    let records = path
+        .read()
         .and_then(|bytes| {
             let mut file = private_file().write(true).create_new(true).open(&copy)?;
             file.write_all(&bytes)
@@ -319,7 +325,7 @@ pub(crate) fn read_store(path: &Path) -> Result<Option<Records>, OpenError> {
 }
 
 /// Lists the segments and packs in a shard's folder, which may be lost.
-pub(crate) fn list_files(folder: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
+pub(crate) fn list_files(folder: &AnchoredPath) -> Result<Vec<SegmentInfo>, OpenError> {
     match folder.exists() {
         true => list_segments(folder),
         false => Ok(Vec::new()),
@@ -329,7 +335,7 @@ pub(crate) fn list_files(folder: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
 /// Checks one log. Also returns what it says about its topics, unless it cannot be recovered.
 pub(crate) fn inspect_shard(
     shard: u32,
-    dir: PathBuf,
+    dir: AnchoredPath,
     metadata: &Metadata,
     damage: &mut Vec<BadEntry>,
     each: &mut dyn FnMut(DumpedEntry<'_>) -> ControlFlow<()>,
@@ -337,7 +343,7 @@ pub(crate) fn inspect_shard(
     let segments = list_files(&dir)?;
     let mut report = ShardLog {
         shard,
-        dir: dir.clone(),
+        dir: dir.shown(),
         files: segments.len() as u64,
         bytes: segments.iter().map(|segment| segment.bytes).sum(),
         ..ShardLog::default()

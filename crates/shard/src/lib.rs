@@ -75,10 +75,10 @@ pub use pelton_broker as broker;
 pub use pelton_broker::fake::Fault;
 pub use pelton_metrics as metrics;
 pub use pelton_sys::{
-    Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HeldDescriptors, HostReport, Kv,
-    KvWrite, ManualClock, Verdict as FactVerdict, create_private_dir, disable_huge_pages, fork,
-    format_cpu_list, host_report, log, logging, make_absolute, nanos, parse_cpu_list,
-    raise_open_files, spawn_named, text,
+    AnchoredPath, Clock, DescriptorBudget, DiskChoice, DiskReport, Fact, HeldDescriptors,
+    HostReport, Kv, KvWrite, ManualClock, Verdict as FactVerdict, create_private_dir,
+    disable_huge_pages, fork, format_cpu_list, host_report, log, logging, make_absolute, nanos,
+    parallelism, parse_cpu_list, raise_open_files, spawn_named, start_threads, text,
 };
 
 /// Maximum number of shards. The number of mesh rings grows quadratically with it.
@@ -92,6 +92,7 @@ pub mod net {
 /// The rings that handles and shards share.
 pub mod rings {
     pub use pelton_rings::{
-        Full, Lender, Loan, Receiver, Sender, SlotReceiver, SlotSender, slots, spsc,
+        Full, Lender, Loan, Receiver, Replied, ReplyState, Sender, SlotReceiver, SlotSender, slots,
+        spsc,
     };
 }

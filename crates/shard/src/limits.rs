@@ -8,7 +8,7 @@ use std::io;
 use std::thread::JoinHandle;
 
 use pelton_rings::{PriorityReceiver, Receiver, priority_ring, spsc};
-use pelton_sys::{Clock, spawn_named};
+use pelton_sys::{Clock, CpuSet, spawn_named};
 
 pub use pelton_sys::{
     RawLimits, drop_page_cache, loopback_rtt_ns, process_rss_bytes, raw_fdatasync_ns, raw_limits,
@@ -49,6 +49,15 @@ impl RoundTrips {
     }
 }
 
+/// Starts the other thread of a measurement, on the CPUs of the calling thread.
+fn spawn_peer(body: impl FnOnce() + Send + 'static) -> io::Result<std::thread::JoinHandle<()>> {
+    let cpus = CpuSet::of_this_thread();
+    spawn_named("pelton-limit", move || {
+        let _ = cpus.and_then(|cpus| cpus.apply());
+        body();
+    })
+}
+
 /// Measures round trips over two SPSC rings between two spinning threads for `for_ns`, and at least
 /// once. One message is in flight at a time.
 ///
@@ -57,7 +66,7 @@ impl RoundTrips {
 pub fn ring_round_trips(for_ns: u64) -> io::Result<RoundTrips> {
     let (mut ping_tx, mut ping_rx) = spsc::<Payload>(RING_SLOTS);
     let (mut pong_tx, mut pong_rx) = spsc::<Payload>(RING_SLOTS);
-    let echo = spawn_named("pelton-limit", move || {
+    let echo = spawn_peer(move || {
         loop {
             let (message, _) = pop_spinning(&mut ping_rx);
             if message == STOP {
@@ -106,7 +115,7 @@ pub fn ring_round_trips(for_ns: u64) -> io::Result<RoundTrips> {
 pub fn ring_pipeline_per_s(for_ns: u64) -> io::Result<u64> {
     let (mut ping_tx, mut ping_rx) = spsc::<Payload>(RING_SLOTS);
     let (mut pong_tx, mut pong_rx) = spsc::<Payload>(RING_SLOTS);
-    let middle = spawn_named("pelton-limit", move || {
+    let middle = spawn_peer(move || {
         let (mut backoff, mut done) = (Backoff::new(SPINS_PIPELINE), false);
         while !done {
             let room = pong_tx.free().min(CHUNK);

@@ -22,6 +22,7 @@
 //! them to a shared tail, and the broker counts them later.
 
 mod after_close;
+mod backup;
 mod control;
 mod effects;
 mod handlers;
@@ -55,7 +56,7 @@ use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
 use crate::observe::Observer;
 use crate::placement::routes::Routes;
-use crate::port::{Lanes, Shared, Stamped, StopRequest, TurnWork, WallClock};
+use crate::port::{Lanes, ReplyTo, Shared, Stamped, StopRequest, TurnWork, WallClock};
 
 /// How long a shutdown waits for disk operations in flight, regardless of its deadline.
 const DISK_GRACE: Duration = Duration::from_secs(1);
@@ -78,6 +79,8 @@ pub(crate) struct Shard {
     backend: Backend,
     /// The high-water mark is that from before a loss; see [`high_water::awaits_erasure`].
     has_stale_mark: bool,
+    /// A backup that waits until the entries of the mapped tails are written.
+    pending_freeze: Option<ReplyTo<()>>,
     outbox: Outbox,
     frontend: FrontendHost,
     parker: Parker,
@@ -144,6 +147,7 @@ impl Shard {
             broker,
             backend,
             has_stale_mark: false,
+            pending_freeze: None,
             parker,
         }
     }
@@ -231,12 +235,13 @@ impl Shard {
         }
     }
 
-    /// Reads the wall clock and runs the broker's watchdog, ten times a second on a busy shard.
+    /// Reads the wall clock and runs the broker's periodic work, ten times a second on a busy shard.
     #[cold]
     fn run_maintenance(&mut self, mono_ns: u64) -> Now {
         let wall_ms = self.wall_clock.refresh(mono_ns, &self.clock);
         let now = Now { mono_ns, wall_ms };
         self.broker.run_watchdog(now);
+        self.broker.shrink(now);
         now
     }
 
@@ -317,6 +322,7 @@ impl Shard {
             self.inbox.stop(stopped, request.abort);
             self.broker.disable_tails();
             // A shutdown does not wait for a backup.
+            self.pending_freeze = None;
             self.backend
                 .end_backup(now.mono_ns, self.observer.metrics());
         }
@@ -396,10 +402,12 @@ impl Shard {
                 self.complete_receipts(receipts);
             }
         }
-        let clean =
-            self.shutdown.as_ref().is_some_and(Shutdown::is_clean) && leaked_operations == 0;
+        let clean = self.backend.has_all_files()
+            && self.shutdown.as_ref().is_some_and(Shutdown::is_clean)
+            && leaked_operations == 0;
         if clean {
             self.store_mark();
+            self.backend.remove_tail_file();
         }
         let shutdown = self.shutdown.as_ref();
         let abandoned = self.inbox.producers().abandoned();

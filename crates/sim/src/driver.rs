@@ -32,6 +32,8 @@ pub(crate) enum Output {
     Lease(ConsumerId, LeaseReader),
     /// The limit of a consumer's read lease may have changed.
     Wake(ConsumerId),
+    /// A producer may append entries with sequence ids during this opening of the shared tail.
+    Credit(ProducerId, u64),
     /// A seek replaced the first consumer id with the second.
     Reset(ConsumerId, ConsumerId, Granter),
     /// The consumer reached the end of a terminated topic.
@@ -270,7 +272,8 @@ impl Driver {
         let mut out = Vec::new();
         while let Some(effect) = self.broker.poll_effect() {
             match effect {
-                Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, reader)),
+                Effect::Lease { consumer, reader } => out.push(Output::Lease(consumer, *reader)),
+                Effect::Credit { producer, opening } => out.push(Output::Credit(producer, opening)),
                 Effect::Wake { consumer } => out.push(Output::Wake(consumer)),
                 Effect::HandOver { consumer, run } => {
                     let slots = run.first_slot..run.first_slot + run.count;
@@ -317,7 +320,7 @@ impl Driver {
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Limit { .. }) => {
+                other @ (Effect::Fenced { .. } | Effect::Gap { .. } | Effect::Limit { .. }) => {
                     unreachable!("unexpected effect {other:?}")
                 }
             }

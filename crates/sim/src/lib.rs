@@ -11,7 +11,7 @@
 //! - [`run_times`]: delayed delivery, expiry and dead letters, with a looser model of ordering.
 //! - [`run_moves`]: migration of a topic between shards.
 //! - [`run_packs`]: collection, the paged index, and migration of packed topics.
-//! - [`run_tails`]: direct appends to a memory topic, read leases and settling.
+//! - [`run_tails`]: direct appends to a memory topic, and read leases under every kind of limit.
 //!
 //! To simulate a new operation, add a variant in `steps`, execute it in `scenario`, translate it
 //! for the broker in `driver`, and describe its expected result in `model`.

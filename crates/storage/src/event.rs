@@ -58,6 +58,11 @@ pub enum Fetch {
 pub enum LogEvent {
     /// `ready_end` of a durable topic advanced. Memory topics advance without an event.
     Ready(TopicSlot),
+    /// Entries of a mapped tail, which were ready already, are now written to the log.
+    Written(TopicSlot),
+    /// The disk has no room for another segment. The mapped tails have to close, while the log still
+    /// has the space that their entries need.
+    NoRoomForTails,
     /// A read of this topic completed or failed. Call `locate` again.
     Fetched(TopicSlot),
     /// The entry with this ordinal could not be read. Call [`crate::Log::plan_retry`].

@@ -44,9 +44,9 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use cache::buffer::{EntryBuf, EntrySize};
+pub use cache::buffer::{EntryAt, EntryBuf, EntrySize};
 pub use cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse, SharedLimit};
-pub use cache::record::PlainEntry;
+pub use cache::record::{Credit, Ids, PlainEntry};
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};
 pub use entry::{
@@ -55,17 +55,20 @@ pub use entry::{
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::pack::{has_pack_directory, pack_directory_offset};
+pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::salvaged::FoundTopic;
+pub use log::tail_replay::Replayed;
 pub use log::{Log, Recovered};
-pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Fill, SegmentId};
+pub use op::{DiskDone, DiskError, DiskOp, DiskOpKind, Execute, Fill, SegmentId};
 pub use options::{Options, PublishTime};
 pub use page::{PAGE_BYTES, PageBuf};
+pub use pelton_rings::LentMemory;
 pub use position::Position;
 pub use recovery::scan::ReadAt;
 pub use recovery::{RecoverError, RecoverReport, Repair, SegmentInfo};
-pub use salvage::{Damage, Execute, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
+pub use salvage::{Damage, KeptTopic, Salvage, Salvaged, SalvagedTopic, flipped_tail};
 pub use segment::table::INDEX_RECORD_BYTES;
 pub use shared_tail::{
     Appender, LeaseReader, ReadLease, SHARED_BODY_BYTES_MAX, SharedTail, Taken, TakenRun,
@@ -75,4 +78,4 @@ pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
-pub use topic::{Settled, TailSize};
+pub use topic::{Opening, Settled, TailSize, TailView};

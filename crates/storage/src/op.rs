@@ -208,3 +208,6 @@ impl DiskError {
         self.errno == Self::ENOSPC || self.errno == Self::EDQUOT
     }
 }
+
+/// Executes an operation and waits for it, for the work on a log that no shard runs yet.
+pub type Execute<'a> = dyn FnMut(DiskOp) -> DiskDone + 'a;

@@ -40,7 +40,7 @@ impl Position {
     #[inline]
     #[must_use]
     pub fn is_behind(self, first: Position, entries: u64) -> bool {
-        self == first.nth(entries)
+        self.ledger == first.ledger && self.entry == first.entry.wrapping_add(entries)
     }
 
     /// Splits `entries` consecutive entries from this one on into ranges whose length fits a record.

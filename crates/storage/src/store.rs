@@ -26,6 +26,9 @@ use crate::write::Writer;
 /// How often a starved log checks whether other threads have dropped buffers.
 const STARVED_POLL_NS: u64 = 1_000_000;
 
+/// The size of segments that lets many mapped tails, or a fast one, have their log space.
+const SEGMENT_BYTES_FOR_TAILS: u64 = 8 << 20;
+
 /// Limits on appends. Every refusal for lack of memory or space is followed by one event when it
 /// ends.
 #[derive(Debug, Default)]
@@ -40,6 +43,9 @@ struct Admission {
     disk_full: bool,
     /// The largest block refused since the disk became full.
     refused_bytes: usize,
+    /// The log space that is reserved for what producers can append to mapped tails.
+    tail_bytes: u64,
+    are_tails_suspended: bool,
 }
 
 impl Admission {
@@ -203,14 +209,15 @@ impl Store {
         now_ns: u64,
         events: &mut Events,
     ) -> Result<(), Refused> {
-        let allocator = &mut self.allocator;
+        let (allocator, with_tails) = (
+            &mut self.allocator,
+            bytes + self.admission.tail_bytes as usize,
+        );
         if bytes > block_bytes_max(allocator.size().max()) {
             return Err(Refused::TooLarge);
         }
         if allocator.size().holds(bytes)
-            && self
-                .writer
-                .has_room_for(bytes, allocator, &self.io.segments)
+            && (self.writer).has_room_for(with_tails, allocator, &self.io.segments)
         {
             return Ok(());
         }
@@ -223,22 +230,46 @@ impl Store {
         Err(Refused::DiskFull)
     }
 
+    /// Returns how much more log space mapped tails may reserve, or `None` if the log cannot vouch for
+    /// further entries. An append to a tail cannot be refused, so this stands in for the checks above.
+    pub(crate) fn tail_room(&self) -> Option<u64> {
+        let (admission, allocator) = (&self.admission, &self.allocator);
+        let limit = admission.unsynced_bytes_max.min(allocator.size().current()) / 2;
+        // Acks and small commits take whole pages, so on a full disk no reservation would last.
+        let has_room = self.is_writable()
+            && !allocator.is_full()
+            && !(admission.are_tails_suspended || admission.disk_full || self.holds_appends())
+            && self.writer.unsynced_bytes() < admission.unsynced_bytes_max
+            && (self.writer).has_room_for(limit as usize, allocator, &self.io.segments);
+        has_room.then(|| limit.saturating_sub(admission.tail_bytes))
+    }
+
+    pub(crate) fn replace_tail_bytes(&mut self, old: u64, new: u64) {
+        self.admission.tail_bytes = self.admission.tail_bytes - old + new;
+    }
+
+    pub(crate) fn suspend_tails(&mut self, is_suspended: bool) {
+        self.admission.are_tails_suspended = is_suspended;
+    }
+
+    pub(crate) fn grow_for_tails(&mut self) {
+        (self.allocator).request_size(SEGMENT_BYTES_FOR_TAILS, self.io.now_ns);
+    }
+
     /// Records an ack. Returns `None` if there is no such cursor.
     #[inline]
     pub(crate) fn ack(
         &mut self,
         key: CursorKey,
-        topic: &mut TopicState,
+        topic: (&mut TopicState, Durability),
         delta: AckDelta<'_>,
     ) -> Option<Ticket> {
         if self.io.ops.is_poisoned() {
             // This ticket never completes.
-            return topic
-                .cursors()
-                .get(key.1)
-                .map(|_| self.writer.next_ticket());
+            let cursor = topic.0.cursors().get(key.1);
+            return cursor.map(|_| self.writer.next_ticket());
         }
-        if topic.index().has_extents() || self.allocator.is_full() {
+        if topic.0.index().has_extents() || self.allocator.is_full() {
             self.collector.on_acks();
         }
         self.writer.ack(key, topic, delta)
@@ -368,6 +399,9 @@ impl Store {
         if std::mem::replace(&mut self.observed, state) != state {
             self.admission.fit(&self.allocator, &self.io.segments);
             self.collector.on_roll(&self.io.segments, state.1);
+            if state.1 && self.admission.tail_bytes > 0 {
+                events.push_back(LogEvent::NoRoomForTails);
+            }
         }
         if self.io.segments.packs_mut().take_changed() {
             self.collector.on_acks();

@@ -169,6 +169,18 @@ impl Clock {
             Source::Manual(manual) => manual.wall_ms.load(Ordering::Relaxed),
         }
     }
+
+    /// Like [`Clock::wall_ms`], and also returns the nanoseconds since that millisecond began.
+    #[must_use]
+    pub fn wall_ms_and_ns(&self) -> (u64, u64) {
+        match &self.source {
+            Source::Real(_) => {
+                let us = system_time_us();
+                (us / 1_000, us % 1_000 * 1_000)
+            }
+            Source::Manual(_) => (self.wall_ms(), 0),
+        }
+    }
 }
 
 impl Default for Clock {

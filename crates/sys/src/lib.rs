@@ -35,29 +35,32 @@ mod tests;
 mod uring;
 
 pub use clock::{Clock, ManualClock, nanos, system_time_us};
-pub use cpu::affinity::{CpuSet, cpus_allowed, pin};
+pub use cpu::affinity::CpuSet;
 pub use cpu::cgroup::{Quota, memory_limit, quota};
 pub use cpu::claim::{CpuClaim, cpus_free};
 pub use cpu::list::{format_cpu_list, parse_cpu_list};
-pub use cpu::spawn::spawn_named;
+pub use cpu::process::{cpus_allowed, parallelism, pin};
+pub use cpu::spawn::{spawn_named, start_threads};
 pub use cpu::spin::{SpinInput, SpinOff, SpinVerdict, spin_verdict};
 pub use cpu::times::{ThreadTimer, ThreadTimes};
 pub use disk::op::{CommitRoute, Completion, FileId, FileTask, Fill, IoFault, KvBatch, Op};
 pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
-pub use disk::pool::{IoPool, pool_threads};
+pub use disk::pool::{IoCalls, IoPool, pool_threads};
 pub use disk::tasks::Reserves;
 pub use disk::{Disk, DiskStats, Shutdown};
 pub use event::notify::Notifier;
 pub use event::poller::{Poller, Woken};
 pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
+pub use fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
 pub use fs::copy::copy_file;
 pub use fs::descriptors::{DescriptorBudget, HeldDescriptors};
 pub use fs::file::{
-    Access, IoMode, SegmentFile, create_dir_tree, create_private_dir, drop_page_cache,
-    make_absolute, private_file, sync_dir, zero_range,
+    IoMode, SegmentFile, create_dir_tree, create_private_dir, drop_page_cache, make_absolute,
+    private_file, sync_dir, zero_range,
 };
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
+pub use fs::mapped::MappedWords;
 pub use fs::memory::{MEMORY_ALIGN, Memory};
 pub use fs::reserve::{Reserve, disable_copy_on_write};
 pub use host::limits::{

@@ -20,7 +20,7 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
-use crate::cpu::{affinity::cpus_allowed, spawn::spawn_named};
+use crate::cpu::spawn::spawn_named;
 use crate::fork::Process;
 use crate::text::is_unprintable;
 
@@ -141,10 +141,7 @@ fn own_queue() -> &'static OnceLock<Box<Queue>> {
 
 fn start() -> Box<Queue> {
     let (queue, commands) = unbounded();
-    let cpus = *cpus_allowed();
     let thread = spawn_named("pelton-log", move || {
-        // A thread started by a pinned shard inherits that shard's CPU.
-        let _ = cpus.apply();
         for first in &commands {
             run_window(first, &commands);
         }

@@ -72,7 +72,6 @@ RULES = {
     "consumer-schema": [Final(r'subscribe .*\((ALWAYS_INCOMPATIBLE .* registered|FULL_TRANSITIVE \w+ \w+)\) .status: "IncompatibleSchema" != "ok"')],
     "schema-deletion": [r"DELETE schemas/\S+ .body.version: .*", r"/schema/1 \(after-deletion\) .status: 404 != 200 .*"],
     "schema-layout": [r"\(other-layout\) .body.version: -1 != 0"],
-    "schema-time": [r'GET schemas/.*\.timestamp: "set" != 0'],
 }
 
 

@@ -24,14 +24,19 @@ final class Main {
         List<String> names = args.length > 3 ? List.of(args).subList(3, args.length) : List.copyOf(scenarios.keySet());
         // It needs a server with other flags, so it runs only if it is named.
         scenarios.put("named_listener", Network::namedListener);
-        PulsarClient client = PulsarClient.builder().serviceUrl(args[0]).build();
         // Scenarios share no topics, and mostly wait for the client's timers.
         ExecutorService threads = Executors.newFixedThreadPool(4);
         Map<String, Future<?>> results = new TreeMap<>();
         for (String name : names) {
-            Fixture fixture = new Fixture(client, args[0], args[1], Integer.parseInt(args[2]), name);
             results.put(name, threads.submit(() -> {
-                scenarios.get(name).run(fixture);
+                // A client may close its whole connection, for example if a consumer is closed while
+                // it reconnects. With a shared client, that would fail the requests of other scenarios.
+                PulsarClient client = PulsarClient.builder().serviceUrl(args[0]).build();
+                try {
+                    scenarios.get(name).run(new Fixture(client, args[0], args[1], Integer.parseInt(args[2]), name));
+                } finally {
+                    client.closeAsync();
+                }
                 return null;
             }));
         }

@@ -248,12 +248,20 @@ pub enum Effect {
         /// The entries.
         run: Run,
     },
+    /// Lets the producer append entries with sequence ids above all that it has sent, during one
+    /// opening of the shared tail.
+    Credit {
+        /// The recipient.
+        producer: ProducerId,
+        /// See [`pelton_storage::Ids::credit`].
+        opening: u64,
+    },
     /// Lets the consumer take entries itself, after those that it was handed so far.
     Lease {
         /// The recipient.
         consumer: ConsumerId,
         /// Its side of the read lease.
-        reader: LeaseReader,
+        reader: Box<LeaseReader>,
     },
     /// A seek replaced this attachment with one that has no permits or unacked messages. Earlier
     /// deliveries are void, and acks with the old id are ignored.
@@ -273,6 +281,11 @@ pub enum Effect {
     },
     /// The topic is terminated and the subscription has no backlog. Sent once per attachment.
     EndOfTopic {
+        /// The recipient.
+        consumer: ConsumerId,
+    },
+    /// The subscription has [stopped](super::OnGap::Stop) at a gap. No delivery follows before a seek.
+    Gap {
         /// The recipient.
         consumer: ConsumerId,
     },
@@ -414,7 +427,8 @@ pub enum Refusal {
     Terminated,
     /// Another producer took exclusive access.
     Fenced,
-    /// The delivery delay exceeds the policy's maximum.
+    /// The delivery delay exceeds the policy's maximum, or the TTL would remove an entry of the
+    /// library before it is due.
     DelayTooLong,
     /// The backlog quota is exceeded.
     BacklogQuota,

@@ -70,11 +70,12 @@ pub struct Policy {
     /// Whether to deduplicate by producer name and sequence id. Entries published while this was
     /// off are not tracked.
     pub deduplication_enabled: bool,
-    /// The age at which messages are removed, even if delivered; 0 means never.
+    /// The age at which messages are removed, even if delivered; 0 means never. The library
+    /// refuses a message whose delay is this long or longer.
     #[serde(rename = "messageTTL")]
     pub message_ttl_seconds: u64,
-    /// The age after which messages are no longer delivered; 0 means never. If a message has its
-    /// own deadline, the earlier one applies.
+    /// The age after which messages are no longer delivered; 0 means never. A delayed message ages
+    /// from its delivery time. If a message has its own deadline, the earlier one applies.
     pub max_delivery_lag_millis: u64,
     /// The action for messages past their deadline.
     pub deadline_action: DeadlineAction,

@@ -325,6 +325,8 @@ pub enum Why {
         /// The time until it is called again at the latest.
         retry_in_ms: u64,
     },
+    /// A reader that must not skip entries has reached some that are gone. Ends with a seek.
+    Gap,
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -604,6 +606,9 @@ impl fmt::Display for Why {
                     f,
                     "handler {consumer} has postponed its next entry for up to {retry_in_ms} ms"
                 )
+            }
+            Why::Gap => {
+                f.write_str("entries were removed before the reader got them; seek past them")
             }
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {

@@ -142,6 +142,15 @@ impl Settlement {
             | Self::RewindFrom(_) => None,
         }
     }
+
+    /// Returns the first entry that it acks, unless it may ack all that precede the last.
+    pub(crate) fn first_acked(&self) -> Option<Position> {
+        match *self {
+            Self::Ack(first) | Self::AckMessage(first, _) | Self::AckRun(first, _) => Some(first),
+            Self::AckPart(ref part) if !part.cumulative => Some(part.position),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::FastPath;
+
 /// The inclusive upper bounds of all but the last of [`WriteCounts::by_size`].
 #[rustfmt::skip]
 const SIZE_BOUNDS: [u32; 8] = [128, 512, 1 << 10, 2 << 10, 4 << 10, 16 << 10, 100 << 10, 1 << 20];
@@ -18,6 +20,8 @@ pub struct TopicTotals {
     pub writes: Option<Box<WriteCounts>>,
     /// The size limit of the backlog quota.
     pub backlog_bytes_max: Option<u64>,
+    /// `None` unless the topic has had a producer of the library.
+    pub fast_path: Option<Box<FastPath>>,
 }
 
 /// A topic's delivery totals since the engine was opened, including subscriptions that have ended.

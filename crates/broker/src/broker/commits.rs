@@ -224,6 +224,10 @@ impl CommitWaiters {
                 );
                 continue;
             };
+            if topics[topic].is_stored() {
+                // A mapped tail may have opened meanwhile, with credit for the present backlog.
+                topics[topic].close_tail(subs, cx);
+            }
             topics[topic].move_cursor(seek.sub, seek.start, subs, cx);
             cx.respond(id, Ok(Some(Reply::Done)));
         }

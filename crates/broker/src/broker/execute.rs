@@ -34,9 +34,13 @@ impl Broker {
             NamedOp::Create {
                 durability,
                 subscriptions,
+                subscription_settings,
                 policy,
                 is_partition,
-            } => self.open_topic(id, name, durability, subscriptions, policy, is_partition),
+            } => {
+                let subscriptions = (subscriptions, *subscription_settings);
+                self.open_topic(id, name, durability, subscriptions, policy, is_partition)
+            }
             NamedOp::Find => match self.topics.named(&name) {
                 Some(topic) => {
                     let found = topic.describe(&self.subs, &self.cx);
@@ -108,7 +112,7 @@ impl Broker {
             TopicOp::Stats => Ok(Some(Reply::TopicStats {
                 shard: self.options.shard,
                 stats: Box::new(self.topic_stats(self.topics.find(topic)?)),
-                totals: self.topics[topic].totals(&self.subs),
+                totals: self.topics[topic].totals(&self.subs, &self.cx),
             })),
             TopicOp::Explain => {
                 let explanations = self.explain(Some(topic), self.cx.now, |_| Vec::new());
@@ -126,12 +130,11 @@ impl Broker {
     ) -> Response {
         let sub = self.find_sub(topic, &name);
         match op {
-            SubscriptionOp::Create(initial) => self.ensure_subscription(id, topic, name, initial),
+            SubscriptionOp::Create(initial) => {
+                self.ensure_subscription(id, topic, name, initial, Default::default())
+            }
             SubscriptionOp::CreateWithin(initial, limits) => {
-                if sub.is_err() {
-                    self.topics.find(topic)?.check_new_sub(&name, limits)?;
-                }
-                self.ensure_subscription(id, topic, name, initial)
+                self.ensure_subscription(id, topic, name, initial, limits)
             }
             SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
@@ -152,7 +155,12 @@ impl Broker {
                 let sub = sub?;
                 self.subs.collect_all_acks(sub, &mut self.cx);
                 let view = self.topics[topic].view_of(sub, &self.subs);
-                Ok(Some(self.subs[sub].last_position(view, &self.cx)))
+                let scheduled_ms = self.topics[topic].scheduled_until_ms();
+                Ok(Some(self.subs[sub].last_position(
+                    view,
+                    scheduled_ms,
+                    &self.cx,
+                )))
             }
             SubscriptionOp::SetProperties(properties) => {
                 let sub = sub?;

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use pelton_storage::MemoryUse;
 
 use super::Broker;
-use crate::api::{Explanation, MemoryPart, Reason, TopicId, Why};
+use crate::api::{Explanation, MemoryPart, Now, Reason, TopicId, Why};
 use crate::subscription::Subscription;
 use crate::topic::Topic;
 
@@ -41,6 +41,14 @@ impl Broker {
             memory.index = memory.index.saturating_sub(records.max().unwrap_or(0));
         }
         memory
+    }
+
+    /// Frees the capacity that bursts have left in some topics and subscriptions. Call it about ten
+    /// times a second while the shard is awake.
+    #[cold]
+    pub fn shrink(&mut self, now: Now) {
+        self.cx.now = now;
+        (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
     }
 
     /// Estimates the memory with which subscriptions track unacked and delayed entries.

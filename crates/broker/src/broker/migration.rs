@@ -231,6 +231,7 @@ impl Broker {
     /// Holds further publishes, so that the copy can catch up.
     pub fn hold(&mut self, name: &str) {
         if let Some(topic) = self.topics.named_mut(name) {
+            topic.close_tail(&mut self.subs, &mut self.cx);
             topic.freeze(&mut self.cx);
         }
     }

@@ -26,7 +26,7 @@ use crate::metadata::{Metadata, Restored};
 use crate::rate_limit::RateLimits;
 use crate::scan::Scans;
 use crate::subscription::{Return, Subscriptions};
-use crate::topic::{Producers, Topics};
+use crate::topic::{Producers, Shrinker, Topics};
 use crate::unacked_limit::UnackedLimit;
 use crate::watchdog::Watchdog;
 
@@ -48,6 +48,7 @@ pub struct Broker {
     commits: CommitWaiters,
     scans: Scans,
     watchdog: Watchdog,
+    shrinker: Shrinker,
 }
 
 impl Broker {
@@ -67,6 +68,7 @@ impl Broker {
             commits: CommitWaiters::default(),
             scans: Scans::new(options.format),
             watchdog: Watchdog::default(),
+            shrinker: Shrinker::default(),
         };
         if let Some(rate) = options.dispatch_rate {
             broker.set_engine_rate(rate);

@@ -23,7 +23,10 @@ impl Broker {
 
     pub(super) fn stats_page(&self, after: &str) -> Paged<(BrokerStats, Vec<TopicTotals>)> {
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
-        let totals = content.iter().map(|it| it.totals(&self.subs)).collect();
+        let totals = content
+            .iter()
+            .map(|it| it.totals(&self.subs, &self.cx))
+            .collect();
         let content = (self.stats_of(&content, after.is_empty()), totals);
         Paged { content, next }
     }
@@ -112,7 +115,7 @@ impl Broker {
             Some(id) => self.catch_up(id, Needs::Deliveries),
             None => self.catch_up_all(Needs::Deliveries),
         }
-        self.rate_limits.apply_claims(&mut self.cx);
+        self.rate_limits.apply_pending(&mut self.cx);
         match only {
             Some(id) => self.explain_topics(self.topics.find(id).ok(), shard_reasons),
             None => self.explain_topics(self.topics.iter(), shard_reasons),
@@ -128,7 +131,7 @@ impl Broker {
     ) -> Paged<Vec<Explanation>> {
         self.cx.now = now;
         self.catch_up_page(after);
-        self.rate_limits.apply_claims(&mut self.cx);
+        self.rate_limits.apply_pending(&mut self.cx);
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
         let content = self.explain_topics(content, shard_reasons);
         Paged { content, next }

@@ -101,6 +101,7 @@ impl Broker {
         else {
             return;
         };
+        self.close_mapped_tail(&name);
         let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),
@@ -109,6 +110,9 @@ impl Broker {
                 error,
             }),
         };
+        if let Some(topic) = self.topics.named_mut(&name) {
+            topic.unpin(&mut self.cx);
+        }
         if is_stored && let Some(topic) = self.topics.named(&name) {
             let (topic, slot) = (topic.info().id, topic.info().slot);
             match written {
@@ -154,10 +158,13 @@ impl Broker {
                 topic.set_created(record.created_ms);
                 let topic = topic.info().id;
                 for stored in &record.subscriptions {
-                    self.create_subscription(
-                        topic,
-                        &NewSub::earliest(&stored.name, SubKey(stored.key)),
-                    );
+                    let new = NewSub::earliest(&stored.name, SubKey(stored.key));
+                    let sub = self.create_subscription(topic, &new);
+                    self.subs[sub].restore_settings(stored, &mut self.cx);
+                }
+                if (record.subscriptions.iter()).any(|it| it.dispatch_rate.is_some()) {
+                    self.rate_limits
+                        .configure(&self.topics[topic], &mut self.subs, &mut self.cx);
                 }
                 if let Some(settings) = record.settings().map(Arc::new) {
                     let overridden = record.overridden_fields();
@@ -175,6 +182,7 @@ impl Broker {
                     name: &request.subscription,
                     key,
                     initial: request.initial,
+                    on_gap: request.on_gap,
                     durable: request.durable,
                 };
                 let sub = self.create_subscription(request.topic, &new);

@@ -1,23 +1,73 @@
 //! Brings topics with a shared tail up to date before anything examines or changes them.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
-use pelton_storage::{Position, SharedTail};
+use pelton_storage::SharedTail;
 
 use super::Broker;
-use crate::api::{Address, Event, Needs, Now, Request, TopicId};
-use crate::ids::Port;
+use crate::api::{Address, Event, Needs, Now, Request, Settlement, TopicId};
+use crate::context::Ctx;
+use crate::ids::{Port, SubId};
+use crate::subscription::Subscriptions;
+use crate::topic::Topic;
 
 impl Broker {
-    /// Returns the tail to which the library's producers may append, if the topic is in memory.
+    /// Returns the tail to which the library's producers may append, if the topic has one.
     pub fn share_tail(&mut self, topic: TopicId) -> Option<Arc<SharedTail>> {
-        self.topics.get_mut(topic)?.share_tail()
+        self.topics.get_mut(topic)?.share_tail(&self.cx.log)
     }
 
     /// Closes all shared tails for good, so that every later publish is an [`Event::Publish`].
     pub fn disable_tails(&mut self) {
         self.cx.scheduler.tails.disable();
         self.catch_up_all(Needs::Closed);
+    }
+
+    /// Closes the mapped tails and keeps them closed, or ends that. Once the log has no
+    /// [unwritten appends](pelton_storage::Log::has_unwritten_appends), it has every entry with a receipt.
+    pub fn suspend_mapped_tails(&mut self, is_suspended: bool, now: Now) {
+        self.cx.now = now;
+        self.cx.log.suspend_mapped_tails(is_suspended);
+        if is_suspended {
+            self.close_mapped_tails();
+        }
+    }
+
+    pub(super) fn close_mapped_tails(&mut self) {
+        self.for_each_mapped_tail(Topic::close_tail);
+    }
+
+    /// Closes a topic's mapped tail before a request goes on that has waited for the disk.
+    ///
+    /// The request has caught up with the tail when it began. But producers may have appended since,
+    /// or the tail may have opened with credit that the request is about to change.
+    pub(super) fn close_mapped_tail(&mut self, name: &str) {
+        if let Some(topic) = self.topics.named(name).filter(|it| it.is_stored()) {
+            self.catch_up(topic.info().id, Needs::Closed);
+        }
+    }
+
+    pub(super) fn for_each_mapped_tail(
+        &mut self,
+        visit: fn(&mut Topic, &mut Subscriptions, &mut Ctx),
+    ) {
+        // A visit may close the tail, which removes it from the set.
+        let mut from = self.cx.log.maps_tails().then_some(Bound::Unbounded);
+        while let Some(start) = from
+            && let Some(&id) = (self
+                .cx
+                .scheduler
+                .tails
+                .open
+                .range((start, Bound::Unbounded)))
+            .next()
+        {
+            if self.topics[id].is_stored() {
+                visit(&mut self.topics[id], &mut self.subs, &mut self.cx);
+            }
+            from = Some(Bound::Excluded(id));
+        }
     }
 
     /// Promises that the caller keeps calling [`Broker::has_work`] instead of sleeping.
@@ -65,13 +115,10 @@ impl Broker {
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
-        let (slot, acked, revokes) = match *event {
+        let (slot, acks, revokes) = match *event {
             Event::Acked { slot } => (slot, None, false),
             Event::Granted { consumer } => (consumer.slot, None, false),
-            Event::Settle { consumer, how } => {
-                let acked = how.last_acked();
-                (consumer.slot, acked, acked.is_none())
-            }
+            Event::Settle { consumer, how } => (consumer.slot, Some(how), false),
             Event::Writable { consumer, .. } => (consumer.slot, None, true),
             Event::Request { .. }
             | Event::Publish { .. }
@@ -82,32 +129,49 @@ impl Broker {
             | Event::Limit { .. }
             | Event::Tick => return,
         };
-        self.settle_consumer(Port(slot), acked, revokes);
+        self.settle_consumer(Port(slot), acks, revokes);
     }
 
-    /// Settles a consumer's topic. Its read lease ends if `revokes`, or if it has not taken
-    /// `acked`.
+    /// Settles a consumer's topic. The read leases of its subscription end if `revokes`, or if `how`
+    /// does anything but ack entries that were taken.
     #[inline(never)]
-    fn settle_consumer(&mut self, port: Port, acked: Option<Position>, revokes: bool) {
+    fn settle_consumer(&mut self, port: Port, how: Option<&Settlement>, revokes: bool) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         let Some(id) = cx.consumers.get(port).map(|it| it.sub()) else {
             return;
         };
         let topic = &mut self.topics[subs[id].info().topic.id];
+        let (slot, last) = (topic.info().slot, how.and_then(Settlement::last_acked));
         // Without a lease, the ack of an entry that the log knows depends on nothing unsettled.
-        let is_known = |at| cx.log.ordinal(topic.info().slot, at).is_some();
-        if !topic.has_open_tail() || (!subs[id].is_leased() && acked.is_some_and(is_known)) {
+        let is_known = |at| cx.log.ordinal(slot, at).is_some();
+        if !topic.has_open_tail() || (!subs[id].is_leased() && last.is_some_and(is_known)) {
             return;
         }
-        if revokes {
-            subs[id].revoke_lease(cx);
+        if revokes || (how.is_some() && last.is_none()) {
+            subs[id].revoke_leases(cx);
         }
         topic.settle_tail(subs, cx);
-        let end = acked.map(|at| cx.log.ordinal_after(topic.info().slot, at));
-        if subs[id].is_leased() && end.is_some_and(|end| !subs[id].has_read_all(end)) {
-            subs[id].revoke_lease(cx);
+        let Some(last) = last.filter(|_| subs[id].is_leased()) else {
+            return;
+        };
+        let first = how.and_then(Settlement::first_acked);
+        let first = first.map_or(0, |at| cx.log.ordinal_at_or_after(slot, at));
+        if subs[id].has_unread(first..cx.log.ordinal_after(slot, last)) {
+            subs[id].revoke_leases(cx);
             topic.settle_tail(subs, cx);
         }
+    }
+
+    /// Ends the read leases that hold rate tokens which a pass of `id` lacks, so that the pass is not
+    /// counted as throttled for want of them. Returns whether there were any.
+    #[cold]
+    pub(super) fn recall_tokens(&mut self, id: SubId) -> bool {
+        let holders = self.rate_limits.holders(id);
+        for &holder in &holders {
+            self.subs[holder].revoke_leases(&mut self.cx);
+            self.settle_topic(self.subs[holder].info().topic.id);
+        }
+        !holders.is_empty()
     }
 
     pub(super) fn on_appended(&mut self, slot: u32) {
@@ -168,21 +232,11 @@ impl Broker {
         let Some(topic) = self.topics.get_mut(id).filter(|it| it.has_open_tail()) else {
             return;
         };
-        let revokes = match needs {
-            Needs::Deliveries => {
-                topic.settle_tail(subs, cx);
-                topic.has_untaken(subs, cx)
-            }
-            Needs::Nothing => false,
-            Needs::NoLeases => true,
-            Needs::Closed => {
-                topic.close_tail(subs, cx);
-                false
-            }
-        };
-        if revokes {
-            topic.revoke_leases(subs, cx);
-            topic.settle_tail(subs, cx);
+        match needs {
+            Needs::Nothing => {}
+            Needs::Deliveries => topic.reclaim_untaken(subs, cx),
+            Needs::NoLeases => topic.reclaim_all(subs, cx),
+            Needs::Closed => topic.close_tail(subs, cx),
         }
         // In reverse, each is found at the end of the run queue.
         for sub in topic.subs().to_vec().into_iter().rev() {
@@ -200,9 +254,10 @@ impl Broker {
     pub(super) fn renew_tails(&mut self) {
         while let Some(id) = self.cx.scheduler.tails.to_renew.pop() {
             if let Some(topic) = self.topics.get_mut(id) {
-                topic.renew_tail(&mut self.subs, &mut self.cx);
+                topic.renew_tail(&mut self.rate_limits, &mut self.subs, &mut self.cx);
             }
         }
+        self.rate_limits.apply_pending(&mut self.cx);
         self.unacked_limit.arm(&mut self.cx);
     }
 

@@ -5,8 +5,8 @@ use pelton_storage::{Durability, SubKey};
 
 use super::Broker;
 use crate::api::{
-    Acks, Amendment, ConsumerId, InitialPosition, Reply, RequestError, RequestId, Resource,
-    Response, SeekTo, Subscribe, SubscriptionRecord, TopicId, check_name,
+    Acks, Amendment, ConsumerId, InitialPosition, OnGap, Reply, RequestError, RequestId, Resource,
+    Response, SeekTo, Subscribe, SubscribeLimits, SubscriptionRecord, TopicId, check_name,
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
@@ -29,15 +29,32 @@ impl Broker {
         let topic = self.topics.find(request.topic)?;
         if let Some(sub) = topic.find_sub(&request.subscription, &self.subs) {
             self.subs[sub].check_subscribe(&request)?;
-            topic.check_new_consumer(request.limits)?;
+            topic.check_new_consumer(Some(&self.subs[sub]), request.limits)?;
             return self.attach_consumer(sub, *request);
         }
         topic.check_new_sub(&request.subscription, request.limits)?;
         // Do not store a subscription whose first consumer would be refused.
-        topic.check_new_consumer(request.limits)?;
+        topic.check_new_consumer(None, request.limits)?;
         let mut selector = topic.info().new_selector(&request, topic.policy());
         selector.assign_keys(&request, &topic.info().name)?;
         let is_stored = topic.is_stored() && request.durable;
+        if request.on_gap == OnGap::Stop && topic.info().durability == Durability::NonPersistent {
+            let why = "is non-persistent, so its readers can miss entries: use a memory topic";
+            let name = &topic.info().name;
+            return Err(RequestError::not_possible(Resource::Topic, name, why));
+        }
+        if matches!(request.on_gap, OnGap::RefuseStart | OnGap::Stop) {
+            let (start, log) = (request.initial.into(), &self.cx.log);
+            if topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
+                return Err(topic.info().gap_error());
+            }
+            if is_stored {
+                // Trimming goes on while the subscription's record is written.
+                let ordinal = topic.initial_ordinal(request.initial, log);
+                self.topics[request.topic].pin(ordinal);
+            }
+        }
+        self.make_room(request.topic, request.limits);
         let (topic, key) = (request.topic, SubKey(self.metadata.new_key()));
         let stored = SubscriptionRecord {
             properties: request.properties.clone(),
@@ -47,18 +64,28 @@ impl Broker {
         self.store_sub(id, topic, is_stored, change, stored)
     }
 
+    /// Call this only once nothing can refuse the new subscription.
+    fn make_room(&mut self, topic: TopicId, limits: SubscribeLimits) {
+        if let Some(idle) = self.topics[topic].sub_to_replace(&self.subs, limits) {
+            self.delete_subscription(idle);
+        }
+    }
+
     pub(super) fn ensure_subscription(
         &mut self,
         id: RequestId,
         topic: TopicId,
         name: String,
         initial: InitialPosition,
+        limits: SubscribeLimits,
     ) -> Response {
         check_name(Resource::Subscription, &name)?;
         if let Some(sub) = self.topics.find(topic)?.find_sub(&name, &self.subs) {
             self.subs[sub].info().check_durable(true)?;
             return Ok(Some(Reply::Done));
         }
+        self.topics[topic].check_new_sub(&name, limits)?;
+        self.make_room(topic, limits);
         let key = SubKey(self.metadata.new_key());
         let stored = self.new_sub_record(topic, &name, key, initial);
         let change = Change::CreateSubscription {
@@ -89,6 +116,13 @@ impl Broker {
     pub(super) fn create_subscription(&mut self, topic: TopicId, new: &NewSub<'_>) -> SubId {
         let (topic, subs, cx) = (&mut self.topics[topic], &mut self.subs, &mut self.cx);
         let id = topic.create_sub(new, self.serials, subs, cx);
+        subs[id].set_on_gap(new.on_gap);
+        // One that starts at the earliest entry has asked for whatever is left.
+        if new.initial != InitialPosition::Earliest
+            && topic.has_gap_from(&new.initial.into(), &cx.log, cx.now.wall_ms)
+        {
+            subs[id].warn_out_of_range(cx);
+        }
         self.rate_limits.configure_sub(id, topic, subs, cx);
         id
     }
@@ -100,7 +134,7 @@ impl Broker {
             &mut self.cx,
         );
         let consumer = subs[id].attach(request, self.serials.issue(), cx)?;
-        topic.count_consumer(subs[id].info(), 1);
+        topic.count_consumer(&subs[id], 1);
         if subs[id].ports().len() == 1 {
             topic.skip_compacted(id, subs, cx);
         }
@@ -116,7 +150,7 @@ impl Broker {
         let (sub_id, has_resumed) = (consumer.sub(), consumer.has_resumed());
         let sub = &mut self.subs[sub_id];
         let balanced = sub.detach(Port(id.slot), &mut self.cx);
-        self.topics[sub.info().topic.id].count_consumer(sub.info(), -1);
+        self.topics[sub.info().topic.id].count_consumer(sub, -1);
         self.watchdog.count_permit_violations(u64::from(!balanced));
         if sub.info().durable || !sub.ports().is_empty() {
             return;
@@ -269,13 +303,29 @@ impl Broker {
 
     pub(super) fn seek(&mut self, id: RequestId, sub_id: SubId, to: &SeekTo) -> Response {
         self.subs[sub_id].info().check_seekable(&self.cx)?;
+        let (topic, log) = (
+            &self.topics[self.subs[sub_id].info().topic.id],
+            &self.cx.log,
+        );
+        let has_gap = topic.has_gap_from(to, log, self.cx.now.wall_ms);
+        if has_gap {
+            self.subs[sub_id].check_may_skip(to)?;
+        }
+        let is_out_of_range = match to {
+            SeekTo::Start(InitialPosition::Earliest) => topic.has_lost_its_start(log),
+            _ => has_gap,
+        };
         // Earlier acks must precede the seek in the log.
         self.subs.collect_all_acks(sub_id, &mut self.cx);
         self.record_acks();
         let (sub, cx) = (&mut self.subs[sub_id], &mut self.cx);
-        let start = sub.resolve_seek(to, cx);
+        let start = Start::resolve(&cx.log, sub.info().topic.slot, to);
+        if is_out_of_range {
+            sub.warn_out_of_range(cx);
+        }
         let violations = sub.reset_consumers(&mut self.serials, cx);
         self.watchdog.count_permit_violations(violations);
+        sub.reset_gaps(to, cx);
         if sub.info().is_stored() {
             self.commits.seek(id, sub, start, cx);
             return Ok(None);

@@ -10,7 +10,7 @@ use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
     ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, InheritedPolicy, Letter, NamedOp,
     OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource, Response,
-    Settings, SubscriptionRecord, TopicId, TopicOp, TopicRecord, check_name,
+    Settings, SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -28,7 +28,7 @@ impl Broker {
         id: RequestId,
         name: String,
         durability: Durability,
-        subscriptions: BTreeSet<String>,
+        (subscriptions, mut settings): (BTreeSet<String>, SubscriptionSettings),
         policy: Option<Box<InheritedPolicy>>,
         is_partition: bool,
     ) -> Response {
@@ -63,9 +63,12 @@ impl Broker {
         for name in subscriptions {
             check_name(Resource::Subscription, &name)?;
             let key = SubKey(self.metadata.new_key());
-            record
-                .subscriptions
-                .push(SubscriptionRecord::new(&name, key));
+            record.subscriptions.push(SubscriptionRecord {
+                dispatch_rate: settings.rates.remove(&name),
+                paused: settings.paused.contains(&name),
+                properties: settings.properties.remove(&name).unwrap_or_default(),
+                ..SubscriptionRecord::new(&name, key)
+            });
         }
         let change = Change::NewTopic(Box::new(record.clone()), durability);
         self.store(id, &record, change)
@@ -271,6 +274,7 @@ impl Broker {
         while let Some((id, request)) = self.commits.pop_open(&self.cx) {
             let name = self.topics[request.topic].info().name.to_string();
             let queue = self.metadata.release(&name);
+            self.close_mapped_tail(&name);
             let response = self
                 .cx
                 .check_log()

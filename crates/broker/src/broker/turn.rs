@@ -6,10 +6,8 @@ use super::Broker;
 use crate::api::{Effect, LogState, Now, Receipts, Reply, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
-use crate::rate_limit::RateLimits;
 use crate::scheduler::Timer;
-use crate::subscription::{Pass, Subscription, Subscriptions};
-use crate::topic::Topic;
+use crate::subscription::{Pass, Subscription};
 
 /// The most passes that a request waits for. By default, ten fill a consumer's window.
 const CATCH_UP_PASSES_MAX: u32 = 32;
@@ -101,8 +99,12 @@ impl Broker {
             return;
         };
         let topic = &mut self.topics[sub.info().topic.id];
-        if topic.has_open_tail() && topic.lease_for_pass(id, may_lease, subs, cx) {
-            return subs[id].dequeue();
+        if topic.has_open_tail() && topic.lease_for_pass(id, may_lease, limits, subs, cx) {
+            subs[id].dequeue();
+            if subs[id].rate().is_limited() {
+                limits.leave(id, subs, cx);
+            }
+            return;
         }
         let sub = &mut subs[id];
         sub.dequeue();
@@ -120,7 +122,7 @@ impl Broker {
             sub.complete_failover(cx);
         }
         if sub.rate().is_limited() {
-            return dispatch_limited(id, topic, limits, subs, cx);
+            return self.dispatch_limited(id);
         }
         let mut pass = Pass::new(sub.policy());
         if topic.has_open_tail() {
@@ -129,6 +131,30 @@ impl Broker {
         }
         sub.dispatch(&mut pass, cx);
         end_pass(sub, topic.messages(), || Wait::RateLimited, cx);
+    }
+
+    /// Runs a pass under rate limits. Kept out of line, so that other passes carry no code for tokens.
+    #[inline(never)]
+    fn dispatch_limited(&mut self, id: SubId) {
+        let topic_id = self.subs[id].info().topic.id;
+        if self.subs[id].info().topic.durability == Durability::NonPersistent {
+            // Its entries cannot wait for a second pass.
+            self.recall_tokens(id);
+        }
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        let topic = &self.topics[topic_id];
+        let mut pass = Pass::new(topic.policy());
+        pass.allowance = self.rate_limits.open(id, topic, subs, cx);
+        subs[id].dispatch(&mut pass, cx);
+        let lacks_tokens = pass.refused.is_some() && pass.allowance.is_some_and(|it| it.is_spent());
+        if lacks_tokens && self.recall_tokens(id) {
+            pass.refused = None;
+            self.subs[id].schedule(&mut self.cx);
+        }
+        let (subs, limits, cx) = (&mut self.subs, &mut self.rate_limits, &mut self.cx);
+        limits.close(id, &pass, subs, cx);
+        let appended = self.topics[topic_id].messages();
+        end_pass(&mut subs[id], appended, || limits.wait(id), cx);
     }
 
     /// Writes this turn's acks to the log and schedules their topics for trimming.
@@ -219,6 +245,12 @@ impl Broker {
                     topic.on_entries_ready(subs, cx);
                 }
             }
+            LogEvent::Written(slot) => {
+                if let Some(topic) = self.topics.at_slot(slot) {
+                    topic.trim_if_acked(subs, cx);
+                }
+            }
+            LogEvent::NoRoomForTails => self.close_mapped_tails(),
             LogEvent::ReadFailed(slot, ordinal) => {
                 if let Some(at_ns) = cx.log.plan_retry(slot, ordinal, cx.now.mono_ns) {
                     cx.scheduler
@@ -226,7 +258,10 @@ impl Broker {
                         .insert(Timer::ReadRetry(slot, ordinal), at_ns);
                 }
             }
-            LogEvent::DiskFull(true) => cx.effects.push_back(Effect::LogState(LogState::DiskFull)),
+            LogEvent::DiskFull(true) => {
+                cx.effects.push_back(Effect::LogState(LogState::DiskFull));
+                self.close_mapped_tails();
+            }
             LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),
             LogEvent::Room => {
                 self.scans.wake();
@@ -241,6 +276,8 @@ impl Broker {
     #[cold]
     fn on_log_poisoned(&mut self, error: String) {
         self.settle_receipts();
+        // Their entries stay in the tail file, for the next open.
+        self.close_mapped_tails();
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         cx.poison(error.clone());
         // Report the cause before the receipts that it fails.
@@ -250,22 +287,6 @@ impl Broker {
         let error = RequestError::Poisoned { error };
         self.commits.fail(&error, &mut self.topics, subs, cx);
     }
-}
-
-/// Runs a pass under rate limits. Kept out of line, so that other passes carry no code for tokens.
-#[inline(never)]
-fn dispatch_limited(
-    id: SubId,
-    topic: &Topic,
-    limits: &mut RateLimits,
-    subs: &mut Subscriptions,
-    cx: &mut Ctx,
-) {
-    let mut pass = Pass::new(topic.policy());
-    pass.allowance = limits.open(id, topic, subs, cx);
-    subs[id].dispatch(&mut pass, cx);
-    limits.close(id, &pass, subs, cx);
-    end_pass(&mut subs[id], topic.messages(), || limits.wait(id), cx);
 }
 
 /// Updates the statistics of what a subscription waits for, after a topic has had `appended`

@@ -4,6 +4,7 @@ mod activity;
 mod cap;
 
 use pelton_flow::{Account, Average, Entries, Granter, Messages};
+use pelton_storage::ReadLease;
 
 use self::activity::Activity;
 use crate::api::{Backoff, ConsumerId, Effect, Subscribe};
@@ -59,6 +60,8 @@ pub(crate) struct Consumer {
     /// True from a nack until the rewind that it asks for.
     wants_rewind: bool,
     has_lost_lease: bool,
+    /// Whether its last lease was revoked before the application had taken it from the ring.
+    has_missed_lease: bool,
     /// How many entries its handler was last measured to take in a short turn, or else 0.
     handler_entries: u32,
     /// The held messages that count towards the unacked caps.
@@ -95,6 +98,7 @@ impl Consumer {
             end_notified: false,
             wants_rewind: false,
             has_lost_lease: false,
+            has_missed_lease: false,
             handler_entries: 0,
             unacked: 0,
             uncapped: 0,
@@ -250,9 +254,15 @@ impl Consumer {
             || (self.account.is_asking() && self.account.available() > 0)
     }
 
-    pub(crate) fn lose_lease(&mut self) {
-        self.has_lost_lease = true;
+    /// Returns whether an earlier lease may still be in its ring. Consumers that get their leases
+    /// together need not ask, since one that has no entries would never be woken to do so.
+    pub(crate) fn has_unseen_lease(&self) -> bool {
+        self.has_missed_lease && !self.account.is_asking()
+    }
+
+    pub(crate) fn lose_lease(&mut self, lease: &ReadLease) {
         self.account.forget_ask();
+        (self.has_lost_lease, self.has_missed_lease) = (true, !lease.is_accepted());
         self.account.set_quiet_acks(false);
     }
 

@@ -8,6 +8,7 @@ mod lookup;
 mod order;
 mod owners;
 mod points;
+mod queues;
 mod ring;
 mod split;
 mod sticky;

@@ -5,17 +5,27 @@
 //! Entries in replay or in a redelivery delay are tracked here; those with a future delivery time
 //! are not.
 //!
-//! Each hash is listed under its owner by its oldest waiting entry, and each eligible owner by the
-//! oldest in its list. Finding the next entry therefore never scans the blocked ones.
+//! A waiting entry is kept in one of two places:
+//!
+//! - Most wait only because their owner had no permits when they were read. They join the end of
+//!   that owner's *queue* and leave at its front, which takes constant time.
+//! - Redeliveries, delays and drains need the order of each hash, and are kept in a *tree*. Each hash
+//!   is listed under its owner by its oldest entry there.
+//!
+//! A hash's entries in the tree precede its queued ones, and a queue's front moves to the tree when
+//! its hash is draining or delayed. An owner's next entry is thus the older of its queue's front and
+//! the first in its list. Each eligible owner is listed by that entry, so finding the next one of all
+//! never scans the blocked ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::keys::lookup::{KnownOwners, Slots};
+use crate::keys::queues::OwnerQueues;
 use crate::keys::{AssignError, Change, KeyRange, Owners};
 
 /// The owners, holders and waiting entries of one Key_Shared subscription.
 ///
-/// A hash has a 56-byte state while it has held or waiting entries, found through a 128 KiB table.
+/// A hash has a 64-byte state while it has held or waiting entries, found through a 128 KiB table.
 /// States are recycled, so holding and releasing entries does not allocate in the steady state.
 #[derive(Debug)]
 pub struct KeyOrder {
@@ -27,10 +37,11 @@ pub struct KeyOrder {
     index: Box<[u16]>,
     states: Vec<HashState>,
     free: Vec<u16>,
-    /// Waiting entries by hash and ordinal.
-    waiting: BTreeMap<(u16, u64), Wait>,
-    /// Owner, ordinal and hash of the entries that wait only for their owner. In ordered mode, at
-    /// most one per hash.
+    queues: OwnerQueues,
+    /// The waiting entries that are not queued, by hash and ordinal.
+    tree: BTreeMap<(u16, u64), Wait>,
+    /// Owner, ordinal and hash of those among them that wait only for their owner. In ordered mode,
+    /// at most one per hash.
     ready: BTreeSet<(u32, u64, u16)>,
     /// The lowest ready ordinal of each eligible owner.
     fronts: BTreeSet<(u64, u32)>,
@@ -52,6 +63,8 @@ struct HashState {
     /// Waiting entries, of both kinds.
     waiting: u32,
     replay: u32,
+    /// Those in replay that are in the owner's queue.
+    queued: u32,
     /// Entries blocked by the current drain.
     refused: u32,
     /// The owner does not change while this is positive.
@@ -81,6 +94,8 @@ pub enum Blocked {
         /// That entry.
         ordinal: u64,
     },
+    /// An entry of the hash is in its owner's queue.
+    Queued,
     /// Its owner is not eligible.
     Owner(u32),
 }
@@ -143,7 +158,8 @@ impl KeyOrder {
             index: Box::default(),
             states: Vec::new(),
             free: Vec::new(),
-            waiting: BTreeMap::new(),
+            queues: OwnerQueues::default(),
+            tree: BTreeMap::new(),
             ready: BTreeSet::new(),
             fronts: BTreeSet::new(),
             eligible: Slots::default(),
@@ -167,6 +183,24 @@ impl KeyOrder {
     /// Returns the memory of the tables by hash and of the hashes' states.
     pub(crate) fn table_bytes(&self) -> usize {
         size_of_val(&*self.index) + size_of_val(&*self.states) + self.known.bytes()
+    }
+
+    /// Frees the unused states, if they are far more than `expected` busy hashes need.
+    pub(crate) fn shrink(&mut self, expected: usize) {
+        let busy = self.states.len() - self.free.len();
+        if self.states.capacity() / 4 <= expected.max(busy) {
+            return;
+        }
+        let old = std::mem::replace(&mut self.states, Vec::with_capacity(expected.max(busy)));
+        self.free = Vec::new();
+        for (number, state) in (1..=u16::MAX).zip(old) {
+            // A free state is not in the index, although its hash may have another one there.
+            let indexed = &mut self.index[usize::from(state.hash)];
+            if *indexed == number {
+                self.states.push(state);
+                *indexed = self.states.len() as u16;
+            }
+        }
     }
 
     // Membership.
@@ -193,6 +227,8 @@ impl KeyOrder {
         self.set_eligible(consumer, false);
         let changes = self.owners.leave(consumer);
         self.known.left(&changes);
+        self.move_queue_to_tree(consumer);
+        self.queues.forget(consumer);
         self.apply(&changes);
     }
 
@@ -224,6 +260,9 @@ impl KeyOrder {
     fn reassign(&mut self, at: usize, owner: Option<u32>) {
         let HashState { hash, bindings, .. } = self.states[at];
         if bindings == 0 {
+            if let Some(old) = self.states[at].queue().filter(|&old| Some(old) != owner) {
+                self.move_queue_to_tree(old);
+            }
             self.unlist_all(hash);
             self.states[at].owner = owner;
             self.list_all(hash);
@@ -263,6 +302,13 @@ impl KeyOrder {
                 state.refused += 1;
                 return Err(Blocked::Draining { holder, owner });
             }
+            if let Some(owner) = state.queue() {
+                if self.queues.ends_before(owner, ordinal) {
+                    return Err(Blocked::Queued);
+                }
+                // Only the tree can tell whether one of them precedes the entry.
+                self.move_queue_to_tree(owner);
+            }
             if let Some((lowest, _)) = self.lowest(hash).filter(|&(lowest, _)| lowest < ordinal) {
                 return Err(Blocked::Behind { ordinal: lowest });
             }
@@ -290,6 +336,9 @@ impl KeyOrder {
     #[must_use]
     pub fn next_ready(&self) -> Option<(u64, u16, u32)> {
         let &(ordinal, owner) = self.fronts.first()?;
+        if let Some((_, hash)) = self.queues.front(owner).filter(|it| it.0 == ordinal) {
+            return Some((ordinal, hash, owner));
+        }
         let from = (owner, ordinal, 0);
         let &(_, _, hash) = self.ready.range(from..).next().expect("a front is ready");
         Some((ordinal, hash, owner))
@@ -308,7 +357,11 @@ impl KeyOrder {
         );
         state.holder = consumer;
         state.pending += messages;
+        let held_up = state.queue().filter(|&owner| owner != consumer);
         self.relist(hash);
+        if let Some(owner) = held_up {
+            self.unblock_queue(owner);
+        }
     }
 
     /// Releases messages that were acked or returned. Returns `Some` if this ends a drain.
@@ -336,7 +389,21 @@ impl KeyOrder {
 
     /// Adds an entry to replay, ending its delay if it has one.
     pub fn insert_replay(&mut self, ordinal: u64, hash: u16) {
-        self.insert(ordinal, hash, Wait::Replay);
+        let at = self.find_or_add(hash);
+        let state = self.states[at];
+        let is_newest = |&owner: &u32| {
+            let later = || self.tree.range((hash, ordinal)..=(hash, u64::MAX)).next();
+            self.queues.ends_before(owner, ordinal)
+                && (state.waiting == state.queued || later().is_none())
+        };
+        let Some(owner) = (state.owner.filter(|_| !state.is_held_up())).filter(is_newest) else {
+            return self.insert(ordinal, hash, Wait::Replay);
+        };
+        self.states[at].queued += 1;
+        self.count(hash, Wait::Replay, true);
+        if self.queues.push(owner, ordinal, hash) {
+            self.move_front(owner, self.first_listed(owner));
+        }
     }
 
     /// Adds an entry that blocks its hash until [`Self::insert_replay`] is called for it.
@@ -346,7 +413,20 @@ impl KeyOrder {
 
     /// Removes an entry if it is waiting.
     pub fn remove(&mut self, ordinal: u64, hash: u16) {
-        let Some(wait) = self.waiting.remove(&(hash, ordinal)) else {
+        let Some(at) = self.find(hash).filter(|&at| self.states[at].waiting > 0) else {
+            return;
+        };
+        if let Some(owner) = self.states[at].queue() {
+            if self.queues.front(owner) == Some((ordinal, hash)) {
+                self.pop_queue(owner, hash);
+                self.drop_if_idle(hash);
+                return self.unblock_queue(owner);
+            }
+            if self.queues.contains(owner, ordinal) {
+                self.move_queue_to_tree(owner);
+            }
+        }
+        let Some(wait) = self.tree.remove(&(hash, ordinal)) else {
             return;
         };
         self.count(hash, wait, false);
@@ -358,9 +438,24 @@ impl KeyOrder {
         self.drop_if_idle(hash);
     }
 
+    /// Adds an entry to the tree, or changes what it waits for.
     fn insert(&mut self, ordinal: u64, hash: u16, wait: Wait) {
-        self.find_or_add(hash);
-        if let Some(before) = self.waiting.insert((hash, ordinal), wait) {
+        let at = self.find_or_add(hash);
+        let queue = self.states[at].queue();
+        if let Some(owner) = queue
+            && self.queues.front(owner).is_some_and(|it| it.0 <= ordinal)
+        {
+            self.move_queue_to_tree(owner);
+        }
+        self.add_to_tree(ordinal, hash, wait);
+        if let Some(owner) = queue {
+            self.unblock_queue(owner);
+        }
+    }
+
+    /// The entry must precede the queued ones of its hash.
+    fn add_to_tree(&mut self, ordinal: u64, hash: u16, wait: Wait) {
+        if let Some(before) = self.tree.insert((hash, ordinal), wait) {
             self.count(hash, before, false);
         }
         self.count(hash, wait, true);
@@ -386,6 +481,40 @@ impl KeyOrder {
             Wait::Delay => &mut self.in_delay,
         };
         *all = if more { *all + 1 } else { *all - 1 };
+    }
+
+    // Queues.
+
+    /// Removes the front of a queue, which has this hash.
+    fn pop_queue(&mut self, owner: u32, hash: u16) {
+        let before = self.first_ready(owner);
+        self.queues.pop(owner);
+        self.move_front(owner, before);
+        let at = self.find(hash).expect("hash has a queued entry");
+        self.states[at].queued -= 1;
+        self.count(hash, Wait::Replay, false);
+    }
+
+    /// Moves the front of a queue to the tree for as long as the state of its hash `must_move`.
+    #[inline]
+    fn move_to_tree_while(&mut self, owner: u32, must_move: impl Fn(&HashState) -> bool) {
+        while let Some((ordinal, hash)) = self.queues.front(owner)
+            && must_move(self.state(hash))
+        {
+            self.pop_queue(owner, hash);
+            self.add_to_tree(ordinal, hash, Wait::Replay);
+        }
+    }
+
+    /// Keeps an entry that waits for more than its owner from blocking the rest of the queue.
+    fn unblock_queue(&mut self, owner: u32) {
+        self.move_to_tree_while(owner, HashState::is_held_up);
+    }
+
+    /// An entry moves at most once, so this adds a constant to the cost of each.
+    #[cold]
+    fn move_queue_to_tree(&mut self, owner: u32) {
+        self.move_to_tree_while(owner, |_| true);
     }
 
     // Inspection.
@@ -485,20 +614,23 @@ impl KeyOrder {
         }
     }
 
-    /// Returns the oldest waiting entry of a hash.
+    /// Returns the oldest entry of a hash in the tree.
     fn lowest(&self, hash: u16) -> Option<(u64, Wait)> {
+        if self.tree.is_empty() {
+            return None;
+        }
         let all = (hash, 0)..=(hash, u64::MAX);
-        let (&(_, ordinal), &wait) = self.waiting.range(all).next()?;
+        let (&(_, ordinal), &wait) = self.tree.range(all).next()?;
         Some((ordinal, wait))
     }
 
     // Ready lists.
 
-    /// Lists a hash under its oldest waiting entry.
+    /// Lists a hash under its oldest entry in the tree.
     fn relist(&mut self, hash: u16) {
         let at = self.find(hash).expect("hash has a state");
         let state = self.states[at];
-        let is_ready = state.waiting > 0 && !state.draining();
+        let is_ready = state.waiting > state.queued && !state.draining();
         let next = match is_ready.then(|| self.lowest(hash)).flatten() {
             Some((ordinal, Wait::Replay)) => Some(ordinal),
             _ => None,
@@ -541,7 +673,7 @@ impl KeyOrder {
     }
 
     fn replay_of(&self, hash: u16) -> Vec<u64> {
-        let all = self.waiting.range((hash, 0)..=(hash, u64::MAX));
+        let all = self.tree.range((hash, 0)..=(hash, u64::MAX));
         let replay = all.filter(|&(_, &wait)| wait == Wait::Replay);
         replay.map(|(&(_, ordinal), _)| ordinal).collect()
     }
@@ -580,6 +712,15 @@ impl KeyOrder {
     /// Returns the oldest entry that waits only for this owner.
     #[must_use]
     pub fn first_ready(&self, owner: u32) -> Option<u64> {
+        let queued = self.queues.front(owner).map(|(ordinal, _)| ordinal);
+        queued.into_iter().chain(self.first_listed(owner)).min()
+    }
+
+    #[inline]
+    fn first_listed(&self, owner: u32) -> Option<u64> {
+        if self.ready.is_empty() {
+            return None;
+        }
         let all = (owner, 0, 0)..=(owner, u64::MAX, u16::MAX);
         self.ready.range(all).next().map(|&(_, ordinal, _)| ordinal)
     }
@@ -588,6 +729,16 @@ impl KeyOrder {
 impl HashState {
     fn draining(&self) -> bool {
         self.pending > 0 && self.owner != Some(self.holder)
+    }
+
+    /// Returns whether the hash waits for a drain or a delay, which no permit would end.
+    fn is_held_up(&self) -> bool {
+        self.draining() || self.waiting > self.replay
+    }
+
+    /// Returns the owner, if its queue has entries of the hash.
+    fn queue(&self) -> Option<u32> {
+        self.owner.filter(|_| self.queued > 0)
     }
 }
 

@@ -1,16 +1,18 @@
 //! Dispatch rate limits of the engine, topics and subscriptions.
 //!
 //! A pass opens an [`Allowance`], spends from it and closes it. Tokens are debited in the turn that
-//! delivers, so a pending read neither holds nor accumulates any. The arithmetic is in
-//! `pelton_flow`.
+//! delivers, so a pending read neither holds nor accumulates any. Read leases get their tokens
+//! in advance. The arithmetic is in `pelton_flow`.
 
+mod leases;
 mod shared;
 mod stats;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pelton_flow::{
-    Allowance, DispatchRate, Limiter, Limits, PublishRate, Scope, Throttle, Unit, Wake,
+    Allowance, DispatchRate, LeaseTokens, Limiter, Limits, PublishRate, Scope, Throttle, Unit, Wake,
 };
 use pelton_storage::Durability;
 
@@ -34,6 +36,8 @@ pub(crate) struct RateLimits {
     shared: SharedLimits,
     topics: IdMap<TopicId, Box<TopicLimit>>,
     subs: IdMap<SubId, Box<SubLimit>>,
+    /// The tokens of the subscriptions that have read leases.
+    reserved: BTreeMap<SubId, LeaseTokens>,
 }
 
 /// The buckets of one topic or subscription.
@@ -79,6 +83,7 @@ impl RateLimits {
             shared: SharedLimits::new(options),
             topics: IdMap::default(),
             subs: IdMap::default(),
+            reserved: BTreeMap::new(),
         }
     }
 
@@ -99,7 +104,7 @@ impl RateLimits {
         if limits == Limits::default() && !self.shared.scope(LimitId::ENGINE).is_on() {
             return;
         }
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         self.shared.set_engine_limits(limits, cx);
         self.wake_shared(subs, cx);
         for topic in topics.iter() {
@@ -110,7 +115,7 @@ impl RateLimits {
     /// Applies the current rates of a topic and its subscriptions. This neither forgives debt nor
     /// grants a burst.
     pub(crate) fn configure(&mut self, topic: &Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         let rate = topic.policy().dispatch_rate;
         if self.topics.get(topic.info().id).is_some() || rate.limits((0, 0)) != Limits::default() {
             let limit = self.topics.entry(topic.info().id).get_or_insert_default();
@@ -147,7 +152,7 @@ impl RateLimits {
         if !applies {
             return;
         }
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         sub.rate_mut().enable_limits();
         let of_topic = self.topics.entry(topic.info().id).get_or_insert_default();
         of_topic.is_relative |= rate.relative_to_publish_rate;
@@ -190,7 +195,7 @@ impl RateLimits {
             self.shared.leave(old, topic_id, cx);
             self.wake_shared(subs, cx);
             affected.iter().for_each(|&id| subs[id].schedule(cx));
-            self.apply_claims(cx);
+            self.apply_pending(cx);
         }
         let local = self.local(topic_id, sub);
         local.scope.set(cx.now.mono_ns, limits);
@@ -257,11 +262,15 @@ impl RateLimits {
     }
 
     /// Registers newly scheduled subscriptions as claimants, since several claimants share a limit
-    /// in small steps. Must precede anything that reads or changes claims.
+    /// in small steps, and takes back the tokens of read leases that have ended. Must precede
+    /// anything that reads or changes claims or buckets.
     #[inline]
-    pub(crate) fn apply_claims(&mut self, cx: &mut Ctx) {
+    pub(crate) fn apply_pending(&mut self, cx: &mut Ctx) {
         while let Some(id) = cx.scheduler.claims.pop() {
             self.claim(id);
+        }
+        if !cx.scheduler.ended_leases.is_empty() {
+            self.release_ended(cx);
         }
     }
 
@@ -281,7 +290,7 @@ impl RateLimits {
         cx: &mut Ctx,
     ) -> Option<Allowance> {
         self.sample_publish_rate(topic, subs, cx);
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         Some(
             self.limiter(id)?
                 .open(cx.now.mono_ns, subs[id].rate_terms(cx)),
@@ -291,7 +300,7 @@ impl RateLimits {
     /// Debits what a pass delivered, counts what it withheld, and sets the timer of the longest
     /// waiter.
     pub(crate) fn close(&mut self, id: SubId, pass: &Pass, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         let (Some(allowance), Some(mut limiter)) = (&pass.allowance, self.limiter(id)) else {
             return;
         };
@@ -316,11 +325,11 @@ impl RateLimits {
 
     /// Withdraws a subscription that cannot use tokens now, so that it does not delay others.
     pub(crate) fn leave(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         if let Some(mut limiter) = self.limiter(id) {
             limiter.leave();
             self.rearm(id, subs, cx);
-            self.apply_claims(cx);
+            self.apply_pending(cx);
         }
     }
 
@@ -408,7 +417,7 @@ impl RateLimits {
     /// Requests and grants token leases. Runs once per turn, after the passes.
     #[cold]
     pub(crate) fn renew_leases(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.apply_claims(cx);
+        self.apply_pending(cx);
         self.shared.renew_dirty(cx);
         self.wake_shared(subs, cx);
     }

@@ -209,6 +209,10 @@ impl SharedLimits {
         self.touch(ids);
     }
 
+    pub(super) fn has_non_persistent(&self, id: LimitId) -> bool {
+        !self.all[id.0].non_persistent.is_empty()
+    }
+
     pub(super) fn set_engine_limits(&mut self, limits: Limits, cx: &Ctx) {
         self.coordinate(LimitId::ENGINE, limits, cx);
         self.set_local(LimitId::ENGINE, limits, cx);

@@ -6,11 +6,14 @@ mod timers;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use pelton_flow::Spent;
+
 use self::tails::{SWEEP_NS, Tails};
 use crate::api::{Now, TopicId};
 use crate::ids::SubId;
 
 pub(crate) use due_queue::DueQueue;
+pub(crate) use tails::{BACKOFF_MAX, next_backoff};
 pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
 
 /// The longest sleep while a wall-clock timer is set, since a clock step causes no wake-up.
@@ -24,6 +27,9 @@ pub(crate) struct Scheduler {
     pub(crate) run_queue: VecDeque<SubId>,
     /// Rate-limited subscriptions that entered the run queue and have not claimed tokens yet.
     pub(crate) claims: Vec<SubId>,
+    /// Rate-limited subscriptions whose read leases have ended, with their last takes. The limits
+    /// have yet to take back their tokens.
+    pub(crate) ended_leases: Vec<(SubId, Spent)>,
     /// Subscriptions that wait for a read buffer.
     pub(crate) starved: Vec<SubId>,
     /// Subscriptions with acks to write to the log.

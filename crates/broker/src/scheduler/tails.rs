@@ -11,6 +11,23 @@ pub(super) const SWEEP_NS: u64 = 100_000_000;
 /// The most shared tails that a shard polls. Each lengthens its spin loop.
 const POLLED_MAX: usize = 4;
 
+/// Opening a tail or granting leases costs more than it saves if they end before this many entries and
+/// this time.
+const WORTHWHILE_ENTRIES: u64 = 256;
+const WORTHWHILE_NS: u64 = 1_000_000_000;
+
+/// The most publishes before a tail opens again, and the most passes before leases are granted again.
+pub(crate) const BACKOFF_MAX: u16 = 256;
+
+/// Returns how long to wait for the next attempt, after a tail or leases have ended. The wait doubles
+/// as long as they keep ending early.
+pub(crate) fn next_backoff(previous: u16, entries: u64, lasted_ns: u64) -> u16 {
+    match entries >= WORTHWHILE_ENTRIES || lasted_ns >= WORTHWHILE_NS {
+        true => 1,
+        false => (2 * previous).clamp(1, BACKOFF_MAX),
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
     pub(crate) open: BTreeSet<TopicId>,

@@ -145,7 +145,9 @@ impl Selector {
 
     /// Stops selecting a consumer that is closing.
     pub(crate) fn remove(&mut self, Port(slot): Port, consumer: &mut Consumer) {
-        let listed = consumer.set_listed(false);
+        // Taking back its entries can unblock it, if some have expired. The flag stays set, so that
+        // `list` does not queue it again then.
+        let listed = consumer.set_listed(true);
         match self {
             Selector::Exclusive(sole) => sole.slot = None,
             Selector::Shared(rotation) if listed => {

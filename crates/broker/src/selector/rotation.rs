@@ -91,6 +91,21 @@ impl Rotation {
         None
     }
 
+    /// Returns the queued consumers of the best level that has any, the next one first.
+    pub(crate) fn best_level(&self) -> impl Iterator<Item = u32> {
+        let level = self.levels.iter().find(|level| !level.queue.is_empty());
+        level.into_iter().flat_map(|it| it.queue.iter().copied())
+    }
+
+    /// Rotates a level until it is the turn of the consumer at `slot`, if that is queued.
+    pub(crate) fn resume_with(&mut self, slot: u32) {
+        for level in &mut self.levels {
+            if let Some(at) = level.queue.iter().position(|&it| it == slot) {
+                return level.queue.rotate_left(at);
+            }
+        }
+    }
+
     /// Records a delivery to the picked consumer, and rotates if its turn is over.
     pub(crate) fn took(&mut self, slot: u32, entries: u64) {
         let ours = |level: &&mut Level| level.queue.front() == Some(&slot);

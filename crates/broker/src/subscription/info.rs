@@ -22,6 +22,11 @@ pub(crate) struct TopicInfo {
 }
 
 impl TopicInfo {
+    pub(crate) fn gap_error(&self) -> RequestError {
+        let topic = self.name.to_string();
+        RequestError::Gap { topic }
+    }
+
     /// Returns the partitioned topic's name and the partition number, if this is a partition.
     ///
     /// Unlike the shard, this accepts `-partition-01`, since the names of existing dead-letter

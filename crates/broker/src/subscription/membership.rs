@@ -97,6 +97,7 @@ impl Subscription {
         let is_last = self.ports().is_empty();
         if is_last {
             self.stats.interrupt(Wait::NoConsumer, cx.now.mono_ns);
+            self.replay_left_behind(&cx.log);
         }
         self.selector.remove(port, &mut cx.consumers[port]);
         self.chunks.unpark_all(port, &mut self.replay);
@@ -111,6 +112,9 @@ impl Subscription {
         let consumer = cx.consumers.remove(port).expect("consumer is attached");
         let balanced = self.stats.settle(&consumer, is_last);
         consumer.close();
+        if is_last {
+            self.shrink(0);
+        }
         self.wake_unblocked(cx);
         self.schedule(cx);
         balanced

@@ -18,6 +18,7 @@
 mod compaction;
 mod cursor;
 mod dispatch;
+mod gaps;
 mod info;
 mod members;
 mod membership;
@@ -37,11 +38,12 @@ use self::cursor::pages::Estimates;
 use self::dispatch::backpressure::Backpressure;
 use self::dispatch::chunks::Chunks;
 use self::dispatch::key_shared::Drains;
-use self::dispatch::lease::Leased;
+use self::dispatch::lease::Leasing;
 use self::dispatch::memory::MemoryWait;
 use self::dispatch::reads::Reads;
 use self::dispatch::throttle::RateState;
 use self::dispatch::tracking::Tracked;
+use self::gaps::Gaps;
 use self::members::Members;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
@@ -51,12 +53,15 @@ use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
-use crate::api::{Policy, Settings, SubscriptionProperties, SubscriptionRecord, Wait};
+use crate::api::{
+    Policy, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
+};
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
 use crate::selector::Selector;
 
 pub(crate) use dispatch::Pass;
+pub(crate) use dispatch::lease::TokenSource;
 pub(crate) use info::{SubInfo, TopicInfo};
 pub(crate) use observe::stats::Removal;
 pub(crate) use redelivery::Return;
@@ -76,7 +81,7 @@ pub(crate) struct Subscription {
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
     /// checks.
     is_timed: bool,
-    lease: Option<Box<Leased>>,
+    leasing: Leasing,
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
@@ -86,6 +91,7 @@ pub(crate) struct Subscription {
     tracked: Tracked,
     estimates: Estimates,
     seeks: Seeks,
+    gaps: Gaps,
     rate: RateState,
     wakeup: Wakeup,
     stats: Stats,
@@ -108,7 +114,7 @@ impl Subscription {
             selector: Selector::default(),
             chunks: Chunks::default(),
             is_timed: false,
-            lease: None,
+            leasing: Leasing::default(),
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),
@@ -118,6 +124,7 @@ impl Subscription {
             tracked: Tracked::default(),
             estimates: Estimates::default(),
             seeks: Seeks::default(),
+            gaps: Gaps::default(),
             rate: RateState::default(),
             wakeup: Wakeup::default(),
             stats: Stats::new(floor, now_ns),
@@ -160,9 +167,28 @@ impl Subscription {
         }
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
         self.on_placed(appended, &mut cx.log);
+        self.restore_settings(record, cx);
+    }
+
+    /// The caller must configure the topic's rate limits afterwards.
+    pub(crate) fn restore_settings(&mut self, record: &SubscriptionRecord, cx: &mut Ctx) {
         self.rate.set_own(record.dispatch_rate);
         self.set_properties(record.properties.clone());
         self.set_paused(record.paused, cx);
+    }
+
+    /// Adds the settings that differ from the defaults to `all`.
+    pub(crate) fn describe_settings(&self, all: &mut SubscriptionSettings) {
+        let name = || self.info.name.to_string();
+        if let Some(rate) = self.rate.own() {
+            all.rates.insert(name(), rate);
+        }
+        if !self.properties.is_empty() {
+            all.properties.insert(name(), self.properties.clone());
+        }
+        if self.backpressure.is_paused_by_operator() {
+            all.paused.insert(name());
+        }
     }
 
     pub(crate) fn record(&self) -> SubscriptionRecord {
@@ -217,15 +243,15 @@ impl Subscription {
         &mut self.samples
     }
 
-    pub(crate) fn properties(&self) -> &SubscriptionProperties {
-        &self.properties
-    }
-
     pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties) {
         self.properties = properties;
     }
 
     pub(crate) fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
         &self.policy
     }
 
@@ -256,6 +282,7 @@ impl Subscription {
     #[inline]
     pub(crate) fn kept_from(&self) -> Option<u64> {
         let lowest = self.floor().min(self.seeks.lowest_target());
+        let lowest = lowest.min(self.leasing.kept_from());
         (self.info.durable || self.is_scheduled()).then_some(lowest)
     }
 

@@ -4,7 +4,6 @@
 //! The cursor moves once the seek's record is as durable as the topic. Until then nothing is
 //! delivered or acked. If the log fails, the cursor stays and held entries are redelivered.
 
-use pelton_metrics::Warning;
 use pelton_storage::{Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
@@ -15,7 +14,6 @@ use crate::api::{
     AckSet, ConsumerId, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
 };
 use crate::context::{Ctx, Serials};
-use crate::warning::Warner;
 
 /// The most undeliverable entries at the end of a topic that one request looks past.
 const LOOK_BACK_ENTRIES_MAX: u64 = 65_536;
@@ -84,7 +82,8 @@ impl Start {
         }
     }
 
-    /// Returns the last position before `ordinal` that a crash cannot reassign to another entry.
+    /// Returns the last position before `ordinal` that a crash cannot reassign to another entry. Even
+    /// if a power cut loses a ready entry, those after the restart get a new ledger.
     pub(crate) fn durable_predecessor(
         log: &Log,
         slot: TopicSlot,
@@ -108,7 +107,6 @@ pub(crate) struct Seeks {
     first_serial: u32,
     /// How long a non-durable subscription waits for clients to reconnect after a seek.
     grace_until_ns: Option<u64>,
-    out_of_range: Warner,
 }
 
 impl Default for Seeks {
@@ -120,7 +118,6 @@ impl Default for Seeks {
             last_ns: 0,
             first_serial: 0,
             grace_until_ns: None,
-            out_of_range: Warner::default(),
         }
     }
 }
@@ -215,34 +212,6 @@ impl Subscription {
         violations
     }
 
-    /// Resolves the target of a seek, and warns if its entries are gone.
-    pub(crate) fn resolve_seek(&mut self, to: &SeekTo, cx: &mut Ctx) -> Start {
-        let (log, slot) = (&cx.log, self.slot());
-        let (start, trimmed) = (Start::resolve(log, slot, to), log.last_trimmed(slot));
-        let is_gone = match *to {
-            SeekTo::Start(InitialPosition::Latest) => false,
-            // With a retention, the earliest entry is the one that the user has chosen.
-            SeekTo::Start(InitialPosition::Earliest) => {
-                trimmed.is_some() && !self.policy.retention.keeps()
-            }
-            // The times of trimmed entries are unknown, so any before the first live one counts.
-            SeekTo::Start(InitialPosition::Since(ms)) => {
-                let first_ms = log.publish_ms(slot, log.first(slot));
-                trimmed.is_some() && ms < first_ms.unwrap_or(cx.now.wall_ms)
-            }
-            SeekTo::Start(InitialPosition::At(position))
-            | SeekTo::Message { position, .. }
-            | SeekTo::Part { position, .. } => {
-                Some(position) <= trimmed
-                    || log.live_from(slot, start.ordinal).start > start.ordinal
-            }
-        };
-        let names = (&*self.info.topic.name, Some(&*self.info.name));
-        let warner = &mut self.seeks.out_of_range;
-        warner.warn(Warning::SeekOutOfRange, is_gone.into(), names, cx);
-        start
-    }
-
     /// Writes a seek to the log and suspends dispatch until [`Self::end_seek`].
     pub(crate) fn begin_seek(&mut self, start: &Start, cx: &mut Ctx) -> Ticket {
         self.seeks.begin(start.ordinal(), cx.now.mono_ns);
@@ -268,6 +237,7 @@ impl Subscription {
             next = waiting + 1;
         }
         self.delayed.clear();
+        self.leasing.forget_left_behind();
         self.cursor.reset(ordinal, part);
         cx.dead_letters.cancel(self.info.id);
         self.chunks = Chunks::default();
@@ -281,7 +251,12 @@ impl Subscription {
     }
 
     /// Returns the last entry that dispatch would not discard, with its message count.
-    fn last_deliverable(&self, view: Option<&Self>, cx: &Ctx) -> Option<(Position, u32)> {
+    fn last_deliverable(
+        &self,
+        view: Option<&Self>,
+        scheduled_until_ms: u64,
+        cx: &Ctx,
+    ) -> Option<(Position, u32)> {
         let (slot, policy) = (self.slot(), &self.policy);
         let mut ordinal = cx.log.ready_end(slot);
         for passed in 0.. {
@@ -301,9 +276,10 @@ impl Subscription {
                 let messages = messages.or(cx.log.messages(slot, ordinal)).unwrap_or(1);
                 return Some((cx.log.position(slot, ordinal)?, messages));
             }
-            // If the policy alone expires it, all earlier entries have expired too.
+            // If the policy alone expires it, however late it was scheduled, all earlier entries
+            // have expired too.
             let mut hints = cx.log.hints(slot, ordinal)?;
-            hints.deadline_ms = 0;
+            (hints.deliver_at_ms, hints.deadline_ms) = (scheduled_until_ms, 0);
             if Lifetime::of(&hints, policy).end_ms() <= cx.now.wall_ms {
                 break;
             }
@@ -311,10 +287,16 @@ impl Subscription {
         None
     }
 
-    /// With a compacted `view`, the topic ends at the last message of that.
-    pub(crate) fn last_position(&self, view: Option<&Self>, cx: &Ctx) -> Reply {
+    /// With a compacted `view`, the topic ends at the last message of that. No entry has a delivery
+    /// time after `scheduled_until_ms`.
+    pub(crate) fn last_position(
+        &self,
+        view: Option<&Self>,
+        scheduled_until_ms: u64,
+        cx: &Ctx,
+    ) -> Reply {
         let ready_end = cx.log.ready_end(self.slot());
-        let last_deliverable = self.last_deliverable(view, cx);
+        let last_deliverable = self.last_deliverable(view, scheduled_until_ms, cx);
         let (last, last_messages) = match view {
             Some(_) => last_deliverable.unzip(),
             None => (

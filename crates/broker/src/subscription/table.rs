@@ -286,9 +286,6 @@ impl Subscriptions {
         if consumer.unpark(cx.now.mono_ns) {
             sub.wake_consumer(Port(id.slot), cx);
         }
-        if sub.is_leased() {
-            cx.effects.push_back(Effect::Wake { consumer: id });
-        }
     }
 
     pub(crate) fn set_writable(&mut self, id: ConsumerId, writable: bool, cx: &mut Ctx) {

@@ -285,3 +285,23 @@ fn the_table_of_key_hashes_is_allocated_on_first_use_and_reported() {
     world.settle();
     assert!(unused < 16 << 10 && world.broker.topic_bytes() > unused + (128 << 10));
 }
+
+#[test]
+fn packed_entries_are_dropped_once_the_lag_after_their_delivery_time_has_passed() {
+    let (mut world, consumer) = packed(SubscriptionKind::Shared, delayed);
+    world.close(consumer);
+    world.policy(Policy {
+        max_delivery_lag_millis: 5_000,
+        ..Policy::default()
+    });
+    // A tenth of the entries becomes due every 3 s. The sweep runs once a second.
+    for (after_ms, least, most) in [
+        (4_000, 3_000, 3_000),
+        (20_000, 1_499, 1_600),
+        (37_000, 0, 0),
+    ] {
+        world.pass_until_ms(FIRST_DUE_MS + after_ms);
+        let left = world.stats().backlog_entries;
+        assert!((least..=most).contains(&left), "{after_ms} ms: {left}");
+    }
+}

@@ -294,7 +294,7 @@ impl World {
             Effect::Warning(_) => {}
             Effect::Stages { spent_ns, samples } => self.stages.push((spent_ns, samples)),
             Effect::Fenced { producer } => self.fenced.push(producer),
-            Effect::Terminated { .. } | Effect::LogState(_) => {}
+            Effect::Terminated { .. } | Effect::Credit { .. } | Effect::LogState(_) => {}
             other => self.disk.carry_out(other),
         }
     }

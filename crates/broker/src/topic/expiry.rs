@@ -4,11 +4,12 @@
 //! entries that wait for permits and, for the TTL, entries that consumers hold.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use pelton_storage::{Durability, Hints, Log, TopicSlot};
 
 use super::Topic;
-use crate::api::TopicId;
+use crate::api::{Policy, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
 use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscription, Subscriptions};
@@ -24,7 +25,7 @@ const RANGE_ENTRIES: u64 = 1_024;
 /// The sweep timer, set for the first entry that can expire but never before `not_before_ms`.
 #[derive(Debug, Default)]
 pub(super) struct Expiry {
-    /// Entries that have a deadline of their own.
+    /// Entries that have a [deadline of their own](Lifetime::own_deadline_ms).
     deadlines: DueQueue,
     /// Ranges of entries that are not in `deadlines` yet: their earliest deadline, start and end.
     ranges: BTreeSet<(u64, u64, u64)>,
@@ -32,8 +33,15 @@ pub(super) struct Expiry {
     last_range: (u64, u64, u64),
     /// The number of ranges that the last pruning left.
     pruned_ranges: usize,
+    /// No entry has a later delivery time.
+    scheduled_until_ms: u64,
     next_sweep: Deadline,
     not_before_ms: u64,
+}
+
+fn has_live(ordinals: Range<u64>, slot: TopicSlot, log: &Log) -> bool {
+    let first = ordinals.start.max(log.first(slot));
+    log.live_from(slot, first).start < ordinals.end
 }
 
 impl Expiry {
@@ -49,24 +57,35 @@ impl Expiry {
         packed.into_iter().chain(self.deadlines.next_due()).min()
     }
 
+    /// Records the times of an entry.
+    fn track(&mut self, ordinal: u64, hints: &Hints, policy: &Policy, slot: TopicSlot, log: &Log) {
+        self.scheduled_until_ms = self.scheduled_until_ms.max(hints.deliver_at_ms);
+        if let Some(due_ms) = Lifetime::own_deadline_ms(hints, policy) {
+            self.add(ordinal, due_ms, slot, log);
+        }
+    }
+
     /// Adds the deadline of a new entry, and prunes those of removed ones.
     fn add(&mut self, ordinal: u64, due_ms: u64, slot: TopicSlot, log: &Log) {
-        let has_live =
-            |start: u64, end| log.live_from(slot, start.max(log.first(slot))).start < end;
         if self.deadlines.len() > 2 * log.entries(slot) + DEADLINES_SPARE {
-            self.deadlines.retain(|at| has_live(at, at + 1));
+            self.deadlines.retain(|at| has_live(at..at + 1, slot, log));
         }
         if self.deadlines.len() < DEADLINES_MAX {
             return self.deadlines.arm(due_ms, ordinal);
         }
+        self.add_range(ordinal..ordinal + 1, due_ms, slot, log);
+    }
+
+    /// Adds at most [`RANGE_ENTRIES`] new entries, none of which has a deadline before `due_ms`.
+    fn add_range(&mut self, new: Range<u64>, due_ms: u64, slot: TopicSlot, log: &Log) {
         let (earliest_ms, start, _) = self.last_range;
-        if (start..start + RANGE_ENTRIES).contains(&ordinal) && self.ranges.remove(&self.last_range)
-        {
-            self.last_range = (earliest_ms.min(due_ms), start, ordinal + 1);
+        let continues = start <= new.start && new.end <= start + RANGE_ENTRIES;
+        if continues && self.ranges.remove(&self.last_range) {
+            self.last_range = (earliest_ms.min(due_ms), start, new.end);
         } else {
-            self.last_range = (due_ms, ordinal, ordinal + 1);
+            self.last_range = (due_ms, new.start, new.end);
             if self.ranges.len() > 2 * self.pruned_ranges {
-                self.ranges.retain(|&(_, start, end)| has_live(start, end));
+                (self.ranges).retain(|&(_, start, end)| has_live(start..end, slot, log));
                 self.pruned_ranges = self.ranges.len();
             }
         }
@@ -75,7 +94,7 @@ impl Expiry {
 
     /// Reads the deadlines of some ranges, of which one has passed. Returns true if there
     /// may be more.
-    fn unpack(&mut self, slot: TopicSlot, now_ms: u64, log: &mut Log) -> bool {
+    fn unpack(&mut self, slot: TopicSlot, policy: &Policy, now_ms: u64, log: &mut Log) -> bool {
         // One sweep has to be able to take all that are due.
         let mut budget = SWEEP_ENTRIES_MAX - RANGE_ENTRIES;
         while let Some(&(due_ms, start, end)) = self.ranges.first().filter(|it| it.0 <= now_ms) {
@@ -86,12 +105,13 @@ impl Expiry {
             self.ranges.pop_first();
             let mut later_ms = u64::MAX;
             for ordinal in run.start..run.end.min(end) {
-                match log.hints(slot, ordinal).map_or(0, |it| it.deadline_ms) {
-                    0 => {}
-                    at_ms if at_ms > now_ms && self.deadlines.len() >= DEADLINES_MAX => {
+                let hints = log.hints(slot, ordinal);
+                match hints.and_then(|it| Lifetime::own_deadline_ms(&it, policy)) {
+                    None => {}
+                    Some(at_ms) if at_ms > now_ms && self.deadlines.len() >= DEADLINES_MAX => {
                         later_ms = later_ms.min(at_ms)
                     }
-                    at_ms => self.deadlines.arm(at_ms, ordinal),
+                    Some(at_ms) => self.deadlines.arm(at_ms, ordinal),
                 }
                 budget = budget.saturating_sub(1);
             }
@@ -107,8 +127,14 @@ impl Expiry {
 
     /// Removes the entries past their own deadline, except for those that are not yet durable.
     /// Also returns whether there may be more.
-    fn take_late(&mut self, slot: TopicSlot, now_ms: u64, log: &mut Log) -> (Vec<u64>, bool) {
-        let mut more = self.unpack(slot, now_ms, log);
+    fn take_late(
+        &mut self,
+        slot: TopicSlot,
+        policy: &Policy,
+        now_ms: u64,
+        log: &mut Log,
+    ) -> (Vec<u64>, bool) {
+        let mut more = self.unpack(slot, policy, now_ms, log);
         let (mut late, mut not_ready) = (Vec::new(), Vec::new());
         while (late.len() as u64) < SWEEP_ENTRIES_MAX
             && let Some(due_ms) = self.deadlines.next_due()
@@ -149,8 +175,26 @@ impl Topic {
             self.subs.iter().for_each(|&id| subs[id].enable_timing());
             Box::default()
         });
-        if hints.deadline_ms != 0 {
-            expiry.add(ordinal, hints.deadline_ms, self.info.slot, &cx.log);
+        if hints.deliver_at_ms | hints.deadline_ms != 0 {
+            expiry.track(ordinal, hints, &self.policy, self.info.slot, &cx.log);
+        }
+        let end_ms = Lifetime::of(hints, &self.policy).end_ms();
+        if end_ms < expiry.next_sweep.at() {
+            expiry.arm(self.info.id, end_ms, cx);
+        }
+    }
+
+    /// Registers entries that were appended to the shared tail. `hints` has the publish time of the
+    /// first and the earliest deadline of any. The sweep reads their own deadlines only if they are
+    /// still there by then.
+    pub(super) fn track_settled(&mut self, ordinals: Range<u64>, hints: &Hints, cx: &mut Ctx) {
+        let Some(expiry) = &mut self.expiry else {
+            return;
+        };
+        let starts = ordinals.clone().step_by(RANGE_ENTRIES as usize);
+        for start in starts.filter(|_| hints.deadline_ms != 0) {
+            let range = start..ordinals.end.min(start + RANGE_ENTRIES);
+            expiry.add_range(range, hints.deadline_ms, self.info.slot, &cx.log);
         }
         let end_ms = Lifetime::of(hints, &self.policy).end_ms();
         if end_ms < expiry.next_sweep.at() {
@@ -171,13 +215,23 @@ impl Topic {
             return;
         }
         let expiry = self.expiry.get_or_insert_default();
-        let packed = packed.into_iter().filter(|&(_, due_ms)| due_ms != u64::MAX);
-        expiry.ranges = packed
-            .map(|(it, due_ms)| (due_ms, it.start, it.end))
+        // The delivery times of packed entries are unknown until their index page is read.
+        expiry.scheduled_until_ms = if packed.is_empty() { 0 } else { u64::MAX };
+        let earliest_lag_ms = |ordinal| {
+            let ordinal = cx.log.live_from(self.info.slot, ordinal).start;
+            let hints = Hints {
+                publish_ms: cx.log.publish_ms(self.info.slot, ordinal).unwrap_or(0),
+                ..Hints::default()
+            };
+            Lifetime::of(&hints, &self.policy).lag_ms
+        };
+        expiry.ranges = (packed.into_iter())
+            .map(|(it, due_ms)| (due_ms.min(earliest_lag_ms(it.start)), it.start, it.end))
+            .filter(|&(due_ms, ..)| due_ms != u64::MAX)
             .collect();
         expiry.deadlines = DueQueue::default();
-        for (ordinal, hints) in timed.into_iter().filter(|it| it.1.deadline_ms != 0) {
-            expiry.add(ordinal, hints.deadline_ms, self.info.slot, &cx.log);
+        for (ordinal, hints) in timed {
+            expiry.track(ordinal, &hints, &self.policy, self.info.slot, &cx.log);
         }
         for &id in &self.subs {
             subs[id].enable_timing();
@@ -192,11 +246,14 @@ impl Topic {
         let expiry = self.expiry.as_mut().expect("the sweep timer was set");
         expiry.next_sweep.clear();
         expiry.not_before_ms = now_ms + SWEEP_MS;
+        // A lessee whose clock is a moment behind could take an entry that the sweep removes.
+        self.reclaim_untaken(subs, cx);
+        let expiry = self.expiry.as_mut().expect("it was above");
         // Removals must not follow the record of a pending seek in the log.
         if is_seeking {
             return expiry.arm(self.info.id, now_ms, cx);
         }
-        let (late, mut more) = expiry.take_late(self.info.slot, now_ms, &mut cx.log);
+        let (late, mut more) = expiry.take_late(self.info.slot, &self.policy, now_ms, &mut cx.log);
         for &id in &self.subs {
             more |= subs[id].sweep(&late, cx);
         }
@@ -228,6 +285,11 @@ impl Topic {
             expiry.not_before_ms = 0;
         }
         self.arm_next_sweep(subs, cx);
+    }
+
+    /// Returns an upper bound of the entries' delivery times.
+    pub(crate) fn scheduled_until_ms(&self) -> u64 {
+        self.expiry.as_ref().map_or(0, |it| it.scheduled_until_ms)
     }
 
     pub(super) fn last_sweep_ms(&self) -> u64 {

@@ -4,9 +4,12 @@
 
 mod access;
 mod compaction;
+mod credit;
 mod dedup;
 mod expiry;
 mod export;
+mod fast_path;
+mod gaps;
 mod limits;
 mod load;
 mod names;
@@ -19,6 +22,7 @@ mod refusals;
 mod release;
 mod retention;
 mod shared_tail;
+mod shrink;
 mod table;
 mod time_index;
 mod writes;
@@ -42,8 +46,8 @@ use self::shared_tail::Tail;
 use self::time_index::TimeIndex;
 use self::writes::Writes;
 use crate::api::{
-    Effect, FoundTopic, InitialPosition, Now, Policy, RequestError, Settings, SubscriptionStats,
-    TopicRecord, TopicStats,
+    Effect, FoundTopic, InitialPosition, Now, OnGap, Policy, RequestError, Settings,
+    SubscriptionSettings, SubscriptionStats, TopicRecord, TopicStats,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::SubId;
@@ -53,6 +57,7 @@ pub(crate) use access::Admit;
 pub use load::{HotTopic, TopicLoad};
 pub(crate) use producer::Producer;
 pub(crate) use publish::Producers;
+pub(crate) use shrink::Shrinker;
 pub(crate) use table::Topics;
 
 /// A record with up to this many subscriptions is always written whole. It costs less than the commit.
@@ -76,6 +81,8 @@ pub(crate) struct Topic {
     /// Where in `subs` one that needs the oldest entry was last found.
     holder: u32,
     entries: Appends,
+    /// Whether a producer of the library has been opened in this run.
+    has_library_producer: bool,
     tail: Option<Box<Tail>>,
     gate: Gate,
     access: Access,
@@ -95,6 +102,8 @@ struct Appends {
     messages: u64,
     /// True if a publish in this turn has queued a wake-up.
     wake_queued: bool,
+    /// The end of the log when the [`Shrinker`] last visited the topic.
+    end_at_last_round: u64,
     /// Created by the first seek by publish time.
     time_index: Option<Box<TimeIndex>>,
 }
@@ -103,7 +112,7 @@ struct Appends {
 #[derive(Debug, Default)]
 struct Gate {
     /// True if any check is needed, so that a plain publish tests one flag.
-    slow_path: bool,
+    needs_checks: bool,
     terminated: bool,
     export: Option<Export>,
     refused: RefusedSequences,
@@ -124,6 +133,7 @@ impl Topic {
             counts: Counts::default(),
             holder: 0,
             entries: Appends::default(),
+            has_library_producer: false,
             tail: None,
             gate: Gate::default(),
             access: Access::default(),
@@ -191,11 +201,12 @@ impl Topic {
 
     /// Must be called whenever one of the conditions changes.
     fn update_gate(&mut self) {
-        self.gate.slow_path = self.gate.terminated
+        let restrictions = self.policy.restrictions();
+        self.gate.needs_checks = self.gate.terminated
             || self.access.has_blocked()
             || self.is_frozen()
-            || self.policy.deduplication_enabled
-            || self.policy.backlog_quota.is_limited();
+            || restrictions.deduplicates
+            || restrictions.has_quota;
     }
 
     /// Restores the stored settings and subscriptions.
@@ -292,7 +303,7 @@ impl Topic {
     fn recheck_entries(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.rebuild_expiry(subs, cx);
         self.schedule_trim(cx);
-        self.recheck_quota(cx);
+        self.recheck_quota(subs, cx);
         self.apply_name_limits(cx);
     }
 
@@ -343,7 +354,7 @@ impl Topic {
 
     /// Accounts for entries that a new or moved cursor has turned into backlog again.
     fn on_cursor_placed(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.recheck_quota(cx);
+        self.recheck_quota(subs, cx);
         if self.expiry.is_some() {
             self.rebuild_expiry(subs, cx);
         }
@@ -412,7 +423,14 @@ impl Topic {
     /// Handles entries that became durable or were read.
     pub(crate) fn on_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.wake(subs, cx);
-        // Entries may have been acked or skipped before they were durable.
+        if self.tail.is_some() {
+            self.on_mapped_entries_ready(subs, cx);
+        }
+        self.trim_if_acked(subs, cx);
+    }
+
+    /// Schedules a trim for entries that were acked or skipped before they were written.
+    pub(crate) fn trim_if_acked(&mut self, subs: &Subscriptions, cx: &mut Ctx) {
         let first = cx.log.first(self.info.slot);
         if self.subs_in(subs).all(|sub| sub.floor() > first) {
             self.schedule_trim(cx);
@@ -462,6 +480,10 @@ impl Topic {
 
     pub(crate) fn describe(&self, subs: &Subscriptions, cx: &Ctx) -> FoundTopic {
         let durable = self.subs_in(subs).filter(|sub| sub.info().durable);
+        let mut subscription_settings = SubscriptionSettings::default();
+        for sub in self.subs_in(subs) {
+            sub.describe_settings(&mut subscription_settings);
+        }
         FoundTopic {
             id: self.info.id,
             name: self.info.name.to_string(),
@@ -471,10 +493,8 @@ impl Topic {
             settings: self.settings().clone(),
             overridden: self.overridden.clone(),
             subscriptions: durable.map(|sub| sub.info().name.to_string()).collect(),
-            properties: (self.subs_in(subs))
-                .filter(|sub| !sub.properties().is_empty())
-                .map(|sub| (sub.info().name.to_string(), sub.properties().clone()))
-                .collect(),
+            subscription_settings,
+            counted_subscriptions: self.counts.subscriptions(),
             last: cx
                 .log
                 .position_before(self.info.slot, cx.log.end(self.info.slot)),
@@ -508,6 +528,7 @@ pub(crate) struct NewSub<'a> {
     pub(crate) name: &'a str,
     pub(crate) key: SubKey,
     pub(crate) initial: InitialPosition,
+    pub(crate) on_gap: OnGap,
     pub(crate) durable: bool,
 }
 
@@ -518,6 +539,7 @@ impl<'a> NewSub<'a> {
             name,
             key,
             initial: InitialPosition::Earliest,
+            on_gap: OnGap::Warn,
             durable: true,
         }
     }

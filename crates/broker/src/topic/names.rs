@@ -35,6 +35,11 @@ pub(super) struct Names {
 }
 
 impl Names {
+    /// Returns whether exactly one producer has this name.
+    pub(super) fn is_sole_producer(&self, name: u64) -> bool {
+        self.open.get(&name) == Some(&1)
+    }
+
     /// Returns whether limits were ever set. The log's erasures outlast them.
     pub(super) fn had_limits(&self) -> bool {
         self.had_limits
@@ -135,7 +140,7 @@ impl IdleNames {
             }
             let mut keys = sequence_keys(name, slot, &cx.log);
             keys.extend(stamp_keys(name));
-            if cx.log.ready_end(slot) < idle.end || !cx.log.forget_sequences(slot, &keys) {
+            if cx.log.written_end(slot) < idle.end || !cx.log.forget_sequences(slot, &keys) {
                 break;
             }
             self.remove(name);

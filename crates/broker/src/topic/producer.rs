@@ -22,6 +22,8 @@ pub(crate) struct Producer {
     /// True after a refusal in `stop_on`. It stays attached, so it migrates with its topic.
     stopped: bool,
     barrier: Option<Barrier>,
+    /// The last opening of the shared tail for which it got credit for its sequence ids.
+    credit: u64,
 }
 
 impl Producer {
@@ -37,6 +39,7 @@ impl Producer {
             stop_on: request.stop_on,
             stopped: false,
             barrier: None,
+            credit: 0,
         }
     }
 
@@ -62,6 +65,11 @@ impl Producer {
 
     pub(super) fn record_stored(&mut self, numbered: Numbered) {
         self.scope.record_stored(numbered);
+    }
+
+    /// Returns `false` if it has credit for this opening already.
+    pub(super) fn set_credit(&mut self, opening: u64) -> bool {
+        std::mem::replace(&mut self.credit, opening) != opening
     }
 
     pub(super) fn encoding(&self) -> Encoding {

@@ -1,7 +1,7 @@
 //! The publish path: admission checks, deduplication, the append and its receipt.
 
 use pelton_metrics::ShardCounter;
-use pelton_storage::{Durability, Log, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Encoding, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
 use super::dedup::Duplicates;
@@ -118,7 +118,7 @@ impl Producers {
         let topic = &mut topics[producer.topic()];
         let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
         let is_special = is_timed || entry.chunk.is_some() || entry.output.is_some();
-        if !has_valid_count(entry) || topic.gate.slow_path || is_special {
+        if !has_valid_count(entry) || topic.gate.needs_checks || is_special {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
         if topic.tail.is_some() {
@@ -146,20 +146,37 @@ impl Producers {
             &mut topics[producer.topic()],
             new_entry(entry, producer, cx),
         );
-        if let Some(position) = topic.append_to_tail(&new, subs, cx) {
-            let append = Append {
-                producer: id,
-                sequence: entry.sequence,
-                position,
-                ticket: Ticket(0),
-            };
-            (self.receipts).push(Durability::Memory, append, &mut cx.effects);
-        } else if let Err(error) = self.append(id, entry.sequence, &new, topic, subs, cx) {
-            return self.on_append_failed(id, entry, error, topics, subs, cx);
-        } else {
-            topic.consider_opening_tail(&new, subs, cx);
+        if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
+            return Handled::Taken;
         }
+        if let Err(error) = self.append(id, entry.sequence, &new, topic, subs, cx) {
+            return self.on_append_failed(id, entry, error, topics, subs, cx);
+        }
+        topic.consider_opening_tail(&new, subs, cx);
         Handled::Taken
+    }
+
+    /// Appends an entry to the topic's tail. Returns `false` if that is closed, or now has been.
+    fn append_to_tail(
+        &mut self,
+        producer: ProducerId,
+        sequence: u64,
+        new: &NewEntry<'_>,
+        topic: &mut Topic,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> bool {
+        let Some(position) = topic.append_to_tail(new, subs, cx) else {
+            return false;
+        };
+        let append = Append {
+            producer,
+            sequence,
+            position,
+            ticket: Ticket(0),
+        };
+        (self.receipts).push(Durability::Memory, append, &mut cx.effects);
+        true
     }
 
     /// Publishes an entry that is invalid, timed, a chunk or a stage's output, or whose topic has
@@ -176,16 +193,24 @@ impl Producers {
     ) -> Handled {
         let producer = &mut self.by_port[id];
         let (topic, scope) = (&mut topics[producer.topic()], producer.scope());
-        if topic.tail.is_some() {
+        let may_share = topic.tail.is_some() && is_shareable(entry);
+        match may_share {
+            true => topic.prepare_checks(subs, cx),
+            false => topic.bypass_tail(subs, cx),
+        }
+        let checked = topic.check_publish(producer, entry, subs, cx);
+        if !matches!(checked, Ok(_) | Err(Rejection::Duplicate)) {
+            // No later entry may overtake this one unchecked.
             topic.bypass_tail(subs, cx);
         }
-        let chunk = match topic.check_publish(producer, entry, subs, cx) {
+        let chunk = match checked {
             Ok(chunk) => chunk,
             Err(Rejection::Held) => return Handled::Held,
             Err(Rejection::HeldByQuota) => return Handled::HeldByQuota,
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate) => {
                 cx.metrics.count(ShardCounter::Duplicates);
+                topic.set_compares_ids(true);
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
                 receipts.push_duplicate(topic.info.durability, id, entry.sequence, effects);
                 return Handled::Taken;
@@ -208,14 +233,25 @@ impl Producers {
         } else if let Some(OutputId { stream, sequence }) = entry.output {
             (new.producer, new.sequence, new.is_numbered) = (stream.get(), sequence, true);
         }
-        let appended = self.append(id, entry.sequence, &new, topic, subs, cx);
-        topic.add_backlog(new.payload_bytes(), cx);
-        if let Err(error) = appended {
-            return self.on_append_failed(id, entry, error, topics, subs, cx);
+        if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
+            if numbered.is_some() {
+                // That records the entry's sequence.
+                topic.settle_appends(subs, cx);
+            }
+        } else {
+            let appended = self.append(id, entry.sequence, &new, topic, subs, cx);
+            topic.add_backlog(new.payload_bytes() as u64, cx.now.wall_ms, cx);
+            if let Err(error) = appended {
+                return self.on_append_failed(id, entry, error, topics, subs, cx);
+            }
+            if may_share {
+                topic.consider_opening_tail(&new, subs, cx);
+            }
         }
         if let Some(numbered) = numbered {
             topic.gate.refused.remove(scope.key(), numbered);
             self.by_port[id].record_stored(numbered);
+            topic.credit_sequences(&mut self.by_port[id], numbered, cx);
         }
         Handled::Taken
     }
@@ -268,6 +304,15 @@ impl Producers {
                 return Handled::Taken;
             }
             Refused::NoMemory => {
+                // A stage frees its input only after its output is stored. If the inputs fill the
+                // backlog, nothing else makes room, so an empty destination takes one entry anyway.
+                let is_output = self.by_port[id].stop_on() == StopOn::Permanent;
+                if is_output
+                    && entry.chunk.is_none()
+                    && cx.log.overdraw(topic.info.slot, entry.body.len())
+                {
+                    return self.publish_checked(id, entry, topics, subs, cx);
+                }
                 if !topic.is_stored() {
                     topic.record_starved(entry.body.len(), cx);
                     topics.close_tails(subs, cx);
@@ -386,11 +431,25 @@ impl Topic {
             (Some(_), StopOn::Permanent) => return Err(Rejection::HeldByQuota),
             (Some(_), _) => return refuse(Refusal::BacklogQuota),
         }
-        let max_delay_ms = self.policy.delayed_delivery_max_delay_in_millis;
-        if max_delay_ms != 0 && entry.deliver_at_ms.saturating_sub(cx.now.wall_ms) > max_delay_ms {
+        let delay_ms = entry.deliver_at_ms.saturating_sub(cx.now.wall_ms);
+        if delay_ms > 0 && !self.allows_delay(delay_ms, producer.encoding()) {
             return refuse(Refusal::DelayTooLong);
         }
         Ok(chunk)
+    }
+
+    /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
+    /// that is due. Pulsar accepts such entries, and its clients keep that rule.
+    fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+        /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
+        /// usually expires before the shard's timer has fired.
+        const DELIVERY_MS: u64 = 100;
+        let policy = &self.policy;
+        let max_ms = policy.delayed_delivery_max_delay_in_millis;
+        let ttl_ms = policy.message_ttl_seconds.saturating_mul(1_000);
+        let expires_first = policy.delayed_delivery_enabled
+            && (1..delay_ms.saturating_add(DELIVERY_MS)).contains(&ttl_ms);
+        (max_ms == 0 || delay_ms <= max_ms) && (encoding == Encoding::Pulsar || !expires_first)
     }
 
     fn dedup_sequences(&self, entry: &Publish<'_>) -> Option<Numbered> {
@@ -436,7 +495,7 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        self.entries.messages += u64::from(new.messages);
+        self.entries.messages = self.entries.messages.wrapping_add(new.messages.into());
         self.load.count_published(1, new.body.len() as u64);
         // A durable topic is woken by the commit instead.
         if !self.entries.wake_queued && !self.is_stored() {
@@ -528,7 +587,7 @@ impl Topic {
         };
         self.on_appended(appended.ordinal, &entry, subs, cx);
         if self.policy.backlog_quota.is_limited() {
-            self.add_backlog(entry.payload_bytes(), cx);
+            self.add_backlog(entry.payload_bytes() as u64, cx.now.wall_ms, cx);
         }
         Ok(appended.ticket)
     }
@@ -537,6 +596,14 @@ impl Topic {
 #[inline(always)]
 fn has_valid_count(entry: &Publish<'_>) -> bool {
     (1..=MESSAGES_PER_ENTRY_MAX).contains(&entry.messages)
+}
+
+/// Returns whether the shared tail can take an entry that needs checks, once it has passed them.
+fn is_shareable(entry: &Publish<'_>) -> bool {
+    has_valid_count(entry)
+        && entry.deliver_at_ms == 0
+        && entry.chunk.is_none()
+        && entry.output.is_none()
 }
 
 #[inline(always)]

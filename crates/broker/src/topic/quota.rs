@@ -74,9 +74,41 @@ impl Topic {
     }
 
     /// Invalidates the bounds after the limits changed, or the backlog grew without an append.
-    pub(super) fn recheck_quota(&mut self, cx: &mut Ctx) {
+    pub(super) fn recheck_quota(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.has_quota() {
+            // Its credit rests on the bounds.
+            self.close_tail(subs, cx);
+        }
         self.quota.verified = false;
         self.schedule_eviction(cx);
+    }
+
+    /// Returns the Unix millisecond before which no age limit can refuse an entry, or `None` if the
+    /// bounds are not up to date.
+    pub(super) fn quota_time_ms(&self, cx: &Ctx) -> Option<u64> {
+        let limits = self.blocking_limits();
+        if self.quota.eviction_queued || (limits.is_limited() && !self.quota.verified) {
+            return None;
+        }
+        // An entry that is appended now may be the oldest.
+        let old_at_ms = cx.now.wall_ms.saturating_add(limits.age_max_ms());
+        match limits.limit_time {
+            0.. => Some(old_at_ms.min(self.quota.young_until_ms)).filter(|&it| it > cx.now.wall_ms),
+            _ => Some(u64::MAX),
+        }
+    }
+
+    /// Returns how many bytes can be appended before a backlog reaches the size limit.
+    pub(super) fn quota_room(&mut self, subs: &Subscriptions, cx: &Ctx) -> u64 {
+        let limit = self.policy.backlog_quota.bytes_max();
+        if limit == u64::MAX {
+            return limit;
+        }
+        // Appends have only raised the bound. What lies before every floor is certainly acked.
+        let floors = (self.subs_in(subs).filter(|sub| has_backlog(sub))).map(Subscription::floor);
+        let unacked = (floors.min()).map_or(0, |floor| cx.log.bytes_from(self.info.slot, floor));
+        self.quota.bytes = self.quota.bytes.min(unacked);
+        limit.saturating_sub(self.quota.bytes)
     }
 
     /// Returns the action to take if the quota does not allow another entry.
@@ -131,11 +163,10 @@ impl Topic {
         action
     }
 
-    /// Raises the bounds for an appended entry.
-    pub(super) fn add_backlog(&mut self, bytes: usize, cx: &mut Ctx) {
-        let now_ms = cx.now.wall_ms;
-        self.quota.bytes = self.quota.bytes.saturating_add(bytes as u64);
-        let old_at_ms = now_ms.saturating_add(self.blocking_limits().age_max_ms());
+    /// Raises the bounds for appended entries, of which the first was published at `since_ms`.
+    pub(super) fn add_backlog(&mut self, bytes: u64, since_ms: u64, cx: &mut Ctx) {
+        self.quota.bytes = self.quota.bytes.saturating_add(bytes);
+        let old_at_ms = since_ms.saturating_add(self.blocking_limits().age_max_ms());
         self.quota.young_until_ms = self.quota.young_until_ms.min(old_at_ms);
         if self.quota.unfinished_at.is_some() {
             return self.schedule_eviction(cx);
@@ -144,7 +175,7 @@ impl Topic {
             return;
         }
         let limits = self.evicting_limits();
-        let old_at_ms = now_ms.saturating_add(limits.age_max_ms());
+        let old_at_ms = since_ms.saturating_add(limits.age_max_ms());
         if self.quota.bytes > limits.bytes_max() {
             self.schedule_eviction(cx);
         } else if old_at_ms < self.quota.deadline.at() {
@@ -180,6 +211,10 @@ impl Topic {
     /// Evicts, and loads the index pages that the other actions need, so that a producer rarely meets
     /// an estimate.
     pub(super) fn evict(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.evicts() {
+            // A lessee could take an entry that is being evicted.
+            self.reclaim_untaken(subs, cx);
+        }
         self.quota.eviction_queued = false;
         if self.evicts() {
             self.shrink_backlogs(subs, cx);

@@ -41,24 +41,21 @@ impl ReceiptQueue {
         append: Append,
         effects: &mut VecDeque<Effect>,
     ) {
-        let queue = match durability {
-            Durability::NonPersistent => {
+        // Only stored topics issue tickets. On the others it is a constant here, so this test is free.
+        let queue = match (append.ticket, durability) {
+            (Ticket(0), Durability::NonPersistent) => {
                 let (producer, sequence) = (append.producer, append.sequence);
                 return self.push_unstored(producer, sequence, Outcome::Unstored, effects);
             }
-            Durability::Memory => {
-                if self
-                    .ready
-                    .as_mut()
-                    .is_none_or(|pending| !pending.join(&append))
-                {
+            (Ticket(0), _) => {
+                if (self.ready.as_mut()).is_none_or(|pending| !pending.join(&append)) {
                     self.flush_ready(effects);
                     self.ready = Some(Pending::new(&append));
                 }
                 return;
             }
-            Durability::Written => &mut self.written,
-            Durability::Synced => &mut self.synced,
+            (_, Durability::Written) => &mut self.written,
+            _ => &mut self.synced,
         };
         if queue
             .back_mut()

@@ -29,6 +29,8 @@ pub(super) struct Retained {
     deadline: Deadline,
     /// True if the next trim ignores retention because memory is short.
     reclaim: bool,
+    /// The start of a subscription whose record is being written, if it must not be trimmed.
+    pinned: Option<u64>,
     /// Entries before this ordinal exist only as the acked tail.
     recently_acked_end: u64,
     /// The topic's messages up to this count had a subscription or retention, or were counted as
@@ -77,8 +79,13 @@ impl Trimmer {
     #[inline(always)]
     pub(super) fn trim(&mut self, topic: &mut Topic, subs: &mut Subscriptions, cx: &mut Ctx) {
         topic.retained.trim_queued = false;
-        let ready = cx.log.ready_end(topic.info.slot);
+        // The log would defer a trim of mapped entries until they are written. By then a seek, a
+        // reader or a move may need them.
+        let ready = cx.log.written_end(topic.info.slot);
         let (mut lowest, mut has_lagging) = (ready, false);
+        if let Some(pinned) = topic.retained.pinned {
+            lowest = lowest.min(pinned);
+        }
         for sub in topic.subs_in(subs) {
             has_lagging |= !sub.info().durable || sub.has_estimates();
             lowest = lowest.min(sub.kept_from().unwrap_or(ready));
@@ -236,6 +243,17 @@ impl Topic {
         cx.scheduler
             .to_trim
             .push(self.info.id, &mut self.retained.trim_queued);
+    }
+
+    /// Keeps the entries from `ordinal` on until [`Topic::unpin`].
+    pub(crate) fn pin(&mut self, ordinal: u64) {
+        self.retained.pinned = Some(ordinal);
+    }
+
+    pub(crate) fn unpin(&mut self, cx: &mut Ctx) {
+        if self.retained.pinned.take().is_some() {
+            self.schedule_trim(cx);
+        }
     }
 
     /// Exempts the current messages from the warning about discarded ones.

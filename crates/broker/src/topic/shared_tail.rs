@@ -1,4 +1,5 @@
-//! The shared tail of a memory topic: opening, settling, read leases and closing.
+//! The shared tail of a memory topic, or the mapped one of a `Written` topic: opening, settling, read
+//! leases and closing.
 //!
 //! While the tail is open, producers append to it and leased consumers take from it without the
 //! shard. *Settling* counts all that, after which the topic is as publishes and passes would have
@@ -7,33 +8,31 @@
 use std::sync::Arc;
 
 use pelton_storage::{
-    Appender, Durability, Encoding, NewEntry, PlainEntry, Position, SHARED_BODY_BYTES_MAX, Settled,
-    SharedTail, TailSize, payload_offset,
+    Appender, Durability, Encoding, Hints, Ids, Log, NewEntry, Opening, PlainEntry, Position,
+    SHARED_BODY_BYTES_MAX, Settled, SharedTail, TailSize, payload_offset,
 };
 
 use super::Topic;
+use crate::api::SendFallback;
 use crate::context::Ctx;
 use crate::ids::SubId;
-use crate::scheduler::{Deadline, Timer};
-use crate::subscription::Subscriptions;
-
-/// A tail that closes before this many entries and this time has cost more than it saved.
-const WORTHWHILE_ENTRIES: u64 = 256;
-const WORTHWHILE_NS: u64 = 1_000_000_000;
-
-/// The most plain publishes that it takes to open the tail again.
-const BACKOFF_MAX: u32 = 256;
+use crate::scheduler::{BACKOFF_MAX, Deadline, Timer, next_backoff};
+use crate::subscription::{Subscriptions, TokenSource};
 
 /// The tail of a topic that has had a producer of the library.
 #[derive(Debug)]
 pub(super) struct Tail {
     /// For the entries that still come through a producer's ring.
     appender: Appender,
-    open: Option<Opening>,
-    /// Consecutive plain publishes since the tail closed, their largest body, and how many open it.
-    plain: u32,
+    open: Option<OpenState>,
+    /// The consecutive publishes since the tail closed that it could have taken, and how many open it.
+    plain: u16,
+    backoff: u16,
+    /// The largest body among them, and whether any had a deadline. The next opening allows for both.
     body_bytes: usize,
-    backoff: u32,
+    has_deadlines: bool,
+    /// Why the tail is closed, unless the topic's present state has a reason.
+    closed_for: SendFallback,
     renewal_queued: bool,
     /// Whether the topic is in the scheduler's list of those that are settled periodically.
     is_listed: bool,
@@ -42,7 +41,7 @@ pub(super) struct Tail {
 }
 
 #[derive(Debug)]
-struct Opening {
+struct OpenState {
     opened_ns: u64,
     first: u64,
     leased: Vec<SubId>,
@@ -50,19 +49,25 @@ struct Opening {
     own: Settled,
     /// A dormant tail is not settled periodically. Its next append or ack notifies the shard.
     is_dormant: bool,
+    /// Whether the last entry had to come through the shard, to have its sequence ids compared.
+    compares_ids: bool,
 }
 
 impl Topic {
     /// Returns the tail to which a producer of the library may append.
-    pub(crate) fn share_tail(&mut self) -> Option<Arc<SharedTail>> {
-        (self.info.durability == Durability::Memory).then(|| {
+    pub(crate) fn share_tail(&mut self, log: &Log) -> Option<Arc<SharedTail>> {
+        self.has_library_producer = true;
+        let is_mapped = self.info.durability == Durability::Written && log.maps_tails();
+        (self.info.durability == Durability::Memory || is_mapped).then(|| {
             let tail = self.tail.get_or_insert_with(|| {
                 Box::new(Tail {
                     appender: Appender::new(Arc::default()),
                     open: None,
                     plain: 0,
                     body_bytes: 0,
+                    has_deadlines: false,
                     backoff: 1,
+                    closed_for: SendFallback::Pending,
                     renewal_queued: false,
                     is_listed: false,
                     shrink_at: Deadline::default(),
@@ -82,6 +87,35 @@ impl Topic {
         cx.log.has_unsettled_appends(self.info.slot)
     }
 
+    /// Returns why sends go through the shard, or `None` if they do not.
+    pub(super) fn send_fallback(&self, cx: &Ctx) -> Option<SendFallback> {
+        let Some(tail) = &self.tail else {
+            return Some(SendFallback::Durability);
+        };
+        match &tail.open {
+            Some(open) => open.compares_ids.then_some(SendFallback::Sequence),
+            None if cx.scheduler.tails.is_disabled() => Some(SendFallback::Disabled),
+            None => self.credit(false, cx).err().or(Some(tail.closed_for)),
+        }
+    }
+
+    /// Records whether the shard has to compare a producer's sequence ids, for the statistics.
+    pub(super) fn set_compares_ids(&mut self, compares_ids: bool) {
+        if let Some(open) = self.tail.as_mut().and_then(|it| it.open.as_mut()) {
+            open.compares_ids = compares_ids;
+        }
+    }
+
+    /// Records why the tail has no blocks to offer: a quota, if that leaves room for few.
+    fn note_no_room(&mut self, quota_bytes: u64) {
+        if let Some(tail) = &mut self.tail {
+            tail.closed_for = match quota_bytes < 8 * SHARED_BODY_BYTES_MAX as u64 {
+                true => SendFallback::Limit,
+                false => SendFallback::Memory,
+            };
+        }
+    }
+
     /// Appends an entry from a ring to the open tail, or else closes that.
     pub(super) fn append_to_tail(
         &mut self,
@@ -89,9 +123,7 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Option<Position> {
-        if !self.has_open_tail() {
-            return None;
-        }
+        let opening = cx.log.tail_view(self.info.slot)?.opening;
         let entry = PlainEntry {
             bytes: new.body.len(),
             payload_offset: payload_offset(new.body),
@@ -102,12 +134,18 @@ impl Topic {
             publish_ms: new.publish_ms,
             arrived_ns: new.arrived_ns,
             appended_ns: cx.now.mono_ns,
+            deadline_ms: new.deadline_ms,
+            // The shard has compared them, so it has credit.
+            ids: new.is_numbered.then_some(Ids {
+                highest: new.sequence,
+                credit: opening,
+            }),
         };
         let mut position = None;
         if is_plain(new) {
             position = self.try_append(&entry, new.body, cx).or_else(|| {
-                self.settle_tail(subs, cx);
-                cx.log.refill_tail(self.info.slot, cx.now.mono_ns);
+                self.settle_appends(subs, cx);
+                self.refill_tail(subs, cx);
                 self.try_append(&entry, new.body, cx)
             });
         }
@@ -130,15 +168,35 @@ impl Topic {
         position
     }
 
-    /// Closes the tail for an entry that has to be checked, and keeps it closed for a while.
+    /// Offers spare blocks. Returns `false` if the memory or the backlog quota has no room for one.
+    fn refill_tail(&mut self, subs: &Subscriptions, cx: &mut Ctx) -> bool {
+        let room_bytes = self.quota_room(subs, cx);
+        let has_spare = (cx.log).refill_tail(self.info.slot, room_bytes, cx.now.mono_ns);
+        if !has_spare {
+            self.note_no_room(room_bytes);
+        }
+        has_spare
+    }
+
+    /// Closes the tail for an entry that it cannot take, and keeps it closed for a while.
     pub(super) fn bypass_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.close_tail(subs, cx);
         if let Some(tail) = &mut self.tail {
-            tail.plain = 0;
+            (tail.plain, tail.closed_for) = (0, SendFallback::Entry);
         }
     }
 
-    /// Opens the tail if this and enough earlier publishes could have used it.
+    /// Brings the state that the checks of a publish read up to date, without closing the tail.
+    pub(super) fn prepare_checks(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        match cx.log.tail_view(self.info.slot) {
+            // The age of the backlog has to be found again, which needs the acks too.
+            Some(tail) if cx.now.wall_ms >= tail.credit.until_ms => self.close_tail(subs, cx),
+            Some(tail) if tail.credit.deduplicates => self.settle_appends(subs, cx),
+            _ => {}
+        }
+    }
+
+    /// Counts a publish that has found the tail closed, and opens that once enough could have used it.
     pub(super) fn consider_opening_tail(
         &mut self,
         new: &NewEntry<'_>,
@@ -146,39 +204,88 @@ impl Topic {
         cx: &mut Ctx,
     ) {
         let Some(tail) = &mut self.tail else { return };
-        if self.expiry.is_some() || !is_plain(new) {
-            (tail.plain, tail.body_bytes) = (0, 0);
+        if !is_plain(new) {
+            (tail.plain, tail.body_bytes, tail.has_deadlines) = (0, 0, false);
+            tail.closed_for = SendFallback::Entry;
             return;
         }
-        tail.plain += 1;
+        tail.has_deadlines |= new.deadline_ms != 0;
+        tail.plain = tail.plain.saturating_add(1);
         tail.body_bytes = tail.body_bytes.max(new.body.len());
-        if tail.plain >= tail.backoff {
-            let body_bytes = std::mem::take(&mut tail.body_bytes);
-            tail.plain = 0;
-            // While the tail is open, every settled entry has its subscriptions scheduled.
-            self.schedule_subs(subs, cx);
-            self.open_tail(body_bytes, cx);
+        match self.info.durability {
+            Durability::Memory => self.open_tail_if_due(subs, cx),
+            _ => cx.log.prepare_mapped_tail(self.info.slot),
         }
     }
 
-    fn open_tail(&mut self, body_bytes: usize, cx: &mut Ctx) {
+    /// Handles a completed write or read of a topic that has a mapped tail.
+    ///
+    /// A closed tail opens if enough publishes could have used it, and all of them are ready now.
+    /// Otherwise a crash could lose an entry that precedes one with a receipt.
+    #[inline(never)]
+    pub(super) fn on_mapped_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.has_open_tail() {
+            // Settling schedules passes only for new entries, but one may have waited for this read.
+            return self.schedule_subs(subs, cx);
+        }
+        let slot = self.info.slot;
+        // Without a producer the topic may be about to be deleted, with its tail closed for that.
+        if self.access.attached() > 0 && cx.log.ready_end(slot) == cx.log.end(slot) {
+            self.open_tail_if_due(subs, cx);
+        }
+    }
+
+    fn open_tail_if_due(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if let Some(tail) = self.tail.as_mut().filter(|it| it.plain >= it.backoff) {
+            let body_bytes = std::mem::take(&mut tail.body_bytes);
+            let has_deadlines = std::mem::take(&mut tail.has_deadlines);
+            tail.plain = 0;
+            // While the tail is open, every settled entry has its subscriptions scheduled.
+            self.schedule_subs(subs, cx);
+            self.open_tail(body_bytes, has_deadlines, subs, cx);
+        }
+    }
+
+    /// With `takes_deadlines`, the topic must have had an entry with a deadline.
+    fn open_tail(
+        &mut self,
+        body_bytes: usize,
+        takes_deadlines: bool,
+        subs: &Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        debug_assert!(self.expiry.is_some() || !takes_deadlines);
+        let Ok(credit) = self.credit(takes_deadlines, cx) else {
+            return;
+        };
+        let opening = Opening {
+            body_bytes,
+            credit,
+            room_bytes: self.quota_room(subs, cx),
+        };
         let Some(tail) = &mut self.tail else { return };
         let (slot, shared) = (self.info.slot, tail.appender.tail());
-        let has_producer = Arc::strong_count(shared) > 1;
-        if !has_producer
-            || cx.scheduler.tails.is_disabled()
-            || !cx.log.open_tail(slot, shared, body_bytes, cx.now.mono_ns)
-        {
-            tail.backoff = BACKOFF_MAX;
+        let is_wanted = Arc::strong_count(shared) > 1 && !cx.scheduler.tails.is_disabled();
+        if !is_wanted || !cx.log.open_tail(slot, shared, opening, cx.now.mono_ns) {
+            // A mapped tail is tried at most once for each write. It usually lacks only a spare
+            // segment, as in a new directory, and that is soon there.
+            if self.info.durability == Durability::Memory {
+                tail.backoff = BACKOFF_MAX;
+            }
+            if is_wanted {
+                self.note_no_room(opening.room_bytes);
+            }
             return;
         }
-        tail.open = Some(Opening {
+        tail.open = Some(OpenState {
             opened_ns: cx.now.mono_ns,
             first: cx.log.end(slot),
             leased: Vec::new(),
             own: Settled::default(),
             is_dormant: true,
+            compares_ids: false,
         });
+        tail.closed_for = SendFallback::Pending;
         cx.scheduler.tails.open.insert(self.info.id);
         self.set_tail_awake(cx);
         self.queue_renewal(cx);
@@ -207,6 +314,40 @@ impl Topic {
         self.settle(false, subs, cx);
     }
 
+    /// Like [`Topic::settle_tail`], for the appends alone. The end of the turn does the rest.
+    pub(super) fn settle_appends(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.has_unsettled_appends(cx) {
+            let first = cx.log.end(self.info.slot);
+            let settled = cx.log.settle_tail(self.info.slot);
+            self.on_settled(first, settled, subs, cx);
+            (cx.scheduler.published).push(self.info.id, &mut self.entries.wake_queued);
+        }
+    }
+
+    /// Settles the tail, and ends its leases if a lessee has not taken all settled entries. The caller
+    /// can then deliver or remove any of those without racing a consumer.
+    pub(crate) fn reclaim_untaken(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.settle_tail(subs, cx);
+        let end = cx.log.end(self.info.slot);
+        if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
+            self.reclaim_all(subs, cx);
+        }
+    }
+
+    /// Like [`Topic::reclaim_untaken`], unless the lessees have taken all written entries.
+    pub(crate) fn reclaim_written(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let end = cx.log.written_end(self.info.slot);
+        if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
+            self.reclaim_untaken(subs, cx);
+        }
+    }
+
+    /// Settles the tail and ends its leases.
+    pub(crate) fn reclaim_all(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.revoke_leases(subs, cx);
+        self.settle_tail(subs, cx);
+    }
+
     /// Revokes the leases and ends direct appends. Later entries come through the rings.
     pub(crate) fn close_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         if !self.has_open_tail() {
@@ -216,12 +357,11 @@ impl Topic {
         self.settle(true, subs, cx);
         let Some(tail) = &mut self.tail else { return };
         let Some(open) = tail.open.take() else { return };
-        let was_worthwhile = cx.log.end(self.info.slot) - open.first >= WORTHWHILE_ENTRIES
-            || cx.now.mono_ns.saturating_sub(open.opened_ns) >= WORTHWHILE_NS;
-        tail.backoff = match was_worthwhile {
-            true => 1,
-            false => BACKOFF_MAX.min(2 * tail.backoff),
-        };
+        tail.backoff = next_backoff(
+            tail.backoff,
+            cx.log.end(self.info.slot) - open.first,
+            cx.now.mono_ns.saturating_sub(open.opened_ns),
+        );
         tail.appender.leave();
         cx.scheduler.tails.open.remove(&self.info.id);
         cx.scheduler.tails.polled.retain(|&id| id != self.info.id);
@@ -242,14 +382,8 @@ impl Topic {
     }
 
     /// The leases end when the tail is next settled.
-    pub(crate) fn revoke_leases(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        (self.leased().iter()).for_each(|&id| subs[id].revoke_lease(cx));
-    }
-
-    /// Returns whether entries wait for a lessee, as of the last settling.
-    pub(crate) fn has_untaken(&self, subs: &Subscriptions, cx: &Ctx) -> bool {
-        let end = cx.log.end(self.info.slot);
-        self.leased().iter().any(|&id| !subs[id].has_read_all(end))
+    fn revoke_leases(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cx));
     }
 
     fn settle(&mut self, closes: bool, subs: &mut Subscriptions, cx: &mut Ctx) {
@@ -257,28 +391,48 @@ impl Topic {
             return;
         };
         let mut has_moved = false;
-        (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_lease(cx));
+        (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_leases(cx));
         let first = cx.log.end(self.info.slot);
         let settled = match closes {
             true => cx.log.close_tail(self.info.slot),
             false => cx.log.settle_tail(self.info.slot),
         };
-        open.leased.retain(|&id| subs[id].settle_lease(cx));
-        if has_moved || settled.entries > 0 {
-            let own = std::mem::take(&mut open.own);
-            cx.metrics.count_appended(settled, own);
+        open.leased.retain(|&id| subs[id].settle_leases(cx));
+        if self.info.durability != Durability::Memory {
+            let needed = open.leased.iter().map(|&id| subs[id].first_leased()).min();
+            (cx.log).keep_blocks_from(self.info.slot, needed.unwrap_or(u64::MAX));
+        }
+        if has_moved {
             self.mark_active(cx);
         }
-        if settled.entries > 0 {
-            self.on_settled(first, settled, subs, cx);
-        }
+        self.on_settled(first, settled, subs, cx);
         self.queue_renewal(cx);
     }
 
     fn on_settled(&mut self, first: u64, new: Settled, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let open = self.tail.as_mut().and_then(|it| it.open.as_mut());
+        let Some(open) = open.filter(|_| new.entries > 0) else {
+            return;
+        };
+        open.compares_ids &= new.entries <= open.own.entries;
+        (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
+        self.mark_active(cx);
         self.entries.messages += new.messages;
         self.load.count_published(new.entries, new.bytes);
         self.writes.set_written(cx.now.wall_ms);
+        let has_quota = self.policy.backlog_quota.is_limited();
+        if has_quota || self.expiry.is_some() {
+            let publish_ms = cx.log.publish_ms(self.info.slot, first);
+            let hints = Hints {
+                publish_ms: publish_ms.unwrap_or(cx.now.wall_ms),
+                deadline_ms: new.deadline_ms.unwrap_or(0),
+                ..Hints::default()
+            };
+            self.track_settled(first..first + new.entries, &hints, cx);
+            if has_quota {
+                self.add_backlog(new.bytes, hints.publish_ms, cx);
+            }
+        }
         // At once, because a trim spares a reader's entries only if it is scheduled.
         self.schedule_subs(subs, cx);
         self.set_tail_awake(cx);
@@ -296,24 +450,33 @@ impl Topic {
         &mut self,
         id: SubId,
         may_grant: bool,
+        tokens: &mut impl TokenSource,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> bool {
         self.queue_renewal(cx);
         if !subs[id].is_leased() {
-            return may_grant && self.grant_lease(id, subs, cx);
+            let is_granted = may_grant && self.grant_leases(id, tokens, subs, cx);
+            subs[id].count_pass_without_lease();
+            return is_granted;
         }
-        if subs[id].lessee(cx).is_none() {
-            subs[id].revoke_lease(cx);
+        if subs[id].lessees(cx).is_err() {
+            subs[id].revoke_leases(cx);
             self.settle_tail(subs, cx);
         }
         subs[id].is_leased()
     }
 
-    /// Grants a lease on a subscription, if it can have one. Returns whether it did.
-    fn grant_lease(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) -> bool {
+    /// Grants leases on a subscription, if it can have them. Returns whether it did.
+    fn grant_leases(
+        &mut self,
+        id: SubId,
+        tokens: &mut impl TokenSource,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> bool {
         let open = self.tail.as_mut().and_then(|it| it.open.as_mut());
-        let Some(open) = open.filter(|_| subs[id].grant_lease(cx)) else {
+        let Some(open) = open.filter(|_| subs[id].grant_leases(tokens, cx)) else {
             return false;
         };
         open.leased.push(id);
@@ -325,11 +488,16 @@ impl Topic {
 
     /// Prepares the tail for the time between turns: offers blocks, updates the leases, and asks to
     /// be told of the next append if a pass would deliver it.
-    pub(crate) fn renew_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn renew_tail(
+        &mut self,
+        tokens: &mut impl TokenSource,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         while self.has_open_tail() {
-            if !cx.log.refill_tail(self.info.slot, cx.now.mono_ns) {
+            if !self.refill_tail(subs, cx) {
                 self.close_tail(subs, cx);
-            } else if self.try_renew(subs, cx) {
+            } else if self.try_renew(tokens, subs, cx) {
                 break;
             } else {
                 self.settle_tail(subs, cx);
@@ -341,7 +509,12 @@ impl Topic {
     }
 
     /// Returns `false` if the tail has to be settled first.
-    fn try_renew(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) -> bool {
+    fn try_renew(
+        &mut self,
+        tokens: &mut impl TokenSource,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> bool {
         let open = self.tail.as_ref().and_then(|it| it.open.as_ref());
         let is_dormant = open.is_some_and(|it| it.is_dormant);
         let (end, mut must_watch, mut is_settled) = (cx.log.end(self.info.slot), is_dormant, true);
@@ -350,12 +523,13 @@ impl Topic {
             let sub = &subs[id];
             let awaits_append =
                 !sub.is_leased() && !sub.ports().is_empty() && sub.has_read_all(end);
-            if awaits_append && (sub.is_scheduled() || !self.grant_lease(id, subs, cx)) {
+            if awaits_append && (sub.is_scheduled() || !self.grant_leases(id, tokens, subs, cx)) {
                 must_watch = true;
             }
             let sub = &mut subs[id];
-            if sub.is_leased() && sub.lessee(cx).is_none() {
-                sub.revoke_lease(cx);
+            must_watch |= sub.has_lower_levels();
+            if sub.is_leased() && !sub.renew_terms(tokens, cx) {
+                sub.revoke_leases(cx);
                 is_settled = false;
             } else if sub.set_quiet_acks(!is_dormant, cx) {
                 is_settled = false;
@@ -378,8 +552,8 @@ impl Topic {
         let (slot, mut has_stalled) = (self.info.slot, false);
         for &id in self.leased() {
             // Passes fill the consumer's window, and record what it then waits for.
-            if subs[id].is_lease_stalled(cx.log.end(slot)) {
-                subs[id].revoke_lease(cx);
+            if subs[id].is_lease_stalled(cx) {
+                subs[id].revoke_leases(cx);
                 has_stalled = true;
             }
         }
@@ -388,10 +562,13 @@ impl Topic {
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
         if size == TailSize::Oversized {
+            let takes_deadlines =
+                (cx.log.tail_view(slot)).is_some_and(|it| it.credit.takes_deadlines);
             self.close_tail(subs, cx);
-            self.open_tail(0, cx);
+            self.open_tail(0, takes_deadlines, subs, cx);
         }
-        let is_busy = size == TailSize::Grown || self.has_untaken(subs, cx);
+        let may_stall = self.leased().iter().any(|&id| subs[id].may_lease_stall());
+        let is_busy = size == TailSize::Grown || may_stall;
         let Some(tail) = &mut self.tail else {
             return false;
         };

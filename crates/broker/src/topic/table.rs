@@ -99,7 +99,7 @@ impl Topics {
             .map(|(_, &id)| &self[id])
     }
 
-    fn unused_id(&self) -> TopicId {
+    pub(super) fn unused_id(&self) -> TopicId {
         TopicId(u32::try_from(self.by_id.end()).expect("fewer than 2^32 topics"))
     }
 
@@ -186,7 +186,7 @@ impl Topics {
         // Report the load from the old shard now, so that no later window includes it.
         topic.mark_active(cx);
         topic.schedule_trim(cx);
-        topic.recheck_quota(cx);
+        topic.recheck_quota(subs, cx);
         topic.forget_names(cx);
         self.insert(topic)
     }
@@ -202,7 +202,7 @@ impl Topics {
         }
     }
 
-    /// Trims a memory topic whose publishes have all been scheduled for dispatch.
+    /// Trims a topic whose publishes have all been scheduled for dispatch.
     pub(crate) fn trim_one(&mut self, id: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.trimmer.trim(&mut self.by_id[id], subs, cx);
     }

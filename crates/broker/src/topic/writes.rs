@@ -26,6 +26,11 @@ impl Writes {
         self.created_ms
     }
 
+    /// Returns the time of the last write in this run.
+    pub(super) fn written_ms(&self) -> Option<u64> {
+        Some(self.written_ms).filter(|&it| it != 0)
+    }
+
     #[inline(always)]
     pub(super) fn set_written(&mut self, unix_ms: u64) {
         self.written_ms = unix_ms;
@@ -57,9 +62,9 @@ impl Topic {
         }
     }
 
-    /// Samples a new entry if the topic is in memory, where a write takes no time.
+    /// Samples a new entry if the topic is in memory or has an open tail, where a write takes no time.
     pub(super) fn sample_append(&mut self, ordinal: u64, log: &Log) {
-        if self.info.durability == Durability::Memory
+        if (self.info.durability == Durability::Memory || self.has_open_tail())
             && let Some(entry) = log.meta(self.info.slot, ordinal)
         {
             let counts = self.writes.counts.get_or_insert_default();
@@ -67,11 +72,12 @@ impl Topic {
         }
     }
 
-    pub(crate) fn totals(&self, subs: &Subscriptions) -> TopicTotals {
+    pub(crate) fn totals(&self, subs: &Subscriptions, cx: &Ctx) -> TopicTotals {
         TopicTotals {
             delivered: self.delivered(subs),
             writes: self.writes.counts.clone(),
             backlog_bytes_max: u64::try_from(self.policy.backlog_quota.limit_size).ok(),
+            fast_path: self.fast_path(subs, cx),
         }
     }
 

@@ -29,7 +29,16 @@ fn flow(args: &[&str]) -> (Option<i32>, String) {
 fn deterministic_scenes_pass_and_match_the_docs() {
     let docs: Vec<_> = DOCS.lines().filter_map(cells).collect();
     let scenes = [
-        "permits", "debt", "mixed", "instants", "bursts", "idle", "wake", "backlog",
+        "permits",
+        "debt",
+        "mixed",
+        "instants",
+        "bursts",
+        "idle",
+        "wake",
+        "backlog",
+        "leased-rates",
+        "leased-permits",
     ];
     for scene in scenes {
         let (code, table) = flow(&["--scene", scene]);

@@ -147,7 +147,10 @@ fn a_sweep_finds_the_limit_of_slow_consumers() {
         "sweep --durability memory --rate 200 --duration 0.3s --slo max<1ns",
     );
     assert_eq!(impossible.status.code(), Some(1));
-    assert!(text(&impossible.stdout).contains("no rate held"));
+    let report = text(&impossible.stdout);
+    for expected in ["no rate held", "msg/s was tried", "raise --duration"] {
+        assert!(report.contains(expected), "{report}");
+    }
 }
 
 #[test]

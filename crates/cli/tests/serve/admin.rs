@@ -15,6 +15,7 @@ mod partitioned;
 mod producers;
 mod properties;
 mod quotas;
+mod refusals;
 mod schema_policies;
 mod schemas;
 mod stats;

@@ -462,6 +462,23 @@ fn polling_reports_an_undecodable_entry_and_a_seek_forgets_chunks() {
 }
 
 #[test]
+fn a_handler_forgets_the_chunks_from_before_a_seek() {
+    let entries = [chunk("xy", 0), plain("1"), chunk("xy", 1), plain("2")];
+    let (dir, positions) = Directory::with(&entries);
+    let library = dir.open();
+    let (sender, handled) = mpsc::channel();
+    let _guard = library.subscribe(Exclusive).handler(move |entry| {
+        sender.send(text(**entry)).unwrap();
+        entry.postpone(TIMEOUT)
+    });
+    assert_eq!(handled.recv_timeout(TIMEOUT).unwrap(), "1");
+    let last_chunk = InitialPosition::At(positions[2]);
+    library.topic.seek("s", last_chunk).unwrap();
+    let mut later = std::iter::repeat_with(|| handled.recv_timeout(TIMEOUT).unwrap());
+    assert_eq!(later.find(|it| it != "1").unwrap(), "2");
+}
+
+#[test]
 fn a_seek_to_the_start_of_a_chunked_message_receives_it_again() {
     let (dir, positions) = Directory::with(&[chunk("xy", 0), chunk("xy", 1)]);
     let library = dir.open();

@@ -233,9 +233,7 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
     ]);
     let mut client = server.backlog(SubType::Exclusive, 1);
     // As on a full disk, the log can fill its segments but cannot create another.
-    let segments = data.path().join("shard-0");
-    let away = data.path().join(".away");
-    std::fs::rename(&segments, &away).expect("a directory");
+    let blocked = crate::block_segments::BlockedSegments::new(data.path());
     let large = vec![0; 3 << 20];
     let mut sequence = 1;
     let send_pair = |client: &mut Client, sequence| {
@@ -264,7 +262,7 @@ fn a_small_message_does_not_overtake_a_large_one_that_the_log_has_no_room_for() 
         sequence += 2;
         assert!(sequence < 200, "the log never fills up");
     }
-    std::fs::rename(&away, &segments).expect("a directory");
+    drop(blocked);
     let since = Instant::now();
     while !send_pair(&mut client, sequence) {
         assert!(since.elapsed() < TIMEOUT, "the log never recovers");

@@ -46,8 +46,9 @@ pub(crate) fn metric(server: &Server, series: &str) -> u64 {
 #[track_caller]
 fn reported(server: &Server, kind: &str) -> String {
     let series = format!("pelton_failures_total{{shard=\"0\",kind=\"{kind}\"}}");
+    let line = server.expect_log(&[&format!("event=\"{kind}\"")]);
     assert!(metric(server, &series) > 0, "{series}");
-    server.expect_log(&[&format!("event=\"{kind}\"")])
+    line
 }
 
 #[track_caller]
@@ -128,16 +129,30 @@ fn health_recovers_when_segments_can_be_created_again() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(&durable(dir.path()));
     let mut client = server.backlog(SubType::Shared, 1);
-    let shard = dir.path().join("shard-0");
-    let away = dir.path().join(".away");
-    fs::rename(&shard, &away).unwrap();
+    let blocked = crate::block_segments::BlockedSegments::new(dir.path());
     let payload = vec![7; 256 << 10];
     assert!((1..4_000).any(|sequence| !send(&mut client, sequence, &payload)));
-    assert!(reported(&server, "no_segment").contains("No such file"));
+    assert!(reported(&server, "no_segment").contains("File exists"));
     wait_for_health(&server, 503, "no segment file can be created");
-    fs::rename(&away, &shard).unwrap();
+    drop(blocked);
     wait_for_health(&server, 200, "ok");
     server.expect_log(&["INFO", "log_resumed"]);
+}
+
+#[test]
+fn a_renamed_directory_is_followed_and_the_loss_of_the_servers_store_is_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let [dir, moved] = ["data", "moved"].map(|name| root.path().join(name));
+    let server = Server::start(&durable(&dir));
+    fs::rename(&dir, &moved).unwrap();
+    let mut client = server.backlog(SubType::Shared, 0);
+    assert!(send(&mut client, 0, b"x") && !dir.exists());
+    wait_for_health(&server, 200, "ok");
+    assert!(reported(&server, "directory_moved").contains("/moved"));
+    fs::remove_file(moved.join("server.redb")).unwrap();
+    wait_for_health(&server, 503, "deleted or replaced");
+    assert!(reported(&server, "files_lost").contains("data/server.redb was deleted"));
+    assert!(!send(&mut client, 1, b"x"));
 }
 
 #[test]

@@ -10,6 +10,8 @@ mod admin;
 mod attachments;
 mod backup;
 mod bench;
+#[path = "../../../../tests/block_segments.rs"]
+mod block_segments;
 mod chunks;
 mod command_fields;
 mod commands;

@@ -348,7 +348,8 @@ fn connect_requires_valid_credentials() {
     let forged = format!("{signed}.AAAA");
     for (method, data, reason) in [
         ("token", forged.as_str(), "signed"),
-        ("token", "", "malformed JWT"),
+        ("token", "", "the token is empty"),
+        ("token", "hunter2", "malformed JWT"),
         ("basic", "root:root", "password"),
         ("tls", "", "certificate"),
         ("none", "", "authentication required"),

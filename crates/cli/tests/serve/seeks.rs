@@ -4,8 +4,8 @@ use std::ops::Range;
 use std::path::Path;
 
 use pelton_testkit::{Client, Server, raw_send_frame, send_frame, wait_until};
-use pelton_wire::commands::{Command, GetLastMessageId, Seek, SubType, Subscribe};
-use pelton_wire::{MessageId, MessageMetadata, NO_ID, encode_entry_before};
+use pelton_wire::commands::{Ack, AckType, Command, GetLastMessageId, Seek, SubType, Subscribe};
+use pelton_wire::{MessageId, MessageMetadata, NO_ID, Values, encode_entry_before};
 
 use crate::failure_reports::metric;
 
@@ -154,6 +154,64 @@ fn seeks_use_publish_time_across_restarts_and_moves() {
     server.update("PUT", &format!("{TOPIC}/unload"), "");
     assert_ne!(server.owner_of("t"), owner);
     check(&server);
+}
+
+#[test]
+fn negative_times_and_ids_precede_every_message() {
+    let negative = |value: i64| value.cast_unsigned();
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path(), &[]);
+    let mut client = server.backlog(SubType::Exclusive, 0);
+    publish_at(&mut client, &[negative(-5), 100, 200]);
+    let (ledger, _) = consume(&mut client, 3)[0];
+    for (id, ms, first) in [
+        (None, Some(negative(-60)), 0),
+        (None, Some(150), 2),
+        (None, Some(negative(i64::MIN)), 0),
+        (Some(MessageId::new(negative(-2), 0)), None, 0),
+        (Some(MessageId::new(ledger, negative(-2))), None, 0),
+    ] {
+        seek(&mut client, id, ms);
+        client.flow(CONSUMER, 1);
+        assert_eq!(client.receive(), [first], "seek to {id:?} or {ms:?}");
+    }
+    for id in [
+        MessageId::EARLIEST,
+        MessageId::new(negative(-1), 0),
+        MessageId::new(ledger, NO_ID),
+    ] {
+        client.send(Ack {
+            consumer_id: CONSUMER,
+            ack_type: AckType::Cumulative,
+            message_id: Values::new(&[id]),
+            ..Ack::default()
+        });
+        // A close takes effect after the consumer's acks.
+        client.close_consumer(CONSUMER);
+        assert_eq!(server.stat("msgBacklog"), 3, "ack of {id:?}");
+        assert_eq!(
+            client.subscribe("t", "s", SubType::Exclusive, CONSUMER),
+            Ok(())
+        );
+    }
+    for (ms, backlog) in [(150, 1), (-60, 3)] {
+        server.post(&format!("{TOPIC}/subscription/s/resetcursor/{ms}"), "");
+        assert_eq!(server.stat("msgBacklog"), backlog);
+    }
+    // A negative rollback is ignored, so the reader starts at its id.
+    client.send(Subscribe {
+        topic: "t",
+        subscription: "reader",
+        consumer_id: READER,
+        request_id: READER,
+        durable: Some(false),
+        start_message_id: Some(MessageId::new(ledger, 2)),
+        start_message_rollback_duration_sec: Some(negative(-60)),
+        ..Subscribe::default()
+    });
+    assert_eq!(client.response(READER), Ok(()));
+    client.flow(READER, 1);
+    assert_eq!(client.receive(), [2]);
 }
 
 #[test]

@@ -542,3 +542,35 @@ fn serving_does_not_change_what_the_library_retains() {
     producer.send("kept").unwrap();
     assert_eq!(consumer.recv().unwrap().payload(), b"kept");
 }
+
+#[test]
+fn explain_and_the_metrics_tell_whether_the_library_uses_the_fast_path() {
+    let engine = Engine::in_memory().open().unwrap();
+    let server = both_ports().start(&engine).unwrap();
+    let ports = Ports::of(&server);
+    let topic = engine.topic("ticks").open().unwrap();
+    topic
+        .create_subscription("s", pelton::InitialPosition::Earliest)
+        .unwrap();
+    let explain = || ports.get("/pelton/explain?topic=ticks")["fastPath"].clone();
+    assert_eq!(explain(), Value::Null);
+
+    let mut producer = topic.producer().open().unwrap();
+    producer.send("tick").unwrap().wait().unwrap();
+    let path = &explain()[0];
+    assert_eq!(path["topic"], full("ticks"));
+    assert_eq!(path["sendFallback"], Value::Null);
+    let subscriptions = json!([{"name": "s", "receiveFallback": "consumer"}]);
+    assert_eq!(path["subscriptions"], subscriptions);
+    let text = path["text"].as_str().unwrap();
+    assert!(text.contains("sends are on the fast path"), "{text}");
+    assert!(text.contains("has no consumer"), "{text}");
+
+    let (_, page) = ports.http("GET", "/metrics", "");
+    let has = |family: &str, end: &str| {
+        (page.lines()).any(|line| line.starts_with(family) && line.ends_with(end))
+    };
+    assert!(has("pelton_topic_fast_path{", "fallback=\"none\"} 1"));
+    let end = "subscription=\"s\",fallback=\"consumer\"} 0";
+    assert!(has("pelton_subscription_fast_path{", end));
+}

@@ -57,19 +57,19 @@ fn without_secrets<S: Serializer>(urls: &[String], serializer: S) -> Result<S::O
             .iter()
             .take_while(|it| !it.contains("://"));
         match url.rsplit_once('@') {
+            _ if rest.any(|it| it.contains('@')) => REDACTED.to_owned(),
             Some((before, host)) => {
                 let scheme = before.find("://").map_or("", |at| &before[..at + 3]);
-                format!("{scheme}{REDACTED}@{host}")
+                text::argument_without_secrets(&format!("{scheme}{REDACTED}@{host}"))
             }
-            None if rest.any(|it| it.contains('@')) => REDACTED.to_owned(),
-            None => url.clone(),
+            None => text::argument_without_secrets(url),
         }
     }))
 }
 
 fn without_keys<S: Serializer>(url: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
     url.as_deref()
-        .map(text::without_secrets)
+        .map(text::argument_without_secrets)
         .serialize(serializer)
 }
 

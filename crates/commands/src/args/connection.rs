@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use pelton_client::{Address, Admin, Client, Security, SecurityFiles};
+use pelton_load::text::argument_without_secrets;
 
 use crate::outcome::{CliError, warn};
 
@@ -77,7 +78,7 @@ impl AdminArgs {
     pub(crate) fn client(&self) -> Result<Admin, CliError> {
         let security = self.security.read()?;
         let address = Address::http(&self.url).map_err(|why| {
-            CliError::Failed(format!("request to {} failed: {why}; set --url to the http:// address that `pelton serve` prints", self.url))
+            CliError::Failed(format!("request to {} failed: {why}; set --url to the http:// address that `pelton serve` prints", argument_without_secrets(&self.url)))
         });
         Ok(Admin::new(address?, security))
     }

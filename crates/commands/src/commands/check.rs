@@ -10,6 +10,7 @@ use std::{
 use pelton::{Fact, FactVerdict, HostReport};
 use pelton_load::render::Table;
 use pelton_load::render::style::{BOLD_RED, GREEN, PLAIN, YELLOW};
+use pelton_load::text::printable;
 use pelton_load::units;
 use serde_json::json;
 
@@ -102,7 +103,11 @@ fn facts_table(facts: &[Fact]) -> String {
             FactVerdict::Warn => format!("{YELLOW}warn{PLAIN}"),
             FactVerdict::Fail => format!("{BOLD_RED}FAIL{PLAIN}"),
         };
-        table.row([verdict, fact.name.to_owned(), fact.value.clone()]);
+        table.row([
+            verdict,
+            fact.name.to_owned(),
+            printable(&fact.value).into_owned(),
+        ]);
         if !fact.remedy.is_empty() {
             table.row([String::new(), String::new(), format!("-> {}", fact.remedy)]);
         }

@@ -26,12 +26,19 @@ struct Reason {
     text: String,
 }
 
+#[derive(Debug, Deserialize)]
+struct FastPath {
+    text: String,
+}
+
 /// The body of `/pelton/explain`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Report {
     now_unix_ms: u64,
     waiting: Vec<WaitingSubscription>,
+    #[serde(default)]
+    fast_path: Vec<FastPath>,
     #[serde(default)]
     logical_shards: Vec<ShardStatus>,
     node: Option<String>,
@@ -80,6 +87,9 @@ fn render(report: &Report) -> String {
     }
     if text.is_empty() {
         text += "nothing waits\n";
+    }
+    for line in report.fast_path.iter().flat_map(|it| it.text.lines()) {
+        text += &format!("{}\n", printable(line));
     }
     if let Some(node) = &report.node {
         text += &format!("reported by node {}\n", printable(node));

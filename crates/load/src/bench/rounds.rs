@@ -93,7 +93,7 @@ impl Rounds {
     /// Returns the share of all CPUs that the server has used since its CPU time was `before_ns`.
     fn server_share(&self, before_ns: Option<u64>, elapsed_ns: u64) -> Option<f64> {
         let used_ns = self.server.as_ref()?.ns()?.saturating_sub(before_ns?);
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let cpus = pelton_sys::parallelism();
         Some(used_ns as f64 / elapsed_ns as f64 / cpus as f64)
     }
 }

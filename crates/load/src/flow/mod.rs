@@ -10,6 +10,7 @@ mod collector;
 mod dispatches;
 mod figure;
 mod harness;
+mod leases;
 mod legacy;
 mod legacy_limit;
 mod limits;
@@ -51,6 +52,10 @@ pub enum Scene {
     Wake,
     /// Backlog caused by throttling versus slow consumers.
     Backlog,
+    /// A rate limit for a consumer that has a read lease.
+    LeasedRates,
+    /// Permits and round robin for consumers that have read leases.
+    LeasedPermits,
 }
 
 /// The time source of a scene.
@@ -94,7 +99,7 @@ pub struct FlowReport {
 
 impl Scene {
     /// All scenes, in execution order.
-    pub const ALL: [Scene; 10] = [
+    pub const ALL: [Scene; 12] = [
         Scene::Permits,
         Scene::Debt,
         Scene::Mixed,
@@ -105,6 +110,8 @@ impl Scene {
         Scene::Idle,
         Scene::Wake,
         Scene::Backlog,
+        Scene::LeasedRates,
+        Scene::LeasedPermits,
     ];
 
     /// Returns the command-line name.
@@ -121,6 +128,8 @@ impl Scene {
             Scene::Idle => "idle",
             Scene::Wake => "wake",
             Scene::Backlog => "backlog",
+            Scene::LeasedRates => "leased-rates",
+            Scene::LeasedPermits => "leased-permits",
         }
     }
 
@@ -138,6 +147,8 @@ impl Scene {
             Scene::Idle => "Idle for 8.6 s to 400 days at 1 GiB/s; wall clock jumps",
             Scene::Wake => "New permits, a nack and an unblocked key while throttled",
             Scene::Backlog => "Backlog caused by throttling versus slow consumers",
+            Scene::LeasedRates => "Half and twice a limit of 1,000 messages/s, with a read lease",
+            Scene::LeasedPermits => "Permits and round robin with read leases",
         }
     }
 
@@ -161,6 +172,8 @@ impl Scene {
             Scene::Idle => limits::idle(),
             Scene::Wake => wake::wake(),
             Scene::Backlog => backlog::backlogs(),
+            Scene::LeasedRates => leases::rates(),
+            Scene::LeasedPermits => leases::permits(),
         }
     }
 }

@@ -111,8 +111,10 @@ fn key() -> Result<f64, LoadError> {
     let keys: Vec<u8> = (0..PER_S as u8).collect();
     publish(&mut harness, &keys)?;
     let mut held = Vec::new();
-    while let Some(delivery) = former.try_recv().map_err(LoadError::engine)? {
-        held.push(delivery);
+    // A consumer gets a part of the burst in each of the shard's turns.
+    for _ in &keys {
+        held.extend(former.try_recv().map_err(LoadError::engine)?);
+        harness.settle()?;
     }
     let mut owner = harness.attach(subscribe().name("owner"))?;
     harness.advance_to(harness.now_ns + SECOND, |_| Ok(false))?;

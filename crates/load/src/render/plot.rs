@@ -362,7 +362,7 @@ fn text(svg: &mut String, x: f64, y: f64, attributes: &str, content: &str) {
 }
 
 fn text_width(text: &str) -> f64 {
-    text.chars().count() as f64 * CHAR_WIDTH
+    unicode_width::UnicodeWidthStr::width(text) as f64 * CHAR_WIDTH
 }
 
 fn draw_path(svg: &mut String, classes: &str, path: &str, tooltip: &str) {

@@ -1,5 +1,7 @@
 //! Aligns text in columns.
 
+use unicode_width::UnicodeWidthStr;
+
 use crate::render::style::PLAIN;
 use crate::text::printable;
 
@@ -139,12 +141,13 @@ fn styled(style: &str, line: &str) -> String {
     }
 }
 
-/// Counts the characters outside ANSI styles.
+/// Counts the columns that text takes on a terminal: two for a wide character, and none for a combining
+/// mark or an ANSI style.
 fn width(text: &str) -> usize {
     let mut pieces = text.split('\x1b');
     let first = pieces.next().unwrap_or_default();
     let rest = pieces.filter_map(|piece| Some(piece.split_once('m')?.1));
-    rest.chain([first]).map(|it| it.chars().count()).sum()
+    rest.chain([first]).map(UnicodeWidthStr::width).sum()
 }
 
 #[cfg(test)]
@@ -160,6 +163,13 @@ mod tests {
             table.text(),
             format!("name     size  note\n{BOLD}moved{PLAIN}    1 µs\n")
         );
+    }
+
+    #[test]
+    fn wide_and_combining_characters_keep_the_columns_aligned() {
+        let rows = ["注文", "e\u{301}", "🦀", "abcde"].map(|it| [it.to_owned(), "1".to_owned()]);
+        let expected = "name   n\n注文   1\ne\u{301}      1\n🦀     1\nabcde  1\n";
+        assert_eq!(table(["name", "n"], rows), expected);
     }
 
     #[test]

@@ -112,12 +112,16 @@ impl Sweep {
     fn result(&self) -> String {
         let objectives =
             Vec::from_iter(self.objectives.iter().map(Objective::to_string)).join(" and ");
-        match self.highest_per_s() {
-            Some(rate) => format!(
+        match (self.highest_per_s(), self.steps.first()) {
+            (Some(rate), _) => format!(
                 "{} is the highest rate that held {objectives}",
                 units::rate(rate as f64, "msg")
             ),
-            None => format!("no rate held {objectives}"),
+            (None, Some(lowest)) => format!(
+                "no rate held {objectives}; none below {} was tried",
+                units::rate(lowest.offered_per_s as f64, "msg")
+            ),
+            (None, None) => "no rate was measured".to_owned(),
         }
     }
 
@@ -130,7 +134,15 @@ impl Sweep {
         let missed_below = missed_below.count() as u64;
         let is_at_end =
             self.steps.last().is_some_and(|step| step.missed.is_none()) && !self.interrupted;
+        // A search that finds nothing descends to the lowest rate that it can measure.
+        let is_at_start = highest.is_none() && !self.interrupted && self.violations().is_empty();
         let found = [
+            (
+                is_at_start,
+                "a lower rate may hold, but gives a round too few messages for the percentile; \
+                 raise --duration or choose a lower percentile"
+                    .to_owned(),
+            ),
             (
                 self.interrupted,
                 "stopped early; results are partial".to_owned(),

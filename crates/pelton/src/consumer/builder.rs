@@ -15,8 +15,8 @@ use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
-    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, Ports, ShardCall, Subscribe,
-    UnattachedConsumer, nanos,
+    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, OnGap, Ports, ShardCall,
+    Subscribe, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
 use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
@@ -36,6 +36,7 @@ pub struct SubscribeBuilder {
     subscription: String,
     kind: SubscriptionKind,
     initial: InitialPosition,
+    on_gap: OnGap,
     durable: bool,
     name: String,
     window: u32,
@@ -54,6 +55,7 @@ impl SubscribeBuilder {
             subscription,
             kind: SubscriptionKind::Exclusive,
             initial: InitialPosition::Latest,
+            on_gap: OnGap::Warn,
             durable: true,
             name: String::new(),
             window: WINDOW_MESSAGES,
@@ -88,6 +90,22 @@ impl SubscribeBuilder {
     pub fn initial(mut self, initial: InitialPosition) -> SubscribeBuilder {
         self.initial = initial;
         self
+    }
+
+    /// Makes opening fail with [`SubscribeError::Gap`], and create nothing, if entries from the
+    /// [initial position](SubscribeBuilder::initial) on were removed. It has no effect on an existing
+    /// subscription. [`PartitionedTopic::subscribe`](crate::PartitionedTopic::subscribe) checks each
+    /// partition on its own, so its failure can leave the subscription on partitions without a gap.
+    ///
+    /// By default the subscription skips them, with a [`SeekOutOfRange`](crate::Warning::SeekOutOfRange)
+    /// warning. The times of removed entries are not kept, so once a topic has removed any, a start
+    /// time must be later than that of its oldest remaining entry.
+    pub fn require_start(self) -> SubscribeBuilder {
+        self.on_gap(OnGap::RefuseStart)
+    }
+
+    pub(super) fn on_gap(self, on_gap: OnGap) -> SubscribeBuilder {
+        SubscribeBuilder { on_gap, ..self }
     }
 
     /// Makes a new subscription non-durable.
@@ -386,6 +404,7 @@ impl SubscribeBuilder {
         let request = Subscribe {
             kind: self.kind,
             initial: self.initial,
+            on_gap: self.on_gap,
             durable: self.durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,

@@ -129,8 +129,7 @@ impl Consumer {
     #[inline]
     pub(super) fn open_batch(&self) -> Option<&Held> {
         let held = self.batch.rest.as_ref()?.held()?;
-        let is_current = std::ptr::eq(held.acker(), &*self.acker);
-        (is_current && !self.handle.is_reset_pending()).then_some(held)
+        self.is_current(held.acker()).then_some(held)
     }
 
     #[inline]

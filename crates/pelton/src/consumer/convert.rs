@@ -199,6 +199,10 @@ impl Consumer {
 
     #[inline(never)]
     fn pop_failure(&mut self) -> Option<RecvError> {
+        // A seek has revoked the entry, although the reset has yet to arrive in the ring.
+        if self.handle.is_reset_pending() {
+            return None;
+        }
         let is_failure = |ready: &mut Ready| matches!(ready, Ready::Failure(..));
         let Ready::Failure(position, cause) = self.converter.ready.pop_front_if(is_failure)? else {
             return None;

@@ -63,6 +63,12 @@ impl<'a> Entry<'a> {
         }
     }
 
+    /// Returns whether [`Entry::body`] may have messages that [`Entry::messages`] leaves out.
+    #[inline(always)]
+    pub(super) fn is_partly_acked(&self) -> bool {
+        self.unacked.is_some()
+    }
+
     /// Returns the number of messages that the entry was published with.
     #[must_use]
     pub fn batch_messages(&self) -> u32 {

@@ -50,7 +50,8 @@ impl HandlerDelivery<'_> {
         self.outbox().stage_message(to, &message)
     }
 
-    /// Like [`HandlerDelivery::forward`], for the whole current entry.
+    /// Like [`HandlerDelivery::forward`], for all [messages](Entry::messages) of the current entry,
+    /// as one output. Those of a batch that were acknowledged earlier are left out.
     ///
     /// # Errors
     /// Same as [`HandlerDelivery::forward`].
@@ -202,6 +203,8 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
     }
 
     fn reset(&mut self) {
+        // The chunks so far are revoked. Kept, they would be reported as an abandoned message.
+        self.converter.decoder = Decoder::default();
         self.converter.postponed = None;
         self.outbox.get_mut().forget_inputs();
     }
@@ -405,7 +408,8 @@ impl HandlerGuard {
 impl Drop for HandlerGuard {
     fn drop(&mut self) {
         let request = || Request::Consumer(self.id, ConsumerOp::Close);
-        self.topic.shards().detach(|| self.shard(), request);
+        let shards = self.topic.shards();
+        shards.detach(self.topic.id, || self.shard(), request);
     }
 }
 

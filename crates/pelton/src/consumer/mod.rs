@@ -282,6 +282,12 @@ impl Consumer {
         self.handle.signal().resets()
     }
 
+    /// Returns `false` if a seek has revoked the entries that were received with `acker`.
+    #[inline]
+    fn is_current(&self, acker: &Acker) -> bool {
+        std::ptr::eq(acker, &*self.acker) && !self.handle.is_reset_pending()
+    }
+
     /// Returns the number of seeks that this consumer has observed.
     ///
     /// A seek resets permits and invalidates earlier deliveries, whose acks are ignored. Compare
@@ -493,7 +499,20 @@ impl Consumer {
         if self.handle.is_closed() {
             return Some(self.closed());
         }
-        self.handle.signal().at_end().then(|| self.end_of_topic())
+        // Skipping a gap can take a reader to the end. The gap is set first, so it is read last.
+        let is_at_end = self.handle.signal().at_end();
+        if self.handle.signal().at_gap() {
+            return Some(self.gap());
+        }
+        is_at_end.then(|| self.end_of_topic())
+    }
+
+    #[cold]
+    fn gap(&self) -> RecvError {
+        RecvError::Gap {
+            topic: self.topic().to_owned(),
+            subscription: self.subscription().to_owned(),
+        }
     }
 
     #[cold]
@@ -532,7 +551,8 @@ impl Drop for Consumer {
     fn drop(&mut self) {
         self.acker.close();
         let request = || self.handle.close_request();
-        self.topic.shards().detach(|| self.handle.shard(), request);
+        let shards = self.topic.shards();
+        shards.detach(self.topic.id, || self.handle.shard(), request);
     }
 }
 

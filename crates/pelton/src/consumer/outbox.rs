@@ -130,6 +130,9 @@ impl<T> Outbox<T> {
         to: &mut Forwarder,
         entry: &Entry<'_>,
     ) -> Result<(), ForwardError> {
+        if entry.is_partly_acked() {
+            return self.stage_unacked(to, entry);
+        }
         // A decompressed or reassembled entry can exceed the limit.
         self.check(to, entry.body().len(), true)?;
         let to = self.sender_of(to);
@@ -137,11 +140,35 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// Returns a [`Relay`] if `entry` is a valid first output, to a forwarder that this run has used.
+    /// Stages the unacked messages of a batch. They are one output, like a whole entry, so the ids of
+    /// exactly-once outputs do not depend on which messages are left.
+    #[cold]
+    fn stage_unacked(&mut self, to: &mut Forwarder, entry: &Entry<'_>) -> Result<(), ForwardError> {
+        let Some(first) = entry.messages().next() else {
+            return Ok(());
+        };
+        self.check(to, entry.messages().map(|it| it.framed_bytes()).sum(), true)?;
+        // The stored hash may be that of a Pulsar ordering key, which the body does not have.
+        let key_hash = match first.key == Message::first_of(entry.body()).key {
+            true => entry.key_hash(),
+            false => first.key.map_or(0, key_hash),
+        };
+        let (to, start, mut messages) = (self.sender_of(to), self.bodies.len(), 0);
+        for message in entry.messages() {
+            frame(&mut self.bodies, &message);
+            messages += 1;
+        }
+        self.push(to, start, messages, key_hash);
+        Ok(())
+    }
+
+    /// Returns a [`Relay`] if all of `entry` is a valid first output, to a forwarder that this run has
+    /// used.
     #[inline(always)]
     pub(super) fn plan_relay(&self, to: &Forwarder, entry: &Entry<'_>) -> Option<Relay> {
         let fits = entry.body().len() <= to.destination.topic.entry_limit.bytes;
-        (fits && !self.has_staged() && self.is_hint_valid(to)).then_some(Relay(to.index_hint))
+        let is_valid = fits && !entry.is_partly_acked() && !self.has_staged();
+        (is_valid && self.is_hint_valid(to)).then_some(Relay(to.index_hint))
     }
 
     #[inline(always)]

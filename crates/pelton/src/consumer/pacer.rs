@@ -40,11 +40,11 @@ impl Pacer {
         }
     }
 
-    /// Records a leased run, and whether it was all that the tail had.
+    /// Records a leased run. `is_last` returns whether it was all that the tail had.
     #[inline(always)]
-    pub(super) fn record_run(&mut self, entries: u32, is_last: bool) {
+    pub(super) fn record_run(&mut self, entries: u32, is_last: impl FnOnce() -> bool) {
         self.until_ns = 0;
-        if (entries > 1 || self.pauses_left > 0) && is_last {
+        if (entries > 1 || self.pauses_left > 0) && is_last() {
             self.record_last_run(entries);
         }
     }
@@ -83,7 +83,7 @@ mod tests {
     fn only_runs_of_several_entries_that_reach_the_end_cause_pauses() {
         let pauses = |entries, is_last| {
             let mut pacer = Pacer::new();
-            let mut is_due = |_: &u32| (pacer.record_run(entries, is_last), pacer.is_due()).1;
+            let mut is_due = |_: &u32| (pacer.record_run(entries, || is_last), pacer.is_due()).1;
             (0..2 * TRIAL_RUNS).filter(&mut is_due).count()
         };
         let runs = [(1, true), (100, false), (2, true), (16, true)];
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn pauses_end_soon_after_a_long_run() {
         let mut pacer = Pacer::new();
-        let is_due = |entries| (pacer.record_run(entries, true), pacer.is_due()).1;
+        let is_due = |entries| (pacer.record_run(entries, || true), pacer.is_due()).1;
         assert_eq!(
             [16, 1, 1, 1, 1, 2].map(is_due),
             [true, true, true, true, false, false]

@@ -11,6 +11,7 @@ use super::{Consumer, Delivery, OnDrop, SubscribeBuilder};
 use crate::context::TopicContext;
 use crate::error::{PositionError, RecvError, SubscribeError};
 use crate::pending::Pending;
+use crate::port::OnGap;
 use crate::{InitialPosition, Position, SeekTo, SubscriptionKind};
 
 /// Configures and opens a [`Reader`]. Created by [`Topic::reader`](crate::Topic::reader).
@@ -44,6 +45,36 @@ impl ReaderBuilder {
         self
     }
 
+    /// Makes the reader fail where it would skip entries, as a replay that rebuilds state needs.
+    ///
+    /// - Opening fails with [`SubscribeError::Gap`], and a seek with [`PositionError::Gap`], if entries
+    ///   from that position on were removed. See [`SubscribeBuilder::require_start`] for start times.
+    /// - If an entry is removed, expires or is damaged before the reader gets it, reads return the entries
+    ///   before it and then [`RecvError::Gap`], until the next seek.
+    ///
+    /// To go on after a gap, [seek](Reader::seek) to [`Earliest`](InitialPosition::Earliest). That seek
+    /// is never refused, and accepts the losses up to then. The reader gets every entry that is left,
+    /// including those that it has read before, and fails again only at a new loss.
+    /// - Opening fails on a non-persistent topic, which drops entries at any time.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use pelton::{InitialPosition, SubscribeError};
+    ///
+    /// // Without a subscription or a retention, the topic keeps nothing.
+    /// let position = topic.producer().open()?.send("order 1")?.wait()?;
+    /// # engine.stats()?;
+    /// let reader = topic.reader(InitialPosition::At(position)).fail_on_gap().open();
+    /// assert!(matches!(reader, Err(SubscribeError::Gap { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn fail_on_gap(mut self) -> ReaderBuilder {
+        self.subscribe = self.subscribe.on_gap(OnGap::Stop);
+        self
+    }
+
     /// Opens the reader. Blocks until it is attached.
     ///
     /// # Errors
@@ -63,7 +94,11 @@ impl ReaderBuilder {
 ///
 /// A reader is the only consumer of a [non-durable](SubscribeBuilder::non_durable) subscription,
 /// and acknowledges automatically. It retains nothing: entries that are deleted before it reaches
-/// them are skipped, and counted as `jumped_messages` in its statistics.
+/// them are skipped, and counted as `jumped_messages` in its statistics and as a
+/// [`ReaderOvertaken`](crate::Warning::ReaderOvertaken) warning. A start whose entries are gone gives a
+/// [`SeekOutOfRange`](crate::Warning::SeekOutOfRange) warning. [`ReaderBuilder::fail_on_gap`] makes
+/// both an error. Expired entries are skipped without that count or warning, and are an error too
+/// under `fail_on_gap`.
 ///
 /// # Examples
 /// ```
@@ -151,7 +186,8 @@ impl Reader {
         read.map(|result| self.mark_read(result))
     }
 
-    /// Returns `true` if the topic has an entry after the last one read.
+    /// Returns `true` if the topic has an entry after the last one read, or the next read reports a
+    /// [gap](ReaderBuilder::fail_on_gap).
     ///
     /// Blocks for the shard's reply if no entry is prefetched.
     ///
@@ -172,7 +208,7 @@ impl Reader {
         // The reader's acks may not have reached the shard yet.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
         // An entry may have been dispatched and trimmed during the request.
-        let has_entry = self.consumer.has_entry();
+        let has_entry = self.consumer.has_entry() || self.is_at_gap();
         // The rest of a chunked message may never come.
         let chunk = self.consumer.converter.last_waiting();
         Ok(has_entry || last > mark_delete.max(read).max(chunk))
@@ -188,7 +224,11 @@ impl Reader {
 
     /// Returns `true` if the topic is terminated and every entry has been read.
     pub fn reached_end(&mut self) -> bool {
-        self.consumer.reached_end()
+        self.consumer.reached_end() && !self.is_at_gap()
+    }
+
+    fn is_at_gap(&self) -> bool {
+        self.consumer.handle.signal().at_gap()
     }
 
     /// An entry that cannot be decoded counts as read too.

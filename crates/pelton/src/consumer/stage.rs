@@ -45,7 +45,7 @@ use crate::wait::Waiter;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Stage {
-    /// The entry that was dropped unsettled, which comes next.
+    /// The entry that was dropped unsettled, which comes next unless a seek has revoked it.
     again: Option<Delivery>,
     outbox: Outbox<Delivery>,
     consumer: Consumer,
@@ -173,8 +173,8 @@ impl Stage {
         if self.outbox.advance(waker, Delivery::ack).is_blocked {
             return self.outbox.check_failure().err().map(Err);
         }
-        let again = self.again.take().map(Ok);
-        let found = again.or_else(|| self.consumer.take_or_end(waker))?;
+        let again = (self.again.take()).filter(|it| self.consumer.is_current(it.acker()));
+        let found = again.map(Ok).or_else(|| self.consumer.take_or_end(waker))?;
         Some(found.map_err(StageError::from))
     }
 
@@ -202,7 +202,8 @@ impl fmt::Debug for Stage {
 
 /// An entry that a [`Stage`] has received. Dereferences to [`Delivery`], for its messages.
 ///
-/// If it is dropped unsettled, what was forwarded is discarded, and it is the next entry again.
+/// If it is dropped unsettled, what was forwarded is discarded, and it is the next entry again,
+/// unless the subscription has been moved by a seek.
 #[must_use = "an entry that is dropped without an ack is received again"]
 pub struct StageDelivery<'a> {
     /// `None` only within a method that consumes it.
@@ -221,7 +222,8 @@ impl StageDelivery<'_> {
         self.stage.borrow_mut().outbox.stage_message(to, &message)
     }
 
-    /// Like [`StageDelivery::forward`], for the whole entry.
+    /// Like [`StageDelivery::forward`], for all [messages](Delivery::messages) of the entry, as one
+    /// output. Those of a batch that were acknowledged earlier are left out.
     ///
     /// # Errors
     /// Same as [`StageDelivery::forward`].

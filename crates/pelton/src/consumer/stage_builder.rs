@@ -18,7 +18,9 @@ impl SubscribeBuilder {
     /// - The destination survives the crash: a memory topic forgets what it has stored.
     /// - Other effects of your code can repeat.
     ///
-    /// A seek back repeats no output. To process entries again, use a new subscription name.
+    /// A destination drops the outputs of every entry up to the last one that it has outputs of. So a
+    /// seek back repeats no output, and adds none for entries that an earlier seek has skipped. To
+    /// process entries again, use a new subscription name.
     ///
     /// # Examples
     /// ```

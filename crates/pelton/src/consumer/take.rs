@@ -158,12 +158,12 @@ impl Consumer {
     /// Makes entries from the topic's shared tail the current run. They are in the library's format.
     #[inline(always)]
     fn take_leased(&mut self) -> bool {
-        let Some((entries, is_last)) = self.handle.take_leased(&mut self.current) else {
+        let Some(entries) = self.handle.take_leased(&mut self.current) else {
             self.drop_finished_run();
             return false;
         };
         (self.taken, self.singles_end) = (0, 0);
-        self.pacer.record_run(entries, is_last);
+        (self.pacer).record_run(entries, || self.handle.is_lease_caught_up());
         true
     }
 

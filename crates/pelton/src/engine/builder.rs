@@ -87,7 +87,8 @@ impl Builder {
     /// Sets how blocking calls wait.
     ///
     /// By default they spin adaptively for up to 20 µs if there are more CPUs than shards, and
-    /// otherwise park immediately. [`Idle::Busy`] occupies one CPU per waiting thread.
+    /// otherwise park immediately. While as many threads wait as there are CPUs, they yield between
+    /// polls. [`Idle::Busy`] occupies one CPU per waiting thread.
     pub fn waiting(mut self, idle: Idle) -> Builder {
         self.waiting = Some(idle);
         self
@@ -129,7 +130,8 @@ impl Builder {
         self
     }
 
-    /// Sets the size to which log segments grow with use, from 1 MiB. The default is 64 MiB.
+    /// Sets the size to which log segments grow with use. The default is 64 MiB. They start at 1 MiB,
+    /// or at this size if it is smaller.
     ///
     /// It must be a multiple of 4 KiB, at least 64 KiB and less than 4 GiB. An entry must fit in
     /// one segment.
@@ -210,6 +212,32 @@ impl Builder {
     pub fn ack_flush_max_delay(mut self, delay: Duration) -> Builder {
         let delay_ns = delay.max(Duration::from_millis(1)).as_nanos();
         self.options.log.ack_delay_ns = u64::try_from(delay_ns).unwrap_or(u64::MAX);
+        self
+    }
+
+    /// Gives [`Written`](crate::Durability::Written) topics the latency of memory topics. Disabled by
+    /// default.
+    ///
+    /// Producers then append to a file of 16 MiB that each shard maps into memory, and consumers read
+    /// it in place. The shard copies the entries to its log afterwards. An entry with a receipt
+    /// survives a crash of the process, and a power cut loses only a topic's newest entries.
+    ///
+    /// **A disk error can then kill the process.** An access to a mapped file cannot report one, so it
+    /// raises SIGBUS. Without this option, such an error only makes sends fail.
+    ///
+    /// Opening fails with [`OpenError::MapTail`] unless the directory is on ext4, XFS or tmpfs. A
+    /// cluster refuses the option, and an engine in memory or in a simulation ignores it.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use pelton::{Durability, Engine};
+    ///
+    /// let engine = Engine::builder("data").mapped_tail(true).open()?;
+    /// let topic = engine.topic("orders").durability(Durability::Written).open()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn mapped_tail(mut self, is_mapped: bool) -> Builder {
+        self.options.mapped_tail = is_mapped;
         self
     }
 

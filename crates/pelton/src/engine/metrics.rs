@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use pelton_shard::broker::TopicTotals;
-use pelton_shard::exposition::{self, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
+use pelton_shard::exposition::{self, FAST_PATH_FAMILIES, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
 
 use super::Engine;
 use super::stats::{ask_shards, join_all};
@@ -12,7 +12,8 @@ use crate::metrics::{Kind, Page, THROTTLED_FAMILIES, shard_page};
 use crate::pending::Pending;
 use crate::port::ShardHandle;
 use crate::{
-    MemoryStats, ShardHealth, ShardMetrics, ShardStats, StorageStats, SubscriptionStats, TopicStats,
+    FastPath, MemoryStats, ShardHealth, ShardMetrics, ShardStats, StorageStats, SubscriptionStats,
+    TopicStats,
 };
 
 /// The HTTP content type of [`EngineMetrics::to_prometheus`].
@@ -74,6 +75,34 @@ impl Engine {
     }
 }
 
+impl Engine {
+    /// Reports for each topic and subscription whether its messages bypass the shard, and if not, why.
+    /// Blocks until every shard has replied.
+    ///
+    /// Only the producers of this library use the fast path, so topics that have had none are left
+    /// out. In async code, use [`Engine::begin_metrics`] and [`EngineMetrics::fast_paths`].
+    ///
+    /// # Errors
+    /// Fails if the engine is closed or this thread runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// let topic = engine.topic("ticks").open()?;
+    /// let _consumer = topic.subscribe("screen").open()?;
+    /// let mut producer = topic.producer().open()?;
+    /// producer.send("tick")?.wait()?;
+    /// for path in engine.explain_fast_path()? {
+    ///     assert_eq!(path.send_fallback, None);
+    ///     println!("{path}");
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn explain_fast_path(&self) -> Result<Vec<FastPath>, StatsError> {
+        Ok(self.metrics()?.fast_paths().cloned().collect())
+    }
+}
+
 impl EngineMetrics {
     /// Returns the metrics of each shard, by index.
     pub fn shards(&self) -> impl Iterator<Item = &ShardMetrics> {
@@ -91,6 +120,11 @@ impl EngineMetrics {
     /// Returns the statistics of each topic, by name. One that was moving may be missing.
     pub fn topics(&self) -> impl Iterator<Item = &TopicStats> {
         self.topics.values().map(|(stats, _)| stats)
+    }
+
+    /// Returns what [`Engine::explain_fast_path`] does, by name.
+    pub fn fast_paths(&self) -> impl Iterator<Item = &FastPath> {
+        (self.topics.values()).filter_map(|(_, totals)| totals.fast_path.as_deref())
     }
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].
@@ -120,6 +154,11 @@ impl EngineMetrics {
             page.family(name, Kind::Counter, help);
             self.subscriptions()
                 .for_each(|(labels, sub)| series(&mut page, &labels, &sub.throttled));
+        }
+        for (name, help, series) in FAST_PATH_FAMILIES {
+            page.family(name, Kind::Gauge, help);
+            self.fast_paths()
+                .for_each(|path| series(&mut page, &[("topic", &path.topic)], path));
         }
         shard_page(&Vec::from_iter((0..).zip(self.shards()))) + &page.finish()
     }

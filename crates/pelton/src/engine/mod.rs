@@ -28,8 +28,8 @@ use crate::context::EngineContext;
 use crate::error::{RateError, StatsError};
 use crate::link::Link;
 use crate::ownership::Ownership;
-use crate::pending::{Outgoing, Pending, poll_reply};
-use crate::port::{Control, LogOptions, MoveTopic, NoReply, Request, ShardHandle, ShardOp, reply};
+use crate::pending::{Pending, poll_reply};
+use crate::port::{Control, LogOptions, MoveTopic, Request, ShardHandle, ShardOp, reply};
 use crate::shards::Shards;
 use crate::topic::TopicBuilder;
 use crate::wait::{WaitPolicy, default_waiting};
@@ -101,7 +101,9 @@ impl Engine {
         ownership: Ownership,
     ) -> Engine {
         log.memory_backlog_bytes = runtime.handle(0).memory().budget().backlog_bytes;
-        let idle = waiting.unwrap_or_else(|| default_waiting(runtime.shards()));
+        let cpus = pelton_shard::parallelism();
+        crate::crowd::set_cpus(cpus);
+        let idle = waiting.unwrap_or_else(|| default_waiting(runtime.shards(), cpus));
         let context = EngineContext {
             shards: Shards::new(
                 runtime.owners(),
@@ -192,6 +194,9 @@ impl Engine {
 
     /// Returns the health and failure counts of each shard, by index. Never blocks.
     ///
+    /// The call also starts a check for [lost files](crate::Unhealthy::FilesLost) on another thread.
+    /// A later call reports its result.
+    ///
     /// Failures are also logged through `tracing` with the target `pelton`. A separate thread calls
     /// the subscriber, so a slow one delays no shard.
     #[must_use]
@@ -236,7 +241,9 @@ impl Engine {
     /// This runs no measurements; use [`host_report`](crate::host_report) for those.
     #[must_use]
     pub fn io_report(&self) -> HostReport {
-        crate::host_report(self.runtime.dir(), self.runtime.shards(), None)
+        let moved = self.runtime.data_dir().and_then(|dir| dir.moved_to());
+        let dir = moved.as_deref().or(self.runtime.dir());
+        crate::host_report(dir, self.runtime.shards(), None)
     }
 
     /// Returns the disk driver in use and the reason it was chosen, or `None` for an in-memory
@@ -342,10 +349,10 @@ impl Engine {
             reason: reason.to_owned(),
             reply: to,
         });
-        let mut outgoing = Outgoing::new(self.owner(name).clone(), request);
+        self.owner(name).send_control(request);
         let wait = self.wait_policy();
         Pending::new(wait, move |waker| {
-            let result = outgoing.poll(waker, NoReply, || poll_reply(&from, waker))?;
+            let result = poll_reply(&from, waker)?;
             let closed = |_| {
                 let topic = topic.clone();
                 match wait.is_forked() {

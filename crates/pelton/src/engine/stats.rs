@@ -6,7 +6,7 @@ use std::task::Poll;
 use pelton_shard::Router;
 
 use crate::error::StatsError;
-use crate::pending::{Outgoing, Pending, poll_reply};
+use crate::pending::Pending;
 use crate::port::{Control, NoReply, ShardHandle, ShardStats, reply};
 use crate::wait::WaitPolicy;
 use crate::{Explanation, ShardMetrics, StorageStats, SubscriptionStats, TopicStats};
@@ -62,15 +62,8 @@ pub(super) fn begin(
     let of_shard = |handle: &ShardHandle| {
         let (handle, (to, from)) = (handle.clone(), reply());
         let spare = Box::new(ShardMetrics::new());
-        let mut outgoing = Outgoing::new(handle.clone(), Control::Stats { spare, reply: to });
-        async move {
-            let first = poll_fn(move |task| {
-                let waker = Some(task.waker());
-                let reply = outgoing.poll(waker, NoReply, || poll_reply(&from, waker));
-                reply.map_or(Poll::Pending, Poll::Ready)
-            });
-            handle.complete_stats(first.await?).await
-        }
+        handle.send_control(Control::Stats { spare, reply: to });
+        async move { handle.complete_stats(from.await?).await }
     };
     let shards = join_all(Vec::from_iter(handles.iter().map(of_shard)));
     ask_shards(wait, async move {

@@ -268,10 +268,11 @@ pub enum ReceiptError {
          continue"
     )]
     Fenced,
-    /// Not stored: the delivery delay exceeds the limit in the topic's policy.
+    /// Not stored: the delivery delay exceeds the limit in the topic's policy, or the topic's TTL
+    /// would remove the message before it is due.
     #[error(
-        "storing an entry failed: its delay exceeds delayedDeliveryMaxDelayInMillis; shorten the \
-         delay or raise the limit"
+        "storing an entry failed: its delay exceeds delayedDeliveryMaxDelayInMillis or ends \
+         less than 100 ms before messageTTL; shorten the delay or raise that limit"
     )]
     DelayTooLong,
     /// Not stored: the topic's backlog quota is exceeded.
@@ -365,6 +366,20 @@ pub enum RecvError {
         position: crate::Position,
         /// The reason.
         cause: crate::DecodeError,
+    },
+    /// The next entries were removed before a reader that
+    /// [must not skip any](crate::ReaderBuilder::fail_on_gap) got them. Every later read fails too,
+    /// until a seek.
+    #[error(
+        "reading {topic:?} failed: its next entries were removed before the reader got them; set a \
+         retention that covers the reader's lag, or seek to Earliest to read what is left"
+    )]
+    #[non_exhaustive]
+    Gap {
+        /// The topic.
+        topic: String,
+        /// The reader's subscription.
+        subscription: String,
     },
     /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
     /// was added. Every later receive fails too, so that the partition is not overlooked.

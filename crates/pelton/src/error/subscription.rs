@@ -5,6 +5,9 @@ use crate::SubscriptionKind;
 use crate::ownership::Loss;
 use crate::port::RequestError;
 
+const GAP: &str = "entries from that position on were removed; start at a later one, or set a \
+    retention that covers it";
+
 request_error! {
     /// An error opening a consumer, reader or handler.
     pub enum SubscribeError {
@@ -98,6 +101,17 @@ request_error! {
             /// The subscription.
             subscription: String,
         },
+        /// Entries from the requested start on were removed. Returned only with
+        /// [`require_start`](crate::SubscribeBuilder::require_start) or
+        /// [`fail_on_gap`](crate::ReaderBuilder::fail_on_gap).
+        #[error("subscribing {subscription:?} to {topic:?} failed: {GAP}")]
+        #[non_exhaustive]
+        Gap {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
         /// The topic was deleted.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: the topic was deleted; reopen the \
@@ -183,6 +197,7 @@ request_error! {
         RequestError::KeyRanges { why, .. } =>
             Self::KeyRanges { topic, subscription, why: why.to_string() },
         RequestError::KeySharedMode { .. } => Self::KeySharedMode { topic, subscription },
+        RequestError::Gap { .. } => Self::Gap { topic, subscription },
     }
     lost {
         Loss::NotOwner => Self::NotOwner { topic, subscription },
@@ -229,6 +244,16 @@ request_error! {
             /// The reason.
             why: &'static str,
         },
+        /// Entries from the target on were removed, and the reader
+        /// [must not skip any](crate::ReaderBuilder::fail_on_gap). It has not moved.
+        #[error("seeking in subscription {subscription:?} of {topic:?} failed: {GAP}")]
+        #[non_exhaustive]
+        Gap {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+        },
         /// The log has failed. The cursor is unchanged, and dispatched entries are redelivered.
         #[error(
             "seeking in subscription {subscription:?} of {topic:?} failed: {}",
@@ -254,6 +279,7 @@ request_error! {
         RequestError::NotFound { .. } => Self::NotFound { topic, subscription },
         RequestError::Poisoned { error } => Self::Poisoned { topic, subscription, error },
         RequestError::NotPossible { why, .. } => Self::NotPossible { topic, subscription, why },
+        RequestError::Gap { .. } => Self::Gap { topic, subscription },
     }
 }
 

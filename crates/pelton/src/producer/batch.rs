@@ -60,7 +60,7 @@ impl Producer {
         is_admitted: bool,
     ) -> Result<Receipt, SendError> {
         let mut appended = self.append_batch(attributes);
-        if appended.is_none() && !is_admitted && self.drain_queue() {
+        if appended.is_none() && !is_admitted && self.drain_queue(attributes.has_ids()) {
             appended = self.append_batch(attributes);
         }
         if let Some(receipt) = appended {

@@ -169,6 +169,9 @@ impl ProducerBuilder {
         Arc::clone(&topic).request(call, move |result| match result {
             Ok(opened) => {
                 let mut handle = unattached.attach(opened.id, topic.shards().clone());
+                if let Some(all) = topic.shards().precedences() {
+                    handle.follow_requests(all.order_of(topic.id));
+                }
                 handle.use_tail(&name, &topic.engine.clock);
                 if topic.shards().ownership().is_standby() {
                     handle.signal().close();

@@ -237,7 +237,7 @@ impl Port {
             payload_offset: payload_offset(output.body),
             messages: output.messages,
             key_hash: output.key_hash,
-            intended_ns: 0,
+            ..Outline::default()
         };
         let fill = |body: &mut [u8]| body.copy_from_slice(output.body);
         handle.can_append()
@@ -252,8 +252,16 @@ impl Port {
             ProducerState::DiskFull | ProducerState::NoSegment => return Offered::Full,
             _ => return Offered::Failed,
         }
-        if !producer.handle.has_room() || !producer.handle.reserve(body.len(), waker) {
+        if !producer.handle.has_room() {
             return Offered::Full;
+        }
+        if !producer.handle.reserve(body.len(), waker) {
+            if producer.handle.queued() > 0 {
+                return Offered::Full;
+            }
+            // The queues may be full of sends to earlier topics of the pipeline, which wait for this
+            // stage. So an empty queue takes one output beyond the limit.
+            producer.handle.reserve_admitted(body.len());
         }
         let mut attributes = EntryAttributes::single(None, self.taken_ns);
         (attributes.messages, attributes.key_hash) = (output.messages, output.key_hash);

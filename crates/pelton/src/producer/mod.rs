@@ -165,7 +165,7 @@ impl Producer {
     /// Sends a checked message that the tail has not taken.
     #[inline(always)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
-        while !message.has_extras() && self.drain_queue() {
+        while !message.is_delayed() && self.drain_queue(message.sequence.is_some()) {
             if let Some(receipt) = self.append_again(*message) {
                 return Ok(receipt);
             }
@@ -524,6 +524,9 @@ impl Producer {
             intended_ns => intended_ns,
         };
         let extras = attributes.extras(self.handle.signal());
+        if let Some(numbered) = extras.and_then(|it| it.numbered) {
+            self.handle.note_id(numbered.last);
+        }
         self.handle.prefetch();
         self.handle.push(
             arrived_ns,
@@ -568,7 +571,8 @@ impl Producer {
 impl Drop for Producer {
     fn drop(&mut self) {
         let request = || self.handle.close_request();
-        self.topic.shards().detach(|| self.handle.shard(), request);
+        let shards = self.topic.shards();
+        shards.detach(self.topic.id, || self.handle.shard(), request);
     }
 }
 

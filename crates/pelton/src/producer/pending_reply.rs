@@ -83,9 +83,8 @@ impl PendingReply {
         let left_ns = self.deadline_ns.saturating_sub(self.origin.shard.now_ns());
         let outcome = waiter.wait(Some(Duration::from_nanos(left_ns)), |it| self.attempt(it));
         outcome.unwrap_or_else(|| {
-            self.ticket = None;
             let topic = self.topic();
-            Err(ReplyError::Timeout { topic })
+            self.give_up(ReplyError::Timeout { topic })
         })
     }
 
@@ -102,12 +101,21 @@ impl PendingReply {
             return Some(Err(ReplyError::Finished));
         };
         if !ticket.has_reply() {
-            let failure = self.failure(waker);
+            if let Some(error) = self.failure(waker) {
+                return Some(self.give_up(error));
+            }
+            // The reply may have come before the waker was registered.
             if !ticket.has_reply() {
-                return failure.inspect(|_| self.ticket = None).map(Err);
+                return None;
             }
         }
         self.ticket.take().map(Reply::new).map(Ok)
+    }
+
+    /// Ends the request with `error`, unless a reply has been accepted in the meantime.
+    fn give_up(&mut self, error: ReplyError) -> Result<Reply, ReplyError> {
+        let answered = self.ticket.take().and_then(Ticket::withdraw);
+        answered.map(Reply::new).ok_or(error)
     }
 
     /// Returns the reason to stop waiting, after registering `waker`.

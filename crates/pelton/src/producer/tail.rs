@@ -23,12 +23,41 @@ impl Producer {
     /// Appends a message to the tail, if it can take it now.
     #[inline(always)]
     pub(super) fn append(&mut self, message: &Message<'_>) -> Option<Receipt> {
-        if !self.handle.can_append() || message.has_extras() {
+        if !self.handle.can_append() {
             return None;
         }
         if message.frame().has_attributes() {
             return self.append_framed(message);
         }
+        if message.has_extras() {
+            return self.append_with_options(message);
+        }
+        self.append_in_place(message, Outline::default(), self.clock.now_ns())
+    }
+
+    #[inline(never)]
+    fn append_with_options(&mut self, message: &Message<'_>) -> Option<Receipt> {
+        if message.is_delayed() {
+            return None;
+        }
+        let now_ns = self.clock.now_ns();
+        let options = Outline {
+            deadline_ms: (message.deadline).resolve(|| self.handle.wall_ms(now_ns, &self.clock)),
+            ids: message.sequence.map(|id| (id, id)),
+            ..Outline::default()
+        };
+        self.append_in_place(message, options, now_ns)
+    }
+
+    /// Frames a message without properties or an event time straight into the block. `options` has
+    /// its deadline and its sequence id.
+    #[inline(always)]
+    fn append_in_place(
+        &mut self,
+        message: &Message<'_>,
+        options: Outline,
+        now_ns: u64,
+    ) -> Option<Receipt> {
         let (key, payload) = (message.key, message.payload);
         let outline = Outline {
             bytes: framed_bytes(key, payload.len()),
@@ -36,13 +65,16 @@ impl Producer {
             messages: 1,
             key_hash: key.map_or(0, key_hash),
             intended_ns: message.intended_ns,
+            ..options
         };
-        let position = self.handle.append(
+        let position = self.handle.append_quietly(
             &outline,
+            now_ns,
             &self.clock,
             #[inline(always)]
             |body| frame_in_place(body, key).copy_from_slice(payload),
         );
+        self.handle.wake_readers();
         position.map(Receipt::stored)
     }
 
@@ -58,7 +90,9 @@ impl Producer {
         }
         self.batch.clear();
         crate::message::frame(&mut self.batch, message);
-        self.append_batch(&EntryAttributes::single(message.key, message.intended_ns))
+        let mut attributes = EntryAttributes::single(message.key, message.intended_ns);
+        attributes.add(message, &self.clock);
+        self.append_batch(&attributes)
     }
 
     /// Like [`Producer::append`], for the encoded messages in `self.batch`.
@@ -73,10 +107,12 @@ impl Producer {
     }
 
     /// Waits briefly for the queue to drain, if that lets a stream return to the tail. Returns whether
-    /// it has drained.
+    /// it has drained. `has_ids` says whether the next entry has sequence ids.
     #[inline(always)]
-    pub(super) fn drain_queue(&mut self) -> bool {
-        self.handle.is_tail_open() && self.drain_long_queue()
+    pub(super) fn drain_queue(&mut self, has_ids: bool) -> bool {
+        self.handle.is_tail_open()
+            && (!has_ids || self.handle.does_tail_take_ids())
+            && self.drain_long_queue()
     }
 
     #[inline(never)]

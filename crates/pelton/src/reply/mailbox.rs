@@ -1,39 +1,17 @@
 //! The slots of one producer, and how a responder finds one from the property of a request.
 
-use std::collections::BTreeMap;
-use std::hash::{BuildHasher, RandomState};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::Waker;
 
-use arc_swap::ArcSwap;
 use pelton_codec::with_property;
-use pelton_shard::fork::Process;
 
+use super::registry::{Registration, Slots, with_slots};
 use super::slot::{Slot, Ticket};
+use crate::MessageProperties;
 use crate::context::TopicContext;
 use crate::port::ShardHandle;
-use crate::{Clock, MessageProperties};
 
 const PROPERTY: &str = "PELTON_REPLY_TO";
-
-type Slots = Arc<[Arc<Slot>]>;
-
-/// The mailboxes of all engines by id, because a request may be passed from one engine to another.
-/// It changes only when a mailbox grows or ends.
-static MAILBOXES: LazyLock<ArcSwap<BTreeMap<u64, (Process, Slots)>>> =
-    LazyLock::new(ArcSwap::default);
-
-/// Replaces or removes the slots of a mailbox.
-fn publish(id: u64, slots: Option<&Slots>) {
-    MAILBOXES.rcu(|all| {
-        let mut all = BTreeMap::clone(all);
-        match slots {
-            Some(slots) => all.insert(id, (Process::default(), Arc::clone(slots))),
-            None => all.remove(&id),
-        };
-        all
-    });
-}
 
 /// The address for the reply to one request. Returned by
 /// [`Message::reply_to`](crate::Message::reply_to).
@@ -64,11 +42,8 @@ impl ReplyTo {
     }
 
     fn with_slot(self, f: impl FnOnce(&Slot) -> bool) -> bool {
-        let all = MAILBOXES.load();
-        // A forked child has only a copy of its parent's slots.
-        let mailbox = all.get(&self.mailbox).filter(|it| it.0.is_current());
-        let slot = mailbox.and_then(|(_, slots)| slots.get(self.slot as usize));
-        slot.is_some_and(|slot| f(slot))
+        let in_slot = |slots: &Slots| slots.get(self.slot as usize).is_some_and(|slot| f(slot));
+        with_slots(self.mailbox, in_slot).unwrap_or(false)
     }
 
     /// Any text of the right length is an address, although of no mailbox.
@@ -110,18 +85,12 @@ fn from_letters<const N: usize>(letters: &[u8; N]) -> u64 {
 /// State shared by a producer and its outstanding requests. It keeps their slots registered.
 #[derive(Debug)]
 pub(crate) struct Origin {
-    id: u64,
+    registration: Registration,
     pub(crate) topic: Arc<TopicContext>,
     /// Runs the timeouts. Any shard can, so it does not follow the topic.
     pub(crate) shard: ShardHandle,
     /// Ends the sleep of a thread that drives the engine.
     pub(crate) driver: Waker,
-}
-
-impl Drop for Origin {
-    fn drop(&mut self) {
-        publish(self.id, None);
-    }
 }
 
 /// The slots in which a producer's requests wait.
@@ -137,17 +106,16 @@ pub(crate) struct Mailbox {
 
 impl Mailbox {
     pub(crate) fn new(topic: &Arc<TopicContext>, driver: Waker) -> Mailbox {
-        // Random, because stored requests outlive the process. A forked child inherits the keys.
-        let id = RandomState::new().hash_one((std::process::id(), Clock::new().now_ns()));
+        let slots = Slots::from([Slot::new(), Slot::new()]);
         let origin = Origin {
-            id,
+            registration: Registration::new(&slots),
             topic: Arc::clone(topic),
             shard: topic.shard().clone(),
             driver,
         };
         Mailbox {
             origin: Arc::new(origin),
-            slots: Slots::default(),
+            slots,
             next: 0,
             requests: 0,
         }
@@ -163,7 +131,7 @@ impl Mailbox {
             if let Some((ticket, serial)) = self.slots.get(self.next).and_then(Slot::open) {
                 self.requests += 1;
                 let to = ReplyTo {
-                    mailbox: self.origin.id,
+                    mailbox: self.origin.registration.id(),
                     serial,
                     slot: self.next as u32,
                 };
@@ -182,11 +150,17 @@ impl Mailbox {
         let len = self.slots.len();
         self.next = 0;
         if std::mem::take(&mut self.requests) <= len / 2 {
-            let more = std::iter::repeat_with(Slot::new).take(len.max(2));
+            let more = std::iter::repeat_with(Slot::new).take(len);
             self.slots = self.slots.iter().cloned().chain(more).collect();
             // The skipped slots must not count as taken, or every lap would end in another doubling.
             (self.next, self.requests) = (len, len);
-            publish(self.origin.id, Some(&self.slots));
+            // A registration never changes. The requests in flight keep the previous one.
+            self.origin = Arc::new(Origin {
+                registration: Registration::new(&self.slots),
+                topic: Arc::clone(&self.origin.topic),
+                shard: self.origin.shard.clone(),
+                driver: self.origin.driver.clone(),
+            });
         }
     }
 }
@@ -210,12 +184,19 @@ mod tests {
             window.push_front(send());
             window.truncate(30);
         }
-        let request = consumer.recv_message().unwrap();
-        let id = request.message().reply_to().unwrap().mailbox;
-        let slots = || MAILBOXES.load().get(&id).map(|it| it.1.len());
+        let mut next_address = || {
+            let request = consumer.recv_message().unwrap();
+            let to = request.message().reply_to().unwrap();
+            request.ack();
+            to
+        };
+        let first = next_address();
+        let last_id = (0..5_000).fold(first, |_, _| next_address()).mailbox;
+        let slots = with_slots(last_id, |it| it.len()).unwrap();
+        assert!(slots <= 4 * 32, "{slots}");
         drop((producer, window));
-        assert!(slots().is_some_and(|it| it <= 4 * 32), "{:?}", slots());
+        assert!(first.is_awaited() && with_slots(last_id, |_| ()).is_none());
         drop(stuck);
-        assert_eq!(slots(), None);
+        assert!(with_slots(first.mailbox, |_| ()).is_none());
     }
 }

@@ -5,6 +5,7 @@
 //! responder needs no handle and never waits, and a requester leaves nothing behind.
 
 mod mailbox;
+mod registry;
 mod slot;
 
 use std::fmt;

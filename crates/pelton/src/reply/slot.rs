@@ -5,18 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Wake, Waker};
 
-use crate::port::{BODY_KEPT_MAX, Request, ShardHandle, ShardOp, UserWaker};
-
-/// A [`Ticket`] exists.
-const OPEN: u64 = 1;
-/// A responder has the buffer.
-const WRITING: u64 = 2;
-/// The buffer holds the reply.
-const REPLIED: u64 = 4;
-/// A waker was registered.
-const WAKES: u64 = 8;
-/// The bits above the flags number the slot's requests, so that a late reply matches none.
-const FLAG_BITS: u32 = 4;
+use crate::port::{BODY_KEPT_MAX, Replied, ReplyState, Request, ShardHandle, ShardOp, UserWaker};
 
 const NO_ALARM: u64 = u64::MAX;
 
@@ -28,7 +17,7 @@ const ALARM_NS_MAX: u64 = 1_000_000_000;
 #[derive(Debug)]
 #[repr(C, align(128))]
 pub(super) struct Slot {
-    state: AtomicU64,
+    state: ReplyState,
     #[expect(
         clippy::disallowed_types,
         reason = "a cell without unsafe code: `state` admits one thread, so nobody waits for it"
@@ -43,7 +32,7 @@ pub(super) struct Slot {
 impl Slot {
     pub(super) fn new() -> Arc<Slot> {
         Arc::new(Slot {
-            state: AtomicU64::new(0),
+            state: ReplyState::default(),
             buffer: Default::default(),
             alarm_ns: AtomicU64::new(NO_ALARM),
             waker: UserWaker::default(),
@@ -53,57 +42,38 @@ impl Slot {
     /// Starts a request and returns its serial number, if the slot is free. Only the owner of the
     /// mailbox calls this.
     pub(super) fn open(self: &Arc<Slot>) -> Option<(Ticket, u64)> {
-        let state = self.state.load(Ordering::Acquire);
-        if state & (OPEN | WRITING) != 0 {
-            return None;
-        }
-        let serial = (state >> FLAG_BITS) + 1;
-        self.state.store(waiting(serial), Ordering::Release);
-        let (slot, taken) = (Arc::clone(self), Vec::new());
-        Some((Ticket { slot, taken }, serial))
+        let serial = self.state.open()?;
+        let ticket = Ticket {
+            slot: Arc::clone(self),
+            taken: Vec::new(),
+            is_withdrawn: false,
+        };
+        Some((ticket, serial))
     }
 
     pub(super) fn awaits(&self, serial: u64) -> bool {
-        self.state.load(Ordering::Relaxed) & !WAKES == waiting(serial)
+        self.state.awaits(serial)
     }
 
     /// Returns `false` if the request has a reply or has given up.
     pub(super) fn reply(&self, serial: u64, payload: &[u8]) -> bool {
-        // A guess, because a load would fetch the cache line once more.
-        let mut state = waiting(serial);
-        while let Err(found) = self.state.compare_exchange(
-            state,
-            state | WRITING,
-            Ordering::Acquire,
-            Ordering::Relaxed,
-        ) {
-            if found & !WAKES != waiting(serial) {
-                return false;
-            }
-            state = found;
-        }
-        let mut buffer = self.buffer();
-        buffer.clear();
-        buffer.reserve(payload.len() + 7);
-        let padding = padding(&buffer);
-        buffer.resize(padding, 0);
-        buffer.extend_from_slice(payload);
-        drop(buffer);
-        let before = self.state.fetch_add(REPLIED - WRITING, Ordering::AcqRel);
-        if before & WAKES != 0 {
+        let replied = self.state.reply(serial, || {
+            let mut buffer = self.buffer();
+            buffer.clear();
+            buffer.reserve(payload.len() + 7);
+            let padding = padding(&buffer);
+            buffer.resize(padding, 0);
+            buffer.extend_from_slice(payload);
+        });
+        if replied == Replied::AcceptedAsleep {
             self.waker.wake();
         }
-        before & OPEN != 0
+        replied != Replied::Discarded
     }
 
     fn buffer(&self) -> impl DerefMut<Target = Vec<u8>> {
         self.buffer.try_lock().expect("the state admits one thread")
     }
-}
-
-/// The state of a request that has no reply yet.
-fn waiting(serial: u64) -> u64 {
-    serial << FLAG_BITS | OPEN
 }
 
 /// Returns the bytes that precede the payload, so that it starts at a multiple of 8.
@@ -126,12 +96,29 @@ pub(crate) struct Ticket {
     slot: Arc<Slot>,
     /// The slot's buffer, after [`Ticket::take_reply`].
     taken: Vec<u8>,
+    /// Once set, the slot may belong to another request.
+    is_withdrawn: bool,
 }
 
 impl Ticket {
     #[inline]
     pub(crate) fn has_reply(&self) -> bool {
-        self.slot.state.load(Ordering::Acquire) & REPLIED != 0
+        self.slot.state.has_reply()
+    }
+
+    /// Gives up, so that every responder is told that its reply was discarded. Returns the ticket if
+    /// it has a reply by now, whose responder was told otherwise.
+    pub(crate) fn withdraw(mut self) -> Option<Ticket> {
+        self.is_withdrawn = self.try_withdraw();
+        (!self.is_withdrawn).then_some(self)
+    }
+
+    fn try_withdraw(&self) -> bool {
+        // First, because afterwards the waker may be that of the next request.
+        if self.slot.state.has_waker() {
+            self.slot.waker.clear();
+        }
+        self.slot.state.withdraw()
     }
 
     /// Has `waker` woken by the reply, when `shard` stops, and at `deadline_ns` at the latest. The
@@ -139,7 +126,7 @@ impl Ticket {
     pub(crate) fn register(&self, waker: &Waker, shard: &ShardHandle, deadline_ns: u64) {
         let slot = &self.slot;
         slot.waker.register(waker);
-        slot.state.fetch_or(WAKES, Ordering::AcqRel);
+        slot.state.request_wake();
         let alarm_ns = slot.alarm_ns.load(Ordering::SeqCst);
         if alarm_ns == NO_ALARM || alarm_ns > deadline_ns {
             let until_ns = deadline_ns.min(shard.now_ns() + ALARM_NS_MAX);
@@ -165,19 +152,17 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let state = self.slot.state.load(Ordering::Acquire);
-        if state & WAKES != 0 {
-            self.slot.waker.clear();
+        if self.is_withdrawn || self.try_withdraw() {
+            return;
         }
-        if state & REPLIED != 0 {
-            let mut buffer = self.slot.buffer();
-            if self.taken.capacity() > 0 {
-                *buffer = std::mem::take(&mut self.taken);
-            }
-            if buffer.capacity() > BODY_KEPT_MAX {
-                *buffer = Vec::new();
-            }
+        let mut buffer = self.slot.buffer();
+        if self.taken.capacity() > 0 {
+            *buffer = std::mem::take(&mut self.taken);
         }
-        self.slot.state.fetch_and(!OPEN, Ordering::Release);
+        if buffer.capacity() > BODY_KEPT_MAX {
+            *buffer = Vec::new();
+        }
+        drop(buffer);
+        self.slot.state.release();
     }
 }

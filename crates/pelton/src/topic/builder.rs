@@ -1,5 +1,7 @@
 //! Creating and opening topics.
 
+use std::convert::identity;
+
 use pelton_shard::broker::FoundTopic;
 
 use super::{PartitionedTopic, Topic};
@@ -19,7 +21,10 @@ const LOOKUPS_IN_FLIGHT: usize = 64;
 #[must_use = "a builder does nothing until it is opened"]
 pub struct TopicBuilder {
     name: String,
+    /// The durability of a new topic.
     durability: Durability,
+    /// Whether the caller has set it, so that an existing topic must have it too.
+    is_durability_required: bool,
     engine: EngineContext,
 }
 
@@ -28,18 +33,20 @@ impl TopicBuilder {
         TopicBuilder {
             name,
             durability,
+            is_durability_required: false,
             engine,
         }
     }
 
     /// Sets the topic's [durability](crate#durability).
     ///
-    /// The default is [`Durability::Synced`], or [`Durability::Memory`] for an in-memory engine. An
-    /// existing topic must be opened with the durability it was created with.
+    /// Opening then fails if the topic exists with another durability. Without this call, an existing
+    /// topic opens with [the one that it has](Topic::durability), and a new one is
+    /// [`Durability::Synced`], or [`Durability::Memory`] in an in-memory engine.
     pub fn durability(mut self, durability: Durability) -> TopicBuilder {
         // A standby has no storage, and takes no message.
         if !self.engine.shards.ownership().is_standby() {
-            self.durability = durability;
+            (self.durability, self.is_durability_required) = (durability, true);
         }
         self
     }
@@ -47,10 +54,10 @@ impl TopicBuilder {
     /// Opens the topic, creating it if necessary. Blocks until a new topic is durable.
     ///
     /// # Errors
-    /// Fails if the name is invalid, or if the durability differs from the existing topic's or
-    /// needs a data directory that the engine lacks. Returns [`TopicError::Refused`] instead of
-    /// creating a topic that the subscribers of another would miss: `orders` if that has partitions,
-    /// or `orders-partition-2` if `orders` has fewer or none.
+    /// Fails if the name is invalid, or if the [durability](TopicBuilder::durability) that was set
+    /// differs from the existing topic's or needs a data directory that the engine lacks. Returns
+    /// [`TopicError::Refused`] instead of creating a topic that the subscribers of another would
+    /// miss: `orders` if that has partitions, or `orders-partition-2` if `orders` has fewer or none.
     pub fn open(self) -> Result<Topic, TopicError> {
         let name = self.name.clone();
         self.engine
@@ -62,8 +69,9 @@ impl TopicBuilder {
     /// Opens a topic with the given number of partitions, creating any that are missing.
     ///
     /// The number may grow between calls, which remaps keys to partitions. A new partition is
-    /// created atomically with the policy of the existing ones and all their durable subscriptions,
-    /// at the earliest position. [Open consumers follow](PartitionedTopic#added-partitions).
+    /// created atomically with the durability and policy of the existing ones and all their durable
+    /// subscriptions, at the earliest position.
+    /// [Open consumers follow](PartitionedTopic#added-partitions).
     ///
     /// # Errors
     /// Returns [`TopicError::Refused`] if `partitions` is 0 or less than the current number, or if
@@ -170,7 +178,7 @@ impl TopicBuilder {
             Some((parent, index)) => {
                 Pending::of_future(wait, self.open_partition(parent.to_owned(), index))
             }
-            None => self.create_plain(),
+            None => Pending::of_future(wait, async move { self.create_plain().await }),
         };
         then_report(wait, opened, move || link.opened(&name))
     }
@@ -184,9 +192,13 @@ impl TopicBuilder {
         if own.await?.is_some() {
             return self.create_plain().await;
         }
-        if let Some(next) = next.await?.filter(|it| it.is_partition) {
+        if next.await?.is_some_and(|it| it.is_partition) {
             // It was deleted, and producers still route to it.
-            let inherited = Inherited::from_iter([next]);
+            let mut others = Vec::new();
+            for index in self.engine.router.partitions_of(&parent) {
+                others.extend(self.find(partition::name(&parent, index)).await?);
+            }
+            let inherited = Inherited::from_iter(others);
             return self.create_partition(name, &inherited).await;
         }
         // A server creates partitions under their full names, and does not mark them.
@@ -206,20 +218,21 @@ impl TopicBuilder {
         name: String,
         inherited: &Inherited,
     ) -> Result<Topic, TopicError> {
-        let asked = self.durability;
-        if let Some(first) = inherited.first().filter(|it| it.durability != asked) {
-            let (name, existing) = (first.name.clone(), first.durability);
+        let first = inherited.first();
+        let durability = first.map_or(self.durability, |it| it.durability);
+        if let Some(first) = first
+            && self.is_durability_required
+            && durability != self.durability
+        {
             return Err(TopicError::DurabilityMismatch {
-                name,
-                existing,
-                asked,
+                name: first.name.clone(),
+                existing: durability,
+                asked: self.durability,
             });
         }
-        let request = inherited.create_request(&name, asked, true);
-        let topic = self.create(name, request).await?;
-        self.engine
-            .router
-            .announce(topic.name(), topic.inner.id, asked);
+        let request = || inherited.create_request(&name, durability, true);
+        let topic = self.create(&name, durability, request).await?;
+        (self.engine.router).announce(topic.name(), topic.inner.id, topic.durability());
         Ok(topic)
     }
 
@@ -253,22 +266,34 @@ impl TopicBuilder {
         })
     }
 
-    fn create_plain(&self) -> Pending<Result<Topic, TopicError>> {
-        let request = Inherited::default().create_request(&self.name, self.durability, false);
-        self.create(self.name.clone(), request)
+    async fn create_plain(&self) -> Result<Topic, TopicError> {
+        let request = || Inherited::default().create_request(&self.name, self.durability, false);
+        self.create(&self.name, self.durability, request).await
     }
 
-    /// Sends `request`, which opens or creates the topic `name`.
-    fn create(&self, name: String, request: Request) -> Pending<Result<Topic, TopicError>> {
-        let (durability, engine) = (self.durability, self.engine.clone());
+    /// Sends `request`, which opens the topic `name` or creates it with `durability`.
+    async fn create(
+        &self,
+        name: &str,
+        durability: Durability,
+        request: impl Fn() -> Request,
+    ) -> Result<Topic, TopicError> {
         let shards = &self.engine.shards;
-        let shard = shards.owner_of(&name);
-        let call = ShardCall::create_topic(request);
-        shards.request(shard, call, move |result| match result {
-            Ok(id) => Ok(Topic {
-                inner: TopicContext::new(name, id, durability, engine),
-            }),
-            Err(failure) => Err(TopicError::new(name, failure)),
-        })
+        let (id, durability) = loop {
+            let call = ShardCall::create_topic(request());
+            let created = shards.request(shards.owner_of(name), call, identity).await;
+            match created.map_err(|failure| TopicError::new(name.to_owned(), failure)) {
+                Ok(id) => break (id, durability),
+                Err(TopicError::DurabilityMismatch { .. }) if !self.is_durability_required => {
+                    // If the topic has just been deleted, the next attempt creates it.
+                    if let Some(found) = self.find(name.to_owned()).await? {
+                        break (found.id, found.durability);
+                    }
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        let inner = TopicContext::new(name.to_owned(), id, durability, self.engine.clone());
+        Ok(Topic { inner })
     }
 }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use super::partitioned::PartitionedTopic;
 use crate::consumer::{Consumer, SubscribeBuilder};
 use crate::error::{RecvError, SubscribeError};
-use crate::pending::Pending;
+use crate::pending::{Pending, with_blocking_call};
 use crate::port::{TopicId, UserWaker, partition};
 use crate::{Durability, InitialPosition};
 
@@ -131,9 +131,9 @@ impl partition::Follower for Follower {
             return;
         }
         let topic = self.topic.context_of(index, id, durability);
-        state
-            .opening
-            .push_back(self.options.for_topic(topic).begin());
+        // The call that adds the partition may be a blocking one, but it does not wait for this.
+        let opening = with_blocking_call(false, || self.options.for_topic(topic).begin());
+        state.opening.push_back(opening);
         state.next += 1;
         self.has_news.store(true, Ordering::Release);
         drop(state);

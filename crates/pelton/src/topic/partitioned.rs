@@ -62,7 +62,7 @@ impl PartitionedTopic {
     /// [`whole_topic`](crate::DispatchRate::whole_topic).
     ///
     /// # Errors
-    /// Stops at the first partition that fails. Earlier partitions keep the new policy.
+    /// Returns the error of the first partition that fails. The others keep the new policy.
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
         let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
         self.wait_policy()
@@ -109,7 +109,7 @@ impl PartitionedTopic {
     /// Calls [`Topic::set_deduplication_limits`] on every partition.
     ///
     /// # Errors
-    /// Stops at the first partition that fails. Earlier partitions keep the new limits.
+    /// Returns the error of the first partition that fails. The others keep the new limits.
     pub fn set_deduplication_limits(
         &self,
         limits: Option<DeduplicationLimits>,
@@ -130,7 +130,7 @@ impl PartitionedTopic {
     /// Calls [`Topic::create_subscription`] on every partition.
     ///
     /// # Errors
-    /// Stops at the first partition that fails. Earlier partitions keep the subscription.
+    /// Returns the error of the first partition that fails. The others keep the subscription.
     pub fn create_subscription(
         &self,
         subscription: &str,
@@ -151,14 +151,23 @@ impl PartitionedTopic {
         self.begin_each(move |topic| topic.begin_create_subscription(&name, initial))
     }
 
-    /// Sends a request to one partition after the other, even if the result is dropped.
+    /// Sends a request to every partition, even if the result is dropped. Those of the handle get
+    /// theirs before this returns, so that they precede later sends.
     fn begin_each<E: Send + 'static>(
         &self,
         begin: impl Fn(&Topic) -> Pending<Result<(), E>> + Send + 'static,
     ) -> Pending<Result<(), E>> {
-        let all = self.clone();
+        let (all, begun) = (
+            self.clone(),
+            Vec::from_iter(self.partitions.iter().map(&begin)),
+        );
         Pending::of_future(self.wait_policy(), async move {
-            let mut index = 0;
+            let (mut index, mut result) = (begun.len() as u32, Ok(()));
+            for request in begun {
+                let answer = request.await;
+                result = result.and(answer);
+            }
+            result?;
             while let Some(topic) = all.partition(index).await {
                 begin(&topic).await?;
                 index += 1;

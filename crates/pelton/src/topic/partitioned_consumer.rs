@@ -12,7 +12,7 @@ use super::partitioned::PartitionedTopic;
 use crate::consumer::{Consumer, Delivery, ReceivedMessage, SubscribeBuilder, Take};
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, RecvError, SubscribeError};
-use crate::pending::Pending;
+use crate::pending::{Pending, is_blocking_call, with_blocking_call};
 use crate::wait::{WaitPolicy, Waiter};
 
 impl PartitionedTopic {
@@ -23,8 +23,9 @@ impl PartitionedTopic {
     /// that were or will be added get the options of the last.
     ///
     /// # Errors
-    /// Stops at the first partition that fails, and closes the consumers already opened. Their
-    /// subscriptions remain.
+    /// Returns the error of the first partition that fails, and closes the consumers of the others.
+    /// If partition 0 refuses, as it does a second exclusive consumer, nothing has changed. After a
+    /// failure of another partition, the subscriptions that were created remain.
     pub fn subscribe(
         &self,
         subscription: &str,
@@ -65,16 +66,15 @@ impl PartitionedTopic {
             .iter()
             .map(|it| with(it.subscribe(subscription)));
         let (builders, all) = (Vec::from_iter(builders), self.clone());
-        let wait = self.wait_policy();
+        let (wait, last) = (self.wait_policy(), builders[builders.len() - 1].clone());
+        let attaching = self.begin_attach(builders);
         Pending::of_future(wait, async move {
-            let (mut consumers, last) = (Vec::new(), builders.len() - 1);
-            // In order, so that of two exclusive consumers one gets all partitions.
-            while let Some(topic) = all.partition(consumers.len() as u32).await {
-                let options = &builders[consumers.len().min(last)];
-                consumers.push(options.for_topic(topic.inner).begin().await?);
+            let mut consumers = attaching.await?;
+            while let Some(added) = all.partition(consumers.len() as u32).await {
+                consumers.push(last.for_topic(added.inner).begin().await?);
             }
             let coop = Coop::new(&all.first().engine.clock);
-            let follower = Follower::start(all, builders[last].clone(), consumers.len() as u32);
+            let follower = Follower::start(all, last, consumers.len() as u32);
             Ok(PartitionedConsumer {
                 follower: follower.await,
                 consumers,
@@ -85,6 +85,35 @@ impl PartitionedTopic {
                 coop,
             })
         })
+    }
+
+    /// Attaches a consumer to each of the handle's partitions.
+    ///
+    /// The others get their requests only after the first has accepted. So of two exclusive consumers,
+    /// the one that is refused there takes no partition from the other, even if their handles know
+    /// different numbers of them. Later sends to the others wait from now on.
+    fn begin_attach(
+        &self,
+        mut builders: Vec<SubscribeBuilder>,
+    ) -> Pending<Result<Vec<Consumer>, SubscribeError>> {
+        let precedences = self.first().shards().precedences();
+        let precedences = precedences.filter(|_| !is_blocking_call());
+        let others = self.partitions[1..].iter();
+        let holds = Vec::from_iter(others.map(|it| precedences.map(|all| all.begin(it.inner.id))));
+        let first = builders.remove(0).begin();
+        let attach = async move {
+            let mut consumers = vec![first.await?];
+            // The holds keep the sends back that have to wait, so these requests need none.
+            let begin = || Vec::from_iter(builders.into_iter().map(SubscribeBuilder::begin));
+            for (request, _hold) in with_blocking_call(true, begin).into_iter().zip(holds) {
+                consumers.push(request.await?);
+            }
+            Ok(consumers)
+        };
+        match is_blocking_call() {
+            true => Pending::of_future(self.wait_policy(), attach),
+            false => Pending::eager(self.wait_policy(), attach),
+        }
     }
 }
 

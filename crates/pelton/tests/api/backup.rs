@@ -110,14 +110,17 @@ impl Drop for StopOnDrop<'_> {
 #[test]
 fn a_backup_under_load_keeps_what_was_receipted_and_not_what_was_acked() {
     for durability in [Durability::Synced, Durability::Written] {
-        backups_under_load(durability);
+        backups_under_load(durability, false, tempfile::tempdir().unwrap());
+    }
+    if let Some(dir) = crate::mappable::mappable_dir() {
+        backups_under_load(Durability::Written, true, dir);
     }
 }
 
-fn backups_under_load(durability: Durability) {
+fn backups_under_load(durability: Durability, is_mapped: bool, dir: tempfile::TempDir) {
     const ROUNDS: u64 = 6;
-    let dir = tempfile::tempdir().unwrap();
-    let engine = small(&dir.path().join("data")).shards(2).open().unwrap();
+    let builder = small(&dir.path().join("data")).shards(2);
+    let engine = builder.mapped_tail(is_mapped).open().unwrap();
     let open =
         |engine: &Engine, name: &str| engine.topic(name).durability(durability).open().unwrap();
     let busy = ["a", "b"].map(|name| (open(&engine, name), Progress::default()));

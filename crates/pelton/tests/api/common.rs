@@ -26,13 +26,14 @@ pub(crate) fn small(directory: &Path) -> Builder {
     Engine::builder(directory).segment_bytes(64 * 1024)
 }
 
+/// Copies a directory. That of a running engine may rename or remove a spare segment meanwhile.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         match from.is_dir() {
             true => copy_dir(&from, &to),
-            false => drop(std::fs::copy(from, to).unwrap()),
+            false => assert!(std::fs::copy(&from, to).is_ok() || !from.exists()),
         }
     }
 }
@@ -156,5 +157,25 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
         while !unpark.1.swap(false, Ordering::AcqRel) {
             std::thread::park_timeout(LONG);
         }
+    }
+}
+
+/// SplitMix64.
+pub(crate) struct Random(pub(crate) u64);
+
+impl Random {
+    pub(crate) fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ mixed >> 31) as usize % bound
+    }
+
+    pub(crate) fn one_in(&mut self, n: usize) -> bool {
+        self.below(n) == 0
+    }
+
+    pub(crate) fn fork(&mut self) -> Random {
+        Random(self.below(usize::MAX) as u64)
     }
 }

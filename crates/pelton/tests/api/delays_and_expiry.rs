@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use pelton::{Clock, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind};
+use pelton::{Clock, Durability, Engine, Message, Policy, Receipt, ReceiptError, SubscriptionKind};
 
 use crate::common::{LONG, eventually, memory, shared, small, some_turns, stats_of, subscribed};
+use crate::fixture::Fixture;
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -188,4 +189,65 @@ fn times_survive_a_restart() {
     let delivery = consumer.recv_timeout(LONG).unwrap().unwrap();
     assert!(Clock::new().wall_ms() >= deliver_at_ms, "delivered early");
     assert_eq!(delivery.payload(), b"later");
+}
+
+fn send_delayed(it: &mut Fixture, letter: &str, delay_ms: u64) -> Result<(), ReceiptError> {
+    let message = Message::from(letter).deliver_after(Duration::from_millis(delay_ms));
+    let receipt = it.producer.send_message(message).unwrap();
+    it.driver.run_until(receipt).map(drop)
+}
+
+#[test]
+fn the_delivery_lag_of_a_scheduled_message_counts_from_its_delivery_time() {
+    let cases = [
+        (Durability::Memory, false),
+        (Durability::Synced, false),
+        (Durability::Synced, true),
+    ];
+    for (durability, restarts) in cases {
+        let mut it = Fixture::new(durability);
+        it.set_policy(&Policy {
+            max_delivery_lag_millis: 1_000,
+            ..Policy::default()
+        });
+        drop(it.join(SubscriptionKind::Shared, |it| it));
+        send_delayed(&mut it, "a", 10_000).unwrap();
+        send_delayed(&mut it, "b", 3_000).unwrap();
+        it.send("c");
+        if restarts {
+            it = it.after_power_cut();
+        }
+        // Without a consumer, only the sweep can drop the late entries.
+        it.driver.run_for(Duration::from_millis(2_500));
+        assert_eq!(it.stats().backlog_entries, 2);
+        it.driver.run_for(Duration::from_secs(3));
+        assert_eq!(it.stats().backlog_entries, 1);
+        let mut consumer = it.join(SubscriptionKind::Shared, |it| it);
+        assert_eq!(it.read(&mut consumer), "");
+        it.driver.run_for(Duration::from_secs(6));
+        assert_eq!(it.read(&mut consumer), "a");
+    }
+}
+
+#[test]
+fn a_delay_that_the_ttl_would_cut_short_is_refused() {
+    let mut it = Fixture::new(Durability::Memory);
+    let mut policy = Policy {
+        message_ttl_seconds: 2,
+        ..Policy::default()
+    };
+    it.set_policy(&policy);
+    let mut consumer = it.join(SubscriptionKind::Shared, |it| it);
+    for delay_ms in [2_100, 2_000, 1_999, 1_950] {
+        let refused = send_delayed(&mut it, "a", delay_ms);
+        assert_eq!(refused, Err(ReceiptError::DelayTooLong), "{delay_ms} ms");
+    }
+    send_delayed(&mut it, "b", 1_850).unwrap();
+    it.driver.run_for(Duration::from_millis(1_900));
+    assert_eq!(it.read(&mut consumer), "b");
+    // A delay that is ignored cannot be cut short.
+    policy.delayed_delivery_enabled = false;
+    it.set_policy(&policy);
+    send_delayed(&mut it, "c", 5_000).unwrap();
+    assert_eq!(it.read(&mut consumer), "c");
 }

@@ -8,6 +8,7 @@ use pelton::{
     SubscriptionKind, inspect,
 };
 
+use crate::block_segments::BlockedSegments;
 use crate::common::{LONG, eventually, receive, small, stats_of};
 
 /// Returns a payload large enough to roll segments of 64 KiB quickly.
@@ -415,11 +416,7 @@ fn a_segment_creation_failure_is_not_reported_as_a_full_disk() {
     let mut producer = topic.producer().open().unwrap();
     producer.send("first").unwrap().wait().unwrap();
     // Mimics descriptor exhaustion: files cannot be opened although there is space.
-    let (segments, away) = (
-        directory.path().join("shard-0"),
-        directory.path().join(".away"),
-    );
-    std::fs::rename(&segments, &away).unwrap();
+    let blocked = BlockedSegments::new(directory.path());
     // Entries accepted during segment creation wait for it, so do not wait for receipts.
     let mut receipts = Vec::new();
     let error = (0..200_000).find_map(|i| match producer.send(payload(i)) {
@@ -438,8 +435,8 @@ fn a_segment_creation_failure_is_not_reported_as_a_full_disk() {
         why.contains("no segment") && why.contains("shard-0/seg-"),
         "{why}"
     );
-    // Once the files are restored, the log recovers and every entry is stored or refused.
-    std::fs::rename(&away, &segments).unwrap();
+    // Once files can be created, the log recovers and every entry is stored or refused.
+    drop(blocked);
     let mut stored = 0;
     for receipt in receipts {
         match receipt.wait() {

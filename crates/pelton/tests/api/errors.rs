@@ -197,7 +197,8 @@ fn a_topics_durability_cannot_change() {
                 .open()
                 .unwrap();
         }
-        let error = engine.topic("t").open().unwrap_err();
+        let synced = engine.topic("t").durability(Durability::Synced);
+        let error = synced.open().unwrap_err();
         let expected = TopicError::DurabilityMismatch {
             name: "t".to_owned(),
             existing: Durability::Written,

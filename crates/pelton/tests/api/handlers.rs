@@ -196,26 +196,3 @@ fn a_reject_applies_even_if_a_nack_in_the_same_run_rewinds() {
     }
     assert_eq!(all.try_iter().collect::<Vec<_>>(), [1, 2, 2]);
 }
-
-#[test]
-fn a_partly_acked_batch_is_forwarded_with_its_full_message_count() {
-    let engine = memory();
-    let (source, mut consumer) = subscribed(&engine, "source", "s");
-    let (target, mut copies) = subscribed(&engine, "target", "s");
-    let mut producer = source.producer().open().unwrap();
-    producer.send_batch(["a", "b", "c"]).unwrap();
-    let mut batch = consumer.recv_timeout(LONG).unwrap().unwrap();
-    batch.ack_message(0);
-    batch.keep();
-    consumer.close().unwrap();
-
-    let mut forwarder = target.forwarder().unwrap();
-    let guard = source.subscribe("s").handler(move |entry| {
-        assert_eq!(entry.message_count(), 2);
-        entry.forward_entry(&mut forwarder).unwrap();
-        Verdict::Ack
-    });
-    let _guard = guard.unwrap();
-    let copy = copies.recv_timeout(LONG).unwrap().unwrap();
-    assert_eq!((copy.message_count(), copy.messages().count()), (3, 3));
-}

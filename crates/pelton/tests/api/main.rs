@@ -4,8 +4,12 @@
     reason = "tests start threads of their own"
 )]
 
+#[path = "../../../../tests/block_segments.rs"]
+mod block_segments;
 mod common;
 mod fixture;
+#[path = "../../../../tests/mappable.rs"]
+mod mappable;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
 
@@ -14,8 +18,10 @@ mod asynchronous;
 mod backup;
 mod balance;
 mod batches;
+mod bursts;
 mod claims;
 mod cpus;
+mod credit;
 mod dead_letters;
 mod delays_and_expiry;
 mod driven;
@@ -23,15 +29,20 @@ mod durable;
 mod errors;
 mod event_loop;
 mod explain;
+mod fast_path;
 mod flight_recorder;
 mod footprint;
 mod forwarding;
+mod gaps;
 mod handlers;
+mod lease_terms;
 mod lone_messages;
 mod many_topics;
+mod mapped_tail;
 mod memory;
 mod messages;
 mod monitoring;
+mod moved_files;
 mod moves;
 mod moves_random;
 mod moves_staged;
@@ -43,6 +54,7 @@ mod partitions_deleted;
 mod permits;
 mod policies;
 mod positions;
+mod precedence;
 mod producer_names;
 mod producers;
 mod rates;
@@ -58,8 +70,10 @@ mod shrink;
 mod shutdown;
 mod simulated;
 mod stages;
+mod stages_memory;
 mod stages_random;
 mod stalled_consumers;
+mod stress_random;
 mod subscription_types;
 mod warnings;
 mod yielding;

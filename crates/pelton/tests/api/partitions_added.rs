@@ -8,7 +8,7 @@ use pelton::{
     SubscribeError, SubscriptionKind, TopicError,
 };
 
-use crate::common::{LONG, Wakes, memory, small};
+use crate::common::{LONG, Wakes, memory, small, stats_of};
 
 /// Sends the numbers below 40 round-robin.
 fn send_40(topic: &PartitionedTopic) {
@@ -249,4 +249,29 @@ fn no_partition_gets_another_durability() {
         assert!(matches!(error, TopicError::DurabilityMismatch { .. }));
     }
     assert_eq!(engine.topics().unwrap().len(), 1);
+}
+
+#[test]
+fn new_and_recreated_partitions_get_the_rate_and_pause_that_all_others_have() {
+    let engine = Engine::in_memory().open().unwrap();
+    let topic = engine.topic("t").open_partitioned(2).unwrap();
+    for name in ["all", "one"] {
+        drop(topic.subscribe(name, |it| it).unwrap());
+    }
+    let rate = Some(pelton::DispatchRate::messages_per_second(7));
+    for (index, name) in [(0, "all"), (1, "all"), (1, "one")] {
+        let partition = &topic.partitions()[index];
+        partition.set_paused(name, true).unwrap();
+        partition
+            .set_subscription_dispatch_rate(name, rate)
+            .unwrap();
+    }
+    let check = |partition: &pelton::Topic| {
+        let stats = ["all", "one"].map(|name| stats_of(&engine, partition.name(), name));
+        let settings = stats.map(|it| (it.paused, it.dispatch_rate));
+        assert_eq!(settings, [(true, rate), (false, None)]);
+    };
+    check(&engine.topic("t").open_partitioned(3).unwrap().partitions()[2]);
+    engine.delete_topic("t-partition-0").unwrap();
+    check(&engine.topic("t-partition-0").open().unwrap());
 }

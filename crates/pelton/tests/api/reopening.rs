@@ -263,3 +263,39 @@ fn reopening_succeeds_on_threads_while_the_topic_moves() {
         reopened.unwrap();
     });
 }
+
+#[test]
+fn an_existing_topic_opens_with_its_own_durability_unless_one_is_asked_for() {
+    use pelton::Durability::{Memory, NonPersistent, Synced, Written};
+    let directory = tempfile::tempdir().unwrap();
+    let engine = small(directory.path()).open().unwrap();
+    for (index, durability) in [Written, Memory, NonPersistent].into_iter().enumerate() {
+        let (plain, parent) = (format!("t{index}"), format!("p{index}"));
+        let partition = |index| format!("{parent}-partition-{index}");
+        let of = |name: &str| engine.topic(name).open().unwrap().durability();
+        let created = engine.topic(&plain).durability(durability).open().unwrap();
+        let mut consumer = created.subscribe("s").open().unwrap();
+        let opened = engine.topic(&plain).open().unwrap();
+        opened.producer().open().unwrap().send("a").unwrap();
+        assert_eq!(opened.durability(), durability);
+        consumer.recv().unwrap().ack();
+
+        let first = engine.topic(&parent).durability(durability);
+        first.open_partitioned(2).unwrap();
+        let grown = engine.topic(&parent).open_partitioned(3).unwrap();
+        assert!(
+            grown
+                .partitions()
+                .iter()
+                .all(|it| it.durability() == durability)
+        );
+        engine.delete_topic(&partition(0)).unwrap();
+        assert_eq!([0, 2].map(|it| of(&partition(it))), [durability; 2]);
+        let synced = engine.topic(&parent).durability(Synced);
+        assert!(synced.open_partitioned(3).is_err());
+    }
+    drop(engine);
+    let engine = small(directory.path()).open().unwrap();
+    let durabilities = ["t0", "new"].map(|it| engine.topic(it).open().unwrap().durability());
+    assert_eq!(durabilities, [Written, Synced]);
+}

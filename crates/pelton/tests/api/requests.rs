@@ -120,29 +120,33 @@ fn a_late_reply_reaches_no_other_request() {
 }
 
 #[test]
-fn replies_that_race_with_timeouts_are_never_mixed_up() {
+fn a_reply_that_races_with_a_timeout_is_accepted_only_if_its_requester_gets_it() {
     let engine = memory();
     let (topic, mut consumer) = subscribed(&engine, "t", "s");
     let responder = std::thread::spawn(move || {
+        let mut accepted = Vec::new();
         while let Ok(request) = consumer.recv_message() {
-            request.reply(request.payload());
+            accepted.push(request.reply(request.payload()));
             request.ack();
         }
+        accepted
     });
-    let mut producer = topic.producer().open().unwrap();
+    let (mut producer, mut answered) = (topic.producer().open().unwrap(), Vec::new());
     for number in 0..3_000_u64 {
         let payload = number.to_le_bytes().repeat(100);
         let wait = match number % 100 {
             99 => LONG,
             micros => Duration::from_micros(micros),
         };
-        match producer.request(&payload[..], wait) {
+        let outcome = producer.request(&payload[..], wait);
+        answered.push(outcome.is_ok());
+        match outcome {
             Ok(reply) => assert_eq!(reply.payload(), payload),
             Err(error) => assert!(error == timeout() && wait != LONG, "{error}"),
         }
     }
     topic.terminate().unwrap();
-    responder.join().unwrap();
+    assert!(responder.join().unwrap() == answered);
 }
 
 #[test]

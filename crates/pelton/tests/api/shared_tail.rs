@@ -21,7 +21,7 @@ use crate::fixture::{Fixture, letters};
 static LARGE: [u8; 17 << 10] = [0; 17 << 10];
 
 /// Opens the tail, and lets `consumers` get their leases. It costs each of them one permit.
-fn open_tail(fixture: &mut Fixture, consumers: &mut [&mut Consumer]) {
+pub(crate) fn open_tail(fixture: &mut Fixture, consumers: &mut [&mut Consumer]) {
     fixture.send("-");
     for consumer in consumers {
         let taken = fixture.take(consumer);
@@ -32,14 +32,14 @@ fn open_tail(fixture: &mut Fixture, consumers: &mut [&mut Consumer]) {
 }
 
 /// Sends each letter as an entry. Its receipt must not need a turn of the shard.
-fn append(fixture: &mut Fixture, letters: &str) -> Vec<Position> {
+pub(crate) fn append(fixture: &mut Fixture, letters: &str) -> Vec<Position> {
     let append = |letter| fixture.producer.send(letter).unwrap().try_get();
     let receipts = letters.as_bytes().chunks(1).map(append);
     receipts.map(|it| it.unwrap().unwrap()).collect()
 }
 
 /// Receives without a turn of the shard, so that new entries can only come from a lease.
-fn take_leased(consumer: &mut Consumer) -> Vec<Delivery> {
+pub(crate) fn take_leased(consumer: &mut Consumer) -> Vec<Delivery> {
     std::iter::from_fn(|| consumer.try_recv().unwrap()).collect()
 }
 
@@ -130,16 +130,16 @@ fn a_seek_under_a_lease_discards_what_was_taken_and_not_received() {
 }
 
 #[test]
-fn the_fifth_subscription_gets_its_entries_from_the_shard() {
+fn the_33rd_subscription_gets_its_entries_from_the_shard() {
     let mut fixture = Fixture::new(Memory);
-    let mut consumers = ["a", "b", "c", "d", "e"].map(|name| {
-        let subscribe = fixture.topic.subscribe(name).begin();
+    let mut consumers = std::array::from_fn::<_, 33, _>(|name| {
+        let subscribe = fixture.topic.subscribe(name.to_string()).begin();
         fixture.driver.run_until(subscribe).unwrap()
     });
     open_tail(&mut fixture, &mut consumers.each_mut());
     append(&mut fixture, "xy");
     let leased = consumers.each_mut().map(take_leased);
-    assert_eq!(leased.iter().filter(|it| it.len() == 2).count(), 4);
+    assert_eq!(leased.iter().filter(|it| it.len() == 2).count(), 32);
     for (consumer, leased) in consumers.iter_mut().zip(&leased) {
         assert_eq!(letters(leased) + &fixture.read(consumer), "xy");
     }

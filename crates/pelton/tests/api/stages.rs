@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use pelton::{
-    Durability, Engine, InitialPosition, Message, Obstacle, RecvError, Retention, StageError,
-    SubscribeError, SubscriptionKind, Topic, Verdict, Why,
+    Durability, Engine, InitialPosition, Message, Obstacle, RecvError, Retention, SeekTo,
+    StageError, SubscribeError, SubscriptionKind, Topic, Verdict, Why,
 };
 
 use crate::common::{LONG, block_on, eventually, memory, receive, small, subscribed};
+use crate::fixture::{Fixture, letters};
 
 fn send(topic: &Topic, payloads: &[&str]) {
     let mut producer = topic.producer().open().unwrap();
@@ -184,4 +185,114 @@ fn a_stage_can_run_in_a_task_of_another_thread() {
     send(&source, &["a"]);
     assert_eq!(thread.join().unwrap(), Ok(()));
     assert_eq!(receive(&mut outputs, 1), [b"a"]);
+}
+
+#[test]
+fn a_seek_in_either_direction_revokes_the_entry_that_was_dropped() {
+    for durability in [Durability::Memory, Durability::Written] {
+        let mut fixture = Fixture::new(durability);
+        let subscribe = |name| fixture.topic.subscribe(name).exactly_once().begin();
+        let _retains = fixture.driver.run_until(subscribe("other")).unwrap();
+        let mut stage = fixture.driver.run_until(subscribe("s")).unwrap();
+        let positions = fixture.send("abc");
+        drop(fixture.driver.run_until(stage.recv_async()).unwrap());
+        for (index, expected) in [(2, b"c"), (1, b"b"), (0, b"a"), (0, b"a")] {
+            fixture.seek(InitialPosition::At(positions[index]));
+            let entry = fixture.driver.run_until(stage.recv_async()).unwrap();
+            assert_eq!(entry.payload(), expected);
+        }
+        // A seek to the dropped entry itself does not deliver it twice.
+        for expected in [b"a", b"b", b"c"] {
+            let entry = fixture.driver.run_until(stage.recv_async()).unwrap();
+            assert_eq!(entry.payload(), expected);
+            entry.ack();
+        }
+        assert_eq!(fixture.stats().backlog_entries, 0);
+    }
+}
+
+#[test]
+fn forward_entry_leaves_out_the_acked_messages_of_a_batch() {
+    for kind in ["stage", "exactly-once handler", "handler"] {
+        let engine = memory();
+        let (source, mut first) = subscribed(&engine, "source", "s");
+        let (target, mut outputs) = subscribed(&engine, "target", "s");
+        let mut producer = source.producer().open().unwrap();
+        // The second batch follows an output of the same run, which a handler does not copy.
+        for batch in ["123", "456", "789"] {
+            let messages = batch
+                .as_bytes()
+                .chunks(1)
+                .map(|it| Message::new(it).key(it));
+            producer.send_batch(messages).unwrap();
+        }
+        for acked in [&[0][..], &[0, 2], &[]] {
+            let mut delivery = first.recv().unwrap();
+            acked.iter().for_each(|&index| delivery.ack_message(index));
+            delivery.keep();
+        }
+        first.close().unwrap();
+
+        let (mut to, subscribe) = (target.forwarder().unwrap(), source.subscribe("s"));
+        let _guard = if kind == "stage" {
+            let mut stage = subscribe.exactly_once().open().unwrap();
+            for _ in 0..3 {
+                let entry = stage.recv().unwrap();
+                entry.forward_entry(&mut to).unwrap();
+                entry.ack();
+            }
+            stage.close().unwrap();
+            None
+        } else {
+            let relay = move |entry: &pelton::HandlerDelivery<'_>| {
+                entry.forward_entry(&mut to).unwrap();
+                Verdict::Ack
+            };
+            Some(match kind {
+                "handler" => subscribe.handler(relay).unwrap(),
+                _ => subscribe.exactly_once().handler(relay).unwrap(),
+            })
+        };
+        for expected in ["23", "5", "789"] {
+            let output = outputs.recv_timeout(LONG).unwrap().unwrap();
+            assert_eq!(letters(std::slice::from_ref(&output)), expected, "{kind}");
+            assert_eq!(output.batch_messages() as usize, expected.len());
+            assert_eq!(
+                output.key_hash(),
+                pelton::key_hash(&expected.as_bytes()[..1])
+            );
+            output.ack();
+        }
+    }
+}
+
+#[test]
+fn a_batch_that_is_forwarded_again_with_fewer_messages_is_a_repeat() {
+    let engine = memory();
+    let (source, _retains) = subscribed(&engine, "source", "other");
+    let (target, mut outputs) = subscribed(&engine, "target", "s");
+    let mut stage = source.subscribe("s").exactly_once().open().unwrap();
+    let mut to = target.forwarder().unwrap();
+    let mut relay = |messages| {
+        let entry = stage.recv().unwrap();
+        assert_eq!(entry.message_count(), messages);
+        entry.forward_entry(&mut to).unwrap();
+        entry.ack();
+        stage.flush().unwrap();
+    };
+    let mut producer = source.producer().open().unwrap();
+    let position = producer
+        .send_batch(["1", "2", "3"])
+        .unwrap()
+        .wait()
+        .unwrap();
+    relay(3);
+    source
+        .seek("s", SeekTo::Message { position, index: 1 })
+        .unwrap();
+    relay(2);
+    producer.send("4").unwrap();
+    relay(1);
+    let received = [(); 2].map(|()| outputs.recv_timeout(LONG).unwrap().unwrap());
+    assert_eq!(letters(&received), "1234");
 }

@@ -1,8 +1,8 @@
 //! A stalled consumer must not delay others.
 
-use pelton::{Durability, Engine, InitialPosition, Topic};
+use pelton::{Durability, Engine, InitialPosition, Retention, Topic};
 
-use crate::common::{LONG, stats_of};
+use crate::common::{LONG, receive, stats_of};
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
 /// deliveries.
@@ -70,4 +70,73 @@ fn a_stalled_backlog_consumer_does_not_block_other_reads() {
         delivery.ack();
     }
     drop(slow);
+}
+
+#[test]
+fn stalled_readers_of_a_memory_topic_block_no_producer_and_hold_a_bounded_amount() {
+    const LIMIT: usize = 8 << 20;
+    for (bytes, per_reader) in [(2_000, 2_500), (60_000, 100), (500_000, 12)] {
+        let builder = Engine::in_memory().memory_backlog_bytes(LIMIT as u64);
+        let engine = builder.shards(1).open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let retention = Retention {
+            retention_time_in_minutes: -1,
+            retention_size_in_mb: -1,
+        };
+        topic.update_policy(|it| it.retention = retention).unwrap();
+        let mut working = topic.subscribe("working").open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let mut readers = Vec::new();
+        for round in 0..8_u8 {
+            readers.push(topic.reader(InitialPosition::Latest).open().unwrap());
+            for index in 0..per_reader {
+                let receipt = producer.send(vec![round; bytes]).unwrap();
+                let position = receipt.wait_timeout(LONG).unwrap();
+                assert!(
+                    position.is_some(),
+                    "{bytes} bytes: entry {index} of round {round}"
+                );
+                receive(&mut working, 1);
+            }
+        }
+        let backlog = engine.memory().unwrap()[0].backlog;
+        assert!(backlog < 2 * LIMIT as u64, "{bytes} bytes: {backlog}");
+        // What a reader has prefetched stays readable.
+        assert_eq!(readers[0].read().unwrap().payload(), vec![0; bytes]);
+    }
+}
+
+#[test]
+fn stalled_readers_cost_a_non_persistent_topic_no_send_and_hold_a_bounded_amount() {
+    const LIMIT: u64 = 8 << 20;
+    let sizes = [(2_000, 1_100), (60_000, 100), (500_000, 12)];
+    for stalled in [Durability::Memory, Durability::NonPersistent] {
+        for (bytes, per_reader) in sizes {
+            let builder = Engine::in_memory().memory_backlog_bytes(LIMIT);
+            let (engine, mut driver) = builder.shards(1).open_driven().unwrap();
+            let run = async {
+                let open = |name, durability| engine.topic(name).durability(durability).begin();
+                let topic = open("stalled", stalled).await.unwrap();
+                let live = open("live", Durability::NonPersistent).await.unwrap();
+                let mut working = live.subscribe("s").begin().await.unwrap();
+                let mut filler = topic.producer().begin().await.unwrap();
+                let mut producer = live.producer().begin().await.unwrap();
+                let mut readers = Vec::new();
+                for round in 0..12_u8 {
+                    let reader = topic.reader(InitialPosition::Latest).begin();
+                    readers.push(reader.await.unwrap());
+                    for _ in 0..per_reader {
+                        let _ = filler.send(vec![round; bytes]).unwrap().await;
+                    }
+                    let sent = producer.send(vec![round; 100_000]).unwrap().await;
+                    engine.begin_stats().await.unwrap();
+                    let received = working.try_recv().unwrap().map(|it| it.payload()[0]);
+                    assert_eq!(received, Some(round), "{stalled:?}, {bytes}: {sent:?}");
+                }
+                let backlog = engine.begin_memory().await.unwrap()[0].backlog;
+                assert!(backlog < 2 * LIMIT, "{stalled:?}, {bytes}: {backlog}");
+            };
+            driver.run_until(run);
+        }
+    }
 }

@@ -21,7 +21,7 @@ fn with_backoff(subscribe: SubscribeBuilder) -> SubscribeBuilder {
 }
 
 impl Fixture {
-    fn warnings(&mut self, kind: Warning) -> u64 {
+    pub(crate) fn warnings(&mut self, kind: Warning) -> u64 {
         self.settle();
         let metrics = self.driver.run_until(self.engine.begin_metrics());
         metrics.unwrap().merged().counters.warnings(kind)

@@ -30,7 +30,7 @@ fn tag_at(block: &Block<u8>, index: u32) -> u32 {
     tag
 }
 
-fn filled(index: u32, sleepers: u8) -> Filled {
+fn filled(index: u32, sleepers: u64) -> Filled {
     Filled { index, sleepers }
 }
 

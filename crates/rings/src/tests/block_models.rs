@@ -11,7 +11,7 @@ use crate::RevocableCursor;
 use crate::cell::{Cell, RECORD, SEAL};
 use crate::sync::{Arc, AtomicU64, Ordering, UnsafeCell};
 
-const SLEEPER: u8 = 2;
+const SLEEPER: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -22,6 +22,7 @@ enum Fault {
     FilledOverSeal,
     SleepersDropped,
     SleepsOnFilledCell,
+    PassedOverFilledCell,
     AdvancedByStore,
     AdvancedRelaxed,
     RevokedByStore,
@@ -33,7 +34,7 @@ const LOST: &str = "a record is lost";
 const TWICE: &str = "taken and dispatched";
 
 /// Each case with its model and expected error, or `None` if it must pass.
-const CASES: [(Fault, fn(Fault), Option<&str>); 11] = [
+const CASES: [(Fault, fn(Fault), Option<&str>); 13] = [
     (Fault::None, faulty_cells, None),
     (Fault::FilledRelaxed, faulty_cells, Some(RACE)),
     (Fault::LoadedRelaxed, faulty_cells, Some(RACE)),
@@ -41,6 +42,8 @@ const CASES: [(Fault, fn(Fault), Option<&str>); 11] = [
     (Fault::FilledOverSeal, faulty_cells, Some(LOST)),
     (Fault::SleepersDropped, faulty_cells, Some(DEADLOCK)),
     (Fault::SleepsOnFilledCell, faulty_cells, Some(DEADLOCK)),
+    (Fault::None, faulty_filters, None),
+    (Fault::PassedOverFilledCell, faulty_filters, Some(DEADLOCK)),
     (Fault::None, faulty_cursor, None),
     (Fault::AdvancedByStore, faulty_cursor, Some(TWICE)),
     (Fault::AdvancedRelaxed, faulty_cursor, Some(RACE)),
@@ -50,6 +53,11 @@ const CASES: [(Fault, fn(Fault), Option<&str>); 11] = [
 #[test]
 fn cells_order_two_writers_and_a_seal_and_wake_a_sleeper() {
     check(2, || cells(Cell::default));
+}
+
+#[test]
+fn a_sleeper_is_woken_for_every_record_that_it_would_not_skip() {
+    check(2, || filters(Cell::default, Fault::None));
 }
 
 #[test]
@@ -69,6 +77,10 @@ fn every_mutant_fails_and_the_copy_without_fault_passes() {
 
 fn faulty_cells(fault: Fault) {
     cells(|| Faulty(AtomicU64::new(0), fault));
+}
+
+fn faulty_filters(fault: Fault) {
+    filters(|| Faulty(AtomicU64::new(0), fault), fault);
 }
 
 fn faulty_cursor(fault: Fault) {
@@ -100,8 +112,8 @@ impl Bytes {
 
 trait AnyCell: Send + Sync + 'static {
     fn load(&self) -> u64;
-    fn fill(&self, word: u64) -> Result<u8, u64>;
-    fn sleep(&self, sleeper: u8) -> bool;
+    fn fill(&self, word: u64) -> Result<u64, u64>;
+    fn sleep(&self, sleeper: u64) -> bool;
 }
 
 /// Puts `word` in the first empty cell, and returns its index unless the seal came first.
@@ -157,6 +169,55 @@ fn cells<C: AnyCell>(new: impl Fn() -> C) {
     assert_eq!(reader.join().unwrap(), appended, "{LOST}");
 }
 
+/// Two readers each want the record of one writer. A writer wakes its own reader, and moves the
+/// other's bit to the next cell. The second writer then seals the block, which wakes everyone.
+fn filters<C: AnyCell>(new: impl Fn() -> C, fault: Fault) {
+    let cells = Arc::new([new(), new(), new()]);
+    let readers = [0, 1].map(|reader: u64| {
+        let cells = Arc::clone(&cells);
+        thread::spawn(move || {
+            let wait = |cell: &C| loop {
+                match cell.load() {
+                    word @ SEAL.. => break word,
+                    _ if cell.sleep(1 << reader) => thread::park(),
+                    _ => {}
+                }
+            };
+            let mut records = cells.iter().map(wait).take_while(|&word| word >= RECORD);
+            records.any(|word| word == RECORD | reader)
+        })
+    });
+    let threads = readers.each_ref().map(|it| it.thread().clone());
+    let write = move |word: u64| {
+        let fill = |(index, cell): (usize, &C)| match cell.fill(word) {
+            Ok(sleepers) => Some(Some((index, sleepers))),
+            Err(SEAL) => Some(None),
+            Err(_) => None,
+        };
+        let Some((index, mut sleepers)) = cells.iter().enumerate().find_map(fill).flatten() else {
+            return false;
+        };
+        let skipping = sleepers & !(1 << (word & 1));
+        if word >= RECORD
+            && skipping != 0
+            && (cells[index + 1].sleep(skipping) || fault == Fault::PassedOverFilledCell)
+        {
+            sleepers &= !skipping;
+        }
+        let woken = (threads.iter().zip([1, 2])).filter(|(_, bit)| sleepers & bit != 0);
+        woken.for_each(|(thread, _)| thread.unpark());
+        true
+    };
+    let first = thread::spawn({
+        let write = write.clone();
+        move || write(RECORD)
+    });
+    let second = write(RECORD | 1);
+    write(SEAL);
+    let written = [first.join().unwrap(), second];
+    assert_eq!(readers.map(|it| it.join().unwrap()), written, "{LOST}");
+}
+
 trait AnyCursor: Send + Sync + 'static {
     fn advance(&self, from: u64, to: u64) -> bool;
     fn position(&self) -> u64;
@@ -189,11 +250,11 @@ impl AnyCell for Cell {
         Cell::load(self)
     }
 
-    fn fill(&self, word: u64) -> Result<u8, u64> {
+    fn fill(&self, word: u64) -> Result<u64, u64> {
         Cell::fill(self, word)
     }
 
-    fn sleep(&self, sleeper: u8) -> bool {
+    fn sleep(&self, sleeper: u64) -> bool {
         Cell::sleep(self, sleeper)
     }
 }
@@ -245,7 +306,7 @@ impl AnyCell for Faulty {
         (self.0).load(self.order(Ordering::Acquire, Fault::LoadedRelaxed))
     }
 
-    fn fill(&self, word: u64) -> Result<u8, u64> {
+    fn fill(&self, word: u64) -> Result<u64, u64> {
         let end = match self.1 {
             Fault::FilledOverSeal => RECORD,
             _ => SEAL,
@@ -254,12 +315,12 @@ impl AnyCell for Faulty {
         let old = self.update(order, Fault::FilledByStore, |it| (it < end).then_some(word))?;
         Ok(match self.1 {
             Fault::SleepersDropped => 0,
-            _ => old as u8,
+            _ => old,
         })
     }
 
-    fn sleep(&self, sleeper: u8) -> bool {
-        let mark = |word| (word < SEAL).then_some(word | u64::from(sleeper));
+    fn sleep(&self, sleeper: u64) -> bool {
+        let mark = |word| (word < SEAL).then_some(word | sleeper);
         let marked = (self.0).fetch_update(Ordering::AcqRel, Ordering::Relaxed, mark);
         marked.is_ok() || self.1 == Fault::SleepsOnFilledCell
     }

@@ -10,6 +10,8 @@ mod lanes;
 mod slots;
 #[cfg(not(loom))]
 mod spsc;
+#[cfg(not(loom))]
+mod stamps;
 
 #[cfg(loom)]
 mod block_models;
@@ -20,5 +22,7 @@ mod loom_mutants;
 mod models;
 #[cfg(loom)]
 mod mutants;
+#[cfg(loom)]
+mod reply_models;
 #[cfg(loom)]
 mod wake_models;

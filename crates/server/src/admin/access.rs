@@ -159,11 +159,12 @@ fn credentials(head: &Parts, peer: &Peer) -> Result<Credentials, AuthError> {
         return Ok(name.map_or(Credentials::Anonymous, Credentials::Certificate));
     };
     let header = str::from_utf8(header.as_bytes()).unwrap_or_default();
-    match header.split_once(' ') {
-        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+    // HTTP strips the space after the scheme if nothing follows it.
+    match header.split_once(' ').unwrap_or((header, "")) {
+        (scheme, token) if scheme.eq_ignore_ascii_case("bearer") => {
             Ok(Credentials::Token(token.trim().into()))
         }
-        Some((scheme, encoded)) if scheme.eq_ignore_ascii_case("basic") => STANDARD
+        (scheme, encoded) if scheme.eq_ignore_ascii_case("basic") => STANDARD
             .decode(encoded.trim())
             .map(Credentials::Password)
             .map_err(|_| AuthError::MalformedHeader),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pelton_shard::broker::{Explanation, FoundTopic, TopicId, TopicStats};
+use pelton_shard::broker::{Explanation, FastPath, FoundTopic, TopicId, TopicStats};
 use pelton_shard::port::ShardTotals;
 use pelton_shard::{Clock, Retry, ShardCall, ShardHandle, ShardStats};
 use tokio::sync::Mutex;
@@ -187,6 +187,17 @@ impl Context {
     pub(super) async fn topic_stats(&self, name: &str) -> Result<Option<(u32, TopicStats)>> {
         let found = self.report_topic(name).await?;
         Ok(found.map(|(shard, (stats, _))| (shard, stats)))
+    }
+
+    /// Returns the fast path of a topic, if it exists and has had a producer of the library.
+    pub(super) async fn fast_path(&self, name: &str) -> Result<Option<FastPath>> {
+        let Some((_, (stats, totals))) = self.report_topic(name).await? else {
+            return Ok(None);
+        };
+        Ok(totals.fast_path.map(|mut path| {
+            path.topic = stats.name;
+            *path
+        }))
     }
 
     async fn report_topic(&self, name: &str) -> Result<Option<(u32, Reported)>> {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use pelton_shard::broker::{
-    ConsumerStats, Delivered, SubscriptionStats, TopicStats, TopicTotals, WriteCounts,
+    ConsumerStats, Delivered, FastPath, SubscriptionStats, TopicStats, TopicTotals, WriteCounts,
 };
 
 /// The shortest interval that gives a meaningful rate.
@@ -85,6 +85,10 @@ impl Measured {
 
     pub(super) fn backlog_bytes_max(&self) -> Option<u64> {
         self.totals.backlog_bytes_max
+    }
+
+    pub(super) fn fast_path(&self) -> Option<&FastPath> {
+        self.totals.fast_path.as_deref()
     }
 
     /// Returns how much later the topic must be measured again to have rates.

@@ -24,6 +24,7 @@ use super::route::Route;
 use super::target::Topic;
 use super::visit;
 use crate::call::{Answer, Call, Listing};
+use crate::catalog::Origin;
 use crate::error::Refusal;
 use crate::member::Member;
 use crate::pulsar::count_partitions;
@@ -34,6 +35,12 @@ const OWNER_POLL: Duration = Duration::from_millis(50);
 
 /// How long a change waits while JetStream is full. With [`OWNER_TIMEOUT`] it fits a request's 30 s.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The query parameter that marks a schema request as redirected to the home of a non-persistent topic.
+///
+/// A node of an earlier release sends every schema request to the home of the persistent topic, and keeps
+/// the query. So a marked request that needs another redirect has come back from such a node.
+const REDIRECTED: &str = "peltonRedirected";
 
 /// A logical shard, an encoded [`Call`] and the way back for its [`Answer`].
 pub(crate) type IncomingCall = (u32, Vec<u8>, ReplyTo<Vec<u8>>);
@@ -91,11 +98,16 @@ impl Node {
         restricted_to: Option<String>,
     ) -> Result<Context> {
         let topic = route.topic(&head.method, &request)?;
-        if matches!(path, ["admin", ..]) && !head.method.is_safe() {
+        if matches!(path, ["admin", ..]) && route.may_write(&head.method) {
             self.wait_for_space().await?;
         }
         let cx = match &topic {
             Some(topic) => {
+                let mut target = head
+                    .uri
+                    .path_and_query()
+                    .map_or("/", |it| it.as_str())
+                    .to_owned();
                 let shard = match TopicPath::parse(topic) {
                     Ok(it) if !matches!(path, ["admin", _, "schemas", ..]) => {
                         self.member.find_shard(&it).await?
@@ -107,11 +119,16 @@ impl Node {
                                 .front_context(&self.member, Request::of_query(""), None);
                         // After a failure, the handler tries again once the shard has an owner.
                         let subject = schemas::subject(front.shared(), it.clone()).await;
-                        self.member.home_of(&subject.unwrap_or(it).name)
+                        let subject = subject.unwrap_or(it);
+                        let home = self.member.home_of(&subject.name);
+                        if !subject.persistent {
+                            self.mark_redirect(&mut target, &request, home, &subject.name)?;
+                        }
+                        home
                     }
                     Err(_) => self.member.home_of(topic),
                 };
-                let shard = self.local_shard(shard, topic, head, is_tls).await?;
+                let shard = self.local_shard(shard, topic, &target, is_tls).await?;
                 let cx = self.hosted.shard_context(shard, request, restricted_to);
                 cx.ok_or_else(|| {
                     HttpError::unavailable(format!("logical shard {shard} is changing its owner"))
@@ -146,12 +163,31 @@ impl Node {
         Ok(())
     }
 
-    /// Fails with a redirect if another node serves the topic.
+    /// Adds [`REDIRECTED`] to the path and query of a request. Fails instead of redirecting it again.
+    fn mark_redirect(
+        &self,
+        target: &mut String,
+        request: &Request,
+        home: u32,
+        topic: &str,
+    ) -> Result<()> {
+        if request.query(REDIRECTED)?.is_none() {
+            let separator = if target.contains('?') { '&' } else { '?' };
+            target.push_str(&format!("{separator}{REDIRECTED}=true"));
+        } else if self.member.locate(home, topic).is_ok_and(|it| !it.is_local) {
+            return Err(HttpError::unavailable(format!(
+                "the owner of logical shard {home} did not take this request about {topic}: it has changed, or runs an earlier release; try again, and finish any upgrade"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Fails with a redirect to the path and query `target` if another node serves the topic.
     async fn local_shard(
         &self,
         shard: u32,
         topic: &str,
-        head: &Parts,
+        target: &str,
         is_tls: bool,
     ) -> Result<u32> {
         let deadline = time::Instant::now() + OWNER_TIMEOUT;
@@ -161,7 +197,6 @@ impl Node {
                 Ok(owner) => {
                     let admin = owner.endpoints.admin_url.unwrap_or_default();
                     let admin = admin.replacen("http:", if is_tls { "https:" } else { "http:" }, 1);
-                    let target = head.uri.path_and_query().map_or("/", |it| it.as_str());
                     return Err(HttpError::redirect(
                         owner.shard,
                         &format!("{admin}{target}"),
@@ -177,7 +212,7 @@ impl Node {
     }
 
     async fn answer(&self, shard: u32, encoded: &[u8]) -> std::result::Result<Value, Refusal> {
-        let invalid = || Refusal::not_ready("the owner does not know this call; upgrade all nodes");
+        let invalid = crate::call::unknown;
         let failed = |error: HttpError| Refusal::not_ready(error.into_reason());
         let decoded = serde_json::from_slice(encoded).map_err(|_| invalid())?;
         let (query, restricted_to) = match &decoded {
@@ -204,7 +239,11 @@ impl Node {
             Call::ImportSchema { topic, schema } => {
                 let topic = TopicPath::parse(&topic)?;
                 let schema = serde_json::from_value(schema).map_err(|_| invalid())?;
-                json!(catalog.import_schema(topic, schema).await??)
+                json!(
+                    catalog
+                        .register_schema(topic, schema, Origin::DeadLetter)
+                        .await?
+                )
             }
             Call::Topics => {
                 let mut deletions = shared.router.recent_deletions();
@@ -228,10 +267,15 @@ impl Node {
                 topic,
                 schema,
                 role,
+                is_trial,
             } => {
                 let topic = TopicPath::parse(&topic)?;
                 let schema = serde_json::from_value(schema).map_err(|_| invalid())?;
-                json!(catalog.admit_schema(topic, schema, role).await??)
+                // A reservation is not kept for another node, which may fail before it ends it.
+                json!(match is_trial {
+                    true => catalog.check_schema(topic, schema, role).await?.version,
+                    false => catalog.admit_schema(topic, schema, role, None).await?,
+                })
             }
             Call::Step { topic, step } => {
                 let step = serde_json::from_value(step).map_err(|_| invalid())?;

@@ -136,6 +136,16 @@ pub(super) fn number(text: &str) -> Result<u64> {
         .map_err(|_| HttpError::invalid(format!("{text:?} is not a non-negative integer")))
 }
 
+/// Parses Unix milliseconds. A time before 1970 precedes every message, as 0 does.
+pub(super) fn time(text: &str) -> Result<u64> {
+    match text.parse::<i64>() {
+        Ok(..0) => Ok(0),
+        _ => (text.parse()).map_err(|_| {
+            HttpError::invalid(format!("{text:?} is not a time in Unix milliseconds"))
+        }),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -71,6 +71,7 @@ pub(super) struct Route<'a> {
     error: Option<HttpError>,
     namespace: Option<Namespace<'a>>,
     is_untimed: bool,
+    is_read_only: bool,
 }
 
 impl<'a> Route<'a> {
@@ -85,6 +86,7 @@ impl<'a> Route<'a> {
             error: None,
             namespace: None,
             is_untimed: false,
+            is_read_only: false,
         }
     }
 
@@ -123,6 +125,18 @@ impl<'a> Route<'a> {
 
     pub(super) fn is_untimed(&self) -> bool {
         self.is_untimed
+    }
+
+    /// Declares that the handlers change nothing, whatever their method.
+    pub(super) fn read_only(mut self) -> Self {
+        self.is_read_only = true;
+        self
+    }
+
+    /// Returns whether a request with this method can change anything.
+    pub(super) fn may_write(&self, method: &Method) -> bool {
+        let has_handler = (self.handlers.iter()).any(|it| it.0.contains(&method.as_str()));
+        has_handler && !method.is_safe() && !self.is_read_only
     }
 
     /// Fails every authorized request with `error`.

@@ -179,18 +179,21 @@ fn schema<'a>(ns: Namespace<'a>, path: &[&'a str]) -> Route<'a> {
     let [local, ref rest @ ..] = *path else {
         return route.fail(unknown(path));
     };
-    let topic = move |cx| async move {
-        schemas::resolve(Topic::resolve(cx, Domain::Persistent, ns, local).await?).await
-    };
+    let named = move |cx| Topic::resolve(cx, Domain::Persistent, ns, local);
+    let topic = move |cx| async move { schemas::resolve(named(cx).await?).await };
+    let exact = move |cx| async move { schemas::resolve_exactly(named(cx).await?).await };
     let route = match *rest {
         ["schema"] => route
             .get(on(topic, |it| schemas::get(it, None)))
             .post(on(topic, schemas::upload))
-            .delete(on(topic, schemas::delete)),
+            .delete(on(exact, schemas::delete)),
         ["schemas"] => route.get(on(topic, schemas::list)),
-        // These two change nothing.
-        ["version"] => Route::new(any_right(ns)).post(on(topic, schemas::version)),
-        ["compatibility"] => Route::new(any_right(ns)).post(on(topic, schemas::compatibility)),
+        ["version"] => Route::new(any_right(ns))
+            .post(on(topic, schemas::version))
+            .read_only(),
+        ["compatibility"] => Route::new(any_right(ns))
+            .post(on(topic, schemas::compatibility))
+            .read_only(),
         ["schema", version] => route.get(on(topic, move |it| schemas::get(it, Some(version)))),
         _ => route.fail(unknown(rest)),
     };
@@ -296,7 +299,7 @@ fn subscription<'a>(
     match *path {
         ["position", n] => route.get(on(single, move |it| messages::peek(it, n))),
         ["expireMessages"] => route.post(on(single, subscriptions::expire_through)),
-        ["analyzeBacklog"] => route.post(on(sub, backlog::analyze)),
+        ["analyzeBacklog"] => route.post(on(sub, backlog::analyze)).read_only(),
         ["explain"] => route.get(on(single, explain::subscription)),
         ["dispatchRate"] => route
             .get(on(sub, rates::get_subscription))
@@ -400,6 +403,34 @@ mod tests {
             let route = find(&Vec::from_iter(path.split('/')));
             let found = route.topic(&method.parse().unwrap(), &query).ok();
             assert_eq!(found, Some(expected.map(String::from)), "{request}");
+        }
+    }
+
+    #[test]
+    fn only_a_change_needs_space_in_a_cluster() {
+        for (request, expected) in [
+            ("GET /admin/v2/schemas/a/b/t/schema", false),
+            ("POST /admin/v2/schemas/a/b/t/schema", true),
+            ("POST /admin/v2/schemas/a/b/t/version", false),
+            ("POST /admin/v2/schemas/a/b/t/compatibility", false),
+            (
+                "POST /admin/v2/persistent/a/b/t/subscription/s/analyzeBacklog",
+                false,
+            ),
+            (
+                "POST /admin/v2/persistent/a/b/t/subscription/s/skip_all",
+                true,
+            ),
+            ("DELETE /admin/v2/persistent/a/b/t", true),
+            ("DELETE /admin/v2/persistent/a/b/t/stats", false),
+        ] {
+            let (method, path) = request.split_once(" /").unwrap();
+            let route = find(&Vec::from_iter(path.split('/')));
+            assert_eq!(
+                route.may_write(&method.parse().unwrap()),
+                expected,
+                "{request}"
+            );
         }
     }
 

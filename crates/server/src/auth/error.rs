@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use pelton_shard::text::without_secrets;
+use pelton_shard::text::{HIDDEN_PATH, shown_path};
 
 pub(super) const CERTIFICATE_VERSION: &str = "the certificate is X.509 version 1 or 2, but version 3 is required; \
     issue it again with an extension, for example by giving `openssl x509 -req` an -extfile with a subjectAltName";
@@ -13,8 +13,10 @@ pub(super) const CERTIFICATE_VERSION: &str = "the certificate is X.509 version 1
 #[non_exhaustive]
 #[expect(missing_docs, reason = "each variant is described by its message")]
 pub enum ConfigError {
-    #[error("cannot load {}: {source}", without_secrets(&path.to_string_lossy()))]
+    #[error("cannot load {}: {source}", path.display())]
     File { path: PathBuf, source: FileError },
+    #[error("cannot load the {0}: {HIDDEN_PATH}")]
+    HiddenPath(&'static str),
     #[error("TLS requires both --tls-cert and --tls-key")]
     IncompleteTls,
     #[error(
@@ -65,10 +67,14 @@ pub enum FileError {
 }
 
 impl FileError {
-    pub(super) fn in_file(self, path: &Path) -> ConfigError {
-        ConfigError::File {
-            path: path.to_owned(),
-            source: self,
+    /// `what` is the expected content of the file, which stands for a path that cannot be shown.
+    pub(super) fn in_file(self, what: &'static str, path: &Path) -> ConfigError {
+        match shown_path(path) {
+            Some(path) => ConfigError::File {
+                path: path.into(),
+                source: self,
+            },
+            None => ConfigError::HiddenPath(what),
         }
     }
 }
@@ -86,6 +92,8 @@ pub(crate) enum AuthError {
     MissingCertificate,
     #[error("client certificate authentication is not enabled")]
     CertificatesDisabled,
+    #[error("the token is empty")]
+    EmptyToken,
     #[error("malformed JWT")]
     MalformedToken,
     #[error("token is not signed by a trusted key")]

@@ -15,10 +15,12 @@ mod tls;
 mod token;
 mod x509;
 
+use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use pelton_shard::text::{REDACTED, shown_path};
 use pelton_shard::{Clock, ReplyFrom};
 use rustls::ServerConfig;
 
@@ -37,7 +39,7 @@ use authenticator::{Authenticator, Methods};
 const ANY_ROLE: &str = "*";
 
 /// TLS and access control settings. The default enables neither TLS nor authentication.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct SecurityOptions {
     /// The server's certificate chain, PEM.
     pub tls_cert: Option<PathBuf>,
@@ -63,6 +65,30 @@ pub struct SecurityOptions {
     pub allowed_hosts: Vec<String>,
     /// Limits metrics, diagnostics and lists to the namespaces in which the caller has a right.
     pub restrict_metrics: bool,
+}
+
+/// Hides a secret that was given in place of its path.
+impl fmt::Debug for SecurityOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shown = |path: &Option<PathBuf>| {
+            path.as_deref()
+                .map(|it| shown_path(it).unwrap_or_else(|| REDACTED.to_owned()))
+        };
+        f.debug_struct("SecurityOptions")
+            .field("tls_cert", &shown(&self.tls_cert))
+            .field("tls_key", &shown(&self.tls_key))
+            .field("tls_client_ca", &shown(&self.tls_client_ca))
+            .field("token_secret", &shown(&self.token_secret))
+            .field("token_public_key", &shown(&self.token_public_key))
+            .field("password_file", &shown(&self.password_file))
+            .field("token_audience", &self.token_audience)
+            .field("token_issuer", &self.token_issuer)
+            .field("anonymous_role", &self.anonymous_role)
+            .field("superuser_roles", &self.superuser_roles)
+            .field("allowed_hosts", &self.allowed_hosts)
+            .field("restrict_metrics", &self.restrict_metrics)
+            .finish()
+    }
 }
 
 /// The loaded security configuration.
@@ -143,5 +169,24 @@ impl Security {
                 let is_anonymous = self.options.anonymous_role.as_ref() == Some(&principal.role);
                 roles.any(|role| (role == ANY_ROLE && !is_anonymous) || *role == principal.role)
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_hides_a_secret_in_place_of_its_path() {
+        let options = SecurityOptions {
+            token_secret: Some("00ff17c2".into()),
+            ..SecurityOptions::default()
+        };
+        let error = Security::start(options.clone(), Clock::new()).unwrap_err();
+        let text = format!("{options:?} {error:?}");
+        assert!(
+            text.contains("token secret") && !text.contains("00ff"),
+            "{text}"
+        );
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct Passwords(BTreeMap<String, String>);
 impl Passwords {
     /// A file without users is valid, because that is how the last user is revoked.
     pub(super) fn load(path: &Path) -> Result<Passwords, ConfigError> {
-        let passwords = files::load(path, Passwords::parse)?;
+        let passwords = files::load("password file", path, Passwords::parse)?;
         if passwords.0.is_empty() {
             pelton_shard::log!(
                 WARN,

@@ -12,6 +12,9 @@ use rustls::{CertificateError, ServerConfig};
 use super::SecurityOptions;
 use super::error::{CERTIFICATE_VERSION, ConfigError, FileError};
 
+const CHAIN: &str = "TLS certificate";
+const CLIENT_CA: &str = "CA certificates of clients";
+
 /// Returns `None` if TLS is not configured.
 pub(super) fn server_config(
     options: &SecurityOptions,
@@ -25,14 +28,14 @@ pub(super) fn server_config(
     let client_verifier = match &options.tls_client_ca {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(path) => {
-            let roots = tls::read_roots(path).map_err(in_file(path))?;
+            let roots = tls::read_roots(path).map_err(in_file(CLIENT_CA, path))?;
             WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider))
                 .build()
-                .map_err(in_file(path))?
+                .map_err(in_file(CLIENT_CA, path))?
         }
     };
-    let key = tls::read_private_key(key_path).map_err(in_file(key_path))?;
-    let chain = tls::read_certificates(cert_path).map_err(in_file(cert_path))?;
+    let key = tls::read_private_key(key_path).map_err(in_file("TLS private key", key_path))?;
+    let chain = tls::read_certificates(cert_path).map_err(in_file(CHAIN, cert_path))?;
     ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider supports them")
@@ -43,11 +46,11 @@ pub(super) fn server_config(
             true => FileError::CertificateVersion,
             false => FileError::KeyPair(error),
         })
-        .map_err(in_file(cert_path))
+        .map_err(in_file(CHAIN, cert_path))
 }
 
-fn in_file<E: Into<FileError>>(path: &Path) -> impl FnOnce(E) -> ConfigError {
-    move |error| error.into().in_file(path)
+fn in_file<E: Into<FileError>>(what: &'static str, path: &Path) -> impl FnOnce(E) -> ConfigError {
+    move |error| error.into().in_file(what, path)
 }
 
 /// Converts the error of a connection, with a remedy for a client certificate of an old version.

@@ -22,7 +22,7 @@ const SECRET_BYTES_MIN: usize = 32;
 /// # Errors
 /// The file is unreadable or too short.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, ConfigError> {
-    files::load(path, |secret| match secret.len() {
+    files::load("token secret", path, |secret| match secret.len() {
         len @ ..SECRET_BYTES_MIN => Err(FileError::ShortSecret {
             len,
             min: SECRET_BYTES_MIN,
@@ -116,7 +116,7 @@ impl TokenVerifier {
             keys.extend(secret_keys(&read_secret(path)?));
         }
         if let Some(path) = &options.token_public_key {
-            keys.push(files::load(path, x509::public_key)?);
+            keys.push(files::load("public key of tokens", path, x509::public_key)?);
         }
         let (audience, issuer) = (
             options.token_audience.as_deref(),
@@ -156,6 +156,9 @@ impl TokenVerifier {
     pub(super) fn verify(&self, token: &[u8], now_ms: u64) -> AuthResult {
         // Clients send token files verbatim, with any byte order mark and line ending.
         let token = text::decode(token).map_err(|_| AuthError::MalformedToken)?;
+        if token.trim().is_empty() {
+            return Err(AuthError::EmptyToken);
+        }
         for (key, validation) in &self.0 {
             match decode(token.trim(), key, validation) {
                 Err(AuthError::InvalidSignature) => {}

@@ -34,7 +34,10 @@ impl<'a> ViewChanges<'a> {
     /// would keep every message for ever.
     pub(super) fn plan(&mut self, path: &'a TopicPath, topic: &FoundTopic, has_threshold: bool) {
         let has_view = (topic.subscriptions.iter()).any(|it| it == COMPACTION_SUBSCRIPTION);
-        let properties = topic.properties.get(COMPACTION_SUBSCRIPTION);
+        let properties = topic
+            .subscription_settings
+            .properties
+            .get(COMPACTION_SUBSCRIPTION);
         if has_threshold && !has_view {
             self.create.push((path, topic.id));
         } else if !has_threshold && properties.is_some_and(|it| it.contains_key(AWAITS_JOB)) {

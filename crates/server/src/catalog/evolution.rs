@@ -1,12 +1,18 @@
 //! Compatibility strategies, which decide whether a topic's schema may change.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
 use pelton_wire::SchemaType;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::avro::{can_read, parse};
+use super::avro::{Budget, can_read, parse};
 
 pub(crate) const STRATEGY_POLICY: &str = "schemaCompatibilityStrategy";
+
+/// The steps that a check spends on each earlier version, however small it is.
+const VERSION_STEPS: usize = 100;
 
 /// Pulsar's `SchemaCompatibilityStrategy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,29 +117,57 @@ impl Strategy {
             Strategy::ForwardTransitive => (false, true, usize::MAX),
             Strategy::FullTransitive => (true, true, usize::MAX),
         };
-        if is_avro(kind) {
-            parse(schema.data).map_err(|it| refuse(&format!("the schema is not valid: {it}")))?;
-        }
-        for (version, old) in earlier.take_while(|it| it.1.kind == kind).take(versions) {
-            for [new, old] in avro_parts(schema, old).map_err(|it| refuse(&it))? {
-                let new =
-                    parse(new).map_err(|it| refuse(&format!("the schema is not valid: {it}")))?;
-                let old = parse(old)
-                    .map_err(|it| refuse(&format!("version {version} is not valid: {it}")))?;
-                if is_backward && let Err(cause) = can_read(&new, &old) {
-                    let cause =
-                        format!("the schema cannot read data of version {version}: {cause}");
-                    return Err(refuse(&cause));
-                }
-                if is_forward && let Err(cause) = can_read(&old, &new) {
-                    let cause =
-                        format!("version {version} cannot read data of the schema: {cause}");
-                    return Err(refuse(&cause));
-                }
+        let earlier = earlier.take_while(|it| it.1.kind == kind).take(versions);
+        let mut budget = Budget::default();
+        compare(schema, earlier, is_backward, is_forward, &mut budget).map_err(|cause| {
+            // A check that has run out of steps has not found the schema to be invalid or incompatible.
+            match budget.check() {
+                Ok(()) => refuse(&cause),
+                Err(limit) => refuse(&format!("the schema is too complex to check: {limit}")),
+            }
+        })
+    }
+}
+
+/// Checks that `schema` is valid, and compatible with each earlier version in the given directions.
+fn compare<'a>(
+    schema: Definition<'_>,
+    earlier: impl Iterator<Item = (u64, Definition<'a>)>,
+    is_backward: bool,
+    is_forward: bool,
+    budget: &mut Budget,
+) -> Result<(), String> {
+    let invalid = |cause| format!("the schema is not valid: {cause}");
+    // The definitions in `schema`, so that each is parsed only once.
+    let mut parsed = BTreeMap::new();
+    if is_avro(schema.kind) {
+        parsed.insert(schema.data, parse(schema.data, budget).map_err(invalid)?);
+    }
+    for (version, old) in earlier {
+        // Finding the parts compares their bytes, and searches the properties of both schemas.
+        budget.begin("reading a version");
+        let properties = schema.properties.len() + old.properties.len();
+        budget.spend(VERSION_STEPS + old.data.len() / 1_024 + properties)?;
+        for (new, old) in avro_parts(schema, old)? {
+            let new = match parsed.entry(new) {
+                Entry::Occupied(entry) => entry.into_mut(),
+                Entry::Vacant(entry) => entry.insert(parse(new, budget).map_err(invalid)?),
+            };
+            let old =
+                parse(old, budget).map_err(|it| format!("version {version} is not valid: {it}"))?;
+            if is_backward && let Err(cause) = can_read(new, &old, budget) {
+                return Err(format!(
+                    "the schema cannot read data of version {version}: {cause}"
+                ));
+            }
+            if is_forward && let Err(cause) = can_read(&old, new, budget) {
+                return Err(format!(
+                    "version {version} cannot read data of the schema: {cause}"
+                ));
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Clients describe all three in Avro's schema language.
@@ -141,11 +175,17 @@ fn is_avro(kind: SchemaType) -> bool {
     [SchemaType::Avro, SchemaType::Json, SchemaType::Protobuf].contains(&kind)
 }
 
+/// A new definition and an old one.
+type Pair<'n, 'o> = (&'n [u8], &'o [u8]);
+
 /// Pairs the Avro definitions in two schemas of one type. Fails if anything else has changed.
-fn avro_parts<'a>(new: Definition<'a>, old: Definition<'a>) -> Result<Vec<[&'a [u8]; 2]>, String> {
+fn avro_parts<'n, 'o>(
+    new: Definition<'n>,
+    old: Definition<'o>,
+) -> Result<Vec<Pair<'n, 'o>>, String> {
     let kind = new.kind;
     if is_avro(kind) {
-        return Ok(vec![[new.data, old.data]]);
+        return Ok(vec![(new.data, old.data)]);
     }
     // For a type without a definition, Python's client sends `null` and the others send nothing.
     if [new.data, old.data]
@@ -163,7 +203,7 @@ fn avro_parts<'a>(new: Definition<'a>, old: Definition<'a>) -> Result<Vec<[&'a [
         match new.type_of(side) {
             it if it != old.type_of(side) => return Err(format!("the {side} has another type")),
             _ if new_sides[at] == old_sides[at] => {}
-            b"AVRO" | b"JSON" | b"PROTOBUF" => parts.push([new_sides[at], old_sides[at]]),
+            b"AVRO" | b"JSON" | b"PROTOBUF" => parts.push((new_sides[at], old_sides[at])),
             _ => {
                 return Err(format!(
                     "changes to a {side} of this {side}.schema.type cannot be checked"
@@ -190,7 +230,6 @@ pub(crate) fn split_key_value(mut data: &[u8]) -> Option<[&[u8]; 2]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::avro::DEFINITION_BYTES_MAX;
 
     fn record(fields: &str) -> String {
         format!(r#"{{"type":"record","name":"R","fields":[{fields}]}}"#)
@@ -296,13 +335,26 @@ mod tests {
 
     #[test]
     fn a_huge_definition_is_refused_only_where_it_would_be_compared() {
-        let padding = " ".repeat(DEFINITION_BYTES_MAX);
+        let padding = " ".repeat(256 << 10);
         assert!(
             check(Strategy::Full, &[&padding])
                 .unwrap_err()
                 .contains("exceeds")
         );
         assert_eq!(check(Strategy::Undefined, &[&padding]), Ok(()));
+    }
+
+    #[test]
+    fn a_transitive_check_has_one_limit_for_all_versions() {
+        let fields = (0..1_000).map(|n| format!(r#"{{"name":"field{n}","type":"int"}}"#));
+        let fields = Vec::from_iter(fields).join(",");
+        let versions = vec![fields.as_str(); 1_000];
+        assert_eq!(check(Strategy::FullTransitive, &versions[..40]), Ok(()));
+        assert_eq!(check(Strategy::Full, &versions), Ok(()));
+        let error = check(Strategy::FullTransitive, &versions).unwrap_err();
+        let expected =
+            "too complex to check: comparing it with the earlier versions exceeds 4000000";
+        assert!(error.contains(expected), "{error}");
     }
 
     #[test]

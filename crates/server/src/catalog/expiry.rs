@@ -134,6 +134,7 @@ impl Worker {
         self.shards.unsubscribe(topics, |it| expired.contains(it))?;
         for name in &expired {
             self.reset_expiry(topics, name);
+            self.forget_subscription(topic, name)?;
             log!(
                 INFO,
                 "subscription_expired",

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 
 use arc_swap::Guard;
 use crossbeam_channel::{Sender, unbounded};
 use pelton_shard::broker::{Resource, check_name};
-use pelton_shard::partition::Inherited;
 use pelton_shard::{Kv, ReplyFrom, Runtime, log, reply, spawn_named};
 use serde_json::Value;
 
@@ -25,14 +24,14 @@ use super::quotas::{QuotaType, Quotas};
 use super::replicated::Replicated;
 use super::rights::Rights;
 use super::schema_policies::VALIDATION_POLICY;
-use super::schemas::{StoredSchema, VersionedSchema};
+use super::schemas::{Origin, StoredSchema, VersionedSchema};
 use super::store::Store;
 use super::throttle::PUBLISH_RATE_POLICY;
 use super::{CatalogOptions, Published, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::properties::Properties;
-use crate::topic::{Role, TopicPath};
+use crate::topic::TopicPath;
 
 /// The result of a queued request. Dropping it does not cancel the request.
 type Pending<T> = ReplyFrom<Result<T, Refusal>>;
@@ -92,43 +91,6 @@ impl Catalog {
         self.published.any_partitioned.load(Ordering::Acquire)
     }
 
-    /// Checks that a client may attach with its schema, and returns the version of a producer's.
-    /// `exists` is true if the topic exists or the client may create it.
-    pub(crate) fn admit(
-        &self,
-        topic: TopicPath,
-        exists: bool,
-        schema: Option<(StoredSchema, Role)>,
-    ) -> Pending<Option<u64>> {
-        self.call(Reach::of(&topic.name), move |worker| {
-            worker.admit_client(&topic, exists)?;
-            let takes_room =
-                worker.topic_limit(&topic).is_some() && !worker.shards.exists(&topic)?;
-            worker.check_topic_room(&topic, takes_room.into())?;
-            let version =
-                schema.map_or(Ok(None), |(it, role)| worker.admit_schema(&topic, it, role))?;
-            if takes_room {
-                worker.create_missing(&[topic], &Inherited::default())?;
-            }
-            Ok(version)
-        })
-    }
-
-    /// Checks the schema of a client that another shard has admitted to a partition, and returns the
-    /// version of a producer's.
-    pub(crate) fn admit_schema(
-        &self,
-        topic: TopicPath,
-        schema: StoredSchema,
-        role: Role,
-    ) -> Pending<Option<u64>> {
-        self.call(Reach::of(&topic.name), move |worker| {
-            // The topic may have been deleted since, and must not leave a schema behind.
-            worker.partitions.admit(&topic, true)?;
-            worker.admit_schema(&topic, schema, role)
-        })
-    }
-
     /// Counts a new producer of a topic. The producer must wait for the verdict, if there is one;
     /// without any policies there is none.
     pub(crate) fn admit_producer(&self, topic: TopicPath) -> (ProducerPermit, Option<Pending<()>>) {
@@ -148,26 +110,23 @@ impl Catalog {
         })
     }
 
-    /// Returns the version of a schema, registering it if it is new. It is a producer's unless `is_upload`.
-    pub(crate) fn register_schema(
+    /// Returns the version of a schema that is not a consumer's, registering it if it is new.
+    pub(crate) async fn register_schema(
         &self,
         topic: TopicPath,
         schema: StoredSchema,
-        is_upload: bool,
-    ) -> Pending<u64> {
-        self.call(Reach::of(&topic.name), move |worker| {
-            worker.check_namespace(topic.namespace())?;
-            if worker.partitions.count(&topic.name) == 0 {
-                check_name(Resource::Topic, &topic.name)?;
+        origin: Origin,
+    ) -> Result<u64, Refusal> {
+        let version = self.call_unreserved(topic, move |worker, topic| {
+            if !matches!(origin, Origin::DeadLetter) {
+                worker.check_namespace(topic.namespace())?;
+                if worker.partitions.count(&topic.name) == 0 {
+                    check_name(Resource::Topic, &topic.name)?;
+                }
             }
-            if !is_upload {
-                return worker.auto_register(&topic, schema);
-            }
-            let strategy = worker.policies.schema_strategy(&topic);
-            worker
-                .schemas
-                .register(&worker.store, &topic, schema, strategy)
-        })
+            worker.register_schema(topic, &schema, origin)
+        });
+        Ok((version.await?).expect("only a consumer's schema can stay unregistered"))
     }
 
     /// Returns the topic's strategy, and what registering a schema would find: its version, `None` if
@@ -456,6 +415,11 @@ impl Catalog {
                 None => worker.purge_topic_records(&name, false),
             }
         })
+    }
+
+    /// Returns a sender of jobs that does not keep the thread running.
+    pub(super) fn weak_jobs(&self) -> Weak<Sender<Job>> {
+        Arc::downgrade(&self.jobs)
     }
 
     pub(super) fn call<T: Send + 'static>(

@@ -11,12 +11,12 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::Worker;
-use super::intents::{Intent, Siblings};
+use super::intents::Intent;
 use super::peer::{Query, Step};
 use super::placement::{Fence, Spread};
 use super::queue::Reach;
 use super::skip::Target;
-use crate::call::Call;
+use crate::call::{Call, is_unknown};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -88,12 +88,18 @@ impl Worker {
         let mut sent = None;
         // Twice, because clients may subscribe while the partitions are created.
         for _ in 0..2 {
-            let subscriptions = self.inherited(topic, from)?.subscriptions().clone();
+            let inherited = self.inherited(topic, from)?;
+            let subscriptions = inherited.subscriptions().clone();
             if sent.as_ref() != Some(&subscriptions) {
                 let mut record = self.placement().get(&topic.name);
                 if std::mem::replace(&mut record.partitions, to) == 0 {
                     record.incarnation = record.step + 1;
                 }
+                let settings = inherited
+                    .subscription_settings()
+                    .cloned()
+                    .unwrap_or_default();
+                let intent = Intent::Grow { from, to, settings };
                 self.send_step(topic, record, &intent, sent.insert(subscriptions))?;
             }
         }
@@ -159,21 +165,6 @@ impl Worker {
         (self.intents).insert(&self.store, &topic.name, Intent::Sync, Vec::new())
     }
 
-    /// Reads what a partition will inherit from other shards after its deletion, so that it comes back
-    /// even if they are down by then.
-    pub(super) fn read_siblings(&mut self, topic: &TopicPath) -> Result<Option<Siblings>, Refusal> {
-        let record = self.placement().get(&topic.parent);
-        if record.partitions == 0 || !topic.persistent || !self.partitions.contains(topic) {
-            return Ok(None);
-        }
-        let query = Query::Subscriptions(self.partitions.count(&topic.parent));
-        let each: Vec<Vec<String>> = self.ask_peers(&TopicPath::parse(&topic.parent)?, &query)?;
-        Ok(Some(Siblings {
-            step: record.step,
-            subscriptions: each.into_iter().flatten().collect(),
-        }))
-    }
-
     pub(super) fn plan_skip_elsewhere(
         &mut self,
         topic: &TopicPath,
@@ -209,8 +200,14 @@ impl Worker {
             topic: topic.name.clone(),
             query: json!(query),
         };
-        let answers: Vec<Vec<T>> = self.call_peers(topic, &call)?;
-        Ok(answers.into_iter().flatten().collect())
+        let mut all = Vec::new();
+        for answer in self.call_peers::<Vec<T>>(topic, &call)? {
+            match answer {
+                Err(refusal) if query.is_optional() && is_unknown(&refusal) => {}
+                answer => all.extend(answer?),
+            }
+        }
+        Ok(all)
     }
 
     fn send_step(
@@ -236,7 +233,7 @@ impl Worker {
             topic: topic.name.clone(),
             step,
         };
-        self.call_peers::<()>(topic, &call).map(drop)
+        self.call_peers::<()>(topic, &call)?.into_iter().collect()
     }
 
     /// A takeover waits for no other shard, which may be starting too.
@@ -252,7 +249,7 @@ impl Worker {
         &mut self,
         topic: &TopicPath,
         call: &Call,
-    ) -> Result<Vec<T>, Refusal> {
+    ) -> Result<Vec<Result<T, Refusal>>, Refusal> {
         let Some(member) = self.placement().member().cloned() else {
             return Ok(Vec::new());
         };
@@ -264,6 +261,7 @@ impl Worker {
                     .map(|_| served.push(shard)),
             );
         }
-        unserved.and(self.pause_until(&Reach::of(&topic.name), member.call_each(served, call)))
+        let answers = self.pause_until(&Reach::of(&topic.name), member.answers(served, call));
+        unserved.map(|()| answers)
     }
 }

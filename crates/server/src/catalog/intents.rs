@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use pelton_shard::broker::SubscriptionSettings;
 use serde::{Deserialize, Serialize};
 
 use super::placement::Fence;
 use super::skip::Target;
 use super::store::{Snapshot, Store};
-use super::subscription_settings::SubscriptionSettings;
 use crate::error::Refusal;
 use crate::registry::Claim;
 
@@ -25,6 +25,8 @@ pub(super) enum Intent {
     Grow {
         from: u32,
         to: u32,
+        /// Set only in a [step](super::peer::Step), where nodes of earlier releases expect the settings
+        /// of its subscriptions. The home reads them from the partitions for each attempt.
         #[serde(default, skip_serializing_if = "SubscriptionSettings::is_empty")]
         settings: SubscriptionSettings,
     },
@@ -63,6 +65,9 @@ pub(super) struct Siblings {
     /// The topic's step before they were read. A later one may have changed them.
     pub(super) step: u64,
     pub(super) subscriptions: BTreeSet<String>,
+    /// The settings that those partitions have in common. Earlier releases did not store them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) settings: Option<SubscriptionSettings>,
 }
 
 /// Unfinished operations by topic, each with the fences that keep clients out until it is done.
@@ -116,6 +121,7 @@ mod tests {
     fn the_records_of_earlier_releases_decode_whole() {
         for stored in [
             r#"{"grow":{"from":1,"to":2}}"#,
+            r#"{"grow":{"from":1,"to":2,"settings":{"rates":{},"properties":{"s":{"k":"v"}}}}}"#,
             r#"{"delete":{"partitions":2,"keep_schema":true}}"#,
             r#"{"delete":{"partitions":0,"keep_schema":true,"siblings":{"step":4,"subscriptions":["s"]}}}"#,
             r#"{"subscribe":{"name":"s","earliest":true}}"#,

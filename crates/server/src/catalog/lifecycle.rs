@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use pelton_shard::broker::storage::Durability;
-use pelton_shard::broker::{InitialPosition, Resource, SkipTo, check_name};
+use pelton_shard::broker::{InitialPosition, Resource, SkipTo, SubscriptionSettings, check_name};
 use pelton_shard::log;
 use pelton_shard::partition::Inherited;
 use pelton_wire::ServerError;
@@ -19,7 +19,6 @@ use super::intents::{Intent, Siblings};
 use super::peer::Query;
 use super::policies::is_dead_letter_target;
 use super::queue::Reach;
-use super::subscription_settings::SubscriptionSettings;
 use super::{Worker, unfinished};
 use crate::error::Refusal;
 use crate::registry::Claim;
@@ -180,16 +179,15 @@ impl Worker {
                     return Err(no_topic(topic));
                 }
                 let elsewhere = self.subscriptions_elsewhere(topic, count)?;
-                let mut lacking = Vec::from_iter(elsewhere.into_iter().map(|it| (topic, it)));
-                lacking.extend(found.into_iter().map(|(path, it)| (path, it.subscriptions)));
-                lacking.retain(|(_, existing)| !existing.contains(&name));
-                if lacking.is_empty() {
+                let here = found.iter().map(|(_, it)| &it.subscriptions);
+                if here.chain(&elsewhere).all(|it| it.contains(&name)) {
                     return Ok(Outcome::Exists);
                 }
-                for (path, existing) in lacking {
-                    if let Err(error) = self.check_subscription_room(path, &existing) {
-                        return Ok(Outcome::Full(error.to_string()));
-                    }
+                // The shards cannot be left to check, because a committed operation must not fail.
+                let mut refusals = self.subscription_refusals(&found, &name);
+                refusals.extend(self.ask_peers(topic, &Query::SubscriptionRefusals(name.clone()))?);
+                if let Some(reason) = refusals.into_iter().next() {
+                    return Ok(Outcome::Full(reason));
                 }
                 self.commit(topic, Intent::Subscribe { name, earliest }, Vec::new())
             }
@@ -347,7 +345,10 @@ impl Worker {
             true => self.inherited(&topic, count)?,
             false => self.inherited_here(&topic, count)?,
         };
-        inherited.add_subscriptions(siblings.into_iter().flat_map(|it| it.subscriptions));
+        if let Some(siblings) = siblings {
+            inherited.add_subscriptions(siblings.subscriptions);
+            inherited.narrow_settings(siblings.settings);
+        }
         if self.placement().get(&topic.name) != before {
             return Err(Refusal::not_ready(
                 "the topic has changed during its repair",
@@ -407,15 +408,7 @@ impl Worker {
         self.check_growth(topic, to)?;
         let from = self.partitions.count(&topic.name);
         self.check_topic_room(topic, to - from)?;
-        let here = SubscriptionSettings::read(&self.shards, &topic.partitions(0..from))?;
-        let mut settings = here.unwrap_or_default();
-        if !settings.is_empty() {
-            let others: Vec<SubscriptionSettings> =
-                self.ask_peers(topic, &Query::SubscriptionSettings)?;
-            settings = others
-                .into_iter()
-                .fold(settings, SubscriptionSettings::intersect);
-        }
+        let settings = SubscriptionSettings::default();
         self.commit(topic, Intent::Grow { from, to, settings }, Vec::new())
     }
 
@@ -475,14 +468,11 @@ impl Worker {
         match intent {
             Intent::Sync => Ok(()),
             Intent::Skip(targets) => self.shards.skip(topic, &targets),
-            Intent::Grow { from, to, settings } => {
+            Intent::Grow { from, to, .. } => {
                 let (new, inherited) = (topic.partitions(from..to), self.inherited(topic, from)?);
                 self.create_missing(&new, &inherited)?;
                 let inherited = self.inherited(topic, from)?;
-                self.in_batches(&new, |it, batch| {
-                    it.shards.catch_up(batch, &inherited)?;
-                    settings.apply(&it.shards, batch)
-                })?;
+                self.in_batches(&new, |it, batch| it.shards.catch_up(batch, &inherited))?;
                 self.in_batches(&topic.partitions(0..to), |it, batch| {
                     it.shards.announce(batch)
                 })?;
@@ -501,11 +491,15 @@ impl Worker {
                     true => InitialPosition::Earliest,
                     false => InitialPosition::Latest,
                 };
-                self.in_batches(&all, |it, batch| it.shards.subscribe(batch, &name, initial))
+                self.in_batches(&all, |it, batch| it.shards.subscribe(batch, &name, initial))?;
+                self.declare_subscription(topic, &name).map(drop)
             }
-            Intent::Unsubscribe { name } => self.in_batches(&all, |it, batch| {
-                it.shards.unsubscribe(batch, |sub| sub == name)
-            }),
+            Intent::Unsubscribe { name } => {
+                self.in_batches(&all, |it, batch| {
+                    it.shards.unsubscribe(batch, |sub| sub == name)
+                })?;
+                self.forget_subscription(topic, &name)
+            }
         }
     }
 
@@ -566,44 +560,6 @@ impl Worker {
             self.schemas.purge(&self.store, &topic.parent)?;
         }
         Ok(())
-    }
-
-    /// What a new partition gets from the first `count`. The rest of its policy comes from its scopes.
-    pub(super) fn inherited(
-        &mut self,
-        topic: &TopicPath,
-        count: u32,
-    ) -> Result<Inherited, Refusal> {
-        let elsewhere = self.subscriptions_elsewhere(topic, count)?;
-        let mut inherited = self.inherited_here(topic, count)?;
-        inherited.add_subscriptions(elsewhere.concat());
-        Ok(inherited)
-    }
-
-    /// Returns the durable subscriptions of each of the first `count` partitions that other shards hold.
-    fn subscriptions_elsewhere(
-        &mut self,
-        topic: &TopicPath,
-        count: u32,
-    ) -> Result<Vec<Vec<String>>, Refusal> {
-        match count {
-            0 => Ok(Vec::new()),
-            _ => self.ask_peers(topic, &Query::Subscriptions(count)),
-        }
-    }
-
-    pub(super) fn inherited_here(
-        &mut self,
-        topic: &TopicPath,
-        count: u32,
-    ) -> Result<Inherited, Refusal> {
-        let partitions = topic.partitions(0..count);
-        let mut found = Vec::new();
-        self.in_batches(&partitions, |it, batch| {
-            found.extend(it.shards.find(batch)?.into_iter().map(|(_, it)| it));
-            Ok(())
-        })?;
-        Ok(Inherited::from_iter(found).overridden_only())
     }
 
     pub(super) fn create_missing(

@@ -4,17 +4,19 @@
 //! The [`Worker`] owns the metadata and runs one job at a time, so changes are serialized and no
 //! shard waits for the disk. Other threads reach it through the [`Catalog`] handle.
 
+mod admission;
 mod auto_creation;
 mod avro;
 mod compaction;
 mod consumers;
+mod declared;
 mod evolution;
 mod expiry;
 mod handle;
 mod home;
 mod inactivity;
+mod inheritance;
 mod intents;
-mod letters;
 mod library;
 mod lifecycle;
 mod link;
@@ -30,6 +32,7 @@ mod properties;
 mod queue;
 mod quotas;
 mod replicated;
+mod reservations;
 mod rights;
 mod schema_keys;
 mod schema_policies;
@@ -38,7 +41,6 @@ mod shards;
 mod skip;
 mod store;
 mod subscribe_rate;
-mod subscription_settings;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -55,6 +57,7 @@ use crossbeam_channel::{Receiver, after, never, select, tick};
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Runtime, log};
 
+pub(crate) use admission::{Applicant, Checked, initial_subscription_refusal};
 pub(crate) use evolution::{STRATEGY_POLICY, split_key_value};
 pub(crate) use handle::Catalog;
 pub(crate) use lifecycle::{Operation, Outcome};
@@ -66,16 +69,18 @@ pub(crate) use policy_fields::{POLICY_FIELDS, PolicyField};
 pub(crate) use producers::ProducerPermit;
 pub(crate) use quotas::{QUOTA_MAP, QUOTA_POLICY, QuotaType, Quotas};
 pub use replicated::topic_of_record;
+pub(crate) use reservations::Reservation;
 pub(crate) use rights::Tenant;
 pub(crate) use schema_policies::{OLD_STRATEGY_POLICY, VALIDATION_POLICY, old_strategy};
-pub(crate) use schemas::{StoredSchema, VersionedSchema};
-pub(crate) use subscribe_rate::Subscriber;
+pub(crate) use schemas::{Origin, StoredSchema, VersionedSchema};
+pub(crate) use subscribe_rate::{SubscribeCharge, Subscriber};
 
 use crate::error::Refusal;
 use crate::member::Member;
 use crate::properties::Properties;
 use crate::registry::{Claim, Registry};
 use crate::topic::TopicPath;
+use declared::Declared;
 use expiry::Expiry;
 use intents::Intents;
 use partitions::Partitions;
@@ -84,6 +89,7 @@ use policies::Policies;
 use producers::ProducerLimits;
 use properties::TopicProperties;
 use queue::{BATCH_TOPICS, Job, Queue, Reach};
+use reservations::Reservations;
 use rights::Rights;
 use schemas::Schemas;
 use shards::Shards;
@@ -120,6 +126,8 @@ struct Worker {
     policies: Policies,
     properties: TopicProperties,
     schemas: Schemas,
+    reservations: Reservations,
+    declared: Declared,
     producers: ProducerLimits,
     subscribes: RecentSubscribes,
     expiry: Expiry,
@@ -161,6 +169,8 @@ impl Worker {
             partitions: Partitions::load(&snapshot)?,
             policies,
             schemas: Schemas::load(&snapshot)?,
+            reservations: Reservations::default(),
+            declared: Declared::load(&snapshot)?,
             properties: TopicProperties::load(&snapshot)?,
             producers: ProducerLimits::default(),
             subscribes: RecentSubscribes::default(),
@@ -291,10 +301,11 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether a namespace or topic has policies, permissions or properties of its own.
+    /// Returns whether a namespace or topic has policies, permissions, properties or declared subscriptions.
     fn has_scope(&self, scope: &str) -> bool {
         self.policies.has(scope)
             || self.properties.has(scope)
+            || self.declared.has(scope)
             || self.published.rights.load().has_grants(scope)
     }
 
@@ -311,6 +322,7 @@ impl Worker {
             self.partitions.forget(scope);
             self.properties.put(&self.store, scope, Properties::new())?;
         }
+        self.declared.remove(&self.store, scopes)?;
         self.policies.remove(&self.store, scopes)
     }
 

@@ -166,7 +166,9 @@ impl Worker {
             .policies
             .scopes()
             .chain(rights.scopes().filter(|_| with_rights));
-        let records = records.chain(self.schemas.topics());
+        let records = records
+            .chain(self.schemas.topics())
+            .chain(self.declared.topics());
         let topics =
             BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace).cloned());
         // No pause: the caller has found the namespace empty, and the library could add a topic.

@@ -15,7 +15,6 @@ use super::intents::Intent;
 use super::placement::{Fence, Spread};
 use super::policies::Values;
 use super::queue::Reach;
-use super::subscription_settings::SubscriptionSettings;
 use super::{Catalog, Worker};
 use crate::error::Refusal;
 use crate::properties::Properties;
@@ -42,6 +41,8 @@ pub(crate) enum Query {
     Subscriptions(u32),
     /// The settings of subscriptions that all have in common.
     SubscriptionSettings,
+    /// The reasons for which their limits forbid a new subscription of this name.
+    SubscriptionRefusals(String),
     /// Whether this partition, or with `None` any, has a producer or has had a message.
     IsWritten(Option<i32>),
     /// Whether each is due for deletion.
@@ -53,6 +54,17 @@ pub(crate) enum Query {
         subscriptions: Vec<String>,
         unix_ms: Option<u64>,
     },
+}
+
+impl Query {
+    /// Returns whether an operation goes ahead without the answer of a node that is too old to know
+    /// the query. Otherwise it would fail for the duration of an upgrade.
+    pub(super) fn is_optional(&self) -> bool {
+        matches!(
+            self,
+            Query::SubscriptionSettings | Query::SubscriptionRefusals(_)
+        )
+    }
 }
 
 enum Progress {
@@ -141,10 +153,10 @@ impl Worker {
             Intent::Grow { from, to, settings } => {
                 let mut inherited = self.inherited_here(topic, from)?;
                 inherited.add_subscriptions(step.subscriptions);
+                inherited.narrow_settings([settings]);
                 self.create_missing(&held, &inherited)?;
                 self.shards
                     .catch_up(&topic.partitions(from..to), &inherited)?;
-                settings.apply(&self.shards, &topic.partitions(from..to))?;
                 self.partitions.grow(&self.store, topic, to)?;
             }
             Intent::Delete { .. } | Intent::Unsubscribe { .. }
@@ -176,12 +188,15 @@ impl Worker {
                 found.map(|(_, it)| it.subscriptions).collect()
             }
             Query::SubscriptionSettings => {
-                let common = SubscriptionSettings::read(&self.shards, &held)?;
-                json!(common.as_slice())
+                let inherited = self.inherited_here(topic, record.partitions)?;
+                json!(inherited.subscription_settings().as_slice())
+            }
+            Query::SubscriptionRefusals(name) => {
+                json!(self.subscription_refusals(&self.shards.find(&held)?, &name))
             }
             Query::IsWritten(only) => {
                 held.retain(|it| only.is_none() || it.partition == only);
-                json!([self.shards.is_any_written(&held)?])
+                json!([self.is_any_written(&held)?])
             }
             Query::IsInactive => {
                 let each = held.iter().map(|it| self.is_inactive(it));

@@ -35,6 +35,11 @@ const TABLE: &str = "policies";
 const CONFIG_TABLE: &str = "configuration";
 const UNACKED_KEY: &str = "maxUnackedMessagesPerBroker";
 
+/// Marks a namespace whose document has set only the deprecated schema strategy. Programs read and
+/// delete that value at the route of the current strategy, so both routes address it until either is
+/// changed. The mark has no part in deciding which strategy applies.
+const STRATEGY_ALIAS: &str = "schemaStrategyFromDocument";
+
 /// Values by field name. `None` marks a field that was unset, whose old value topics may still have.
 pub(super) type Values = BTreeMap<String, Option<Value>>;
 
@@ -54,13 +59,6 @@ impl InitialPolicies {
             QUOTA_POLICY => json!(Quotas::parse_map(value)?),
             _ => field.normalize(value, namespace)?,
         };
-        // Programs rely on the deprecated key of a document setting the current strategy too.
-        if field.name() == OLD_STRATEGY_POLICY
-            && let Some(strategy) = old_strategy(&value)
-        {
-            let current = self.0.entry(STRATEGY_POLICY.to_owned());
-            current.or_insert_with(|| Some(json!(strategy)));
-        }
         if !value.is_null() {
             self.0.insert(field.name().to_owned(), Some(value));
         }
@@ -189,8 +187,11 @@ impl Policies {
         &mut self,
         store: &Store,
         namespace: &str,
-        InitialPolicies(values): InitialPolicies,
+        InitialPolicies(mut values): InitialPolicies,
     ) -> Result<(), Refusal> {
+        if values.contains_key(OLD_STRATEGY_POLICY) && !values.contains_key(STRATEGY_POLICY) {
+            values.insert(STRATEGY_ALIAS.to_owned(), Some(json!(true)));
+        }
         self.store_scope(store, namespace, values)?;
         // A client may have created a topic in it meanwhile.
         self.mark_pending(namespace);
@@ -229,7 +230,14 @@ impl Policies {
     }
 
     pub(super) fn get(&self, scope: &str, field: &PolicyField) -> Option<Value> {
-        self.scopes.get(scope)?.get(field.name())?.clone()
+        let values = self.scopes.get(scope)?;
+        let value = values.get(field.name()).cloned().flatten();
+        if value.is_none() && field.name() == STRATEGY_POLICY && values.contains_key(STRATEGY_ALIAS)
+        {
+            let old = values.get(OLD_STRATEGY_POLICY)?.as_ref()?;
+            return old_strategy(old).map(|it| json!(it));
+        }
+        value
     }
 
     /// Sets or unsets a field, and leaves the scope pending.
@@ -297,14 +305,10 @@ impl Policies {
         value: Option<Value>,
     ) -> Result<(), Refusal> {
         let mut values = self.values(scope);
-        // Otherwise the copy from a namespace's creation would hide the change.
-        let strategies = [STRATEGY_POLICY, OLD_STRATEGY_POLICY];
-        if strategies.contains(&name)
-            && let [Some(Some(current)), Some(Some(old))] =
-                strategies.map(|it| values.get(it).cloned())
-            && current == json!(old_strategy(&old))
+        if [STRATEGY_POLICY, OLD_STRATEGY_POLICY].contains(&name)
+            && values.remove(STRATEGY_ALIAS).is_some()
         {
-            values.extend(strategies.map(|it| (it.to_owned(), None)));
+            values.remove(OLD_STRATEGY_POLICY);
         }
         values.insert(name.to_owned(), value);
         self.store_scope(store, scope, values)?;

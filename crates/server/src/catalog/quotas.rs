@@ -54,13 +54,21 @@ impl Quotas {
             if !fields.contains_key(own) {
                 return Err(invalid(format!("this backlogQuotaType requires {own}")));
             }
-            fields.remove(other);
+            // The other limit has no effect. As in Pulsar, it is kept only to be read back.
+            fields.retain(|key, value| key != other || value.as_i64() >= Some(UNLIMITED));
         }
         let quota: BacklogQuota = serde_json::from_value(body).map_err(invalid)?;
         if quota.limit_size.min(quota.limit_time) < UNLIMITED {
             return Err(invalid("a limit is 0 or more, or -1 (none)"));
         }
-        Ok(Quotas::default().replace(only, Quotas::untyped(quota)))
+        let of_type = |kind| Some(quota).filter(|_| only == Some(kind));
+        Ok(match only {
+            None => Quotas::untyped(quota),
+            Some(_) => Quotas {
+                size: of_type(QuotaType::DestinationStorage),
+                age: of_type(QuotaType::MessageAge),
+            },
+        })
     }
 
     /// Parses the body of `backlogQuotaMap`. A lone size entry is untyped, and may carry both limits.
@@ -107,13 +115,21 @@ impl Quotas {
                 size: new.size,
                 ..self
             },
-            Some(QuotaType::MessageAge) => Quotas {
-                size: self.size.map(|size| BacklogQuota {
-                    limit_time: UNLIMITED,
-                    ..size
-                }),
-                age: new.age,
-            },
+            Some(QuotaType::MessageAge) => {
+                // A request without a type leaves a copy of the age limit in the size quota, which would
+                // be out of date now.
+                let old_age = self.age.map(|age| age.limit_time);
+                let size = self
+                    .size
+                    .map(|size| match old_age == Some(size.limit_time) {
+                        true => BacklogQuota {
+                            limit_time: UNLIMITED,
+                            ..size
+                        },
+                        false => size,
+                    });
+                Quotas { size, age: new.age }
+            }
         }
     }
 
@@ -129,12 +145,21 @@ impl Quotas {
         *self == Quotas::default()
     }
 
-    /// Leaves out an age quota that limits nothing, as an untyped size quota implies one.
+    /// Returns the map that clients read, which [`Self::parse_map`] turns into the same limits.
+    ///
+    /// Beside a size quota, an age quota that limits nothing is left out. But a lone size entry is
+    /// untyped, so one is shown wherever the size quota's `limit_time` would otherwise become a limit.
     pub(crate) fn for_display(self) -> Quotas {
+        let Some(size) = self.size else {
+            return self;
+        };
+        let implied = Quotas::untyped(size).age.filter(|age| age.limit_time >= 0);
+        let unlimited = implied.map(|age| BacklogQuota {
+            limit_time: UNLIMITED,
+            ..age
+        });
         Quotas {
-            age: self
-                .age
-                .filter(|age| age.limit_time >= 0 || self.size.is_none()),
+            age: self.age.filter(|age| age.limit_time >= 0).or(unlimited),
             ..self
         }
     }
@@ -162,7 +187,11 @@ impl Quotas {
         let mut merged = self.get(None).unwrap_or_default();
         let age = self
             .age
-            .filter(|age| age.limit_time >= 0 && age.policy != merged.policy);
+            .filter(|age| age.limit_time >= 0 && age.policy != merged.policy)
+            .map(|age| BacklogQuota {
+                limit_size: UNLIMITED,
+                ..age
+            });
         if age.is_some() {
             merged.limit_time = UNLIMITED;
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
+use pelton_shard::Clock;
 use pelton_wire::{Schema, SchemaType, ServerError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -35,6 +36,9 @@ pub(crate) struct StoredSchema {
     pub(crate) type_number: i32,
     pub(crate) data: Vec<u8>,
     pub(crate) properties: Vec<(Vec<u8>, Vec<u8>)>,
+    /// When the version was registered. It is 0 until then, and in the records of earlier releases.
+    #[serde(default)]
+    pub(crate) registered_unix_ms: u64,
 }
 
 impl StoredSchema {
@@ -47,6 +51,7 @@ impl StoredSchema {
             properties: pairs
                 .map(|pair| (pair.key.to_owned(), pair.value.to_owned()))
                 .collect(),
+            registered_unix_ms: 0,
         }
     }
 
@@ -171,17 +176,17 @@ impl Schemas {
             .map_err(|text| Refusal::new(ServerError::IncompatibleSchema, text))
     }
 
-    /// Returns the version of a schema, registering it if it is new.
-    pub(super) fn register(
+    /// Acts on the verdict on a schema, and returns the version to use.
+    fn accept(
         &mut self,
         store: &Store,
         path: &TopicPath,
-        schema: StoredSchema,
-        strategy: Strategy,
-    ) -> Result<u64, Refusal> {
-        match self.check(path, &schema, strategy)? {
-            Some(version) => Ok(version),
-            None => self.append(store, &path.parent, Some(schema)),
+        schema: &StoredSchema,
+        verdict: Verdict,
+    ) -> Result<Option<u64>, Refusal> {
+        match verdict {
+            Verdict::New => (self.append(store, &path.parent, Some(schema.clone()))).map(Some),
+            verdict => Ok(verdict.version()),
         }
     }
 
@@ -239,8 +244,11 @@ impl Schemas {
         &mut self,
         store: &Store,
         topic: &str,
-        schema: Option<StoredSchema>,
+        mut schema: Option<StoredSchema>,
     ) -> Result<u64, Refusal> {
+        if let Some(schema) = &mut schema {
+            schema.registered_unix_ms = Clock::new().wall_ms();
+        }
         let version = self.versions(topic).len();
         store.put(TABLE, &key(topic, version), &schema)?;
         self.0.entry(topic.to_owned()).or_default().push(schema);
@@ -248,39 +256,94 @@ impl Schemas {
     }
 }
 
-impl Worker {
-    /// Registers the schema of a producer and returns its version, or checks that of a consumer.
-    pub(super) fn admit_schema(
-        &mut self,
-        path: &TopicPath,
-        schema: StoredSchema,
-        role: Role,
-    ) -> Result<Option<u64>, Refusal> {
-        match role {
-            Role::Producer => self.auto_register(path, schema).map(Some),
-            Role::Consumer { may_register } => {
-                self.admit_reader(path, schema, may_register).map(|()| None)
-            }
-        }
+/// Where a schema comes from, which decides how it is checked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Origin {
+    Client(Role),
+    /// A client whose schema was found new and acceptable, and which has held a
+    /// [`Reservation`](super::Reservation) since.
+    Reserved,
+    /// The admin API.
+    Upload,
+    /// No strategy applies: a dead-letter topic has to hold whatever its sources have accepted.
+    DeadLetter,
+}
+
+/// What it takes to admit a client whose schema is acceptable.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Verdict {
+    /// Nothing. The client writes or reads this version.
+    Uses(u64),
+    /// Its schema must be registered.
+    New,
+    /// Nothing. It is a consumer of a topic that stays without a schema.
+    Unregistered,
+}
+
+impl Verdict {
+    /// Takes the version of an acceptable schema, which is `None` if it is new.
+    fn of(version: Option<u64>) -> Verdict {
+        version.map_or(Verdict::New, Verdict::Uses)
     }
 
-    /// Returns the version of a client's schema. Registers a new one, unless only uploads may add one.
-    pub(super) fn auto_register(
+    pub(super) fn version(self) -> Option<u64> {
+        match self {
+            Verdict::Uses(version) => Some(version),
+            Verdict::New | Verdict::Unregistered => None,
+        }
+    }
+}
+
+impl Worker {
+    /// Checks a schema, and registers it if necessary. Returns the version to use.
+    pub(super) fn register_schema(
         &mut self,
         path: &TopicPath,
-        schema: StoredSchema,
-    ) -> Result<u64, Refusal> {
+        schema: &StoredSchema,
+        origin: Origin,
+    ) -> Result<Option<u64>, Refusal> {
+        let verdict = self.check_schema(path, schema, origin)?;
+        self.schemas.accept(&self.store, path, schema, verdict)
+    }
+
+    /// Checks a schema, and changes nothing.
+    pub(super) fn check_schema(
+        &mut self,
+        path: &TopicPath,
+        schema: &StoredSchema,
+        origin: Origin,
+    ) -> Result<Verdict, Refusal> {
+        let strategy = match origin {
+            Origin::Client(Role::Producer) => {
+                return self.check_auto_update(path, schema).map(Verdict::of);
+            }
+            Origin::Client(Role::Consumer { may_register }) => {
+                return self.check_reader(path, schema, may_register);
+            }
+            Origin::Reserved => return Ok(Verdict::New),
+            Origin::Upload => self.policies.schema_strategy(path),
+            Origin::DeadLetter => Strategy::AlwaysCompatible,
+        };
+        self.schemas.check(path, schema, strategy).map(Verdict::of)
+    }
+
+    /// Returns the version of a client's schema, or `None` if it is new and the client may add it.
+    fn check_auto_update(
+        &self,
+        path: &TopicPath,
+        schema: &StoredSchema,
+    ) -> Result<Option<u64>, Refusal> {
         if self
             .policies
             .of_topic(path, AUTO_UPDATE_POLICY)
             .unwrap_or(true)
         {
             let strategy = self.policies.schema_strategy(path);
-            return self.schemas.register(&self.store, path, schema, strategy);
+            return self.schemas.check(path, schema, strategy);
         }
         // Under this strategy, a definition matches an uploaded one whatever its layout.
-        let version = self.schemas.version_of(path, &schema, Strategy::Full);
-        version.ok_or_else(|| {
+        let version = self.schemas.version_of(path, schema, Strategy::Full);
+        version.map(Some).ok_or_else(|| {
             // Clients match on the start of this text.
             let text = format!(
                 "Schema not found and schema auto updating is disabled. Upload it to {}, or set {AUTO_UPDATE_POLICY}",
@@ -292,15 +355,16 @@ impl Worker {
 
     /// Checks the schema of a consumer. It says nothing about stored data, so it is registered only
     /// as the first one of an unused topic.
-    fn admit_reader(
+    fn check_reader(
         &mut self,
         path: &TopicPath,
-        schema: StoredSchema,
+        schema: &StoredSchema,
         may_register: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Verdict, Refusal> {
         let strategy = self.policies.schema_strategy(path);
-        if self.schemas.live(&path.parent).next().is_some() {
-            return self.schemas.check_reader(path, &schema, strategy);
+        if let Some((current, _)) = self.schemas.live(&path.parent).next() {
+            self.schemas.check_reader(path, schema, strategy)?;
+            return Ok(Verdict::Uses(current));
         }
         // A schema applies to all partitions.
         let count = self.partitions.count(&path.parent);
@@ -310,10 +374,8 @@ impl Worker {
             false => vec![path.clone()],
         };
         let query = Query::IsWritten(path.partition.filter(|_| !may_register));
-        match self.shards.is_any_written(&topics)?
-            || self.ask_peers(&parent, &query)?.contains(&true)
-        {
-            true if strategy == Strategy::AlwaysCompatible => Ok(()),
+        match self.is_any_written(&topics)? || self.ask_peers(&parent, &query)?.contains(&true) {
+            true if strategy == Strategy::AlwaysCompatible => Ok(Verdict::Unregistered),
             true => Err(Refusal::new(
                 ServerError::IncompatibleSchema,
                 format!(
@@ -321,9 +383,27 @@ impl Worker {
                     path.parent
                 ),
             )),
-            false if may_register => self.auto_register(path, schema).map(drop),
-            false => self.schemas.check(path, &schema, strategy).map(drop),
+            false if may_register => self.check_auto_update(path, schema).map(|_| Verdict::New),
+            false => (self.schemas.check(path, schema, strategy)).map(|_| Verdict::Unregistered),
         }
+    }
+
+    /// Returns whether any of the topics has a producer or has had a message.
+    ///
+    /// A client's producer counts only once the client has its response. Until then, the shard may have
+    /// attached it while its schema is still to be registered.
+    pub(super) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
+        let mut opening = BTreeMap::new();
+        for TopicPath { name, .. } in topics {
+            let producers = self.registry.producers().of_topic(name);
+            let unanswered = producers.iter().filter(|it| it.client().is_none()).count();
+            if unanswered < producers.len() {
+                return Ok(true);
+            }
+            opening.insert(name, unanswered);
+        }
+        let stats = self.shards.stats_of(topics)?;
+        Ok((stats.iter()).any(|(path, it)| it.producers > opening[&path.name] || it.messages > 0))
     }
 }
 
@@ -337,6 +417,7 @@ mod tests {
             type_number: schema_type as i32,
             data: data.into(),
             properties: vec![(b"k".to_vec(), b"v".to_vec())],
+            registered_unix_ms: 0,
         }
     }
 
@@ -347,7 +428,8 @@ mod tests {
         let topic = TopicPath::parse("t-partition-1").unwrap();
         let register = |schemas: &mut Schemas, data| {
             let schema = schema(SchemaType::String, data);
-            schemas.register(&store, &topic, schema, Strategy::Undefined)
+            let verdict = Verdict::of(schemas.check(&topic, &schema, Strategy::Undefined)?);
+            (schemas.accept(&store, &topic, &schema, verdict)).map(Option::unwrap)
         };
         let mut schemas = Schemas::default();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
@@ -355,12 +437,7 @@ mod tests {
         let mut schemas = Schemas::load(&store.snapshot().unwrap()).unwrap();
         assert_eq!(register(&mut schemas, "a"), Ok(0));
         assert_eq!(register(&mut schemas, "c"), Ok(2));
-        let refused = schemas.register(
-            &store,
-            &topic,
-            schema(SchemaType::Bool, "a"),
-            Strategy::Undefined,
-        );
+        let refused = schemas.check(&topic, &schema(SchemaType::Bool, "a"), Strategy::Undefined);
         let code = refused.map_err(|refusal| refusal.code);
         assert_eq!(code, Err(ServerError::IncompatibleSchema));
         // All partitions have the schemas of their topic.

@@ -119,7 +119,12 @@ impl Shards {
     }
 
     pub(super) fn exists(&self, topic: &TopicPath) -> Result<bool, Refusal> {
-        Ok(!self.find(std::slice::from_ref(topic))?.is_empty())
+        Ok(self.find_one(topic)?.is_some())
+    }
+
+    pub(super) fn find_one(&self, topic: &TopicPath) -> Result<Option<Box<FoundTopic>>, Refusal> {
+        let found = self.find(std::slice::from_ref(topic))?.pop();
+        Ok(found.map(|(_, it)| it))
     }
 
     /// Returns `None` if the topic does not exist.
@@ -127,7 +132,7 @@ impl Shards {
         &self,
         topic: &TopicPath,
     ) -> Result<Option<(FoundTopic, TopicStats)>, Refusal> {
-        let Some((_, found)) = self.find(std::slice::from_ref(topic))?.pop() else {
+        let Some(found) = self.find_one(topic)? else {
             return Ok(None);
         };
         let report = wait(
@@ -137,12 +142,18 @@ impl Shards {
         Ok(report.map(|it| (*found, it.stats)))
     }
 
-    /// Returns whether any of the topics has a producer or has had a message.
-    pub(super) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
-        let found = self.find(topics)?.into_iter();
-        let reports = self.run(found.map(|(path, it)| (path, ShardCall::topic_stats(it.id))))?;
-        let mut stats = reports.iter().flatten().map(|it| &it.stats);
-        Ok(stats.any(|it| it.producers > 0 || it.messages > 0))
+    /// Returns the statistics of those of `topics` that exist.
+    pub(super) fn stats_of<'a>(
+        &self,
+        topics: &'a [TopicPath],
+    ) -> Result<Vec<(&'a TopicPath, TopicStats)>, Refusal> {
+        let found = self.find(topics)?;
+        let reports =
+            self.run((found.iter()).map(|(path, it)| (*path, ShardCall::topic_stats(it.id))))?;
+        let all = found.iter().zip(reports);
+        Ok(all
+            .filter_map(|((path, _), it)| Some((*path, it?.stats)))
+            .collect())
     }
 
     /// Gives new partitions what they [lack](Inherited::missing_from).

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use pelton_shard::{Kv, KvWrite, Runtime, SERVER_FILE, SERVER_MARK};
@@ -30,13 +29,13 @@ impl Store {
     /// Opens the store of an engine's directory, and creates it only if there has never been one.
     /// Starting without a lost store would silently drop partitions, permissions and schemas.
     pub(super) fn open_for(runtime: &Runtime) -> io::Result<Store> {
-        let (Some(dir), Some(metadata)) = (runtime.dir(), runtime.metadata()) else {
-            return Store::open(runtime.dir());
+        let (Some(dir), Some(metadata)) = (runtime.data_dir(), runtime.metadata()) else {
+            return Ok(Store::Memory);
         };
         let is_marked = metadata.load()?.iter().any(|(key, _)| key == SERVER_MARK);
         let path = dir.join(SERVER_FILE);
-        let is_lost = match path.metadata() {
-            Ok(file) => file.len() == 0,
+        let is_lost = match path.status() {
+            Ok(file) => file.bytes == 0,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
         if is_marked && is_lost {
@@ -47,12 +46,13 @@ impl Store {
             return Err(io::Error::new(io::ErrorKind::NotFound, text));
         }
         // The file is durable before the mark, so no crash looks like a loss.
-        let store = Store::open(Some(dir))?;
+        let store = Arc::new(Kv::open_at(&path)?);
+        runtime.watch_store(&store);
         if !is_marked {
             let (key, value) = (SERVER_MARK.to_owned(), Some(b"1".to_vec()));
             metadata.apply(&[KvWrite { key, value }])?;
         }
-        Ok(store)
+        Ok(Store::File(store))
     }
 
     /// Returns the database, for a backup.
@@ -68,8 +68,10 @@ impl Store {
         }
     }
 
-    pub(super) fn open(dir: Option<&Path>) -> io::Result<Store> {
-        let open = |dir: &Path| Ok(Store::File(Kv::open(&dir.join(SERVER_FILE))?.into()));
+    #[cfg(test)]
+    pub(super) fn open(dir: Option<&std::path::Path>) -> io::Result<Store> {
+        let open =
+            |dir: &std::path::Path| Ok(Store::File(Kv::open(&dir.join(SERVER_FILE))?.into()));
         dir.map_or(Ok(Store::Memory), open)
     }
 

@@ -20,7 +20,7 @@ use super::topic;
 use crate::advertised::{Location, as_tls};
 use crate::auth::Right;
 use crate::call::Call;
-use crate::catalog::VersionedSchema;
+use crate::catalog::{Origin, VersionedSchema};
 use crate::error::Refusal;
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, Role, TopicPath};
@@ -164,13 +164,14 @@ impl Lookups {
         };
         if let Some(member) = cx.shared.remote(&path.name).cloned() {
             return self.tasks.start(async move {
-                let version = topic::admit_at_home(&member, &path, &schema, Role::Producer).await;
+                let version =
+                    topic::admit_at_home(&member, &path, &schema, Role::Producer, false).await;
                 (request_id, Event::Registered(version))
             });
         }
-        let reply = cx.shared.catalog.register_schema(path, schema, false);
-        self.tasks.push(async move {
-            let version = reply.await.unwrap_or_else(|error| Err(error.into()));
+        let (shared, origin) = (Arc::clone(&cx.shared), Origin::Client(Role::Producer));
+        self.tasks.start(async move {
+            let version = shared.catalog.register_schema(path, schema, origin).await;
             (request_id, Event::Registered(version.map(Some)))
         });
     }

@@ -9,7 +9,7 @@ use pelton_wire::{MessageId, Schema, SchemaType, ServerError};
 
 use super::tasks::call;
 use crate::call::Call;
-use crate::catalog::{StoredSchema, VALIDATION_POLICY};
+use crate::catalog::{Applicant, Checked, Reservation, StoredSchema, VALIDATION_POLICY};
 use crate::error::Refusal;
 use crate::member::Member;
 use crate::state::Shared;
@@ -27,28 +27,82 @@ pub(crate) struct Topic {
     known_moves: u64,
 }
 
-/// The conditions under which a client may open a topic.
-pub(crate) struct OpenOptions {
-    pub(crate) schema: Option<StoredSchema>,
-    pub(crate) may_create: bool,
-    pub(crate) role: Role,
+/// A client's schema between the catalog's check and the client's attachment.
+pub(crate) enum CheckedSchema {
+    /// There is nothing to register. The client uses this version, if any.
+    Settled(Option<u64>),
+    /// The schema is to be registered. Without a reservation, that can still be refused.
+    New(TopicPath, StoredSchema, Role, Option<Reservation>),
+}
+
+impl CheckedSchema {
+    fn new(path: &TopicPath, schema: StoredSchema, role: Role, checked: Checked) -> CheckedSchema {
+        let may_register = matches!(role, Role::Producer | Role::Consumer { may_register: true });
+        match checked.version {
+            None if may_register => {
+                CheckedSchema::New(path.clone(), schema, role, checked.reservation)
+            }
+            version => CheckedSchema::Settled(version),
+        }
+    }
+
+    /// Lets other clients add schemas to the topic, before a wait that has no bound.
+    pub(crate) fn release(&mut self) {
+        if let CheckedSchema::New(.., reservation) = self {
+            *reservation = None;
+        }
+    }
+
+    /// Checks a new schema again, unless it has kept its reservation.
+    pub(crate) async fn confirm(self, shared: &Shared) -> Result<CheckedSchema, Refusal> {
+        let CheckedSchema::New(path, schema, role, None) = self else {
+            return Ok(self);
+        };
+        let checked = match shared.remote(&path.name) {
+            Some(member) => Checked {
+                version: admit_at_home(member, &path, &schema, role, true).await?,
+                reservation: None,
+            },
+            None => {
+                (shared
+                    .catalog
+                    .check_schema(path.clone(), schema.clone(), role))
+                .await?
+            }
+        };
+        Ok(CheckedSchema::new(&path, schema, role, checked))
+    }
+
+    /// Registers the schema if it is new, and returns the version that the client uses. Call this only
+    /// once the client has attached: the schema of a refused client would lock others out.
+    pub(crate) async fn register(self, shared: &Shared) -> Result<Option<u64>, Refusal> {
+        match self {
+            CheckedSchema::Settled(version) => Ok(version),
+            CheckedSchema::New(path, schema, role, reservation) => {
+                match shared.remote(&path.name) {
+                    Some(member) => admit_at_home(member, &path, &schema, role, false).await,
+                    None => (shared.catalog.admit_schema(path, schema, role, reservation)).await,
+                }
+            }
+        }
+    }
 }
 
 impl Topic {
-    /// Checks the client's schema, opens or creates the topic and applies its policies. Also returns
-    /// the version of a producer's schema.
+    /// Checks the client's schema and subscription, opens or creates the topic and applies its policies.
     pub(crate) async fn open(
         shared: &Shared,
         path: &TopicPath,
-        options: OpenOptions,
-    ) -> Result<(Topic, Option<u64>), Refusal> {
+        may_create: bool,
+        applicant: Applicant,
+    ) -> Result<(Topic, CheckedSchema), Refusal> {
         shared.catalog.placement().check_held(path)?;
         let default = shared.durability_of(path);
-        let found = match options.may_create {
+        let found = match may_create {
             true => Some(default),
             false => find(shared, path).await?,
         };
-        let schema_version = admit(shared, path, found.is_some(), options).await?;
+        let schema = admit(shared, path, found.is_some(), applicant).await?;
         let mut durability = found.unwrap_or(default);
         let id = loop {
             let open = ShardCall::open_topic(path.name.clone(), durability);
@@ -70,7 +124,7 @@ impl Topic {
             partition: path.partition,
             known_moves: 0,
         };
-        Ok((topic, schema_version))
+        Ok((topic, schema))
     }
 
     /// Returns the full name, such as `persistent://public/default/orders`.
@@ -121,24 +175,30 @@ pub(crate) async fn find(shared: &Shared, path: &TopicPath) -> Result<Option<Dur
     }
 }
 
-/// Checks a topic name and schema against the catalog, and returns the version of a producer's.
+/// Checks a topic name and a client against the catalog.
 async fn admit(
     shared: &Shared,
     path: &TopicPath,
     exists: bool,
-    options: OpenOptions,
-) -> Result<Option<u64>, Refusal> {
+    mut applicant: Applicant,
+) -> Result<CheckedSchema, Refusal> {
     let is_plain = path.partition.is_none() && !shared.catalog.any_partitioned();
-    if exists && options.schema.is_none() && is_plain {
-        return Ok(None);
+    if exists && is_plain && applicant.is_plain() {
+        return Ok(CheckedSchema::Settled(None));
     }
-    let mut schema = options.schema.map(|it| (it, options.role));
-    let for_home = schema.take_if(|_| shared.remote(&path.name).is_some());
-    let version = shared.catalog.admit(path.clone(), exists, schema).await??;
-    match shared.member.as_ref().zip(for_home) {
-        Some((member, (schema, role))) => admit_at_home(member, path, &schema, role).await,
-        None => Ok(version),
+    let (home, role) = (shared.remote(&path.name), applicant.role);
+    let schema = match home {
+        Some(_) => applicant.schema.take(),
+        None => applicant.schema.clone(),
+    };
+    let mut checked = (shared.catalog.admit(path.clone(), exists, applicant)).await?;
+    let Some(schema) = schema else {
+        return Ok(CheckedSchema::Settled(None));
+    };
+    if let Some(member) = home {
+        checked.version = admit_at_home(member, path, &schema, role, true).await?;
     }
+    Ok(CheckedSchema::new(path, schema, role, checked))
 }
 
 /// Checks that a producer may send without a schema.
@@ -157,12 +217,14 @@ pub(crate) async fn check_schemaless(shared: &Shared, path: &TopicPath) -> Resul
     Ok(())
 }
 
-/// Passes a client's schema to the home of a spread topic, which has all its versions.
+/// Passes a client's schema to the home of a spread topic, which has all its versions. The home
+/// registers a new one unless `is_trial`.
 pub(crate) async fn admit_at_home(
     member: &Member,
     path: &TopicPath,
     schema: &StoredSchema,
     role: Role,
+    is_trial: bool,
 ) -> Result<Option<u64>, Refusal> {
     let (topic, schema) = (path.name.clone(), serde_json::json!(schema));
     member
@@ -172,6 +234,7 @@ pub(crate) async fn admit_at_home(
                 topic,
                 schema,
                 role,
+                is_trial,
             },
         )
         .await

@@ -11,9 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use pelton_shard::net::TcpListener;
-use pelton_shard::{
-    Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, make_absolute, nanos,
-};
+use pelton_shard::text::make_absolute_unless_secret;
+use pelton_shard::{Clock, ReplyFrom, Runtime, ShardHandle, ShutdownReport, log, nanos};
 
 pub use engine::{engine_options, message_bytes_max};
 pub use error::{SegmentTooSmall, StartError};
@@ -84,7 +83,8 @@ impl BoundServer {
             &mut security.token_public_key,
             &mut security.password_file,
         ];
-        reloaded.into_iter().flatten().for_each(make_absolute);
+        let paths = reloaded.into_iter().flatten();
+        paths.for_each(make_absolute_unless_secret);
         let security = Security::start(options.security.clone(), clock)?;
         BoundServer::bind_with(options, Arc::new(security))
     }
@@ -208,7 +208,7 @@ impl BoundServer {
             handles: runtime.handles().to_vec(),
             router: runtime.router(),
             backups: runtime.backups().clone(),
-            scratch_dir: runtime.dir().map_or_else(std::env::temp_dir, Into::into),
+            scratch_dir: runtime.data_dir(),
             urls: self.advertised.urls().plain.clone(),
             advertised: self.advertised,
             security: self.security,

@@ -1,14 +1,12 @@
 //! The files of a data directory: the lock, the format, the metadata, and a folder of segments and
 //! packs per shard.
 
-use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 
 use pelton_broker::storage::{SegmentId, SegmentInfo};
-use pelton_sys::{
-    DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write, private_file, sync_dir,
-};
+use pelton_sys::{AnchoredPath, DirLock, LOCK_FILE, create_private_dir, disable_copy_on_write};
 
 use crate::SHARDS_MAX;
 use crate::error::OpenError;
@@ -19,7 +17,12 @@ pub(crate) const META_FILE: &str = "meta.redb";
 /// do for any that they do not know.
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
 /// The newest format of anything in the directory.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
+/// Format 5 adds only the [`TAIL_FILE`]. A directory without one stays readable by earlier releases.
+const FORMAT_WITHOUT_TAILS: u32 = 4;
+
+/// The file in a shard's folder that holds the mapped tails of its `Written` topics.
+pub(crate) const TAIL_FILE: &str = "tail";
 
 /// The server's own store in the data directory, e.g. for schemas. The engine ignores it.
 pub const SERVER_FILE: &str = "server.redb";
@@ -34,21 +37,45 @@ pub(crate) const DAMAGED_PREFIX: &str = "damaged-";
 /// Keys and values of the metadata.
 pub(crate) type Records = Vec<(String, Vec<u8>)>;
 
+/// Returns the name of a shard's folder.
+pub(crate) fn shard_name(shard: u32) -> String {
+    format!("shard-{shard}")
+}
+
 /// Returns the folder of a shard's segments.
-pub(crate) fn shard_dir(dir: &Path, shard: u32) -> PathBuf {
-    dir.join(format!("shard-{shard}"))
+pub(crate) fn shard_dir(dir: &AnchoredPath, shard: u32) -> AnchoredPath {
+    dir.join(shard_name(shard))
 }
 
-fn failed(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    let path = path.to_owned();
-    move |source| OpenError::Directory { path, source }
-}
-
-/// Locks and validates a data directory, creating it if needed.
-pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> {
-    if !dir.exists() {
-        create_private_dir(dir).map_err(failed(dir))?;
+pub(crate) fn failed(path: &AnchoredPath) -> impl Fn(io::Error) -> OpenError {
+    move |source| OpenError::Directory {
+        path: path.shown(),
+        source,
     }
+}
+
+/// Opens an existing data directory. This is the only use of its path.
+pub(crate) fn open_dir(path: &Path) -> Result<AnchoredPath, OpenError> {
+    AnchoredPath::open(path).map_err(|source| OpenError::Directory {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Opens, locks and validates a data directory, creating it if needed. `maps_tails` says whether its
+/// shards will create tail files.
+pub(crate) fn lock_dir(
+    path: &Path,
+    shards: usize,
+    maps_tails: bool,
+) -> Result<(AnchoredPath, DirLock), OpenError> {
+    if !path.exists() {
+        create_private_dir(path).map_err(|source| OpenError::Directory {
+            path: path.to_owned(),
+            source,
+        })?;
+    }
+    let dir = &open_dir(path)?;
     // Check for foreign files first, so that a wrong directory does not even get a lock file.
     let found = count_shards(dir)?;
     let lock = DirLock::take(dir)?;
@@ -59,72 +86,88 @@ pub(crate) fn lock_dir(dir: &Path, shards: usize) -> Result<DirLock, OpenError> 
         });
     }
     disable_copy_on_write(dir);
-    mark_format(dir)?;
-    sync_dir(dir).map_err(failed(dir))?;
-    Ok(lock)
+    mark_format(dir, maps_tails || has_tail_file(dir, found))?;
+    dir.sync_dir().map_err(failed(dir))?;
+    Ok((dir.clone(), lock))
 }
 
-/// Creates the shard folders that a directory lacks, and syncs it.
-pub(crate) fn create_shard_dirs(dir: &Path, shards: usize) -> Result<(), OpenError> {
+/// Creates the shard folders that a directory lacks, and syncs it. Returns each folder as an anchor
+/// of its own, so that a shard never uses a folder that has replaced it.
+pub(crate) fn create_shard_dirs(
+    dir: &AnchoredPath,
+    shards: usize,
+) -> Result<Arc<[AnchoredPath]>, OpenError> {
+    let mut folders = Vec::new();
     for index in 0..shards {
         let shard = shard_dir(dir, index as u32);
         if !shard.exists() {
-            create_private_dir(&shard).map_err(failed(&shard))?;
+            shard.create_dir().map_err(failed(&shard))?;
         }
         disable_copy_on_write(&shard);
+        folders.push(shard.anchor().map_err(failed(&shard))?);
     }
-    sync_dir(dir).map_err(failed(dir))
+    dir.sync_dir().map_err(failed(dir))?;
+    Ok(folders.into())
 }
 
 /// Returns the format that a directory is marked with, unless the mark is missing or damaged.
-fn read_format(dir: &Path) -> Option<u32> {
-    fs::read_to_string(dir.join(FORMAT_FILE))
-        .ok()?
-        .trim()
-        .parse()
-        .ok()
+fn read_format(dir: &AnchoredPath) -> Option<u32> {
+    let bytes = dir.join(FORMAT_FILE).read().ok()?;
+    str::from_utf8(&bytes).ok()?.trim().parse().ok()
 }
 
 /// Marks a directory with the current format. The caller must sync it before it writes anything else.
 ///
 /// The name alone keeps older releases out, and every segment states its own format. So a crash or a
 /// full disk may leave the file empty until the next open.
-fn mark_format(dir: &Path) -> Result<(), OpenError> {
-    if read_format(dir) == Some(FORMAT) {
+fn mark_format(dir: &AnchoredPath, has_tails: bool) -> Result<(), OpenError> {
+    let format = if has_tails {
+        FORMAT
+    } else {
+        FORMAT_WITHOUT_TAILS
+    };
+    if read_format(dir) == Some(format) {
         return Ok(());
     }
-    let (path, mut options) = (dir.join(FORMAT_FILE), private_file());
-    let file = options.write(true).create(true).truncate(true).open(&path);
-    let mut file = file.map_err(|source| OpenError::Directory { path, source })?;
-    let _ = writeln!(file, "{FORMAT}").and_then(|()| file.sync_all());
+    let path = dir.join(FORMAT_FILE);
+    let mut file = path.create_file(0o600).map_err(failed(&path))?;
+    let _ = writeln!(file, "{format}").and_then(|()| file.sync_all());
     Ok(())
 }
 
+fn has_tail_file(dir: &AnchoredPath, shards: usize) -> bool {
+    let exists = |shard| shard_dir(dir, shard).join(TAIL_FILE).try_exists();
+    (0..shards as u32).any(|shard| !matches!(exists(shard), Ok(false)))
+}
+
+/// Lets earlier releases open a directory again, if its shards have removed their tail files.
+pub(crate) fn lower_format(dir: &AnchoredPath, shards: usize) {
+    if read_format(dir) == Some(FORMAT) && !has_tail_file(dir, shards) {
+        // The higher mark only refuses more than it has to.
+        let _ = mark_format(dir, false);
+    }
+}
+
 /// Returns the number of shards in a directory. Fails if it has a newer format or a foreign file.
-pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
+pub(crate) fn count_shards(dir: &AnchoredPath) -> Result<usize, OpenError> {
     if let Some(found) = read_format(dir).filter(|found| *found > FORMAT) {
-        let (path, newest) = (dir.join(FORMAT_FILE), FORMAT);
+        let (path, newest) = (dir.join(FORMAT_FILE).shown(), FORMAT);
         return Err(OpenError::NewerFormat {
             path,
             found,
             newest,
         });
     }
-    let failed = |source| OpenError::Directory {
-        path: dir.to_owned(),
-        source,
-    };
     let mut shards = 0;
-    for entry in fs::read_dir(dir).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let name = entry.file_name();
+    for name in dir.list().map_err(failed(dir))? {
+        let entry = dir.join(&name);
         let name = name.to_string_lossy();
         let known = [META_FILE, SERVER_FILE, LOCK_FILE, FORMAT_FILE];
         if known.contains(&&*name) || is_ignored(&name) || name.starts_with(DAMAGED_PREFIX) {
             continue;
         }
         if name == REPAIRING_DIR {
-            let dir = dir.to_owned();
+            let dir = dir.shown();
             return Err(OpenError::RepairUnfinished { dir });
         }
         match name
@@ -132,7 +175,11 @@ pub(crate) fn count_shards(dir: &Path) -> Result<usize, OpenError> {
             .and_then(|index| index.parse::<usize>().ok())
         {
             Some(index) if index < SHARDS_MAX => shards = shards.max(index + 1),
-            _ => return Err(OpenError::Foreign { path: entry.path() }),
+            _ => {
+                return Err(OpenError::Foreign {
+                    path: entry.shown(),
+                });
+            }
         }
     }
     Ok(shards)
@@ -144,11 +191,11 @@ fn is_ignored(name: &str) -> bool {
 
 /// Returns true if there are segments but no metadata. A crash cannot cause this, because the
 /// metadata is synced before the first segment is created.
-pub(crate) fn lacks_metadata(dir: &Path, shards: usize) -> bool {
+pub(crate) fn lacks_metadata(dir: &AnchoredPath, shards: usize) -> bool {
     let has_metadata = dir
         .join(META_FILE)
-        .metadata()
-        .is_ok_and(|file| file.len() > 0);
+        .status()
+        .is_ok_and(|file| file.bytes > 0);
     let has_segments = |shard: usize| {
         let segments = list_segments(&shard_dir(dir, shard as u32));
         segments.is_ok_and(|segments| !segments.is_empty())
@@ -157,23 +204,20 @@ pub(crate) fn lacks_metadata(dir: &Path, shards: usize) -> bool {
 }
 
 /// Lists a shard's segments and then its packs, in order. Fails if its folder contains a foreign file.
-pub(crate) fn list_segments(dir: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
-    let failed = |source| OpenError::Directory {
-        path: dir.to_owned(),
-        source,
-    };
+pub(crate) fn list_segments(dir: &AnchoredPath) -> Result<Vec<SegmentInfo>, OpenError> {
     let mut segments = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let name = entry.file_name();
+    for name in dir.list().map_err(failed(dir))? {
+        let entry = dir.join(&name);
         let name = name.to_string_lossy();
-        if is_ignored(&name) {
+        if is_ignored(&name) || name == TAIL_FILE {
             continue;
         }
         let Some(id) = SegmentId::parse(&name) else {
-            return Err(OpenError::Foreign { path: entry.path() });
+            return Err(OpenError::Foreign {
+                path: entry.shown(),
+            });
         };
-        let bytes = entry.metadata().map_err(failed)?.len();
+        let bytes = entry.status().map_err(failed(&entry))?.bytes;
         segments.push(SegmentInfo { id, bytes });
     }
     segments.sort_by_key(|segment| segment.id);
@@ -182,6 +226,8 @@ pub(crate) fn list_segments(dir: &Path) -> Result<Vec<SegmentInfo>, OpenError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -211,16 +257,16 @@ mod tests {
     fn format_is_marked_and_a_newer_one_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let mark = dir.path().join(FORMAT_FILE);
-        for earlier in [None, Some(""), Some("\0\0"), Some("3\n")] {
+        for earlier in [None, Some(""), Some("\0\0"), Some("3\n"), Some("5\n")] {
             earlier.inspect(|text| fs::write(&mark, text).unwrap());
-            drop(lock_dir(dir.path(), 1).unwrap());
+            drop(lock_dir(dir.path(), 1, false).unwrap());
             assert_eq!(fs::read_to_string(&mark).unwrap(), "4\n");
         }
-        fs::write(&mark, "5\n").unwrap();
-        fs::write(dir.path().join("new-in-format-5"), []).unwrap();
-        let error = lock_dir(dir.path(), 1).unwrap_err().to_string();
-        assert!(error.contains("format 5"), "{error}");
-        assert_eq!(fs::read_to_string(&mark).unwrap(), "5\n");
+        fs::write(&mark, "6\n").unwrap();
+        fs::write(dir.path().join("new-in-format-6"), []).unwrap();
+        let error = lock_dir(dir.path(), 1, false).unwrap_err().to_string();
+        assert!(error.contains("format 6"), "{error}");
+        assert_eq!(fs::read_to_string(&mark).unwrap(), "6\n");
     }
 
     #[test]
@@ -228,7 +274,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("seg-0000000000000002.log"), [0; 8]).unwrap();
         fs::write(dir.path().join(".hidden"), []).unwrap();
-        let found = list_segments(dir.path()).unwrap();
+        let found = list_segments(&open_dir(dir.path()).unwrap()).unwrap();
         assert_eq!(
             found,
             [SegmentInfo {
@@ -237,7 +283,9 @@ mod tests {
             }]
         );
         fs::write(dir.path().join("notes.txt"), []).unwrap();
-        let error = list_segments(dir.path()).unwrap_err().to_string();
+        let error = list_segments(&open_dir(dir.path()).unwrap())
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("notes.txt") && error.contains("the right directory"),
             "{error}"

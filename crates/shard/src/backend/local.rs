@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::mem;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,17 +15,17 @@ use pelton_broker::storage::{
 use pelton_broker::{MetaOp, probe};
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_sys::{
-    Access, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill, IoFault, Kv,
-    KvBatch, Memory, Op,
+    Access, AnchoredPath, CommitRoute, Completion, DescriptorBudget, Disk, FileId, FileTask, Fill,
+    IoFault, Kv, KvBatch, Memory, Op,
 };
 use slab::Slab;
 
-use crate::backend::BackendDone;
 use crate::backend::commit_route::CommitRouter;
-use crate::backend::layout::shard_dir;
+use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
-use crate::port::Monitor;
+use crate::backend::{BackendDone, tail_file};
+use crate::port::{FileWatch, Monitor};
 
 /// Approximate limit on the completions reaped per turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
@@ -42,7 +41,11 @@ const ACK_SPARES: usize = 2;
 pub(crate) struct LocalDisk {
     driver: Disk,
     router: CommitRouter,
-    dir: PathBuf,
+    /// The folders of all shards, by index.
+    folders: Arc<[AnchoredPath]>,
+    /// The folder of this shard.
+    dir: AnchoredPath,
+    guard: FileGuard,
     packs: OpenPacks,
     /// The segment last written to. Those with higher ids are spares.
     active: SegmentId,
@@ -81,19 +84,22 @@ enum Kind {
 }
 
 impl LocalDisk {
-    /// Every segment in `dir` must already be open in `driver`.
+    /// Every segment in the folder of `shard` must already be open in `driver`, and be known to `files`.
     pub(crate) fn new(
         driver: Disk,
-        dir: PathBuf,
-        shards: usize,
+        folders: Arc<[AnchoredPath]>,
+        shard: u32,
+        files: Arc<FileWatch>,
         kv: Kv,
         monitor: Arc<Monitor>,
     ) -> LocalDisk {
         LocalDisk {
             driver,
             router: CommitRouter::default(),
-            dir,
-            packs: OpenPacks::new(DescriptorBudget::new(shards).open_packs()),
+            dir: folders[shard as usize].clone(),
+            guard: FileGuard::new(files),
+            packs: OpenPacks::new(DescriptorBudget::new(folders.len()).open_packs()),
+            folders,
             active: SegmentId(u64::MAX),
             kv,
             monitor,
@@ -106,7 +112,7 @@ impl LocalDisk {
         }
     }
 
-    pub(super) fn driver(&mut self) -> &mut Disk {
+    pub(crate) fn driver(&mut self) -> &mut Disk {
         &mut self.driver
     }
 
@@ -118,7 +124,18 @@ impl LocalDisk {
         self.segment_error.as_deref()
     }
 
-    pub(super) fn path_of(&self, segment: SegmentId) -> PathBuf {
+    pub(super) fn has_all_files(&self) -> bool {
+        self.guard.has_all_files()
+    }
+
+    pub(super) fn remove_tail_file(&self) {
+        if self.guard.watch().forget_tail() {
+            // The next open finds nothing to replay in a file that is left.
+            let _ = tail_file::remove(&self.dir);
+        }
+    }
+
+    pub(super) fn path_of(&self, segment: SegmentId) -> AnchoredPath {
         self.dir.join(segment.to_string())
     }
 
@@ -129,7 +146,13 @@ impl LocalDisk {
         now_ns: u64,
         counters: &mut Counters,
     ) -> Option<DiskDone> {
-        let DiskOp { id, kind } = op;
+        let DiskOp { id, kind } = match self.guard.admit(op, now_ns) {
+            Ok(op) => op,
+            Err(refused) => {
+                counters.increment(Counter::DiskErrors);
+                return Some(refused);
+            }
+        };
         let path = |segment| self.path_of(segment);
         let (kind, op) = match kind {
             DiskOpKind::Write {
@@ -262,7 +285,7 @@ impl LocalDisk {
                 )
             }
             DiskOpKind::Link { shard, packs } => {
-                let source = shard_dir(self.dir.parent().unwrap_or(Path::new("")), shard);
+                let source = &self.folders[shard as usize];
                 let paths = packs
                     .into_iter()
                     .map(|(from, to)| (source.join(from.to_string()), path(to)));
@@ -508,6 +531,9 @@ impl LocalDisk {
                 to_disk_error(&error, error.to_string())
             }
         });
+        if let Kind::Create(_) | Kind::Store | Kind::Task = kind {
+            self.guard.complete_task(id, result.is_ok());
+        }
         if let Kind::Create(_) = kind {
             self.segment_error = match &result {
                 Err(error) if !error.is_full() => Some(error.text.clone()),
@@ -548,6 +574,9 @@ pub(crate) fn to_disk_error(error: &io::Error, text: String) -> DiskError {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use crate::backend::layout::{create_shard_dirs, shard_dir};
     use crate::backend::{Backend, Device};
 
     use super::*;
@@ -574,19 +603,23 @@ mod tests {
         );
     }
 
-    fn open(dir: &Path) -> LocalDisk {
+    fn open(dir: &Path, shard: u32) -> LocalDisk {
         let plan = pelton_sys::DiskPlan::decide(pelton_sys::DiskChoice::Pread, 1).unwrap();
         let pool = pelton_sys::IoPool::new(2).unwrap();
         let poller = pelton_sys::Poller::new().unwrap();
         let driver = Disk::open(&plan, &pool, &poller.notifier()).unwrap();
-        let kv = Kv::open(&dir.join("kv")).unwrap();
-        LocalDisk::new(driver, dir.to_owned(), 1, kv, Arc::default())
+        let kv = Kv::open(&dir.join(format!("kv-{shard}"))).unwrap();
+        let dir = AnchoredPath::open(dir).unwrap();
+        let folders = create_shard_dirs(&dir, 2).unwrap();
+        let folder = folders[shard as usize].clone();
+        let files = FileWatch::new(shard_dir(&dir, shard), folder, Arc::default(), pool.calls());
+        LocalDisk::new(driver, folders, shard, files, kv, Arc::default())
     }
 
     #[test]
     fn large_reads_that_finish_together_complete_one_per_turn() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut disk, mut metrics) = (open(dir.path()), ShardMetrics::new());
+        let (mut disk, mut metrics) = (open(dir.path(), 0), ShardMetrics::new());
         for id in 0..3 {
             let (kind, submitted_ns) = (Kind::Read(SegmentId(1)), 0);
             let user = disk.operations.insert(Operation {
@@ -631,10 +664,7 @@ mod tests {
     fn linked_packs_are_read_with_few_descriptors() {
         const PACKS: u64 = 5;
         let dir = tempfile::tempdir().unwrap();
-        let [mut source, mut target] = [0, 1].map(|shard| {
-            std::fs::create_dir(shard_dir(dir.path(), shard)).unwrap();
-            open(&shard_dir(dir.path(), shard))
-        });
+        let [mut source, mut target] = [0, 1].map(|shard| open(dir.path(), shard));
         let stores = (0..PACKS).map(|number| {
             let mut buffer = PageBuf::new(4_096);
             buffer.as_mut_slice().fill(number as u8);
@@ -687,7 +717,7 @@ mod tests {
     #[test]
     fn async_failure_names_the_operation_and_file() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = open(dir.path());
+        let disk = open(dir.path(), 0);
         let mut backend = Backend::new(Device::Local(Box::new(disk)));
         let segment = SegmentId(7); // never opened
         let ops = [
@@ -719,7 +749,7 @@ mod tests {
                 panic!("{action} an unopened file should fail immediately")
             };
             let text = done.result.unwrap_err().text;
-            let path = dir.path().join("seg-0000000000000007.log");
+            let path = dir.path().join("shard-0/seg-0000000000000007.log");
             let start = format!("{action} {}: ", path.display());
             assert!(text.starts_with(&start), "{text}");
         }

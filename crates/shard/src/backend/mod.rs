@@ -1,6 +1,7 @@
 //! Executes the disk and metadata operations that the broker requests.
 
 mod commit_route;
+mod file_guard;
 mod gate;
 pub(crate) mod high_water;
 pub(crate) mod layout;
@@ -10,6 +11,7 @@ mod open_packs;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod simulated;
+pub(crate) mod tail_file;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -269,8 +271,22 @@ impl Backend {
     }
 
     pub(crate) fn path_of(&self, segment: SegmentId) -> PathBuf {
-        self.local()
-            .map_or_else(|| segment.to_string().into(), |disk| disk.path_of(segment))
+        self.local().map_or_else(
+            || segment.to_string().into(),
+            |disk| disk.path_of(segment).shown(),
+        )
+    }
+
+    /// Returns false if a file that the next start needs has been deleted or replaced.
+    pub(crate) fn has_all_files(&self) -> bool {
+        self.local().is_none_or(LocalDisk::has_all_files)
+    }
+
+    /// Removes the tail file, if there is one. Its entries must be synced in the log.
+    pub(crate) fn remove_tail_file(&self) {
+        if let Some(disk) = self.local() {
+            disk.remove_tail_file();
+        }
     }
 
     pub(crate) fn kv(&self) -> Option<&Kv> {

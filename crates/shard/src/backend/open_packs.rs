@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
 
 use pelton_broker::storage::SegmentId;
-use pelton_sys::{Access, Disk, FileId};
+use pelton_sys::{Access, AnchoredPath, Disk, FileId};
 
 /// The packs that are open in a shard's driver.
 #[derive(Debug)]
@@ -26,7 +25,7 @@ impl OpenPacks {
     pub(super) fn open(
         &mut self,
         pack: SegmentId,
-        dir: &Path,
+        dir: &AnchoredPath,
         driver: &mut Disk,
     ) -> io::Result<()> {
         if !self.remove(pack) {

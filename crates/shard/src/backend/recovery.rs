@@ -2,31 +2,29 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::fs;
 use std::io;
 use std::path::Path;
 
 use pelton_broker::storage::{
-    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, SegmentId, SegmentInfo,
+    DiskError, Log, Options as LogOptions, RecoverReport, Recovered, Repair, Replayed, SegmentId,
+    SegmentInfo,
 };
-use pelton_sys::{
-    Access, Disk, FileId, Reserves, SegmentFile, drop_page_cache, sync_dir, zero_range,
-};
+use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero_range};
 
-use crate::backend::layout::list_segments;
+use crate::backend::layout::{TAIL_FILE, failed, list_segments};
 use crate::backend::local::to_disk_error;
 use crate::error::OpenError;
-use crate::port::{FailureKind, Monitor};
+use crate::port::{FailureKind, FileWatch, Monitor};
 
 /// Reads the segments and packs of one folder with blocking I/O, opening each on first use. Only the
 /// latest pack stays open.
 pub(crate) struct SegmentReader<'a> {
-    dir: &'a Path,
+    dir: &'a AnchoredPath,
     files: BTreeMap<SegmentId, SegmentFile>,
 }
 
 impl SegmentReader<'_> {
-    pub(crate) fn new(dir: &Path) -> SegmentReader<'_> {
+    pub(crate) fn new(dir: &AnchoredPath) -> SegmentReader<'_> {
         SegmentReader {
             dir,
             files: BTreeMap::new(),
@@ -59,25 +57,26 @@ impl SegmentReader<'_> {
 }
 
 /// Recovers the log in `dir` and applies its repairs in order.
-pub(crate) fn recover(dir: &Path, options: LogOptions) -> Result<Recovered, OpenError> {
+pub(crate) fn recover(dir: &AnchoredPath, options: LogOptions) -> Result<Recovered, OpenError> {
     let segments = list_segments(dir)?;
     let mut reader = SegmentReader::new(dir);
     // A pack is synced before the log refers to it.
     for info in segments.iter().filter(|info| !info.id.is_pack()) {
         let path = dir.join(info.id.to_string());
         // After a failed sync the page cache can hold data that the disk lacks. Best effort.
-        let _ = drop_page_cache(&path);
+        let file = SegmentFile::open(&path, Access::Read, false);
+        let _ = file.and_then(|file| file.sync_data().and_then(|()| file.forget()));
     }
     let mut read = |segment, offset, into: &mut [u8]| reader.read(segment, offset, into);
     let recovered =
         Log::recover(options, &segments, &mut read).map_err(|source| OpenError::Recover {
-            dir: dir.to_owned(),
+            dir: dir.shown(),
             source,
         })?;
     drop(reader);
     // A killed process may have created a segment without syncing its directory entry.
-    sync_dir(dir).map_err(|source| OpenError::Repair {
-        path: dir.to_owned(),
+    dir.sync_dir().map_err(|source| OpenError::Repair {
+        path: dir.shown(),
         source,
     })?;
     for repair in &recovered.repairs {
@@ -86,7 +85,7 @@ pub(crate) fn recover(dir: &Path, options: LogOptions) -> Result<Recovered, Open
     Ok(recovered)
 }
 
-fn apply_repair(dir: &Path, repair: &Repair) -> Result<(), OpenError> {
+fn apply_repair(dir: &AnchoredPath, repair: &Repair) -> Result<(), OpenError> {
     let (Repair::Zero { segment, .. } | Repair::Sync(segment) | Repair::Unlink(segment)) = *repair;
     let path = dir.join(segment.to_string());
     let open = || SegmentFile::open(&path, Access::ReadWrite, false);
@@ -103,11 +102,12 @@ fn apply_repair(dir: &Path, repair: &Repair) -> Result<(), OpenError> {
         Repair::Sync(_) => {
             open().and_then(|file| file.sync_data().map_err(|error| context("sync", error)))
         }
-        Repair::Unlink(_) => match fs::remove_file(&path) {
+        Repair::Unlink(_) => match path.remove_file() {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(context("unlink", error)),
-            _ => sync_dir(dir),
+            _ => dir.sync_dir(),
         },
     };
+    let path = path.shown();
     result.map_err(|source| OpenError::Repair { path, source })
 }
 
@@ -136,16 +136,33 @@ pub(crate) fn report_recovery(monitor: &Monitor, dir: &Path, report: &RecoverRep
     }
 }
 
-/// Opens every segment of a shard for reading and writing, and sets up its reserves.
+/// Counts and logs the entries of a tail file that could not be replayed.
+pub(crate) fn report_replay(monitor: &Monitor, dir: &Path, Replayed { discarded, .. }: Replayed) {
+    if discarded > 0 {
+        monitor.report(
+            FailureKind::TailCut,
+            format_args!(
+                "recovery discarded {discarded} entries of {}, because earlier ones were lost",
+                dir.join(TAIL_FILE).display()
+            ),
+        );
+    }
+}
+
+/// Opens every segment of a shard for reading and writing, sets up its reserves, and adds its
+/// segments and packs to `watch`.
 pub(crate) fn open_segments(
     disk: &mut Disk,
-    dir: &Path,
+    watch: &FileWatch,
+    data_dir: &AnchoredPath,
+    dir: &AnchoredPath,
     segment_bytes: u64,
 ) -> Result<(), OpenError> {
     let mut segments = list_segments(dir)?;
+    segments.iter().for_each(|info| watch.add(info.id));
     segments.retain(|info| !info.id.is_pack());
     let largest = segments.iter().map(|info| info.bytes).max().unwrap_or(0);
-    let reserves = Reserves::new(dir, largest.min(segment_bytes));
+    let reserves = Reserves::new(data_dir, dir, largest.min(segment_bytes));
     // A shard without durable topics takes no space.
     if !segments.is_empty() {
         reserves.restore();
@@ -154,7 +171,7 @@ pub(crate) fn open_segments(
     for SegmentInfo { id, .. } in segments {
         let path = dir.join(id.to_string());
         disk.open_file(FileId(id.0), &path, Access::ReadWrite, true)
-            .map_err(|source| OpenError::Directory { path, source })?;
+            .map_err(failed(&path))?;
     }
     Ok(())
 }

@@ -17,7 +17,9 @@ use pelton_sys::{Clock, Kv, ManualClock};
 
 use crate::SHARDS_MAX;
 use crate::backend::BackendDone;
-use crate::backend::layout::{META_FILE, Records, count_shards, list_segments, shard_dir};
+use crate::backend::layout::{
+    META_FILE, Records, count_shards, failed, list_segments, open_dir, shard_dir,
+};
 use crate::error::OpenError;
 
 /// The initial time, in November 2023.
@@ -91,7 +93,8 @@ impl World {
     /// # Errors
     /// Fails if it cannot be read.
     pub fn load(&self, dir: &Path) -> Result<(), OpenError> {
-        let records = Kv::open(&dir.join(META_FILE)).and_then(|kv| kv.load());
+        let dir = &open_dir(dir)?;
+        let records = Kv::open_at(&dir.join(META_FILE)).and_then(|kv| kv.load());
         let inner = &mut *self.inner.borrow_mut();
         inner.meta.extend(records.map_err(OpenError::Metadata)?);
         let shards = count_shards(dir)?.max(inner.devices.len());
@@ -100,8 +103,7 @@ impl World {
             let folder = shard_dir(dir, shard);
             for info in list_segments(&folder)? {
                 let path = folder.join(info.id.to_string());
-                let bytes = std::fs::read(&path);
-                let bytes = bytes.map_err(|source| OpenError::Directory { path, source })?;
+                let bytes = path.read().map_err(failed(&path))?;
                 device.disk.insert(info.id, bytes);
             }
         }

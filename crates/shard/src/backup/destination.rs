@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use pelton_sys::{Access, Kv, KvWrite, SegmentFile, copy_file, sync_dir, zero_range};
+use pelton_sys::{Access, AnchoredPath, Kv, KvWrite, SegmentFile, copy_file, sync_dir, zero_range};
 
 use super::BackupError;
 use crate::backend::layout::Records;
@@ -20,7 +20,7 @@ pub(super) struct Destination {
 
 impl Destination {
     /// Checks the absolute destination `to` of a backup of `data`, and creates its temporary directory.
-    pub(super) fn create(to: &Path, data: &Path) -> Result<Destination, BackupError> {
+    pub(super) fn create(to: &Path, data: &AnchoredPath) -> Result<Destination, BackupError> {
         let unusable = |source| BackupError::Destination {
             path: to.to_owned(),
             source,
@@ -34,16 +34,7 @@ impl Destination {
             return Err(unusable(io::ErrorKind::InvalidInput.into()));
         };
         let path = parent.canonicalize().map_err(unusable)?.join(name);
-        // A shard's folder may be a link to another disk.
-        let data = data
-            .canonicalize()
-            .map_err(|error| failed("find", data, &error))?;
-        let entries = fs::read_dir(&data).map_err(|error| failed("list", &data, &error))?;
-        let mut inside = entries
-            .flatten()
-            .filter(|it| it.file_name().as_encoded_bytes().starts_with(b"shard-"))
-            .flat_map(|it| it.path().canonicalize());
-        if path.starts_with(&data) || inside.any(|folder| path.starts_with(folder)) {
+        if is_inside(&path, data)? {
             return Err(BackupError::InsideDataDirectory { path });
         }
         let partial = path.with_added_extension("partial");
@@ -65,24 +56,24 @@ impl Destination {
         create_dir(&path).map_err(|error| failed("create", &path, &error))
     }
 
-    pub(super) fn link(&self, source: &Path, name: &Path) -> io::Result<()> {
-        fs::hard_link(source, self.partial.join(name))
+    pub(super) fn link(&self, source: &AnchoredPath, name: &Path) -> io::Result<()> {
+        source.hard_link(&self.file(name)?)
     }
 
     pub(super) fn copy(
         &self,
-        source: &Path,
+        source: &AnchoredPath,
         name: &Path,
         is_cancelled: impl Fn() -> bool,
     ) -> io::Result<()> {
-        copy_file(source, &self.partial.join(name), is_cancelled).map(drop)
+        copy_file(source, &self.file(name)?, is_cancelled).map(drop)
     }
 
     /// Zeroes a file from `offset` to its end.
     pub(super) fn zero_from(&self, name: &Path, offset: u64) -> io::Result<()> {
-        let path = self.partial.join(name);
+        let path = self.file(name)?;
         let file = SegmentFile::open(&path, Access::ReadWrite, false)?;
-        zero_range(&file, offset, path.metadata()?.len().saturating_sub(offset))
+        zero_range(&file, offset, path.status()?.bytes.saturating_sub(offset))
     }
 
     pub(super) fn write_store(&self, name: &str, records: Records) -> io::Result<()> {
@@ -91,6 +82,11 @@ impl Destination {
             value: Some(value),
         });
         Kv::open(&self.partial.join(name))?.apply(&Vec::from_iter(writes))
+    }
+
+    fn file(&self, name: &Path) -> io::Result<AnchoredPath> {
+        let path = self.partial.join(name);
+        AnchoredPath::of_file(&path).map_err(|error| failed("create", &path, &error))
     }
 
     /// Makes the directory durable under its final name. Returns that, and the number and total size
@@ -126,6 +122,17 @@ impl Drop for Destination {
             let _ = fs::remove_dir_all(&self.partial);
         }
     }
+}
+
+/// Returns whether the canonical `path` is in the data directory, or in one of its shard folders,
+/// which may be links to other disks.
+fn is_inside(path: &Path, data: &AnchoredPath) -> io::Result<bool> {
+    let mut names = (data.list()).map_err(|error| failed("list", &data.shown(), &error))?;
+    names.retain(|name| name.as_encoded_bytes().starts_with(b"shard-"));
+    let own = names.iter().map(|name| data.join(name).status());
+    let own = Vec::from_iter(own.chain([data.status()]).flatten().map(|it| it.inode));
+    let mut above = (path.ancestors()).flat_map(|dir| AnchoredPath::open(dir)?.status());
+    Ok(above.any(|dir| own.contains(&dir.inode)))
 }
 
 /// Creates a directory that only its owner can access. Fails if it exists.

@@ -22,10 +22,11 @@ impl Hold<'_> {
         let deadline_ns = clock.now_ns() + nanos(FREEZE_TIMEOUT);
         for (shard, frozen) in (0..).zip(hold.ask(BackupStep::Freeze)) {
             let left = Duration::from_nanos(deadline_ns.saturating_sub(clock.now_ns()));
-            let frozen = frozen
-                .wait_timeout(left)
-                .map_err(|_| BackupError::EngineClosed)?;
-            frozen.ok_or(BackupError::Stalled { shard })?;
+            match frozen.wait_timeout(left) {
+                Ok(Some(())) => {}
+                Err(_) if hold.is_cancelled() => return Err(BackupError::EngineClosed),
+                Ok(None) | Err(_) => return Err(BackupError::Stalled { shard }),
+            }
         }
         Ok(hold)
     }

@@ -14,17 +14,16 @@ mod destination;
 mod error;
 mod hold;
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use pelton_sys::{Clock, Kv, LOCK_FILE, make_absolute, spawn_named};
+use pelton_sys::{AnchoredPath, Clock, Kv, LOCK_FILE, make_absolute, spawn_named};
 
 use self::destination::Destination;
 use self::hold::Hold;
-use crate::backend::layout::{META_FILE, Records, SERVER_FILE, shard_dir};
+use crate::backend::layout::{META_FILE, Records, SERVER_FILE, TAIL_FILE, shard_name};
 use crate::port::{ReplyFrom, ShardHandle, reply};
 
 pub use error::BackupError;
@@ -33,8 +32,8 @@ pub use error::BackupError;
 #[derive(Clone, Debug)]
 pub struct Backups {
     handles: Arc<[ShardHandle]>,
-    /// The data directory and its metadata, which this must not keep open.
-    dir: Option<(PathBuf, Weak<Kv>)>,
+    /// The metadata of the data directory, which this must not keep open.
+    metadata: Option<Weak<Kv>>,
     clock: Clock,
     is_running: Arc<AtomicBool>,
 }
@@ -78,12 +77,12 @@ struct Snapshot {
 impl Backups {
     pub(crate) fn new(
         handles: &[ShardHandle],
-        dir: Option<(PathBuf, Weak<Kv>)>,
+        metadata: Option<Weak<Kv>>,
         clock: Clock,
     ) -> Backups {
         Backups {
             handles: handles.into(),
-            dir,
+            metadata,
             clock,
             is_running: Arc::default(),
         }
@@ -101,9 +100,9 @@ impl Backups {
             result.send(Err(error));
             receiver
         };
-        let Some((dir, _)) = self.dir.clone() else {
+        if self.metadata.is_none() {
             return failed(BackupError::NoDirectory);
-        };
+        }
         if self.is_running.swap(true, Ordering::AcqRel) {
             return failed(BackupError::Busy);
         }
@@ -111,7 +110,7 @@ impl Backups {
         let (result, receiver) = reply();
         let (backups, running) = (self.clone(), Running(Arc::clone(&self.is_running)));
         let spawned = spawn_named("pelton-backup", move || {
-            let report = backups.run(&dir, &to, server_store);
+            let report = backups.run(&to, server_store);
             drop(running);
             match &report {
                 Ok(it) => pelton_sys::log!(
@@ -130,16 +129,13 @@ impl Backups {
 
     /// Returns the metadata store, unless the engine has none or is closed.
     pub(crate) fn metadata(&self) -> Option<Kv> {
-        Some(Kv::clone(&*self.dir.as_ref()?.1.upgrade()?))
+        Some(Kv::clone(&*self.metadata.as_ref()?.upgrade()?))
     }
 
-    fn run(
-        &self,
-        dir: &Path,
-        to: &Path,
-        server_store: Option<Kv>,
-    ) -> Result<BackupReport, BackupError> {
+    fn run(&self, to: &Path, server_store: Option<Kv>) -> Result<BackupReport, BackupError> {
         let started_ns = self.clock.now_ns();
+        let dir = self.metadata().map(|it| it.path().parent());
+        let dir = &dir.ok_or(BackupError::EngineClosed)?;
         let destination = Destination::create(to, dir)?;
 
         let frozen_ns = self.clock.now_ns();
@@ -152,10 +148,11 @@ impl Backups {
         let copied = snapshot.copy(dir, &destination, || hold.is_cancelled());
         // A cancelled hold explains a failed copy, so its error comes first.
         let overwritten = hold.release()?;
+        self.check_files()?;
         copied?;
         for (shard, segments) in (0..).zip(overwritten) {
             for (segment, offset) in segments {
-                let file = shard_dir(Path::new(""), shard).join(segment.to_string());
+                let file = Path::new(&shard_name(shard)).join(segment.to_string());
                 if snapshot.files.contains(&file) {
                     destination.zero_from(&file, offset)?;
                 }
@@ -173,12 +170,23 @@ impl Backups {
             took_ns: self.clock.now_ns() - started_ns,
         })
     }
+
+    /// Fails if the copy may lack a file, or have one that has replaced the engine's.
+    fn check_files(&self) -> io::Result<()> {
+        for files in self.handles.iter().flat_map(|it| it.shared.monitor.files()) {
+            files.check_all();
+            if let Some(loss) = files.loss() {
+                return Err(io::Error::other(loss));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Snapshot {
     /// The shards must be frozen. The server's store may be changing, but one transaction of it is
     /// then the state of an instant too.
-    fn take(dir: &Path, metadata: Kv, server_store: Option<Kv>) -> io::Result<Snapshot> {
+    fn take(dir: &AnchoredPath, metadata: Kv, server_store: Option<Kv>) -> io::Result<Snapshot> {
         let mut stores = Vec::new();
         if let Some(store) = server_store {
             stores.push((SERVER_FILE, store.load()?));
@@ -188,7 +196,8 @@ impl Snapshot {
         folders.retain(|folder| folder.to_string_lossy().starts_with("shard-"));
         files.retain(|file| *file != *LOCK_FILE && stores.iter().all(|(name, _)| *file != **name));
         for folder in &folders {
-            files.extend(list(dir, folder)?.1);
+            let all = list(dir, folder)?.1.into_iter();
+            files.extend(all.filter(|file| !file.ends_with(TAIL_FILE)));
         }
         Ok(Snapshot {
             folders,
@@ -199,7 +208,7 @@ impl Snapshot {
 
     fn copy(
         &self,
-        dir: &Path,
+        dir: &AnchoredPath,
         to: &Destination,
         is_cancelled: impl Fn() -> bool,
     ) -> io::Result<()> {
@@ -223,15 +232,13 @@ impl Snapshot {
 }
 
 /// Returns the folders and the files in `folder` of `dir`, relative to `dir` and without hidden ones.
-fn list(dir: &Path, folder: &Path) -> io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+fn list(dir: &AnchoredPath, folder: &Path) -> io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
     let (mut folders, mut files) = (Vec::new(), Vec::new());
     let path = dir.join(folder);
-    let failed = |error| destination::failed("list", &path, &error);
-    for entry in fs::read_dir(&path).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        let (name, kind) = (entry.file_name(), entry.file_type().map_err(failed)?);
-        // A shard's folder may be a link to another disk.
-        let is_folder = kind.is_dir() || kind.is_symlink() && entry.path().is_dir();
+    let names = path.list();
+    for name in names.map_err(|error| destination::failed("list", &path.shown(), &error))? {
+        // This follows links, because a shard's folder may be one to another disk.
+        let is_folder = path.join(&name).status().is_ok_and(|it| it.is_dir);
         if !name.as_encoded_bytes().starts_with(b".") {
             if is_folder { &mut folders } else { &mut files }.push(folder.join(name));
         }

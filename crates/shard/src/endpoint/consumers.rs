@@ -60,6 +60,15 @@ pub(crate) struct ConsumerPort {
     resume_runs: u8,
     /// It was given a large block since memory was last short.
     has_large: bool,
+    ending: Ending,
+}
+
+/// Why no more deliveries follow. A handle reports that as soon as its ring is empty, so it is told
+/// only after the spilled deliveries are in the ring.
+#[derive(Debug, Default)]
+struct Ending {
+    at_gap: bool,
+    at_end: bool,
 }
 
 #[derive(Debug)]
@@ -126,6 +135,7 @@ impl Consumers {
             paused: false,
             resume_runs: 0,
             has_large: false,
+            ending: Ending::default(),
         };
         self.ports.insert(slot, port);
         Some(slot)
@@ -186,6 +196,7 @@ impl Consumers {
             return false;
         };
         port.id = Some(becomes);
+        port.ending = Ending::default();
         port.signal.reset();
         if mem::take(&mut port.paused) {
             port.signal.set_held_back(false);
@@ -222,7 +233,16 @@ impl Consumers {
 
     pub(crate) fn set_end_of_topic(&mut self, id: ConsumerId) {
         if let Some(port) = find(&mut self.ports, id) {
-            port.signal.set_at_end();
+            port.ending.at_end = true;
+            port.signal_ending();
+        }
+    }
+
+    /// Tells a consumer that its subscription has stopped at a gap.
+    pub(crate) fn set_gap(&mut self, id: ConsumerId) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.ending.at_gap = true;
+            port.signal_ending();
         }
     }
 
@@ -248,7 +268,7 @@ impl Consumers {
     }
 
     /// Passes a read lease to a handle, after the runs that were delivered to it.
-    pub(crate) fn lease(&mut self, consumer: ConsumerId, reader: LeaseReader) {
+    pub(crate) fn lease(&mut self, consumer: ConsumerId, reader: Box<LeaseReader>) {
         if let Some(port) = find(&mut self.ports, consumer) {
             let (spilled, to_notify) = (&mut self.spilled, &mut self.to_notify);
             port.push(Arrival::Lease(reader), consumer.slot, spilled, to_notify);
@@ -298,7 +318,12 @@ impl Consumers {
             if pushed > 0 && !mem::replace(&mut port.notify_scheduled, true) {
                 self.to_notify.push(slot);
             }
-            !spilled.is_empty()
+            if spilled.is_empty() {
+                // Spills are rare, and one can be as long as a whole pass of single entries.
+                *spilled = VecDeque::new();
+            }
+            port.signal_ending();
+            port.has_spilled()
         });
     }
 
@@ -405,6 +430,20 @@ impl ConsumerPort {
         }
     }
 
+    fn signal_ending(&mut self) {
+        if self.has_spilled() {
+            return;
+        }
+        // Skipping a gap can take a reader to the end, which it must not see without the gap.
+        let ending = mem::take(&mut self.ending);
+        if ending.at_gap {
+            self.signal.set_at_gap();
+        }
+        if ending.at_end {
+            self.signal.set_at_end();
+        }
+    }
+
     fn queued_runs(&mut self) -> usize {
         match &mut self.sink {
             Sink::Ring { ring, spilled, .. } => ring.capacity() - ring.free() + spilled.len(),
@@ -477,5 +516,31 @@ mod tests {
         consumers.flush_spilled();
         take();
         assert_eq!(serials, [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn a_gap_and_the_end_wait_for_spilled_arrivals_and_a_seek_cancels_them() {
+        for seeks in [false, true] {
+            let mut consumers = Consumers::new(SlotAllocator::default());
+            let (ring, mut arrivals) = pelton_rings::spsc(2);
+            let seen = Arc::new(ConsumerSignal::new());
+            let signal = Arc::clone(&seen);
+            let slot = consumers.open(Ports::Consumer { ring, signal }).unwrap();
+            let id = |serial| ConsumerId { slot, serial };
+            for serial in 0..5 {
+                consumers.reset(id(serial), id(serial + 1), Granter::pair().0);
+            }
+            consumers.set_gap(id(5));
+            consumers.set_end_of_topic(id(5));
+            if seeks {
+                consumers.reset(id(5), id(6), Granter::pair().0);
+            }
+            while consumers.any_spilled() {
+                assert!(!seen.at_gap() && !seen.at_end());
+                while arrivals.pop().is_some() {}
+                consumers.flush_spilled();
+            }
+            assert_eq!((seen.at_gap(), seen.at_end()), (!seeks, !seeks));
+        }
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum Popped {
     /// An entry was accepted or refused, and no more will be accepted.
     LastEntry,
     Empty,
-    /// The broker has no room. The entry stays first in line.
+    /// The broker has no room, or an earlier request is unanswered. The entry stays first in line.
     Blocked,
 }
 
@@ -40,8 +40,10 @@ pub(crate) struct ProducerPort {
     kind: ProducerKind,
     /// True while queued in the inbox.
     active: bool,
-    /// True while the broker has no room for the first entry.
+    /// True while the first entry has to wait.
     blocked: bool,
+    /// True while it waits for an earlier request, and not for room.
+    awaits_request: bool,
     /// The number of the first entry among those of this producer.
     next_sequence: u64,
     notify_scheduled: bool,
@@ -80,6 +82,7 @@ impl ProducerPort {
             kind,
             active: false,
             blocked: false,
+            awaits_request: false,
             next_sequence: 0,
             notify_scheduled: false,
             pending_receipts: 0,
@@ -134,6 +137,10 @@ impl ProducerPort {
 
     pub(super) fn is_blocked(&self) -> bool {
         self.blocked
+    }
+
+    pub(super) fn awaits_request(&self) -> bool {
+        self.awaits_request
     }
 
     /// Estimates the memory of the producer that no budget counts.
@@ -199,6 +206,11 @@ impl ProducerPort {
         self.pages.take_page(publish, sequence);
         self.buffer_bytes = publish.body.uncounted_bytes();
         if !refuse {
+            self.awaits_request = publish.awaits_request(self.signal.home(), id.slot);
+            if self.awaits_request {
+                // The handle reports no obstacle for this.
+                return self.block(Handled::Taken);
+            }
             let appended = self.signal.appended.load(Ordering::Relaxed);
             let handled = sink(id, &publish.entry(sequence, appended));
             if handled != Handled::Taken {

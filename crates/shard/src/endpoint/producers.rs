@@ -210,7 +210,9 @@ impl Producers {
                     count += 1;
                     break Popped::LastEntry;
                 }
-                Popped::Blocked if self.refuses_blocked || port.is_abandoned() => {
+                Popped::Blocked
+                    if (self.refuses_blocked || port.is_abandoned()) && !port.awaits_request() =>
+                {
                     let refused = port.refuse_queued();
                     self.abandoned += if port.is_forwarder() { 0 } else { refused };
                     count += 1;
@@ -267,6 +269,13 @@ impl Producers {
     pub(crate) fn set_state(&mut self, id: ProducerId, state: ProducerState) {
         if let Some(port) = find(&mut self.ports, id) {
             port.set_state(state);
+        }
+    }
+
+    /// See [`pelton_broker::Effect::Credit`].
+    pub(crate) fn set_credit(&mut self, id: ProducerId, opening: u64) {
+        if let Some(port) = find(&mut self.ports, id) {
+            port.signal().credit.store(opening, Ordering::Relaxed);
         }
     }
 

@@ -183,3 +183,13 @@ impl FencedLanes {
         (control, data)
     }
 }
+
+impl Drop for FencedLanes {
+    /// A shard that panics does not shut down. The ring would keep its requests until the last handle
+    /// is dropped, and the callers that hold those handles would wait for their replies for ever.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.close();
+        }
+    }
+}

@@ -25,8 +25,8 @@ const PEERS_RETRY_NS: u64 = 100_000;
 pub struct ShardReport {
     /// Index of the shard.
     pub shard: u32,
-    /// Whether every entry that was queued when the shutdown began is as durable as promised, and
-    /// the log is marked clean.
+    /// Whether every entry that was queued when the shutdown began is as durable as promised, the
+    /// log is marked clean, and none of the shard's files was deleted or replaced.
     pub clean: bool,
     /// Entries accepted from producer rings after the shutdown began.
     pub drained_entries: u64,

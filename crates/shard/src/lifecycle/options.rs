@@ -9,7 +9,7 @@ use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
 use pelton_sys::{Clock, DiskChoice, cpus_free, memory_limit};
 
 use crate::SHARDS_MAX;
-use crate::backend::layout::count_shards;
+use crate::backend::layout::{count_shards, open_dir};
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
 use crate::lifecycle::budget::{MemoryOptions, Sizing};
@@ -38,6 +38,8 @@ pub struct EngineOptions {
     pub clock: Clock,
     /// Options of each shard's log. A `log_id` of 0 is replaced by a random one.
     pub log: LogOptions,
+    /// Gives `Written` topics a shared tail, in a mapped file. It has no effect without `dir`.
+    pub mapped_tail: bool,
     /// The memory limit, which sets the sizes in `log` that have their defaults.
     pub memory: MemoryOptions,
     /// Dispatch rate limit across all shards; `None` keeps the stored limit, if any.
@@ -72,6 +74,7 @@ impl Default for EngineOptions {
             cpus: None,
             clock: Clock::new(),
             log: LogOptions::default(),
+            mapped_tail: false,
             memory: MemoryOptions::default(),
             dispatch_rate: None,
             unclaimed: Retention::default(),
@@ -97,7 +100,7 @@ pub fn auto_shards(cpus: Option<&[usize]>, dir: Option<&Path>) -> usize {
 #[must_use]
 pub fn default_shards(dir: Option<&Path>) -> usize {
     // Opening reports a directory that cannot be read.
-    let stored = dir.and_then(|dir| count_shards(dir).ok());
+    let stored = dir.and_then(|dir| count_shards(&open_dir(dir).ok()?).ok());
     stored.unwrap_or(0).clamp(1, SHARDS_MAX)
 }
 
@@ -113,6 +116,11 @@ impl EngineOptions {
     pub fn check_replicated(&self) -> Result<(), OpenError> {
         if self.shards != 1 || self.dir.is_some() {
             let text = "a replicated engine has 1 shard and no data directory";
+            return Err(OpenError::Options(text.to_owned()));
+        }
+        if self.mapped_tail {
+            let text = "a replicated engine cannot use mapped_tail: its entries must reach the \
+                        other nodes before their receipts";
             return Err(OpenError::Options(text.to_owned()));
         }
         self.validate()?;

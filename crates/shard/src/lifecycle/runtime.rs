@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_sys::fork::Process;
-use pelton_sys::{Clock, DiskReport, Kv, nanos};
+use pelton_sys::{AnchoredPath, Clock, DiskReport, Kv, nanos};
 
 use crate::backup::Backups;
 use crate::event_loop::shutdown::ShardReport;
@@ -130,6 +130,7 @@ pub struct ShutdownReport {
     pub shards: Vec<ShardReport>,
     /// Whether every entry that was queued when the shutdown began is as durable as promised, on all
     /// shards. A send that races with the shutdown may still be refused, as its receipt shows.
+    /// False if files of the data directory were deleted or replaced while the engine was running.
     pub clean: bool,
     /// Shards whose thread panicked.
     pub panicked: Vec<u32>,
@@ -205,7 +206,7 @@ impl Runtime {
         };
         let handles = Vec::from_iter(shards.into_iter().map(handle));
         Runtime {
-            backups: Backups::new(&handles, resources.data_dir(), clock.clone()),
+            backups: Backups::new(&handles, resources.metadata(), clock.clone()),
             handles,
             routes,
             clock,
@@ -295,7 +296,21 @@ impl Runtime {
         self.info.durable
     }
 
-    /// Returns the data directory.
+    /// Returns the open data directory, unless the engine has none or is closed.
+    #[must_use]
+    pub fn data_dir(&self) -> Option<AnchoredPath> {
+        Some(self.metadata()?.path().parent())
+    }
+
+    /// Makes the loss of another store in the data directory a loss of the engine's files, for as
+    /// long as that store is open.
+    pub fn watch_store(&self, store: &Arc<Kv>) {
+        let watches = self.handles.iter().flat_map(|it| it.shared.monitor.files());
+        watches.for_each(|watch| watch.add_store(store));
+    }
+
+    /// Returns the path that the data directory was opened with. It may have been renamed since, so
+    /// files are accessed through [`Runtime::data_dir`].
     #[must_use]
     pub fn dir(&self) -> Option<&Path> {
         self.info.dir.as_deref()

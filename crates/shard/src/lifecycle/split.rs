@@ -2,7 +2,7 @@
 //!
 //! The copy is opened with one more shard for each logical one, and every topic is moved to its own.
 
-use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,12 +10,13 @@ use pelton_broker::storage::{DiskOp, DiskOpKind, Fill, PAGE_BYTES, PageBuf, Segm
 use pelton_broker::{
     DISPATCH_RATE_KEY, NEXT_KEY_PREFIX, TOPIC_PREFIX, TopicRecord, join_amendments,
 };
-use pelton_sys::{DirLock, Kv, KvWrite, create_private_dir};
+use pelton_sys::{Access, AnchoredPath, DirLock, Kv, KvWrite, create_private_dir};
 
 use crate::SHARDS_MAX;
 use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, list_segments, shard_dir,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, failed, list_segments,
+    open_dir, shard_dir, shard_name,
 };
 use crate::backend::recovery::SegmentReader;
 use crate::cluster::logical_shard;
@@ -33,7 +34,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 /// A copy of a data directory in which each logical shard has a log of its own.
 #[derive(Debug)]
 pub struct Split {
-    dir: PathBuf,
+    dir: AnchoredPath,
     /// The shard that holds logical shard 0.
     first: u32,
     topics: Vec<TopicRecord>,
@@ -53,6 +54,7 @@ impl Split {
         shards: u32,
         options: &EngineOptions,
     ) -> Result<Split, OpenError> {
+        let source = &open_dir(source)?;
         let found = count_shards(source)?;
         let all = found + shards as usize;
         if found == 0 || all > SHARDS_MAX {
@@ -64,9 +66,12 @@ impl Split {
                 ),
             }));
         }
+        let path = dir.to_owned();
+        create_private_dir(dir).map_err(|source| OpenError::Directory { path, source })?;
+        let dir = &open_dir(dir)?;
         copy_dir(source, dir, found)?;
         let options = EngineOptions {
-            dir: Some(dir.to_owned()),
+            dir: Some(dir.shown()),
             shards: all,
             ..options.clone()
         };
@@ -98,7 +103,7 @@ impl Split {
                         source.join(SERVER_FILE).display()
                     )));
                 }
-                let (dir, first, server_records) = (dir.to_owned(), found as u32, load(&server)?);
+                let (dir, first, server_records) = (dir.clone(), found as u32, load(&server)?);
                 return Ok(Split {
                     dir,
                     first,
@@ -184,32 +189,40 @@ impl Split {
     }
 }
 
-fn load(path: &Path) -> Result<Records, OpenError> {
-    Kv::open(path)
+fn load(path: &AnchoredPath) -> Result<Records, OpenError> {
+    Kv::open_at(path)
         .map_err(OpenError::metadata)?
         .load()
         .map_err(OpenError::Metadata)
 }
 
 /// Packs never change, so they are linked if that is possible.
-fn copy_dir(source: &Path, target: &Path, shards: usize) -> Result<(), OpenError> {
+fn copy_dir(source: &AnchoredPath, target: &AnchoredPath, shards: usize) -> Result<(), OpenError> {
     let _lock = DirLock::take(source)?;
     let mut files = Vec::from([META_FILE, SERVER_FILE].map(|name| (PathBuf::from(name), false)));
     files.retain(|(name, _)| source.join(name).exists());
-    for folder in (0..shards as u32).map(|shard| shard_dir(Path::new(""), shard)) {
+    for folder in (0..shards as u32).map(|shard| PathBuf::from(shard_name(shard))) {
         let infos = list_segments(&source.join(&folder))?;
         files.extend(
             infos
                 .iter()
                 .map(|it| (folder.join(it.id.to_string()), it.id.is_pack())),
         );
+        let tail = folder.join(TAIL_FILE);
+        files.extend(source.join(&tail).exists().then_some((tail, false)));
         let path = target.join(folder);
-        create_private_dir(&path).map_err(|source| OpenError::Directory { path, source })?;
+        path.create_dir().map_err(failed(&path))?;
     }
     for (name, is_pack) in files {
         let (from, path) = (source.join(&name), target.join(&name));
-        if !is_pack || fs::hard_link(&from, &path).is_err() {
-            fs::copy(&from, &path).map_err(|source| OpenError::Directory { path, source })?;
+        if !is_pack || from.hard_link(&path).is_err() {
+            let copy = || {
+                io::copy(
+                    &mut from.open_file(Access::Read)?,
+                    &mut path.create_file(0o600)?,
+                )
+            };
+            copy().map_err(failed(&path))?;
         }
     }
     Ok(())

@@ -2,34 +2,34 @@
 //! that created it.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use pelton_broker::storage::{Log, RecoverError, RecoverReport, Recovered};
+use pelton_broker::storage::{Log, Options as LogOptions, RecoverError, RecoverReport, Recovered};
 use pelton_broker::{
     Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord, join_amendments,
 };
 use pelton_sys::{
-    CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin, pool_threads,
-    sync_dir,
+    AnchoredPath, CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin,
+    pool_threads,
 };
 
 use crate::backend::layout::{
-    META_FILE, Records, create_shard_dirs, lacks_metadata, lock_dir, shard_dir,
+    META_FILE, Records, create_shard_dirs, failed, lacks_metadata, lock_dir, lower_format,
+    shard_dir,
 };
 use crate::backend::local::LocalDisk;
-use crate::backend::recovery::{open_segments, recover, report_recovery};
+use crate::backend::recovery::{open_segments, recover, report_recovery, report_replay};
 use crate::backend::replicated::{self, ReplicatedDisk};
 use crate::backend::simulated::World;
-use crate::backend::{Backend, Device, high_water};
+use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
 use crate::event_loop::idle::Parker;
 use crate::lifecycle::options::EngineOptions;
 use crate::observe::Observer;
 use crate::observe::recorder::FlightRecorder;
-use crate::port::{FailureKind, Shared};
+use crate::port::{FailureKind, FileWatch, Shared};
 use crate::trace::StallAlarm;
 use crate::turn::{Links, Shard};
 
@@ -58,12 +58,20 @@ pub(crate) struct Resources {
 
 #[derive(Debug)]
 struct DataDir {
-    path: PathBuf,
+    path: AnchoredPath,
+    /// The folder of each shard.
+    folders: Arc<[AnchoredPath]>,
     plan: DiskPlan,
     kv: Arc<Kv>,
     pool: IoPool,
     /// Declared last, so that it is released last.
     _lock: DirLock,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        lower_format(&self.path, self.folders.len());
+    }
 }
 
 impl Resources {
@@ -72,19 +80,20 @@ impl Resources {
         dir: &Path,
         options: &EngineOptions,
     ) -> Result<(Resources, Records), OpenError> {
-        let lock = lock_dir(dir, options.shards)?;
+        let (dir, lock) = lock_dir(dir, options.shards, options.mapped_tail)?;
+        let dir = &dir;
         discard_removed(dir);
         let plan = DiskPlan::decide(options.disk, options.shards)?;
         let path = dir.join(META_FILE);
         if lacks_metadata(dir, options.shards) {
-            return Err(OpenError::NoMetadata { path });
+            return Err(OpenError::NoMetadata { path: path.shown() });
         }
-        let kv = Kv::open(&path).map_err(OpenError::metadata)?;
+        let kv = Kv::open_at(&path).map_err(OpenError::metadata)?;
         let mut records = join_amendments(kv.load().map_err(OpenError::Metadata)?);
         for shard in lost_shards(dir, options.shards, &records)? {
             let reached = high_water::load(&records, options.shards)[shard as usize];
             if !options.log.accept_loss {
-                return Err(lost_shard_error(shard_dir(dir, shard), reached));
+                return Err(lost_shard_error(shard_dir(dir, shard).shown(), reached));
             }
             if reached == 0 {
                 // Once the folder exists, only a mark makes recovery report the loss.
@@ -92,10 +101,11 @@ impl Resources {
                 records = join_amendments(kv.load().map_err(OpenError::Metadata)?);
             }
         }
-        create_shard_dirs(dir, options.shards)?;
+        let folders = create_shard_dirs(dir, options.shards)?;
         let pool = IoPool::new(pool_threads(options.shards)).map_err(OpenError::Pool)?;
         let data_dir = Some(DataDir {
-            path: dir.to_owned(),
+            path: dir.clone(),
+            folders,
             plan,
             kv: Arc::new(kv),
             pool,
@@ -115,11 +125,10 @@ impl Resources {
         high_water::remove(kv, shards.clone()).map_err(OpenError::Metadata)?;
         for shard in shards.rev() {
             let folder = shard_dir(path, shard as u32);
-            let renamed = fs::rename(&folder, path.join(REMOVED_DIR)).and_then(|()| sync_dir(path));
-            renamed.map_err(|source| OpenError::Directory {
-                path: folder,
-                source,
-            })?;
+            let renamed = folder.rename(&path.join(REMOVED_DIR));
+            renamed
+                .and_then(|()| path.sync_dir())
+                .map_err(failed(&folder))?;
             discard_removed(path);
         }
         Ok(())
@@ -134,10 +143,9 @@ impl Resources {
         self.cpus.cpus()
     }
 
-    /// Returns the data directory, and its metadata for as long as that is open.
-    pub(super) fn data_dir(&self) -> Option<(PathBuf, Weak<Kv>)> {
-        let dir = self.data_dir.as_ref()?;
-        Some((dir.path.clone(), Arc::downgrade(&dir.kv)))
+    /// Returns the metadata of the data directory, for as long as that is open.
+    pub(super) fn metadata(&self) -> Option<Weak<Kv>> {
+        self.data_dir.as_ref().map(|dir| Arc::downgrade(&dir.kv))
     }
 
     pub(super) fn disk_plan(&self) -> Option<&DiskPlan> {
@@ -148,7 +156,11 @@ impl Resources {
 /// Returns those of the first `shards` that own a topic and have no folder. A crash cannot cause
 /// this: a folder is synced before its shard stores a topic, and removed after the last has left.
 /// An empty folder proves nothing, because a topic is stored before the first segment is created.
-fn lost_shards(dir: &Path, shards: usize, records: &Records) -> Result<BTreeSet<u32>, OpenError> {
+fn lost_shards(
+    dir: &AnchoredPath,
+    shards: usize,
+    records: &Records,
+) -> Result<BTreeSet<u32>, OpenError> {
     let is_absent = |&shard: &u32| matches!(shard_dir(dir, shard).try_exists(), Ok(false));
     let absent = BTreeSet::from_iter((0..shards as u32).filter(is_absent));
     let mut lost = BTreeSet::new();
@@ -172,8 +184,8 @@ fn lost_shard_error(dir: PathBuf, reached: u64) -> OpenError {
 }
 
 /// Deletes the folder of a removed shard, if there is one. The next open tries again after an error.
-fn discard_removed(dir: &Path) {
-    let _ = fs::remove_dir_all(dir.join(REMOVED_DIR));
+fn discard_removed(dir: &AnchoredPath) {
+    let _ = dir.join(REMOVED_DIR).remove_all();
 }
 
 impl ShardConfig {
@@ -197,30 +209,85 @@ impl ShardConfig {
             return Ok(self.assemble(poller, broker, Device::Memory));
         };
         let shard = self.links.shared.index;
-        let dir = shard_dir(&data.path, shard);
-        let recovered = recover(&dir, log_options)?;
-        self.report(&dir, &recovered.report);
+        let dir = &data.folders[shard as usize];
+        if self.options.mapped_tail {
+            tail_file::check_folder(dir)?;
+        }
+        let mut recovered = self.recover_with_tail(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
-        let mut driver = Disk::open(&data.plan, &data.pool, &poller.notifier())
-            .map_err(|source| OpenError::Start { shard, source })?;
-        self.notes
-            .push(format!("shard {shard}: {}", driver.report()));
-        open_segments(&mut driver, &dir, self.options.log.segment_bytes)?;
+        let (mut disk, files) = self.open_disk(data, &poller)?;
+        (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
+        if self.options.mapped_tail {
+            tail_file::map(dir, &mut recovered.log, &files)?;
+        }
         let broker = self.restore_broker(recovered)?;
         let keeps_mark = end < mark && high_water::awaits_erasure(broker.log());
         if end != mark && !keeps_mark {
             high_water::store(&data.kv, shard, end).map_err(OpenError::Metadata)?;
         }
-        let monitor = Arc::clone(&self.links.shared.monitor);
-        let disk = LocalDisk::new(
-            driver,
-            dir,
-            self.options.shards,
-            Kv::clone(&data.kv),
-            monitor,
-        );
         let shard = self.assemble(poller, broker, Device::Local(Box::new(disk)));
         Ok(shard.with_stale_mark(keeps_mark))
+    }
+
+    /// Recovers the shard's log, with the entries that a crash has left in its tail file.
+    fn recover_with_tail(
+        &mut self,
+        data: &DataDir,
+        poller: &Poller,
+        options: LogOptions,
+    ) -> Result<Recovered, OpenError> {
+        let dir = &data.folders[self.links.shared.index as usize];
+        let mut recovered = recover(dir, options.clone())?;
+        self.report(&dir.shown(), &recovered.report);
+        let Some(file) = tail_file::read(dir)? else {
+            return Ok(recovered);
+        };
+        // The file continues the end of the log. If the loss of that is accepted, so is the file's.
+        if recovered.report.reached.is_none() {
+            let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, poller)?.0)));
+            let replayed = tail_file::replay(&file, &mut recovered.log, backend, dir)?;
+            let Shared { index, monitor, .. } = &*self.links.shared;
+            let note = format!("shard {index} replayed {} mapped entries", replayed.entries);
+            self.notes.push(note);
+            report_replay(monitor, &dir.shown(), replayed);
+            if replayed.entries > 0 {
+                drop(recovered);
+                recovered = recover(dir, options)?;
+            }
+        }
+        tail_file::remove(dir)?;
+        Ok(recovered)
+    }
+
+    /// Opens the files of the shard's recovered log.
+    fn open_disk(
+        &self,
+        data: &DataDir,
+        poller: &Poller,
+    ) -> Result<(LocalDisk, Arc<FileWatch>), OpenError> {
+        let Shared { index, monitor, .. } = &*self.links.shared;
+        let (shard, dir) = (*index, &data.folders[*index as usize]);
+        let mut driver = Disk::open(&data.plan, &data.pool, &poller.notifier())
+            .map_err(|source| OpenError::Start { shard, source })?;
+        let files = FileWatch::new(
+            shard_dir(&data.path, shard),
+            dir.clone(),
+            Arc::clone(monitor),
+            data.pool.calls(),
+        );
+        files.add_store(&data.kv);
+        let segment_bytes = self.options.log.segment_bytes;
+        open_segments(&mut driver, &files, &data.path, dir, segment_bytes)?;
+        let (folders, kv) = (Arc::clone(&data.folders), Kv::clone(&data.kv));
+        let disk = LocalDisk::new(
+            driver,
+            folders,
+            shard,
+            Arc::clone(&files),
+            kv,
+            Arc::clone(monitor),
+        );
+        Ok((disk, files))
     }
 
     /// Builds a shard whose log is recovered from a simulated disk.

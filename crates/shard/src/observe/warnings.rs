@@ -5,7 +5,7 @@ use pelton_metrics::Warning;
 use pelton_sys::logging::{Level, Site};
 
 /// One for each kind, so that a flood of one does not hide the others.
-static SITES: [Site; Warning::ALL.len()] = [site(0), site(1), site(2), site(3)];
+static SITES: [Site; Warning::ALL.len()] = [site(0), site(1), site(2), site(3), site(4)];
 
 const fn site(index: usize) -> Site {
     Site::new(Level::WARN, Warning::ALL[index].name())
@@ -32,8 +32,12 @@ pub(crate) fn log(shard: u32, warned: &Warned) {
              create_subscription before sending, or set a retention"
         }
         Warning::SeekOutOfRange => {
-            "resumes later than a seek asked, because older messages were acked and removed; set \
-             a retention that covers them"
+            "skips messages from the position of its start or seek on, because they were acked and \
+             removed; set a retention that covers them"
+        }
+        Warning::ReaderOvertaken => {
+            "skips messages that were removed before it read them; set a retention that covers \
+             its lag, or use a durable subscription"
         }
         other => other.name(),
     };

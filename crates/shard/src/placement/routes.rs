@@ -7,12 +7,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use pelton_broker::storage::Durability;
 use pelton_broker::{Request, RequestError, TopicId};
 
-use super::changes::Changes;
 use super::followers::Followers;
 use super::taken::TakenNames;
 use crate::names::AmbiguousNames;
-use crate::port::ShardHandle;
 use crate::port::partition::{self, Follower};
+use crate::port::{Precedences, ShardHandle};
 
 /// Looks up topic owners from any thread. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -44,13 +43,13 @@ impl Router {
     /// Returns a number that rises whenever a topic may have been created or deleted.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        self.0.changes.revision()
+        self.0.taken.revision()
     }
 
     /// Returns the revision and [full name](Self::full_name) of the topics that were deleted last.
     #[must_use]
     pub fn recent_deletions(&self) -> Vec<(u64, String)> {
-        let all = self.0.changes.deletions().into_iter();
+        let all = self.0.taken.deletions().into_iter();
         all.filter_map(|(revision, name)| Some((revision, self.full_name(&name)?)))
             .collect()
     }
@@ -123,6 +122,12 @@ impl Owners {
         self.at(self.routes.shard_of(topic))
     }
 
+    /// Creates the table that orders sends after requests. All handles of an engine must share one.
+    #[must_use]
+    pub fn new_precedences(&self) -> Precedences {
+        Precedences::new(Arc::clone(&self.handles))
+    }
+
     /// Returns the shard with this index.
     ///
     /// # Panics
@@ -143,7 +148,6 @@ pub(crate) struct Routes {
     initial: BTreeMap<Box<str>, u32>,
     moved: MovedTopics,
     taken: TakenNames,
-    changes: Changes,
     followers: Followers,
     /// Topics ever detached from a shard. Equals `arrivals` while none is in transit.
     departures: AtomicU64,
@@ -158,7 +162,6 @@ impl Routes {
         Routes {
             shards,
             taken: TakenNames::new(initial.keys().cloned()),
-            changes: Changes::default(),
             followers: Followers::default(),
             initial,
             ambiguous,
@@ -184,8 +187,7 @@ impl Routes {
     }
 
     pub(crate) fn set_name_taken(&self, topic: &str, is_taken: bool) {
-        let is_freed = self.taken.set(&self.ambiguous.key(topic), is_taken);
-        self.changes.record(is_freed.then_some(topic));
+        self.taken.set(topic, is_taken, &self.ambiguous);
     }
 
     pub(crate) fn shard_of(&self, topic: &str) -> u32 {

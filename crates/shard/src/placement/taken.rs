@@ -10,6 +10,7 @@ use std::sync::{MutexGuard, PoisonError};
 use pelton_broker::{NamedOp, Request, RequestError, Resource, ShardOp};
 use pelton_wire::TopicName;
 
+use super::changes::{Changes, Deletions};
 use crate::names::AmbiguousNames;
 use crate::port::partition;
 
@@ -19,6 +20,7 @@ struct Names {
     marks: BTreeMap<Box<str>, bool>,
     /// The number of topics in each namespace that has any.
     counts: BTreeMap<String, u64>,
+    changes: Changes,
 }
 
 impl Names {
@@ -131,14 +133,24 @@ impl TakenNames {
         indices.take_while(is_partition).collect()
     }
 
-    /// Returns whether it has freed the name.
-    pub(super) fn set(&self, key: &str, is_taken: bool) -> bool {
-        if is_taken {
-            self.lock().add(key);
+    /// Records whether a topic exists after a request that may have created or deleted it.
+    pub(super) fn set(&self, name: &str, is_taken: bool, ambiguous: &AmbiguousNames) {
+        let (key, mut names) = (ambiguous.key(name), self.lock());
+        let is_deleted = if is_taken {
+            names.add(&key);
             false
         } else {
-            self.lock().remove(key)
-        }
+            names.remove(&key)
+        };
+        names.changes.record(is_deleted.then_some(name));
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.lock().changes.revision()
+    }
+
+    pub(super) fn deletions(&self) -> Deletions {
+        self.lock().changes.deletions().clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Names> {

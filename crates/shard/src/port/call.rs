@@ -322,7 +322,7 @@ impl ShardHandle {
 
     /// Sends an item, through the overflow queue if the lane is full. If the shard has stopped, the
     /// receiver of its reply reports [`NoReply`].
-    pub(super) fn send_control(&self, control: Control) {
+    pub fn send_control(&self, control: Control) {
         if let Err(PushError::Full(control)) = self.control(control) {
             let _stopped = self.keep_control(control);
         }

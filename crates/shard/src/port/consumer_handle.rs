@@ -141,26 +141,31 @@ impl<R: Route> ConsumerHandle<R> {
     }
 
     /// Takes entries under the read lease into `run`, which is `None` or holds the last ones. All
-    /// earlier entries must have been received. Returns their number, and whether the shared tail
-    /// had no more.
+    /// earlier entries must have been received. Returns their number.
     #[inline(always)]
-    pub fn take_leased(&mut self, run: &mut Option<Run>) -> Option<(u32, bool)> {
+    pub fn take_leased(&mut self, run: &mut Option<Run>) -> Option<u32> {
         let lease = self.lease.as_mut()?;
-        let shard = self.route.shard(|| self.signal.home());
-        let taken = lease.take(&mut self.granter, self.will_sleep, &shard.clock);
+        let shard = || self.route.shard(|| self.signal.home());
+        let taken = lease.take(&mut self.granter, self.will_sleep, || &shard().clock);
         if lease.take_notice() {
-            shard.granted(self.id.slot);
+            shard().granted(self.id.slot);
         }
         match taken {
             Taken::Run(taken) => {
                 self.will_sleep = false;
                 lease.update_run(&taken, run);
-                return Some((taken.count, taken.is_last));
+                return Some(taken.count);
             }
             Taken::Nothing => self.will_sleep = false,
             Taken::Revoked => self.lease = None,
         }
         None
+    }
+
+    /// Returns whether it holds a read lease, and has taken all that the shared tail has.
+    #[inline]
+    pub fn is_lease_caught_up(&self) -> bool {
+        self.lease.as_ref().is_some_and(LeaseHolder::is_caught_up)
     }
 
     /// Returns the ack counter that belongs to the current id.
@@ -190,7 +195,7 @@ impl<R: Route> ConsumerHandle<R> {
                 Arrival::Lease(reader) => {
                     let waker = Waker::from(Arc::clone(&self.signal));
                     reader.lease().set_waker(waker);
-                    self.lease = Some(LeaseHolder::new(reader));
+                    self.lease = Some(LeaseHolder::new(*reader));
                     return Some(Popped::Lease);
                 }
                 Arrival::Run(run) => {

@@ -5,12 +5,13 @@
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, OnceLock, Weak};
 
 use pelton_broker::LogState;
 use pelton_sys::log;
 use pelton_sys::logging::{Level, Site};
 
-use super::ShardHandle;
+use super::{FileWatch, ShardHandle};
 
 /// A sync that has been in flight for this long makes its shard unhealthy.
 const SYNC_STALLED_NS: u64 = 30_000_000_000;
@@ -70,6 +71,10 @@ failure_kinds! {
     ShardDied = ERROR "shard_died",
     /// A health check found the shard or its disk stalled.
     Stalled = WARN "stalled",
+    /// A file or folder of the data directory was deleted or replaced while the engine was running.
+    FilesLost = ERROR "files_lost",
+    /// The data directory was renamed while the engine was running. The engine goes on using it.
+    DirectoryMoved = WARN "directory_moved",
 }
 
 /// Why a shard cannot store or serve messages.
@@ -98,6 +103,10 @@ pub enum Unhealthy {
     /// The server accepts no connections on this shard.
     #[error("the listener is gone after a panic")]
     ListenerLost,
+    /// Files that the shard needs were deleted or replaced, so it stores nothing more. This lasts
+    /// until the engine is reopened.
+    #[error("files of the data directory were deleted or replaced; stop, and restore or repair it")]
+    FilesLost,
 }
 
 /// A snapshot of one shard's health.
@@ -134,6 +143,8 @@ pub(crate) struct Monitor {
     stalled: AtomicBool,
     /// When the sync in flight began, or 0. The log has at most one.
     sync_began_ns: AtomicU64,
+    /// Weak, so that a stopped shard keeps no directory open.
+    files: OnceLock<Weak<FileWatch>>,
 }
 
 impl Monitor {
@@ -187,6 +198,15 @@ impl Monitor {
         }
     }
 
+    pub(super) fn set_files(&self, files: &Arc<FileWatch>) {
+        let _ = self.files.set(Arc::downgrade(files));
+    }
+
+    /// Returns the watch over the shard's files, unless it has no directory or has stopped.
+    pub(crate) fn files(&self) -> Option<Arc<FileWatch>> {
+        self.files.get()?.upgrade()
+    }
+
     pub(crate) fn set_sync_began(&self, ns: Option<u64>) {
         self.sync_began_ns.store(ns.unwrap_or(0), Relaxed);
     }
@@ -203,13 +223,18 @@ impl Monitor {
         if let (false, Some(stall)) = (self.stalled.swap(stall.is_some(), Relaxed), stall) {
             self.report(FailureKind::Stalled, format_args!("{stall}"));
         }
-        let is_poisoned = self.failures[FailureKind::LogPoisoned as usize].load(Relaxed) > 0;
+        // An idle shard does not check its files. A later call reports what this check finds.
+        if let Some(files) = self.files() {
+            files.request_check();
+        }
+        let has_failed = |kind: FailureKind| self.failures[kind as usize].load(Relaxed) > 0;
         let refusal = match self.no_segment.load(Relaxed) {
             true => Unhealthy::NoSegment,
             false => Unhealthy::DiskFull,
         };
         stall
-            .or(is_poisoned.then_some(Unhealthy::Poisoned))
+            .or(has_failed(FailureKind::FilesLost).then_some(Unhealthy::FilesLost))
+            .or(has_failed(FailureKind::LogPoisoned).then_some(Unhealthy::Poisoned))
             .or(self
                 .listener_lost
                 .load(Relaxed)
@@ -234,7 +259,31 @@ impl ShardHandle {
 
 #[cfg(test)]
 mod tests {
+    use pelton_sys::{AnchoredPath, Clock, IoPool};
+
     use super::*;
+
+    #[test]
+    fn a_health_check_leaves_the_file_system_to_the_pool() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = AnchoredPath::open(dir.path()).unwrap().join("shard-0");
+        name.create_dir().unwrap();
+        let (folder, monitor) = (name.anchor().unwrap(), Arc::new(Monitor::new(0)));
+        // One of the two threads runs calls, and this one occupies it.
+        let pool = IoPool::new(2).unwrap();
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        assert!(pool.calls().try_run(move || released.recv().unwrap_or(())));
+        let _watch = FileWatch::new(name, folder, Arc::clone(&monitor), pool.calls());
+        std::fs::remove_dir(dir.path().join("shard-0")).unwrap();
+        assert!((0..1_000).all(|_| monitor.problem(true, 0).is_none()));
+        drop(release);
+        let clock = Clock::new();
+        let end_ns = clock.now_ns() + 60_000_000_000;
+        while monitor.problem(true, 0) != Some(Unhealthy::FilesLost) {
+            assert!(clock.now_ns() < end_ns);
+            std::thread::yield_now();
+        }
+    }
 
     #[test]
     fn hung_sync_is_unhealthy_until_it_completes_and_is_counted_once() {

@@ -7,9 +7,7 @@ use pelton_broker::flow::{Granter, Timing};
 use pelton_broker::storage::{LeaseReader, Taken, TakenRun};
 use pelton_sys::Clock;
 
-/// The consumer has the shard settle its takes at every multiple of 2 to this power. That frees
-/// memory, bounds the work of one turn, and keeps the ack counter from overflowing.
-const SETTLE_BITS: u32 = 13;
+use super::wall_clock::WallClock;
 
 #[derive(Debug)]
 pub(super) struct LeaseHolder {
@@ -18,10 +16,8 @@ pub(super) struct LeaseHolder {
     sampled: Option<(u64, u64)>,
     /// The append time from which the next entry is sampled.
     sample_from_ns: u64,
-    /// The last limit of which the shard was told that it is reached.
-    reached_limit: Option<u64>,
-    /// Whether the shard should settle.
-    wants_settling: bool,
+    /// Created by the first take that needs the time.
+    wall_clock: Option<WallClock>,
 }
 
 impl LeaseHolder {
@@ -30,40 +26,45 @@ impl LeaseHolder {
             reader,
             sampled: None,
             sample_from_ns: 0,
-            reached_limit: None,
-            wants_settling: false,
+            wall_clock: None,
         }
     }
 
-    /// Takes as many entries as the permits and the lease's limit allow. All earlier ones must have
-    /// been received. See [`LeaseReader::take`].
+    /// See [`LeaseReader::take`]. Most takes need no clock, so it is looked up on demand.
     #[inline(always)]
-    pub(super) fn take(&mut self, granter: &mut Granter, will_sleep: bool, clock: &Clock) -> Taken {
-        let limit = self.reader.lease().limit();
-        let headroom = limit.saturating_sub(granter.received_total());
-        let permits = headroom.min(granter.outstanding().max(0).cast_unsigned());
-        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
-        let taken = self.reader.take(permits, will_sleep);
-        match &taken {
-            Taken::Run(run) => {
-                let end = run.first_ordinal.wrapping_add(run.count.into());
-                self.wants_settling = (run.first_ordinal ^ end) >> SETTLE_BITS != 0;
-                if self.reader.block().meta(run.first_slot).appended_ns >= self.sample_from_ns {
-                    self.sample(run, granter, clock);
-                }
-            }
-            Taken::Nothing if headroom == 0 => {
-                self.wants_settling = self.reached_limit.replace(limit) != Some(limit);
-            }
-            Taken::Nothing | Taken::Revoked => {}
+    pub(super) fn take<'a>(
+        &mut self,
+        granter: &mut Granter,
+        will_sleep: bool,
+        clock: impl Fn() -> &'a Clock + Copy,
+    ) -> Taken {
+        let wall_clock = &mut self.wall_clock;
+        let now = move || {
+            let clock = clock();
+            let wall_clock = wall_clock.get_or_insert_with(|| WallClock::new(clock));
+            let now_ns = clock.now_ns();
+            (now_ns, wall_clock.now_ms(now_ns, clock))
+        };
+        let taken = self.reader.take(granter, will_sleep, now);
+        if let Taken::Run(run) = &taken
+            && self.reader.block().meta(run.first_slot).appended_ns >= self.sample_from_ns
+        {
+            // Passing a copy lets the other takes keep the run in registers.
+            self.sample(&TakenRun { ..*run }, granter, clock());
         }
         taken
+    }
+
+    /// See [`LeaseReader::is_caught_up`].
+    #[inline]
+    pub(super) fn is_caught_up(&self) -> bool {
+        self.reader.is_caught_up()
     }
 
     /// Returns whether the last take is a reason to notify the shard.
     #[inline(always)]
     pub(super) fn take_notice(&mut self) -> bool {
-        std::mem::take(&mut self.wants_settling)
+        self.reader.take_notice()
     }
 
     /// Samples the first entry of a run. It stands for every interval with an entry since the last

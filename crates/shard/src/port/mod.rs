@@ -28,6 +28,7 @@ mod backup;
 mod call;
 mod consumer_handle;
 mod deletion;
+mod file_watch;
 mod frontend;
 mod handler;
 mod health;
@@ -64,6 +65,7 @@ pub use backup::{BackupStep, Overwritten};
 pub use call::{CallError, CallReply, ShardCall, TopicReport};
 pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use deletion::delete_topics;
+pub(crate) use file_watch::FileWatch;
 pub use frontend::{Frontend, FrontendFactory};
 pub use handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
 pub(crate) use health::Monitor;
@@ -71,7 +73,7 @@ pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
 pub use pages::ShardTotals;
-use precedence::{Precedence, Precedences};
+pub use precedence::{Precedence, Precedences, RequestOrder};
 pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
 pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
 pub(crate) use ready::ReadyBits;
@@ -186,6 +188,13 @@ impl Control {
         }
     }
 
+    /// Makes a request hold `precedence` until it is answered, in place of the one that it held.
+    pub fn set_precedence(&mut self, precedence: Precedence) {
+        if let Control::Request { reply, .. } = self {
+            reply.set_precedence(precedence);
+        }
+    }
+
     /// Wraps a request for the broker, and returns the receiver of its reply.
     #[must_use]
     pub fn request(request: Request, ports: Ports) -> (Control, ReplyFrom<RequestResult>) {
@@ -261,7 +270,7 @@ pub enum Arrival {
     /// Entries.
     Run(Run),
     /// The right to take the following entries from the topic's shared tail.
-    Lease(LeaseReader),
+    Lease(Box<LeaseReader>),
     /// A seek has reset the consumer and revoked all earlier runs.
     Reset {
         /// The id to use in later acks.
@@ -525,10 +534,7 @@ impl ShardHandle {
     }
 
     fn stamp(&self, control: Control) -> Stamped {
-        Stamped {
-            _precedence: self.shared.precedences.of(&control),
-            ..Stamped::new(control, self.clock.now_ns())
-        }
+        Stamped::new(control, self.clock.now_ns())
     }
 
     fn pushed<T>(
@@ -567,7 +573,6 @@ pub(crate) struct Stamped {
     pub(crate) pushed_ns: u64,
     /// Whether the item had to wait for earlier data from the same client.
     pub(crate) fenced: bool,
-    _precedence: Option<Precedence>,
 }
 
 impl Stamped {
@@ -576,7 +581,6 @@ impl Stamped {
             control,
             pushed_ns,
             fenced: false,
-            _precedence: None,
         }
     }
 }
@@ -617,7 +621,6 @@ pub(crate) struct Shared {
     pub(crate) heartbeat_ns: CachePadded<AtomicU64>,
     pub(crate) publishes: ReadyBits,
     pub(crate) appends: ReadyBits,
-    precedences: Precedences,
     pub(crate) grants: ReadyBits,
     pub(crate) acks: ReadyBits,
     /// One bit per peer that pushed into its mesh ring of this lane: control, data.
@@ -653,7 +656,6 @@ impl Shared {
             heartbeat_ns: CachePadded::default(),
             publishes: ReadyBits::new(PORTS_MAX),
             appends: ReadyBits::new(PORTS_MAX),
-            precedences: Precedences::default(),
             grants: ReadyBits::new(PORTS_MAX),
             acks: ReadyBits::new(PORTS_MAX),
             mesh: [ReadyWords::new(shards), ReadyWords::new(shards)],

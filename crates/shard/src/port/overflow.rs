@@ -1,8 +1,9 @@
-//! Overflow queues for threads that run a shard and therefore cannot wait for room in a lane.
+//! Overflow queues for senders that cannot wait for room in a lane: threads that run a shard, and
+//! the library's requests, which are submitted as soon as they are begun.
 //!
 //! A lane counts as full while its overflow queue is not empty, which preserves order and makes
-//! other threads wait. The queues are bounded indirectly: one ack per delivered entry, one request
-//! per dropped handle.
+//! other senders wait. The queues are bounded indirectly: one ack per delivered entry, and one
+//! request per call of the program or dropped handle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{
-    DEDUPLICATION_LIMITS, FoundTopic, InheritedPolicy, InitialPosition, NamedOp, Policy, Request,
-    RequestError, Resource, SubscriptionOp, TopicId, TopicOp, check_name,
+    COMPACTION_SUBSCRIPTION, DEDUPLICATION_LIMITS, FoundTopic, InheritedPolicy, InitialPosition,
+    NamedOp, Policy, Request, RequestError, Resource, SubscriptionOp, SubscriptionSettings,
+    TopicId, TopicOp, check_name,
 };
 pub use pelton_wire::split_partition as parse;
 
@@ -47,8 +48,8 @@ pub trait Follower: Send + Sync {
     fn follow(&self, index: u32, id: TopicId, durability: Durability);
 }
 
-/// The state that new partitions copy from existing ones: their durable subscriptions, their
-/// policy, and the spelling of their name.
+/// The state that new partitions copy from existing ones: their durable subscriptions with the
+/// settings that all partitions agree on, their policy, and the spelling of their name.
 ///
 /// A topic without subscriptions retains nothing, so a partition created without them would lose
 /// every message published before consumers discover it. The partitions share rate limits and a
@@ -56,6 +57,8 @@ pub trait Follower: Send + Sync {
 #[derive(Debug, Default)]
 pub struct Inherited {
     subscriptions: BTreeSet<String>,
+    /// `None` until the settings of at least one partition are known.
+    subscription_settings: Option<SubscriptionSettings>,
     /// What the program has set on the first partition, and what all have in common.
     policy: InheritedPolicy,
     first: Option<Box<FoundTopic>>,
@@ -71,6 +74,27 @@ impl Inherited {
     /// Adds the subscriptions of partitions that other engines have.
     pub fn add_subscriptions(&mut self, names: impl IntoIterator<Item = String>) {
         self.subscriptions.extend(names);
+    }
+
+    /// Returns the rates, properties and pauses that subscriptions have on every partition, or `None`
+    /// if there is no partition.
+    #[must_use]
+    pub fn subscription_settings(&self) -> Option<&SubscriptionSettings> {
+        self.subscription_settings.as_ref()
+    }
+
+    /// Keeps only the subscription settings that further partitions have too.
+    pub fn narrow_settings(&mut self, others: impl IntoIterator<Item = SubscriptionSettings>) {
+        for other in others {
+            match &mut self.subscription_settings {
+                Some(common) => common.keep_shared_with(&other),
+                None => {
+                    let common = self.subscription_settings.insert(other);
+                    // Its properties are the status of one partition's last job.
+                    common.properties.remove(COMPACTION_SUBSCRIPTION);
+                }
+            }
+        }
     }
 
     /// Returns the first of the existing partitions.
@@ -96,6 +120,12 @@ impl Inherited {
             (self.subscriptions.iter()).filter(|it| !partition.subscriptions.contains(it));
         let subscribe = |name: &String| Request::Subscription(id, name.clone(), create());
         let mut requests = Vec::from_iter(missing.map(subscribe));
+        if let Some(settings) = &self.subscription_settings {
+            for name in &self.subscriptions {
+                let ops = settings.missing_from(&partition.subscription_settings, name);
+                requests.extend(ops.map(|op| Request::Subscription(id, name.clone(), op)));
+            }
+        }
         let policy = self.policy.applied_to(current);
         if policy != *current {
             requests.push(Request::Topic(id, TopicOp::SetPolicy(Box::new(policy))));
@@ -131,6 +161,9 @@ impl Inherited {
             NamedOp::Create {
                 durability,
                 subscriptions: self.subscriptions.clone(),
+                subscription_settings: Box::new(
+                    self.subscription_settings.clone().unwrap_or_default(),
+                ),
                 policy: has_policy.then(|| Box::new(self.policy.clone())),
                 is_partition,
             },
@@ -145,6 +178,7 @@ impl FromIterator<Box<FoundTopic>> for Inherited {
             inherited
                 .subscriptions
                 .extend(found.subscriptions.iter().cloned());
+            inherited.narrow_settings([found.subscription_settings.clone()]);
             if inherited.first.is_some() {
                 inherited.policy.keep_shared_with(&found.settings.policy);
             } else {

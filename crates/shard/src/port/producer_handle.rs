@@ -11,6 +11,7 @@ use pelton_rings::{SlotSender, slots};
 use pelton_sys::Clock;
 
 use super::memory::Borrower;
+use super::precedence::{Mark, RequestOrder};
 use super::slot_memory::SlotMemory;
 use super::tail_sender::TailSender;
 use super::{
@@ -69,6 +70,8 @@ impl UnattachedProducer {
             pages: P::default(),
             sent: 0,
             tail: None,
+            order: None,
+            followed: 0,
         }
     }
 }
@@ -88,6 +91,9 @@ pub struct ProducerHandle<R = ShardHandle, P = ReceiptQueue> {
     sent: u64,
     memory: SlotMemory,
     tail: Option<TailSender>,
+    order: Option<Arc<RequestOrder>>,
+    /// The requests up to this number are answered, or an entry in the ring waits for them.
+    followed: u64,
 }
 
 impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
@@ -115,6 +121,39 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.tail.as_ref().map_or(0, TailSender::appended)
     }
 
+    /// Makes each entry wait for the requests that `order` has counted before it is sent.
+    pub fn follow_requests(&mut self, order: Arc<RequestOrder>) {
+        self.order = Some(order);
+    }
+
+    /// Returns whether a request has been begun that the next entry may have to wait for.
+    #[inline(always)]
+    fn has_new_requests(&self) -> bool {
+        (self.order.as_ref()).is_some_and(|it| it.begun() != self.followed)
+    }
+
+    /// Returns the mark for the next entry, or `None` if all requests so far are answered.
+    #[cold]
+    fn unanswered_requests(&mut self) -> Option<Mark> {
+        let order = self.order.as_ref()?;
+        let number = order.begun();
+        if order.is_answered(number) {
+            self.followed = number;
+            return None;
+        }
+        let order = Arc::clone(order);
+        Some(Mark { order, number })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn mark_next_slot(&mut self) {
+        if let Some(mark) = self.unanswered_requests() {
+            self.followed = mark.number;
+            self.next_slot().set_mark(mark);
+        }
+    }
+
     /// Lets the handle append to its topic's shared tail, if that has one.
     pub fn use_tail(&mut self, producer_name: &str, clock: &Clock) {
         let tail = self.signal.tail.get().cloned();
@@ -127,21 +166,24 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         self.tail.as_ref().is_some_and(TailSender::is_open)
     }
 
+    /// Returns whether the shared tail takes this producer's entries with sequence ids.
+    pub fn does_tail_take_ids(&self) -> bool {
+        (self.tail.as_ref()).is_some_and(|it| it.takes_ids(&self.signal))
+    }
+
     /// Returns whether [`ProducerHandle::append`] may be called now.
     #[inline(always)]
     pub fn can_append(&mut self) -> bool {
         let Some(tail) = &mut self.tail else {
             return false;
         };
-        let home = self.signal.home();
-        if !tail.is_ring_drained || tail.home.0 != home {
+        if !tail.is_ring_drained {
             tail.is_ring_drained = tail.is_open() && self.ring.free() == self.ring.capacity();
             if !tail.is_ring_drained {
                 return false;
             }
-            tail.set_home(home, &self.route.shard(|| home).shared.precedences);
         }
-        self.signal.is_open() && !tail.home.1.any()
+        (!self.has_new_requests() || self.unanswered_requests().is_none()) && self.signal.is_open()
     }
 
     /// Appends an entry, whose body `fill` writes, and returns its position. It gets no receipt.
@@ -168,17 +210,38 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        (self.tail.as_mut()?).append(outline, self.sent, now_ns, clock, fill)
+        (self.tail.as_mut()?).append(outline, (self.sent, &self.signal), now_ns, clock, fill)
     }
 
     /// Like [`ProducerHandle::append`], for the body in the [next slot](ProducerHandle::next_slot).
     pub fn append_next_slot(&mut self, outline: &Outline, clock: &Clock) -> Option<Position> {
         let body = self.ring.next_free().expect(RING_IS_FULL).body.as_slice();
         let fill = |to: &mut [u8]| to.copy_from_slice(body);
-        let position =
-            (self.tail.as_mut()?).append(outline, self.sent, clock.now_ns(), clock, fill);
+        let position = (self.tail.as_mut()?).append(
+            outline,
+            (self.sent, &self.signal),
+            clock.now_ns(),
+            clock,
+            fill,
+        );
         self.wake_readers();
         position
+    }
+
+    /// Returns the Unix millisecond at the monotonic time `now_ns`, which is now. On a topic with a
+    /// shared tail that is the publish time of an append, and rarely needs a read of the wall clock.
+    #[inline(always)]
+    pub fn wall_ms(&mut self, now_ns: u64, clock: &Clock) -> u64 {
+        (self.tail.as_mut()).map_or_else(|| clock.wall_ms(), |it| it.wall_ms(now_ns, clock))
+    }
+
+    /// Records the highest sequence id of an entry that is pushed. No entry with that id or a lower
+    /// one is appended afterwards, unless the topic ignores ids.
+    #[inline]
+    pub fn note_id(&mut self, id: u64) {
+        if let Some(tail) = &mut self.tail {
+            tail.note_id(id);
+        }
     }
 
     /// Wakes the consumers and the shard, if they wait for the appended entries.
@@ -305,6 +368,9 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
         if let Some(tail) = self.tail.as_mut().filter(|it| it.is_ring_drained) {
             tail.use_ring();
             (self.signal.appended).store(tail.appended(), Ordering::Relaxed);
+        }
+        if self.has_new_requests() {
+            self.mark_next_slot();
         }
         let sequence = self.sent;
         let pushed = self.ring.stage_with(

@@ -7,6 +7,7 @@ use pelton_rings::prefetch_for_write;
 
 use super::ReceiptPage;
 use super::memory::{Reservation, SlotAccount, SlotCharge};
+use super::precedence::Mark;
 
 /// The largest buffer that a slot retains.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;
@@ -38,6 +39,7 @@ const _: () = assert!(
 struct Rare {
     extras: PublishExtras,
     page: Option<Arc<ReceiptPage>>,
+    mark: Option<Mark>,
 }
 
 impl Publish {
@@ -64,7 +66,28 @@ impl Publish {
         self.rare.as_mut()?.page.take_if(|_| true)
     }
 
-    /// Returns `true` if the entry has neither attributes nor a page.
+    /// Makes this entry, and with it the following ones, wait for earlier requests.
+    pub(super) fn set_mark(&mut self, mark: Mark) {
+        self.rare.get_or_insert_default().mark = Some(mark);
+    }
+
+    /// Returns whether the entry has to wait for a request. If so, `shard` gets a turn when that may
+    /// have changed. `slot` is that of the producer.
+    pub(crate) fn awaits_request(&mut self, shard: u32, slot: u32) -> bool {
+        let Some(rare) = self.rare.as_mut().filter(|it| it.mark.is_some()) else {
+            return false;
+        };
+        if rare.mark.take_if(|it| it.poll(shard, slot)).is_none() {
+            return true;
+        }
+        // Otherwise every later entry in this slot would miss the shard's path for plain ones.
+        if rare.page.is_none() && rare.extras == PublishExtras::default() {
+            self.rare = None;
+        }
+        false
+    }
+
+    /// Returns `true` if the entry has no attributes, page or mark.
     #[inline(always)]
     pub(crate) fn is_plain(&self) -> bool {
         self.rare.is_none()

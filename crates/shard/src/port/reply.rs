@@ -9,6 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
 use pelton_sys::fork::Process;
 
+use super::Precedence;
 use super::user_code::UserWaker;
 
 /// Creates a reply channel.
@@ -18,6 +19,7 @@ pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
     let waker = Arc::new(UserWaker::default());
     let to = ReplyTo {
         sender: Some(sender),
+        precedence: Precedence::default(),
         waker: Arc::clone(&waker),
     };
     let from = ReplyFrom {
@@ -32,12 +34,19 @@ pub fn reply<T>() -> (ReplyTo<T>, ReplyFrom<T>) {
 #[derive(Debug)]
 pub struct ReplyTo<T> {
     sender: Option<Sender<T>>,
+    precedence: Precedence,
     waker: Arc<UserWaker>,
 }
 
 impl<T> ReplyTo<T> {
+    pub(super) fn set_precedence(&mut self, precedence: Precedence) {
+        self.precedence = precedence;
+    }
+
     /// Sends the reply without blocking. It is discarded if the receiver was dropped.
     pub fn send(mut self, value: T) {
+        // First, so that a send that follows the reply has nothing to wait for.
+        self.precedence = Precedence::default();
         if let Some(sender) = self.sender.take() {
             // The channel has room for this one value.
             let _ = sender.try_send(value);

@@ -71,6 +71,8 @@ pub struct ProducerSignal {
     pub(crate) tail: OnceLock<Arc<SharedTail>>,
     /// The entries that the handle has appended there. It changes only while the ring is empty.
     pub(crate) appended: AtomicU64,
+    /// The opening of that tail in which the handle may append entries with sequence ids.
+    pub(crate) credit: AtomicU64,
     /// The memory of the producer's receipt pages.
     pub(crate) receipt_bytes: AtomicUsize,
     /// The broker's answer to the first entry of the ring, as a [`Handled`].
@@ -235,6 +237,8 @@ pub struct ConsumerSignal {
     active: AtomicU32,
     /// Whether the end of a terminated topic was reached. Cleared by a seek.
     at_end: AtomicBool,
+    /// Whether the subscription has stopped at a gap. Cleared by a seek.
+    at_gap: AtomicBool,
     /// The number of seeks. Each also pushes an `Arrival::Reset`.
     resets: AtomicU32,
     /// Whether dispatch is waiting for the ring to drain.
@@ -301,6 +305,13 @@ impl ConsumerSignal {
         self.at_end.load(Ordering::Acquire)
     }
 
+    /// Whether the subscription has stopped because its next entries are gone.
+    #[inline]
+    #[must_use]
+    pub fn at_gap(&self) -> bool {
+        self.at_gap.load(Ordering::Acquire)
+    }
+
     /// Returns the wrapping seek count. Runs are stale until as many resets have been popped.
     #[inline]
     #[must_use]
@@ -362,9 +373,15 @@ impl ConsumerSignal {
         self.delivered.ring();
     }
 
+    pub(crate) fn set_at_gap(&self) {
+        self.at_gap.store(true, Ordering::Release);
+        self.notify();
+    }
+
     /// Counts a seek. Must precede the push of its `Arrival::Reset`.
     pub(crate) fn reset(&self) {
         self.at_end.store(false, Ordering::Release);
+        self.at_gap.store(false, Ordering::Release);
         self.resets.fetch_add(1, Ordering::AcqRel);
     }
 

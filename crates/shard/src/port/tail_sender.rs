@@ -1,16 +1,17 @@
 //! A producer's appends to the shared tail of a memory topic, which bypass its ring.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use pelton_broker::producer_number;
-use pelton_broker::storage::{Appender, PlainEntry, Position, SharedTail};
+use pelton_broker::storage::{Appender, Ids, PlainEntry, Position, SharedTail};
 use pelton_sys::Clock;
 
-use super::precedence::Precedences;
+use super::ProducerSignal;
 use super::wall_clock::WallClock;
 
-/// An entry in the library's format, without delivery options.
-#[derive(Clone, Copy, Debug)]
+/// An entry in the library's format, without a delivery time.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Outline {
     /// The length of the body.
     pub bytes: usize,
@@ -22,6 +23,10 @@ pub struct Outline {
     pub key_hash: u32,
     /// The intended send time, or 0 for the actual one.
     pub intended_ns: u64,
+    /// Its deadline in Unix milliseconds, or 0.
+    pub deadline_ms: u64,
+    /// The lowest and the highest sequence id of its messages.
+    pub ids: Option<(u64, u64)>,
 }
 
 #[derive(Debug)]
@@ -31,11 +36,10 @@ pub(super) struct TailSender {
     wall_clock: WallClock,
     /// The entries appended so far.
     appended: u64,
+    /// The highest sequence id that it has sent, by either route.
+    highest_id: Option<u64>,
     /// Whether the shard has taken all entries from the ring. Otherwise an append would overtake them.
     pub(super) is_ring_drained: bool,
-    /// The topic's shard when that was found, and its requests. Looking them up for each append is a
-    /// chain of five loads.
-    pub(super) home: (u32, Precedences),
 }
 
 impl TailSender {
@@ -45,8 +49,8 @@ impl TailSender {
             producer: producer_number(producer_name),
             wall_clock: WallClock::new(clock),
             appended: 0,
+            highest_id: None,
             is_ring_drained: false,
-            home: Default::default(),
         }
     }
 
@@ -60,9 +64,8 @@ impl TailSender {
         self.appender.tail().is_open()
     }
 
-    #[cold]
-    pub(super) fn set_home(&mut self, shard: u32, precedences: &Precedences) {
-        self.home = (shard, precedences.clone());
+    pub(super) fn takes_ids(&self, signal: &ProducerSignal) -> bool {
+        (self.appender.tail()).takes_ids(signal.credit.load(Ordering::Relaxed))
     }
 
     /// Appends an entry after `pushed` others have gone through the ring. Returns `None` if the tail did
@@ -71,12 +74,19 @@ impl TailSender {
     pub(super) fn append(
         &mut self,
         outline: &Outline,
-        pushed: u64,
+        (pushed, signal): (u64, &ProducerSignal),
         now_ns: u64,
         clock: &Clock,
         fill: impl Fn(&mut [u8]),
     ) -> Option<Position> {
-        let wall_ms = self.wall_clock.estimate_ms(now_ns);
+        // An id that does not rise may be a duplicate, which only the shard can tell.
+        let ids = outline.ids.map(|(lowest, highest)| Ids {
+            highest,
+            credit: match Some(lowest) > self.highest_id {
+                true => signal.credit.load(Ordering::Relaxed),
+                false => 0,
+            },
+        });
         let entry = PlainEntry {
             bytes: outline.bytes,
             payload_offset: outline.payload_offset,
@@ -84,16 +94,32 @@ impl TailSender {
             key_hash: outline.key_hash,
             producer: self.producer,
             sequence: pushed.wrapping_add(self.appended),
-            publish_ms: wall_ms.unwrap_or_else(|| self.wall_clock.refresh(now_ns, clock)),
+            publish_ms: self.wall_clock.now_ms(now_ns, clock),
             arrived_ns: match outline.intended_ns {
                 0 => now_ns,
                 intended_ns => intended_ns,
             },
             appended_ns: now_ns,
+            deadline_ms: outline.deadline_ms,
+            ids,
         };
         let position = self.appender.append(&entry, fill);
         self.appended = self.appended.wrapping_add(position.is_some().into());
+        if let Some(ids) = position.and(ids) {
+            self.note_id(ids.highest);
+        }
         position
+    }
+
+    #[inline(always)]
+    pub(super) fn wall_ms(&mut self, now_ns: u64, clock: &Clock) -> u64 {
+        self.wall_clock.now_ms(now_ns, clock)
+    }
+
+    /// Records that an entry with this sequence id has been sent.
+    #[inline(always)]
+    pub(super) fn note_id(&mut self, id: u64) {
+        self.highest_id = self.highest_id.max(Some(id));
     }
 
     /// See [`Appender::wake`].

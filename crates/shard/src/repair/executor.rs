@@ -2,24 +2,22 @@
 //!
 //! Nothing refers to the log until it is complete, so its files are synced once, at the end.
 
-use std::fs;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, PageBuf, SegmentId};
-use pelton_sys::{Access, SegmentFile, create_private_dir, private_file, sync_dir};
+use pelton_sys::{Access, AnchoredPath, SegmentFile};
 
 use crate::backend::local::to_disk_error;
 
 pub(super) struct Executor {
-    dir: PathBuf,
+    dir: AnchoredPath,
 }
 
 impl Executor {
     /// Creates the log's folder.
-    pub(super) fn create(dir: PathBuf) -> io::Result<Executor> {
-        create_private_dir(&dir)?;
+    pub(super) fn create(dir: AnchoredPath) -> io::Result<Executor> {
+        dir.create_dir()?;
         Ok(Executor { dir })
     }
 
@@ -59,15 +57,13 @@ impl Executor {
                 ..
             } => (self.allocate(segment, bytes, &header).map(|()| 0), None),
             DiskOpKind::Recycle { from, to, header } => {
-                let renamed = fs::rename(self.path(from), self.path(to));
+                let renamed = self.path(from).rename(&self.path(to));
                 (
                     renamed.and_then(|()| self.write(to, 0, &header)).map(|_| 0),
                     None,
                 )
             }
-            DiskOpKind::Unlink { segment } => {
-                (fs::remove_file(self.path(segment)).map(|()| 0), None)
-            }
+            DiskOpKind::Unlink { segment } => (self.path(segment).remove_file().map(|()| 0), None),
             DiskOpKind::Link { .. } => (Err(io::ErrorKind::Unsupported.into()), None),
             // A new file reads as zeros without being prewritten.
             DiskOpKind::Sync { .. }
@@ -80,20 +76,27 @@ impl Executor {
         DiskDone { id, result, buffer }
     }
 
-    pub(super) fn sync(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)? {
-            private_file().write(true).open(entry?.path())?.sync_all()?;
-        }
-        sync_dir(&self.dir)
+    /// Adds a file that is not a part of the log.
+    pub(super) fn write_file(&self, name: &str, contents: &[u8]) -> io::Result<()> {
+        (self.dir.join(name).open_or_create()?).write_all_at(contents, 0)
     }
 
-    fn path(&self, file: SegmentId) -> PathBuf {
+    pub(super) fn sync(&self) -> io::Result<()> {
+        for name in self.dir.list()? {
+            self.dir
+                .join(name)
+                .open_file(Access::ReadWrite)?
+                .sync_all()?;
+        }
+        self.dir.sync_dir()
+    }
+
+    fn path(&self, file: SegmentId) -> AnchoredPath {
         self.dir.join(file.to_string())
     }
 
     fn write(&self, file: SegmentId, offset: u64, buffer: &PageBuf) -> io::Result<usize> {
-        let file =
-            (private_file().write(true).create(true).truncate(false)).open(self.path(file))?;
+        let file = self.path(file).open_or_create()?;
         file.write_all_at(buffer.as_slice(), offset)?;
         Ok(buffer.len())
     }
@@ -102,7 +105,7 @@ impl Executor {
     fn allocate(&self, segment: SegmentId, bytes: u64, header: &PageBuf) -> io::Result<()> {
         let path = self.path(segment);
         self.write(segment, 0, header)?;
-        private_file().write(true).open(&path)?.set_len(bytes)?;
+        path.open_file(Access::ReadWrite)?.set_len(bytes)?;
         SegmentFile::open(&path, Access::ReadWrite, false)?.allocate(0, bytes)?;
         Ok(())
     }

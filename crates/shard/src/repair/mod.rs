@@ -11,19 +11,20 @@ mod staging;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use pelton_broker::RebuiltMetadata;
 use pelton_broker::storage::{Execute, FoundTopic, Options, Salvage};
-use pelton_sys::{DirLock, Kv, KvWrite};
+use pelton_sys::{AnchoredPath, DirLock, Kv, KvWrite};
 
 use self::executor::Executor;
 use self::staging::Staging;
-use crate::backend::high_water;
 use crate::backend::layout::{
-    META_FILE, Records, SERVER_FILE, SERVER_MARK, count_shards, lacks_metadata, shard_dir,
+    META_FILE, Records, SERVER_FILE, SERVER_MARK, TAIL_FILE, count_shards, lacks_metadata,
+    open_dir, shard_dir,
 };
 use crate::backend::recovery::SegmentReader;
+use crate::backend::{high_water, tail_file};
 use crate::error::OpenError;
 use crate::inspect::{DumpedEntry, Metadata, ShardLog, inspect_shard, list_files, read_store};
 use crate::lifecycle::plan::random_id;
@@ -43,6 +44,7 @@ const PULSAR_PREFIX: &str = "persistent://public/default/";
 /// If the directory is in use, is not a data directory, has files of another log or a later format,
 /// or cannot be read or written.
 pub fn repair(dir: &Path) -> Result<RepairReport, OpenError> {
+    let dir = &open_dir(dir)?;
     let lock = DirLock::take_read_only(dir)?;
     let (mut report, _lock) = match staging::unfinished(dir)? {
         Some(earlier) => (RepairReport::resumed(earlier), lock),
@@ -66,6 +68,7 @@ pub fn repair(dir: &Path) -> Result<RepairReport, OpenError> {
 /// # Errors
 /// As [`repair`].
 pub fn dry_run(dir: &Path) -> Result<RepairReport, OpenError> {
+    let dir = &open_dir(dir)?;
     let _lock = DirLock::take_read_only(dir)?;
     match staging::unfinished(dir)? {
         Some(earlier) => Ok(RepairReport::resumed(earlier)),
@@ -81,7 +84,7 @@ enum Store {
 }
 
 impl Store {
-    fn read(path: &Path) -> Result<Store, OpenError> {
+    fn read(path: &AnchoredPath) -> Result<Store, OpenError> {
         match read_store(path) {
             Ok(records) => Ok(records.map_or(Store::Missing, Store::Intact)),
             Err(OpenError::MetadataDamaged(_)) => Ok(Store::Corrupt),
@@ -116,6 +119,7 @@ impl Store {
 /// If a store cannot be read.
 #[doc(hidden)]
 pub fn server_store_fault(dir: &Path) -> Result<Option<&'static str>, OpenError> {
+    let dir = &open_dir(dir)?;
     let meta = Store::read(&dir.join(META_FILE))?;
     Ok(Store::read(&dir.join(SERVER_FILE))?.server_fault(&meta))
 }
@@ -141,7 +145,7 @@ struct Findings {
 }
 
 impl Findings {
-    fn of(dir: &Path) -> Result<Findings, OpenError> {
+    fn of(dir: &AnchoredPath) -> Result<Findings, OpenError> {
         let folders = count_shards(dir)?;
         let (meta, server) = (
             Store::read(&dir.join(META_FILE))?,
@@ -192,7 +196,7 @@ impl Findings {
     }
 
     /// Writes the new files, and commits to replacing the old ones.
-    fn stage(self, dir: &Path) -> Result<RepairReport, OpenError> {
+    fn stage(self, dir: &AnchoredPath) -> Result<RepairReport, OpenError> {
         for (shard, ..) in &self.damaged {
             staging::check_replaceable(dir, &shard_dir(dir, *shard))?;
         }
@@ -207,13 +211,13 @@ impl Findings {
         let writes = Vec::from_iter(writes);
         let (report, ends) = self.salvage(dir, Some(&staging.files()))?;
         let store = || -> io::Result<()> {
-            let kv = Kv::open(&staging.files().join(META_FILE))?;
+            let kv = Kv::open_at(&staging.files().join(META_FILE))?;
             kv.apply(&writes)?;
             for (shard, end) in report.shards.iter().zip(ends) {
                 high_water::store(&kv, shard.shard, end)?;
             }
             if report.server_store.is_some() && dir.join(SERVER_FILE).exists() {
-                Kv::open(&staging.files().join(SERVER_FILE))?;
+                Kv::open_at(&staging.files().join(SERVER_FILE))?;
             }
             Ok(())
         };
@@ -226,15 +230,15 @@ impl Findings {
     /// block of each.
     fn salvage(
         self,
-        dir: &Path,
-        target: Option<&Path>,
+        dir: &AnchoredPath,
+        target: Option<&AnchoredPath>,
     ) -> Result<(RepairReport, Vec<u64>), OpenError> {
         let (mut report, mut ends) = (self.report, Vec::new());
         for (shard, fault, salvage) in self.damaged {
             let (records, kept): (Vec<_>, Vec<_>) = self.metadata.topics_of(shard).unzip();
             let (old, new) = (shard_dir(dir, shard), target.map(|it| shard_dir(it, shard)));
             let failed = |source: io::Error| OpenError::Repair {
-                path: old.clone(),
+                path: old.shown(),
                 source: io::Error::new(source.kind(), format!("copy {}: {source}", old.display())),
             };
             let executor = new
@@ -252,6 +256,11 @@ impl Findings {
             let copied = salvage.copy(&kept, &mut |id, at, into| files.read(id, at, into), target);
             let copied = copied.map_err(|error| failed(io::Error::other(error)))?;
             if let (Some(executor), Some(new)) = (&executor, new) {
+                // The next open replays its entries, also if the copy has lost some before them.
+                if let Some(mut tail) = tail_file::read(&old)? {
+                    tail.accept_gaps();
+                    (executor.write_file(TAIL_FILE, tail.as_bytes())).map_err(failed)?;
+                }
                 executor.sync().map_err(failed)?;
                 // The originals stay in place unless the copy reads back.
                 let (log, _) = check(shard, new, &Metadata::default())?;
@@ -277,7 +286,7 @@ impl Findings {
 
 fn check(
     shard: u32,
-    folder: PathBuf,
+    folder: AnchoredPath,
     known: &Metadata,
 ) -> Result<(ShardLog, Vec<FoundTopic>), OpenError> {
     let mut each = |_: DumpedEntry<'_>| ControlFlow::Continue(());
@@ -285,20 +294,21 @@ fn check(
     Ok((log, topics))
 }
 
-fn survey(shard: u32, dir: PathBuf, known: &Metadata) -> Result<Salvage, OpenError> {
+fn survey(shard: u32, dir: AnchoredPath, known: &Metadata) -> Result<Salvage, OpenError> {
     let files = list_files(&dir)?;
     let (keys, mut reader) = (Vec::from_iter(known.keys(shard)), SegmentReader::new(&dir));
     let mut read = |id, offset, into: &mut [u8]| reader.read(id, offset, into);
     let reached = known.reached(shard, &dir, &files);
     let salvage = Salvage::survey(&files, reached, &keys, &mut read);
     salvage.map_err(|source| OpenError::Recover {
-        dir: dir.clone(),
+        dir: dir.shown(),
         source,
     })
 }
 
 #[cfg(test)]
 pub(crate) fn interrupt_after(dir: &Path, steps: usize) -> bool {
+    let dir = &open_dir(dir).unwrap();
     Findings::of(dir).unwrap().stage(dir).unwrap();
     (0..steps).all(|_| staging::step(dir).unwrap().is_none())
 }

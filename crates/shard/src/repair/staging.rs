@@ -7,12 +7,10 @@
 //! damaged-N/X       renamed once nothing is left in new/
 //! ```
 
-use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use pelton_sys::{create_private_dir, private_file, sync_dir};
+use pelton_sys::{Access, AnchoredPath};
 
 use crate::backend::layout::{DAMAGED_PREFIX, REPAIRING_DIR};
 use crate::error::OpenError;
@@ -23,24 +21,24 @@ const REPORT_FILE: &str = "REPORT.txt";
 
 /// The new files while they are written. Dropping it before the commit frees their space.
 pub(super) struct Staging<'a> {
-    dir: &'a Path,
+    dir: &'a AnchoredPath,
 }
 
 impl Staging<'_> {
     /// Starts with an empty folder, discarding that of an interrupted repair.
-    pub(super) fn create(dir: &Path) -> Result<Staging<'_>, OpenError> {
+    pub(super) fn create(dir: &AnchoredPath) -> Result<Staging<'_>, OpenError> {
         let staging = Staging { dir };
-        let emptied = match fs::remove_dir_all(dir.join(STAGING_DIR)) {
+        let emptied = match dir.join(STAGING_DIR).remove_all() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         };
-        let created = emptied.and_then(|()| create_private_dir(&staging.files()));
+        let created = emptied.and_then(|()| staging.files().create_dir());
         created.map_err(failed("prepare new files in", dir))?;
         Ok(staging)
     }
 
     /// Returns the folder whose contents will replace those of the same name in the directory.
-    pub(super) fn files(&self) -> PathBuf {
+    pub(super) fn files(&self) -> AnchoredPath {
         self.dir.join(STAGING_DIR).join(NEW_DIR)
     }
 
@@ -49,12 +47,11 @@ impl Staging<'_> {
     pub(super) fn commit(self, report: &str) -> Result<(), OpenError> {
         let commit = || {
             let folder = self.dir.join(STAGING_DIR);
-            let mut file =
-                (private_file().write(true).create_new(true)).open(folder.join(REPORT_FILE))?;
+            let mut file = folder.join(REPORT_FILE).open_file(Access::CreateNew)?;
             file.write_all(report.as_bytes())?;
             file.sync_all()?;
-            sync_dir(&self.files())?;
-            sync_dir(&folder)?;
+            self.files().sync_dir()?;
+            folder.sync_dir()?;
             rename(&folder, &self.dir.join(REPAIRING_DIR))
         };
         commit().map_err(failed("commit the new files in", self.dir))
@@ -63,36 +60,38 @@ impl Staging<'_> {
 
 impl Drop for Staging<'_> {
     fn drop(&mut self) {
-        let _ = fs::remove_dir_all(self.dir.join(STAGING_DIR));
+        let _ = self.dir.join(STAGING_DIR).remove_all();
     }
 }
 
 /// Fails if `folder` is a link or a mount point, which a rename within `dir` cannot replace.
-pub(super) fn check_replaceable(dir: &Path, folder: &Path) -> Result<(), OpenError> {
-    match (fs::metadata(dir), fs::symlink_metadata(folder)) {
-        (Ok(dir), Ok(own)) if own.is_symlink() || own.dev() != dir.dev() => {
-            Err(failed("replace", folder)(io::Error::other(
-                "it is a link or a mount point; put a plain folder with its files in its place, \
-                 and move them back after the repair",
-            )))
-        }
-        _ => Ok(()),
+pub(super) fn check_replaceable(
+    dir: &AnchoredPath,
+    folder: &AnchoredPath,
+) -> Result<(), OpenError> {
+    let devices = [dir, folder].map(|it| it.status().map(|it| it.inode.device));
+    if folder.is_symlink() || matches!(devices, [Ok(dir), Ok(own)] if dir != own) {
+        return Err(failed("replace", folder)(io::Error::other(
+            "it is a link or a mount point; put a plain folder with its files in its place, and \
+             move them back after the repair",
+        )));
     }
+    Ok(())
 }
 
 /// Returns the report of a repair that was committed and not finished.
-pub(super) fn unfinished(dir: &Path) -> Result<Option<String>, OpenError> {
+pub(super) fn unfinished(dir: &AnchoredPath) -> Result<Option<String>, OpenError> {
     let folder = dir.join(REPAIRING_DIR);
     let report = folder
         .exists()
-        .then(|| fs::read_to_string(folder.join(REPORT_FILE)));
+        .then(|| io::read_to_string(folder.join(REPORT_FILE).open_file(Access::Read)?));
     report
         .transpose()
         .map_err(failed("read the report in", &folder))
 }
 
 /// Puts the committed files in place, and returns the folder with the originals.
-pub(super) fn finish(dir: &Path) -> Result<PathBuf, OpenError> {
+pub(super) fn finish(dir: &AnchoredPath) -> Result<PathBuf, OpenError> {
     loop {
         if let Some(folder) = step(dir).map_err(failed("replace the damaged files of", dir))? {
             return Ok(folder);
@@ -102,7 +101,7 @@ pub(super) fn finish(dir: &Path) -> Result<PathBuf, OpenError> {
 
 /// Makes one durable change, which depends only on what is on disk. Returns the folder with the
 /// originals after the last.
-pub(super) fn step(dir: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn step(dir: &AnchoredPath) -> io::Result<Option<PathBuf>> {
     let folder = dir.join(REPAIRING_DIR);
     let new = folder.join(NEW_DIR);
     if !new.try_exists()? {
@@ -111,32 +110,26 @@ pub(super) fn step(dir: &Path) -> io::Result<Option<PathBuf>> {
             .find(|path| !path.exists())
             .expect("there are enough numbers");
         rename(&folder, &name)?;
-        return Ok(Some(name));
+        return Ok(Some(name.shown()));
     }
-    match fs::read_dir(&new)?
-        .next()
-        .transpose()?
-        .map(|it| it.file_name())
-    {
+    match new.list()?.pop() {
         Some(name) if dir.join(&name).try_exists()? => {
             rename(&dir.join(&name), &folder.join(name))?
         }
         Some(name) => rename(&new.join(&name), &dir.join(name))?,
-        None => fs::remove_dir(&new).and_then(|()| sync_dir(&folder))?,
+        None => new.remove_all().and_then(|()| folder.sync_dir())?,
     }
     Ok(None)
 }
 
-fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    [to, from]
-        .into_iter()
-        .filter_map(Path::parent)
-        .try_for_each(sync_dir)
+fn rename(from: &AnchoredPath, to: &AnchoredPath) -> io::Result<()> {
+    from.rename(to)?;
+    to.parent().sync_dir()?;
+    from.parent().sync_dir()
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> OpenError {
-    let path = path.to_owned();
+fn failed(action: &'static str, path: &AnchoredPath) -> impl FnOnce(io::Error) -> OpenError {
+    let path = path.shown();
     move |error| OpenError::Repair {
         source: io::Error::new(
             error.kind(),

@@ -1,9 +1,10 @@
 //! Lane scheduling and fences, tested on an inbox without a shard.
 
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
     ConsumerId, ConsumerOp, Handled, ProducerId, Request, ShardOp, SubscriptionOp,
 };
@@ -564,4 +565,16 @@ fn lane_levels_and_forced_items_are_reported() {
     let first_ns = 1_040 - levels.entries;
     assert_eq!(levels.oldest_entry_ns, 5_000 - first_ns);
     assert_eq!(levels.capacity, (256, 1_024));
+}
+
+#[test]
+fn a_request_that_is_queued_when_the_shard_panics_fails_instead_of_waiting() {
+    let Fixture { inbox, handle, .. } = fixture();
+    let request = Request::open_topic("t".to_owned(), Durability::Memory);
+    let reply = handle.request(request, Ports::None).unwrap();
+    let died = catch_unwind(AssertUnwindSafe(move || {
+        let _inbox = inbox;
+        panic!("this panic is part of the test");
+    }));
+    assert!(died.is_err() && reply.try_take().is_err());
 }

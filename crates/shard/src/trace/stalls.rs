@@ -1,12 +1,12 @@
 //! Writes a trace to a file after a stall, on a thread of its own.
 
+use std::io::{self, Write as _};
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_sys::{create_dir_tree, log, nanos, spawn_named};
+use pelton_sys::{AnchoredPath, create_dir_tree, log, nanos, spawn_named};
 
 use super::Trace;
 use crate::error::OpenError;
@@ -65,8 +65,9 @@ impl StallWriter {
             )));
         }
         create_dir_tree(&dir, 0o777).map_err(failed)?;
+        let dir = AnchoredPath::open(&dir).map_err(failed)?;
         let (stalls, receiver) = bounded(1);
-        spawn_named("pelton-trace", move || run(&dir, &receiver)).map_err(failed)?;
+        spawn_named("pelton-trace", move || run(dir, &receiver)).map_err(failed)?;
         Ok(StallWriter {
             stalls,
             threshold_ns: nanos(options.threshold),
@@ -98,7 +99,7 @@ impl StallAlarm {
     }
 }
 
-fn run(dir: &Path, stalls: &Receiver<Stall>) {
+fn run(mut dir: AnchoredPath, stalls: &Receiver<Stall>) {
     let mut quiet_until_ns = 0;
     for stall in stalls {
         if stall.span.ended_ns() < quiet_until_ns {
@@ -108,7 +109,17 @@ fn run(dir: &Path, stalls: &Receiver<Stall>) {
             return;
         };
         quiet_until_ns = trace.taken_ns + QUIET_NS;
-        let outcome = match write(dir, &trace) {
+        let mut written = write(&dir, &trace);
+        // Whoever clears out old traces may delete the directory and create it again.
+        if written
+            .as_ref()
+            .is_err_and(|it| it.kind() == io::ErrorKind::NotFound)
+            && let Ok(recreated) = AnchoredPath::open(&dir.shown())
+        {
+            dir = recreated;
+            written = write(&dir, &trace);
+        }
+        let outcome = match written {
             Ok(path) => format!("the trace is in {}", path.display()),
             Err(error) => format!("writing the trace to {} failed: {error}", dir.display()),
         };
@@ -123,27 +134,30 @@ fn run(dir: &Path, stalls: &Receiver<Stall>) {
 }
 
 /// Writes a new file and removes the oldest ones.
-fn write(dir: &Path, trace: &Trace) -> io::Result<PathBuf> {
-    let path = dir.join(format!("{FILE_PREFIX}{}.json", trace.taken_unix_ms));
+fn write(dir: &AnchoredPath, trace: &Trace) -> io::Result<PathBuf> {
+    let name = format!("{FILE_PREFIX}{}.json", trace.taken_unix_ms);
     let partial = dir.join(format!(".{FILE_PREFIX}partial"));
-    fs::write(&partial, trace.to_json())?;
-    fs::rename(partial, &path)?;
-    let time_of = |path: &Path| -> Option<u64> {
-        let name = path.file_name()?.to_str()?.strip_prefix(FILE_PREFIX)?;
-        name.strip_suffix(".json")?.parse().ok()
+    partial
+        .create_file(0o666)?
+        .write_all(trace.to_json().as_bytes())?;
+    partial.rename(&dir.join(&name))?;
+    let time_of = |name: &str| -> Option<u64> {
+        let time = name.strip_prefix(FILE_PREFIX)?.strip_suffix(".json")?;
+        time.parse().ok()
     };
-    let others = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
-    let others = others.filter(|other| *other != path);
-    let mut others = Vec::from_iter(others.filter_map(|other| Some((time_of(&other)?, other))));
+    let others = dir.list()?.into_iter().filter(|other| *other != *name);
+    let mut others = Vec::from_iter(others.filter_map(|it| Some((time_of(it.to_str()?)?, it))));
     others.sort_unstable();
     for (_, old) in others.iter().rev().skip(FILES_KEPT - 1) {
-        fs::remove_file(old)?;
+        dir.join(old).remove_file()?;
     }
-    Ok(path)
+    Ok(dir.join(name).shown())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -156,7 +170,7 @@ mod tests {
                 taken_ns: 0,
                 taken_unix_ms,
             };
-            write(dir.path(), &trace).unwrap();
+            write(&AnchoredPath::open(dir.path()).unwrap(), &trace).unwrap();
         }
         let exists = |name: &str| {
             dir.path()

@@ -7,7 +7,7 @@
 use pelton_broker::{ConsumerId, ConsumerOp, Now, Request};
 
 use crate::mesh::message::Redirected;
-use crate::port::{Control, Stamped};
+use crate::port::{Control, Precedence, Stamped};
 use crate::turn::Shard;
 
 /// The entries may wait for room that only the request's sender would make.
@@ -15,11 +15,15 @@ const WAIT_MAX_NS: u64 = 5_000_000_000;
 
 impl Shard {
     /// Returns the item if it need not wait.
-    pub(super) fn wait_for_close(&mut self, item: Stamped, now: Now) -> Option<Stamped> {
+    pub(super) fn wait_for_close(&mut self, mut item: Stamped, now: Now) -> Option<Stamped> {
         let must_wait = self.follows_close(&item, now)
             || closed_consumer(&item).is_some_and(|id| self.begin_handler_close(id, now));
         if !must_wait {
             return Some(item);
+        }
+        if closed_consumer(&item).is_some() {
+            // A closing handler is called no more, so sends need not wait for its outputs.
+            item.control.set_precedence(Precedence::default());
         }
         self.after_close.push(item);
         None

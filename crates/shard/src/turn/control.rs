@@ -100,10 +100,7 @@ impl Shard {
             Control::Move(request) => self.migrations.request(request, item.pushed_ns),
             // Dropping the step tells the backup that the engine is stopping.
             Control::Backup(_) if self.shutdown.is_some() => {}
-            Control::Backup(step) => {
-                self.backend
-                    .advance_backup(step, now.mono_ns, self.observer.metrics());
-            }
+            Control::Backup(step) => self.advance_backup(step, now),
             Control::Barrier(barrier) => {
                 let (migrations, mut cx) = self.split_migrations(now);
                 migrations.on_barrier(&mut cx, barrier);

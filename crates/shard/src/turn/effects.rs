@@ -132,7 +132,11 @@ impl Shard {
                 }
             }
             Effect::Wake { consumer } => self.consumers.wake(consumer),
+            Effect::Gap { consumer } => self.consumers.set_gap(consumer),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),
+            Effect::Credit { producer, opening } => {
+                self.inbox.producers_mut().set_credit(producer, opening);
+            }
             Effect::Terminated { producer } => self
                 .inbox
                 .producers_mut()

@@ -95,6 +95,9 @@ impl Shard {
         if self.has_stale_mark && !high_water::awaits_erasure(self.broker.log()) {
             self.store_mark();
         }
+        if self.pending_freeze.is_some() {
+            self.freeze_if_written(now);
+        }
     }
 
     #[inline(always)]

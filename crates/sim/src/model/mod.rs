@@ -9,7 +9,7 @@ mod failover;
 pub(crate) mod key_shared;
 pub(crate) mod non_persistent;
 pub(crate) mod non_persistent_state;
-mod rate_limit;
+pub(crate) mod rate_limit;
 pub(crate) mod recovery;
 pub(crate) mod request;
 mod retention;

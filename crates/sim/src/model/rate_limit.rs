@@ -41,6 +41,11 @@ impl TokenBucket {
         may
     }
 
+    /// Returns whether the limit is off, or at least this many eighths of the burst are left.
+    pub(crate) fn has_eighths(&self, eighths: u8) -> bool {
+        !self.is_on || 8 * self.level >= i128::from(eighths) * i128::from(self.per_s) * TOKEN
+    }
+
     /// Returns when the next entry is allowed, or `None` if it is allowed now.
     pub(crate) fn ready_ns(&self) -> Option<u64> {
         let missing = TOKEN - self.level;

@@ -53,6 +53,22 @@ pub struct Totals {
     pub leased: u64,
     /// Read leases that a consumer found revoked.
     pub revocations: u64,
+    /// Entries taken under the leases of Shared consumers that take turns.
+    pub taken_by_turn: u64,
+    /// Entries taken under a lease that selects hashes.
+    pub taken_by_key: u64,
+    /// Entries taken under a lease with rate tokens.
+    pub rated: u64,
+    /// Entries taken under a lease that checks their times.
+    pub timed: u64,
+    /// Direct appends with sequence ids, to a topic that deduplicates.
+    pub numbered: u64,
+    /// Direct appends under a backlog quota.
+    pub under_quota: u64,
+    /// Entries that were receipted as duplicates.
+    pub duplicates: u64,
+    /// Expired entries that had to be removed from a subscription.
+    pub expired: u64,
 }
 
 impl std::ops::AddAssign for Totals {
@@ -70,5 +86,13 @@ impl std::ops::AddAssign for Totals {
         self.switches += other.switches;
         self.leased += other.leased;
         self.revocations += other.revocations;
+        self.taken_by_turn += other.taken_by_turn;
+        self.taken_by_key += other.taken_by_key;
+        self.rated += other.rated;
+        self.timed += other.timed;
+        self.numbered += other.numbered;
+        self.under_quota += other.under_quota;
+        self.duplicates += other.duplicates;
+        self.expired += other.expired;
     }
 }

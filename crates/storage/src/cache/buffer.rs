@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use pelton_flow::Judged;
 
-use crate::cache::record::{Origin, SharedBlock, meta_of};
+use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
 use crate::page::PageBuf;
 use crate::position::Position;
@@ -46,6 +47,53 @@ pub struct EntrySize {
     pub has_properties: bool,
 }
 
+/// An entry of a buffer as a [`pelton_flow::Judge`] sees it. Its metadata is read only on demand.
+#[derive(Clone, Copy, Debug)]
+pub struct EntryAt<'a> {
+    /// The buffer.
+    pub buffer: &'a EntryBuf,
+    /// The entry's slot in it.
+    pub slot: u32,
+    /// The entry's ordinal.
+    pub ordinal: u64,
+    /// The permits that it costs.
+    pub messages: u32,
+    /// The size of its properties and body.
+    pub bytes: u32,
+}
+
+impl Judged for EntryAt<'_> {
+    #[inline(always)]
+    fn ordinal(&self) -> u64 {
+        self.ordinal
+    }
+
+    #[inline(always)]
+    fn messages(&self) -> u32 {
+        self.messages
+    }
+
+    #[inline(always)]
+    fn bytes(&self) -> u32 {
+        self.bytes
+    }
+
+    #[inline(always)]
+    fn key_hash(&self) -> u32 {
+        self.buffer.meta(self.slot).key_hash
+    }
+
+    #[inline(always)]
+    fn publish_ms(&self) -> u64 {
+        self.buffer.meta(self.slot).publish_ms
+    }
+
+    #[inline(always)]
+    fn deadline_ms(&self) -> u64 {
+        self.buffer.meta(self.slot).deadline_ms
+    }
+}
+
 /// The aligned window of a read buffer within `data`.
 #[derive(Clone, Copy, Debug)]
 struct Pages {
@@ -64,9 +112,9 @@ impl EntryBuf {
         }
     }
 
-    pub(super) fn new_shared(bytes: usize, origin: Origin) -> EntryBuf {
+    pub(super) fn of_block(block: SharedBlock) -> EntryBuf {
         let mut buffer = EntryBuf::default();
-        buffer.shared = Some(Arc::new(SharedBlock::new(bytes, origin)));
+        buffer.shared = Some(Arc::new(block));
         buffer
     }
 
@@ -213,6 +261,23 @@ impl EntryBuf {
                 })
             }),
         };
+    }
+
+    /// Returns the entries of a block of a shared tail from `slot` on, as far as they have been
+    /// appended. The first has this `ordinal`.
+    ///
+    /// # Panics
+    /// If the buffer is not such a block.
+    #[inline(always)]
+    pub fn appended_from(&self, slot: u32, ordinal: u64) -> impl Iterator<Item = EntryAt<'_>> {
+        let shapes = self.shared_block().shapes_from(slot).enumerate();
+        shapes.map(move |(index, shape)| EntryAt {
+            buffer: self,
+            slot: slot.wrapping_add(index as u32),
+            ordinal: ordinal.wrapping_add(index as u64),
+            messages: shape.tag,
+            bytes: shape.body.into(),
+        })
     }
 
     /// Returns the metadata of all entries, unless it is a block of a shared tail.

@@ -3,6 +3,7 @@
 pub(crate) mod buffer;
 pub(crate) mod eviction;
 pub(crate) mod limits;
+pub(crate) mod mapped;
 pub(crate) mod pool;
 pub(crate) mod record;
 
@@ -11,10 +12,12 @@ use std::sync::Arc;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::{BufKey, EvictionList, NodeId};
 use crate::cache::limits::{MemoryLimits, MemoryUse, SharedLimit};
-use crate::cache::pool::{BufKind, BufPool, class_charge, class_for, shared_charge};
+use crate::cache::mapped::MappedBlocks;
+use crate::cache::pool::{BufKind, BufPool, Fit, class_charge, class_for, shared_charge};
 use crate::cache::record::Origin;
 use crate::entry::EntryMeta;
 use crate::event::{Events, LogEvent, Refused};
+use crate::format::tail::Owner;
 use crate::page::PageBuf;
 use crate::stats::LogStats;
 
@@ -24,6 +27,15 @@ const UNUSED_READ_NS: u64 = 1_000_000_000;
 /// Spare blocks, and buffers of memory topics that only handles hold, may take this part of the
 /// backlog's limit. Beyond it, no block is added to a shared tail.
 const SPARE_DIVISOR: u64 = 8;
+
+/// Where a topic's entries are stored, which decides the limit that applies to deliveries of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Home {
+    /// A durable topic, whose buffers are only a cache.
+    Disk,
+    /// A memory topic, whose buffers count in the backlog.
+    Memory,
+}
 
 /// An empty block of a shared tail, which must be passed to [`Cache::use_spare`].
 #[derive(Debug)]
@@ -103,6 +115,8 @@ pub(crate) struct Cache {
     held_bytes_max: u64,
     /// The part of `held_bytes_max` that deliveries have however large the backlog is.
     delivery_bytes_min: u64,
+    /// While no more than this is lent, deliveries are within the limits for both kinds of topic.
+    lent_bytes_safe: u64,
     /// The part of `held_bytes_max` that subscriptions have taken.
     tracking_bytes: u64,
     /// Deliveries that were refused for lack of memory.
@@ -112,6 +126,8 @@ pub(crate) struct Cache {
     /// The part of `backlog_bytes` that is in spare blocks, and the number of open shared tails.
     spare_bytes: u64,
     open_tails: u64,
+    /// Its blocks are the kernel's memory, and count towards no limit here.
+    mapped: Option<Box<MappedBlocks>>,
 }
 
 impl Cache {
@@ -125,11 +141,13 @@ impl Cache {
             backlog_bytes_open: backlog_bytes_max - backlog_bytes_max / 8,
             held_bytes_max: u64::MAX,
             delivery_bytes_min: u64::MAX / 8,
+            lent_bytes_safe: backlog_bytes_max / 2,
             tracking_bytes: 0,
             withheld: 0,
             starved: false,
             spare_bytes: 0,
             open_tails: 0,
+            mapped: None,
         }
     }
 
@@ -137,6 +155,7 @@ impl Cache {
         self.pool.set_limits(limits);
         self.held_bytes_max = limits.held_bytes;
         self.delivery_bytes_min = limits.held_bytes / 8;
+        self.lent_bytes_safe = self.delivery_bytes_min.min(self.backlog_bytes_max / 2);
     }
 
     pub(crate) fn set_tracking_bytes(&mut self, bytes: u64) {
@@ -185,7 +204,7 @@ impl Cache {
     /// because an append to it cannot be refused.
     pub(crate) fn take_spare(&mut self, class: u8, origin: Origin) -> Option<Spare> {
         let bytes = shared_charge(class);
-        let lent = self.pool.lent_bytes() - self.pool.lent_stored_bytes();
+        let lent = self.pool.lent_memory_bytes();
         let is_in_share = self.spare_bytes + lent + bytes <= self.backlog_bytes_max / SPARE_DIVISOR;
         (is_in_share && self.backlog_has_room(bytes)).then(|| {
             self.backlog_bytes += bytes;
@@ -195,9 +214,25 @@ impl Cache {
         })
     }
 
+    pub(crate) fn set_mapped(&mut self, blocks: MappedBlocks) {
+        self.mapped = Some(Box::new(blocks));
+    }
+
+    pub(crate) fn has_mapped(&self) -> bool {
+        self.mapped.is_some()
+    }
+
+    /// Like [`Cache::take_spare`], for a block of the tail file.
+    pub(crate) fn take_mapped(&mut self, class: u8, origin: Origin, owner: Owner) -> Option<Spare> {
+        let entries = self.mapped.as_mut()?.take(class, origin, owner)?;
+        Some(Spare { entries, class })
+    }
+
     /// Registers a spare block as the one that holds the entries from `first` on.
     pub(crate) fn use_spare(&mut self, Spare { entries, class }: Spare, first: u64) -> FrozenBuf {
-        self.spare_bytes -= shared_charge(class);
+        if entries.shared_block().label().is_none() {
+            self.spare_bytes -= shared_charge(class);
+        }
         FrozenBuf {
             first,
             count: 0,
@@ -249,7 +284,7 @@ impl Cache {
             .iter()
             .map(|meta| meta.payload_bytes() as usize + buffer::PADDING_MAX)
             .sum();
-        let (mut entries, class) = self.pool.take(class_for(total));
+        let (mut entries, class) = self.pool.take(class_for(total), Fit::Loose);
         let inner = unshared(&mut entries);
         for meta in metas {
             let start = (meta.offset - meta.properties_bytes) as usize;
@@ -286,10 +321,19 @@ impl Cache {
     pub(crate) fn release(&mut self, buf: FrozenBuf) {
         if let Some(node) = buf.node {
             self.eviction.remove(node);
-        } else if let BufKind::Shared(_) = buf.kind {
-            buf.entries.link(None);
+        } else if let BufKind::Shared(class) = buf.kind {
+            return self.release_block(buf.entries, class);
         }
         self.pool.put(buf.entries, buf.kind);
+    }
+
+    #[inline(never)]
+    fn release_block(&mut self, entries: Arc<EntryBuf>, class: u8) {
+        entries.link(None);
+        match (&mut self.mapped, entries.shared_block().label()) {
+            (Some(mapped), Some(_)) => mapped.put(entries, class),
+            _ => self.pool.put(entries, BufKind::Shared(class)),
+        }
     }
 
     /// Returns the oldest appended buffer if the tail cache exceeds its limit.
@@ -297,7 +341,7 @@ impl Cache {
         let mut max = self.tail_bytes_max;
         if self.may_be_short_for_deliveries() {
             // Buffers that were delivered while cached count as lent only after their eviction.
-            let (used, limit) = self.delivery_memory();
+            let (used, limit) = self.delivery_memory(Home::Disk);
             max = max.saturating_sub(used.saturating_sub(limit)).max(max / 4);
         }
         if self.eviction.tail_bytes() <= max {
@@ -332,36 +376,71 @@ impl Cache {
 
     /// Returns whether a topic that holds `held` of the backlog may add `bytes`.
     pub(crate) fn backlog_admits(&self, held: u64, bytes: u64) -> bool {
+        let (used, limit) = self.counted_backlog();
+        limit.has_room(used, held, bytes)
+    }
+
+    /// Returns the bytes of memory topics that only deliveries hold, if the backlog has reached its
+    /// reserve, and otherwise 0.
+    pub(crate) fn lent_bytes_if_in_reserve(&self) -> u64 {
+        let (used, limit) = self.counted_backlog();
+        match used > limit.bytes - limit.reserve {
+            true => self.pool.lent_memory_bytes(),
+            false => 0,
+        }
+    }
+
+    /// Returns the part of the backlog that counts against its limit, and that limit.
+    ///
+    /// Trimmed entries that a stalled reader has prefetched cannot be taken back from it. They count
+    /// for at most three quarters of the limit, so that readers never stop the producers. The limit on
+    /// [deliveries](Cache::delivery_memory) bounds the rest.
+    fn counted_backlog(&self) -> (u64, SharedLimit) {
         let (used, limit) = self.backlog_memory();
+        let uncounted = (self.pool.lent_memory_bytes()).saturating_sub(limit / 4 * 3);
         let limit = SharedLimit {
             bytes: limit,
             reserve: limit / 8,
         };
-        limit.has_room(used, held, bytes)
+        (used.saturating_sub(uncounted), limit)
     }
 
-    /// Returns false if [`Cache::delivery_memory`] is certainly within its limit.
+    /// Returns false if [`Cache::delivery_memory`] is certainly within its limits.
     #[inline(always)]
     pub(crate) fn may_be_short_for_deliveries(&self) -> bool {
-        self.pool.lent_stored_bytes() > self.delivery_bytes_min
+        self.pool.lent_bytes() > self.lent_bytes_safe
     }
 
-    /// Returns the bytes of durable topics that only deliveries hold, and their limit.
-    pub(crate) fn delivery_memory(&self) -> (u64, u64) {
+    /// Returns the bytes of one kind of topic that only deliveries hold, and their limit.
+    pub(crate) fn delivery_memory(&self, home: Home) -> (u64, u64) {
+        if home == Home::Memory {
+            return (self.pool.lent_memory_bytes(), self.backlog_memory().1 / 2);
+        }
         let taken = self.backlog_bytes + self.tracking_bytes;
         let left = self.held_bytes_max.saturating_sub(taken);
         let limit = left.clamp(self.delivery_bytes_min, 5 * self.delivery_bytes_min);
         (self.pool.lent_stored_bytes(), limit)
     }
 
+    /// Returns whether [`Cache::delivery_memory`] is above either limit.
+    #[inline(never)]
+    pub(crate) fn is_short_for_deliveries(&self) -> bool {
+        let memory = [Home::Disk, Home::Memory].map(|it| self.delivery_memory(it));
+        memory.iter().any(|(used, limit)| used > limit)
+    }
+
     /// Reclaims dropped buffers, and returns whether a large one may be delivered.
-    pub(crate) fn admit_large_delivery(&mut self, may_use_reserve: bool) -> bool {
+    pub(crate) fn admit_large_delivery(&mut self, home: Home, may_use_reserve: bool) -> bool {
         self.pool.sweep_lent();
-        let (used, limit) = self.delivery_memory();
-        // The tail cache and the large reads become lent after the limit is reached, so the reserve
-        // starts above them.
-        let cached = (self.tail_bytes_max).saturating_add(self.pool.large_read_bytes_max());
-        let reserve = cached.saturating_add(self.delivery_bytes_min);
+        let (used, limit) = self.delivery_memory(home);
+        // Buffers that were delivered in time can become lent after the limit is reached, so the
+        // reserve starts above them: the tail cache and the large reads, or the rest of the backlog.
+        let reserve = match home {
+            Home::Disk => (self.tail_bytes_max)
+                .saturating_add(self.pool.large_read_bytes_max())
+                .saturating_add(self.delivery_bytes_min),
+            Home::Memory => limit + limit / 4,
+        };
         let has_room = used <= limit || (may_use_reserve && used - limit <= reserve);
         self.withheld += u64::from(!has_room);
         has_room

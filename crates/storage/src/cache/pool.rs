@@ -80,7 +80,7 @@ struct Lent {
 pub(crate) enum BufKind {
     /// Entries of a memory topic, with the size class.
     Memory(u8),
-    /// A block of a memory topic's shared tail, with the size class.
+    /// A block of a shared tail, with the size class.
     Shared(u8),
     /// Entries of a durable topic, with the size class.
     TailCache(u8),
@@ -95,8 +95,18 @@ impl BufKind {
     }
 }
 
+/// Whether a free buffer of a larger class may stand in for the requested one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// The buffer is charged exactly what its class costs. Needed near a limit.
+    Exact,
+    /// The buffer may be charged up to [`LOOSE_FACTOR`] times as much.
+    Loose,
+}
+
 /// Classes searched for a free buffer, including the requested one.
 const LARGER_CLASSES: usize = 3;
+pub(crate) const LOOSE_FACTOR: u64 = 1 << (LARGER_CLASSES - 1);
 /// Lent buffers checked per pool operation.
 const LENT_CHECKS: usize = 4;
 
@@ -127,15 +137,18 @@ impl BufPool {
         self.large_read_bytes_max = limits.large_read_bytes;
     }
 
-    /// Returns an empty, unshared buffer of this class or a slightly larger one, and its class.
+    /// Returns an empty, unshared buffer and its class.
     #[inline(always)]
-    pub(crate) fn take(&mut self, class: u8) -> (Arc<EntryBuf>, u8) {
+    pub(crate) fn take(&mut self, class: u8, fit: Fit) -> (Arc<EntryBuf>, u8) {
         self.poll_lent();
         // Prefer a larger buffer to an allocation.
         for class in class..CLASSES.min(class as usize + LARGER_CLASSES) as u8 {
             if let Some(buf) = self.free[class as usize].pop() {
                 self.free_bytes -= class_charge(class);
                 return (buf, class);
+            }
+            if fit == Fit::Exact {
+                break;
             }
         }
         (Arc::new(EntryBuf::with_capacity(class_bytes(class))), class)
@@ -145,7 +158,10 @@ impl BufPool {
     pub(super) fn take_shared(&mut self, class: u8, origin: Origin) -> Arc<EntryBuf> {
         self.poll_lent();
         let Some(mut buf) = self.free_shared[class as usize].pop() else {
-            return Arc::new(EntryBuf::new_shared(class_bytes(class), origin));
+            return Arc::new(EntryBuf::of_block(SharedBlock::new(
+                class_bytes(class),
+                origin,
+            )));
         };
         self.free_bytes -= shared_charge(class);
         let block = Arc::get_mut(&mut buf).and_then(EntryBuf::unshared_block);
@@ -260,6 +276,11 @@ impl BufPool {
     #[inline]
     pub(crate) fn lent_stored_bytes(&self) -> u64 {
         self.lent_stored_bytes
+    }
+
+    /// Returns the part of [`BufPool::lent_bytes`] that belongs to memory topics.
+    pub(crate) fn lent_memory_bytes(&self) -> u64 {
+        self.lent_bytes - self.lent_stored_bytes
     }
 
     pub(super) fn large_read_bytes_max(&self) -> u64 {
@@ -395,7 +416,7 @@ mod tests {
     #[test]
     fn a_lent_buffer_is_recycled_after_its_last_delivery() {
         let mut pool = BufPool::new(1 << 20, 2, 8192);
-        let (mut buf, _) = pool.take(0);
+        let (mut buf, _) = pool.take(0, Fit::Exact);
         Arc::get_mut(&mut buf)
             .unwrap()
             .push::<true>(&entry(b"abc"), &Position::default(), 0);
@@ -406,7 +427,7 @@ mod tests {
         assert_eq!(held.body(0), b"abc");
         assert_eq!(pool.take_recycled_backlog(), 0);
         drop(held);
-        let (again, _) = pool.take(0);
+        let (again, _) = pool.take(0, Fit::Exact);
         assert_eq!(Arc::as_ptr(&again), memory, "the same memory is used again");
         assert!(again.is_empty());
         assert_eq!(pool.take_recycled_backlog(), class_charge(0));

@@ -1,24 +1,30 @@
 //! The layout of the entries that producers append to a block in place.
 //!
 //! ```text
-//! u64 sequence | u64 producer | u64 append time | u32 key hash | u48 publish time | [u64 arrival] | padding | body
+//! u64 sequence | u64 producer | u64 append time | u32 key hash | u48 publish time
+//!     | [u64 arrival | [u63 deadline, u1 is numbered]] | padding | body
 //! ```
 //!
-//! The arrival time is present only if it differs from the append time. The padding aligns the
-//! first payload. The number of messages is the cell's tag, and the cell's index gives the position.
+//! The optional fields are left out while they have their usual values: an arrival at the append
+//! time, no deadline and no sequence id. The padding aligns the first payload, and is shorter than
+//! a field, so the length of the head tells which fields it has. The number of messages is the cell's tag, and the cell's index gives the position.
+//!
+//! The tail file holds such records too, so this is a stored format.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_rings::{Block, Shape};
 
 use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN};
+use crate::format::tail::Label;
 use crate::position::Position;
 
 const HEAD_BYTES: usize = 34;
-const ARRIVAL_BYTES: usize = 8;
+const OPTION_BYTES: usize = 8;
+const IS_NUMBERED: u64 = 1 << 63;
 
 /// The most bytes that a record takes in addition to its body.
-pub(crate) const RECORD_OVERHEAD_MAX: usize = HEAD_BYTES + ARRIVAL_BYTES + 2 * PAYLOAD_ALIGN;
+pub(crate) const RECORD_OVERHEAD_MAX: usize = HEAD_BYTES + 2 * OPTION_BYTES + 2 * PAYLOAD_ALIGN;
 
 pub(crate) type SharedBlock = Block<Origin>;
 
@@ -29,10 +35,70 @@ pub(crate) struct Origin {
     pub(crate) number: u64,
     /// The position that ordinal 0 would have, with a wrapping entry number.
     pub(crate) zero: Position,
-    /// The ordinal of the first entry. Whoever comes from the previous block stores the same value.
+    /// The ordinal of the first entry; see [`set_first`].
     pub(crate) first: AtomicU64,
     /// Whether a producer that enters the block asks the shard for more.
     pub(crate) is_refill_due: bool,
+    /// Identifies the opening of the tail that the block belongs to. It is never 0.
+    pub(crate) opening: u64,
+    pub(crate) credit: Credit,
+    pub(crate) summary: Summary,
+}
+
+/// What the log needs to know of a block's deadlines and sequence ids. It spares the shard reading
+/// each record, whose cache line is with a producer or a consumer.
+///
+/// An appender updates it before it fills a cell, which publishes the update. That happens about once
+/// for each block, and it may count an entry that then goes to another block.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    /// The complement of the earliest deadline, so that the default stands for none.
+    not_deadline_ms: AtomicU64,
+    /// How often an appender has begun to add entries with the ids of a producer.
+    numberings: AtomicU64,
+}
+
+impl Summary {
+    pub(crate) fn add_deadline(&self, deadline_ms: u64) {
+        (self.not_deadline_ms).fetch_max(!deadline_ms, Ordering::Relaxed);
+    }
+
+    /// Returns a time before which no entry of the block has its deadline, or `u64::MAX`.
+    pub(crate) fn deadline_ms(&self) -> u64 {
+        !self.not_deadline_ms.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_numbering(&self) {
+        self.numberings.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns at least the number of producers whose entries in the block have sequence ids.
+    pub(crate) fn numberings(&self) -> u64 {
+        self.numberings.load(Ordering::Relaxed)
+    }
+}
+
+/// What producers may append during one opening of a shared tail without a check by the shard.
+///
+/// Every block carries it. The shard withdraws it by closing the tail, which seals the blocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Credit {
+    /// Entries are appended only before this Unix millisecond, when the backlog may become too old.
+    pub until_ms: u64,
+    /// Whether entries may have deadlines. Consumers then read the clock.
+    pub takes_deadlines: bool,
+    /// Whether the topic deduplicates, so that an entry with [`Ids`] needs [credit of its
+    /// own](Ids::credit).
+    pub deduplicates: bool,
+}
+
+/// The sequence ids of an entry's messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ids {
+    /// The highest id.
+    pub highest: u64,
+    /// The opening of the tail in which the ids are known not to be duplicates, or 0 for none.
+    pub credit: u64,
 }
 
 impl Origin {
@@ -46,7 +112,7 @@ impl Origin {
     }
 }
 
-/// An entry in the library's format, without delivery options or properties.
+/// An entry in the library's format, without a delivery time or properties.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlainEntry {
     /// Length of the body in bytes.
@@ -67,15 +133,33 @@ pub struct PlainEntry {
     pub arrived_ns: u64,
     /// Append time in monotonic nanoseconds.
     pub appended_ns: u64,
+    /// Its deadline in Unix milliseconds, or 0.
+    pub deadline_ms: u64,
+    /// Its sequence ids. If the topic deduplicates, the highest is stored in place of `sequence`.
+    pub ids: Option<Ids>,
 }
 
 impl PlainEntry {
+    /// Returns the entry as a block with this origin stores it, or `None` if the block's credit does
+    /// not cover it.
+    #[inline(always)]
+    pub(crate) fn within(&self, credit: &Credit, opening: u64) -> Option<PlainEntry> {
+        let ids = self.ids.filter(|_| credit.deduplicates);
+        let is_covered = self.publish_ms < credit.until_ms
+            && (self.deadline_ms == 0 || credit.takes_deadlines && self.deadline_ms < IS_NUMBERED)
+            && ids.is_none_or(|ids| ids.credit == opening);
+        is_covered.then_some(PlainEntry { ids, ..*self })
+    }
+
     /// The body must be shorter than 64 KiB.
     #[inline(always)]
     pub(crate) fn shape(&self) -> Shape {
-        let fields = match self.arrived_ns == self.appended_ns {
-            true => HEAD_BYTES,
-            false => HEAD_BYTES + ARRIVAL_BYTES,
+        let fields = if self.has_options() {
+            HEAD_BYTES + 2 * OPTION_BYTES
+        } else if self.arrived_ns != self.appended_ns {
+            HEAD_BYTES + OPTION_BYTES
+        } else {
+            HEAD_BYTES
         };
         let padding = fields.wrapping_add(self.payload_offset).wrapping_neg() % PAYLOAD_ALIGN;
         Shape {
@@ -86,9 +170,15 @@ impl PlainEntry {
     }
 
     #[inline(always)]
+    fn has_options(&self) -> bool {
+        self.deadline_ms != 0 || self.ids.is_some()
+    }
+
+    #[inline(always)]
     pub(crate) fn write_head(&self, head: &mut [u8]) {
         let (fields, rest) = head.split_at_mut(HEAD_BYTES);
-        fields[..8].copy_from_slice(&self.sequence.to_le_bytes());
+        let sequence = self.ids.map_or(self.sequence, |ids| ids.highest);
+        fields[..8].copy_from_slice(&sequence.to_le_bytes());
         fields[8..16].copy_from_slice(&self.producer.to_le_bytes());
         fields[16..24].copy_from_slice(&self.appended_ns.to_le_bytes());
         fields[26..].copy_from_slice(&(self.publish_ms << 16).to_le_bytes());
@@ -96,6 +186,25 @@ impl PlainEntry {
         if let Some(arrival) = rest.first_chunk_mut() {
             *arrival = self.arrived_ns.to_le_bytes();
         }
+        if self.has_options() {
+            let options = self.deadline_ms | self.ids.map_or(0, |_| IS_NUMBERED);
+            rest[OPTION_BYTES..2 * OPTION_BYTES].copy_from_slice(&options.to_le_bytes());
+        }
+    }
+}
+
+/// Returns the label of a block that lies in the tail file.
+#[inline]
+pub(crate) fn label_of(block: &SharedBlock) -> Option<Label<'_>> {
+    block.label().map(Label)
+}
+
+/// Sets the ordinal of a block's first entry. Producers and the shard may race to do so, which is
+/// harmless: each computes the same value from the seal of the previous block.
+pub(crate) fn set_first(block: &SharedBlock, ordinal: u64) {
+    block.header().first.store(ordinal, Ordering::Relaxed);
+    if let Some(label) = label_of(block) {
+        label.set_first(block.header().position(0).entry);
     }
 }
 
@@ -103,11 +212,25 @@ impl PlainEntry {
 #[inline(always)]
 pub(crate) fn meta_of(block: &SharedBlock, slot: u32) -> EntryMeta {
     let (head, body, messages) = block.record(slot);
-    let (fields, rest) = head.split_at(HEAD_BYTES);
+    let meta = parse_record(head, body.len(), messages, block.header().position(slot));
+    meta.expect("an appender has written the head")
+}
+
+/// Returns the metadata of a record, or `None` if its head is too short.
+#[inline(always)]
+pub(crate) fn parse_record(
+    head: &[u8],
+    body_bytes: usize,
+    messages: u32,
+    position: Position,
+) -> Option<EntryMeta> {
+    let (fields, rest) = head.split_at_checked(HEAD_BYTES)?;
     let word = |at: usize| u64::from_le_bytes(*fields[at..].first_chunk().expect("in the head"));
-    EntryMeta {
-        position: block.header().position(slot),
-        bytes: body.len() as u32,
+    let options = rest.get(OPTION_BYTES..).and_then(<[u8]>::first_chunk);
+    let options = options.map_or(0, |it| u64::from_le_bytes(*it));
+    Some(EntryMeta {
+        position,
+        bytes: body_bytes as u32,
         messages,
         key_hash: word(24) as u32,
         producer: word(8),
@@ -115,7 +238,9 @@ pub(crate) fn meta_of(block: &SharedBlock, slot: u32) -> EntryMeta {
         publish_ms: word(26) >> 16,
         arrived_ns: (rest.first_chunk()).map_or(word(16), |it| u64::from_le_bytes(*it)),
         appended_ns: word(16),
+        deadline_ms: options & !IS_NUMBERED,
+        is_numbered: options & IS_NUMBERED != 0,
         encoding: Encoding::Native,
         ..EntryMeta::default()
-    }
+    })
 }

@@ -81,6 +81,7 @@ pub(crate) mod description;
 pub(crate) mod entry;
 pub(crate) mod footer;
 pub(crate) mod pack;
+pub(crate) mod tail;
 
 use crate::page::PAGE_BYTES;
 use crate::position::Position;

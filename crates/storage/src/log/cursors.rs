@@ -51,12 +51,13 @@ impl Log {
     }
 
     /// Records acks and returns the ticket that makes them durable. They are committed with the
-    /// next entries, after `ack_delay_ns`, or after [`Log::commit_soon`].
+    /// next entries, after `ack_delay_ns`, or after [`Log::commit_soon`]. Those of a `Written` topic
+    /// are then only written, and are synced within `ack_delay_ns` of this call.
     pub fn ack_record(&mut self, slot: TopicSlot, sub: SubKey, delta: AckDelta<'_>) -> Ticket {
-        let key = (self.topics.key(slot), sub);
+        let (key, durability) = ((self.topics.key(slot), sub), self.topics.durability(slot));
         let (Some(topic), Some(store)) = (self.topics.get_mut(slot), &mut self.store) else {
             return Ticket(0);
         };
-        store.ack(key, topic, delta).unwrap_or_default()
+        (store.ack(key, (topic, durability), delta)).unwrap_or_default()
     }
 }

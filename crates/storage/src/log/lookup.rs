@@ -33,6 +33,17 @@ impl Log {
         }
     }
 
+    /// Like [`Log::ready_end`], without the entries that are in the tail file only.
+    #[must_use]
+    #[inline]
+    pub fn written_end(&self, slot: TopicSlot) -> u64 {
+        match self.topics.get(slot) {
+            None => 0,
+            Some(topic) if !self.topics.durability(slot).is_stored() => topic.end(),
+            Some(topic) => topic.written(),
+        }
+    }
+
     /// Returns the position of a live entry.
     #[must_use]
     pub fn position(&self, slot: TopicSlot, ordinal: u64) -> Option<Position> {
@@ -101,26 +112,28 @@ impl Log {
         self.topics.get(slot)?.sequences().last(producer)
     }
 
+    /// Returns the [messages](Log::messages) and the [bytes](Log::bytes) of a live entry.
+    #[must_use]
+    #[inline]
+    pub fn size(&self, slot: TopicSlot, ordinal: u64) -> Option<(u32, u32)> {
+        let topic = self.topics.get(slot)?;
+        match topic.index().size(ordinal) {
+            Some(size) => Some(size),
+            None if ordinal < topic.index().tail().first() => None,
+            None => (topic.meta(ordinal)).map(|meta| (meta.messages, meta.payload_bytes())),
+        }
+    }
+
     /// Returns the number of messages in a live entry.
     #[must_use]
     pub fn messages(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
-        let topic = self.topics.get(slot)?;
-        match topic.index().size(ordinal) {
-            Some((messages, _)) => Some(messages),
-            None if ordinal < topic.index().tail().first() => None,
-            None => topic.meta(ordinal).map(|meta| meta.messages),
-        }
+        self.size(slot, ordinal).map(|(messages, _)| messages)
     }
 
     /// Returns the size of a live entry's properties and body.
     #[must_use]
     pub fn bytes(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
-        let topic = self.topics.get(slot)?;
-        match topic.index().size(ordinal) {
-            Some((_, bytes)) => Some(bytes),
-            None if ordinal < topic.index().tail().first() => None,
-            None => topic.meta(ordinal).map(|meta| meta.payload_bytes()),
-        }
+        self.size(slot, ordinal).map(|(_, bytes)| bytes)
     }
 
     /// Returns the hints of a live entry, in logarithmic time.

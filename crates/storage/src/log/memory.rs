@@ -1,5 +1,6 @@
 //! The memory that entries take, and the decisions that depend on it.
 
+use crate::cache::Home;
 use crate::cache::limits::{LARGE_BYTES, MemoryLimits, MemoryUse};
 use crate::cache::pool::{class_charge, class_for};
 use crate::entry::TopicSlot;
@@ -75,24 +76,36 @@ impl Log {
         self.topics.cache().backlog_admits(held, charge)
     }
 
-    /// Returns the bytes of durable topics that only deliveries hold, and their limit.
-    #[must_use]
-    pub fn delivery_memory(&self) -> (u64, u64) {
-        self.topics.cache().delivery_memory()
+    /// Makes room for one entry of `bytes` beyond the backlog's limit, if this is a memory topic
+    /// without entries. Returns whether it did. Call it only after an append of that entry was refused
+    /// for lack of memory.
+    pub fn overdraw(&mut self, slot: TopicSlot, bytes: usize) -> bool {
+        self.topics.overdraw(slot, bytes)
     }
 
-    /// Returns whether [`Log::delivery_memory`] is above its limit.
+    /// Returns the bytes that only deliveries hold, and their limit. Durable topics share one limit
+    /// and memory topics another, and this is the one that applies to the topic.
+    #[must_use]
+    pub fn delivery_memory(&self, slot: TopicSlot) -> (u64, u64) {
+        self.topics.cache().delivery_memory(self.home(slot))
+    }
+
+    fn home(&self, slot: TopicSlot) -> Home {
+        match self.topics.durability(slot).is_stored() {
+            true => Home::Disk,
+            false => Home::Memory,
+        }
+    }
+
+    /// Returns whether [`Log::delivery_memory`] is above its limit for some topics.
     #[must_use]
     #[inline(always)]
     pub fn is_short_for_deliveries(&self) -> bool {
         let cache = self.topics.cache();
-        cache.may_be_short_for_deliveries() && {
-            let (used, limit) = cache.delivery_memory();
-            used > limit
-        }
+        cache.may_be_short_for_deliveries() && cache.is_short_for_deliveries()
     }
 
-    /// Returns whether an entry of a durable topic may be delivered although
+    /// Returns whether an entry may be delivered although
     /// [memory is short](Log::is_short_for_deliveries). A small one always may. No event follows a
     /// refusal, because consumers drop their buffers without telling the log.
     pub fn admit_delivery(&mut self, slot: TopicSlot, ordinal: u64, may_use_reserve: bool) -> bool {
@@ -100,8 +113,8 @@ impl Log {
             Place::Memory(buffer, _) => buffer.capacity(),
             _ => self.bytes(slot, ordinal).unwrap_or(0) as usize,
         };
-        let cache = self.topics.cache_mut();
-        bytes <= LARGE_BYTES || cache.admit_large_delivery(may_use_reserve)
+        let (home, cache) = (self.home(slot), self.topics.cache_mut());
+        bytes <= LARGE_BYTES || cache.admit_large_delivery(home, may_use_reserve)
     }
 
     /// Returns how often [`Log::admit_delivery`] has refused.

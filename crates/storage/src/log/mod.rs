@@ -2,6 +2,7 @@
 
 mod cursors;
 mod lookup;
+mod mapped_tail;
 mod memory;
 pub(crate) mod migration;
 mod reads;
@@ -9,6 +10,7 @@ pub(crate) mod recent;
 pub(crate) mod salvaged;
 mod sequences;
 mod shared_tail;
+pub(crate) mod tail_replay;
 mod upkeep;
 
 use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
@@ -39,6 +41,8 @@ pub struct Log {
     /// `None` in a log without a disk.
     store: Option<Box<Store>>,
     last_erasure: Ticket,
+    /// The commit of the last entry that was copied from the tail file.
+    last_mapped: Ticket,
     /// It was opened without its last blocks; see [`Options::accept_loss`].
     is_cut: bool,
 }
@@ -107,6 +111,7 @@ impl Log {
             events: Events::new(),
             store,
             last_erasure: Ticket(0),
+            last_mapped: Ticket(0),
             is_cut: false,
         }
     }
@@ -129,6 +134,7 @@ impl Log {
     /// Removes a topic with its entries and cursors, and frees its slot. Buffers held by deliveries
     /// stay valid.
     pub fn drop_topic(&mut self, slot: TopicSlot) {
+        debug_assert!(self.tail_view(slot).is_none() || !self.topics.durability(slot).is_stored());
         if self.topics.description(slot).is_some() {
             self.describe(slot, &[]);
         }
@@ -196,8 +202,9 @@ impl Log {
             return Err(Refused::TooLarge);
         }
         if self.topics.durability(slot).is_stored() {
-            // Passing a copy lets the memory path keep the entry in registers.
-            return self.append_stored(slot, &{ *entry }, now_ns);
+            // Copying the argument and the result lets the memory path keep both in registers.
+            let stored = self.append_stored(slot, &{ *entry }, now_ns)?;
+            return Ok(Appended { ..stored });
         }
         let (ordinal, position) =
             self.topics
@@ -215,6 +222,7 @@ impl Log {
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
+        debug_assert!(self.tail_view(slot).is_none(), "the shared tail is open");
         let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
         store.append(slot, entry, now_ns, &mut self.topics, &mut self.events)
     }
@@ -312,12 +320,14 @@ impl Log {
         self.store.as_ref()?.error()
     }
 
-    /// Returns whether deliveries hold more than [`Options::lent_bytes_max`] of released buffers.
-    /// Consumers with unread deliveries should then get no more. Appends are not affected.
+    /// Returns whether deliveries hold more than [`Options::lent_bytes_max`] of released buffers, or
+    /// [memory is short](Log::is_short_for_deliveries) for them. Consumers with unread deliveries
+    /// should then get no more. Appends are not affected.
     #[must_use]
     #[inline]
     pub fn exceeds_lent_limit(&self) -> bool {
         self.topics.cache().pool().lent_bytes() > self.options.lent_bytes_max
+            || self.is_short_for_deliveries()
     }
 
     /// Returns the current counters and gauges.

@@ -30,8 +30,9 @@ impl Log {
         }
     }
 
-    /// Erases the sequences of producers, whose entries must all be ready. Does nothing and returns
-    /// false if that cannot be recorded: after a restart, an old sequence would hide new entries.
+    /// Erases the sequences of producers, whose entries must all be [written](Log::written_end).
+    /// Does nothing and returns false if that cannot be recorded: after a restart, an old sequence
+    /// would hide new entries.
     pub fn forget_sequences(&mut self, slot: TopicSlot, producers: &[u64]) -> bool {
         if self.topics.durability(slot).is_stored() && !self.can_record() {
             return false;

@@ -1,48 +1,86 @@
-//! The shared tails of memory topics. While one is open, its topic takes no [`Log::append`].
+//! The shared tails of topics. While one is open, its topic takes no [`Log::append`].
 
 use std::sync::Arc;
 
+use pelton_flow::LeaseRules;
+
+use crate::cache::buffer::EntryBuf;
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::shared_tail::{LeaseReader, SharedTail};
-use crate::topic::{Settled, TailSize};
+use crate::topic::{Opening, Settled, TailSize, TailView};
 
 impl Log {
-    /// Lets the [appenders](crate::Appender) of `tail` add entries to a memory topic, with bodies of
-    /// at least `body_bytes`. Returns `false` if those are too large, memory is short, or the topic
-    /// has had no append to this log, which would have opened its ledger.
+    /// Lets the [appenders](crate::Appender) of `tail` add entries to a memory topic, or to one
+    /// that is [prepared](Log::prepare_mapped_tail). Returns `false` if their bodies are too large,
+    /// memory or room is short, or the topic has had no append to this log, which would have opened
+    /// its ledger.
     pub fn open_tail(
         &mut self,
         slot: TopicSlot,
         tail: &Arc<SharedTail>,
-        body_bytes: usize,
+        opening: Opening,
         now_ns: u64,
     ) -> bool {
-        self.topics.open_tail(slot, tail, body_bytes, now_ns)
+        let opening = Opening {
+            room_bytes: opening.room_bytes.min(self.tail_room(slot)),
+            ..opening
+        };
+        let is_open = self.topics.open_tail(slot, tail, opening, now_ns);
+        self.reserve_for_blocks(slot);
+        is_open
     }
 
     /// Makes the entries that were appended to an open tail part of the topic.
     pub fn settle_tail(&mut self, slot: TopicSlot) -> Settled {
+        self.settle(slot, false)
+    }
+
+    #[inline(always)]
+    fn settle(&mut self, slot: TopicSlot, closes: bool) -> Settled {
         let (state, cache) = self.topics.with_cache(slot);
-        state.settle_tail(false, cache)
+        let settled = state.settle_tail(closes, cache);
+        if state.mapped().is_some() {
+            self.copy_settled(slot, &settled);
+        }
+        settled
     }
 
     /// Ends appends to a tail without waiting for any producer, and settles it. Its read leases
     /// must be revoked.
     pub fn close_tail(&mut self, slot: TopicSlot) -> Settled {
-        let (state, cache) = self.topics.with_cache(slot);
-        let settled = state.settle_tail(true, cache);
-        cache.settle(&mut self.events);
+        let settled = self.settle(slot, true);
+        self.topics.cache_mut().settle(&mut self.events);
         settled
     }
 
-    /// Offers spare blocks, whose size and number follow the rate. Returns `false` if there is no
-    /// memory for any.
-    pub fn refill_tail(&mut self, slot: TopicSlot, now_ns: u64) -> bool {
+    /// Offers spare blocks, whose size and number follow the rate. Producers can append at most
+    /// `room_bytes` beyond what is settled. Returns `false` if there is no memory or room for a spare.
+    pub fn refill_tail(&mut self, slot: TopicSlot, room_bytes: u64, now_ns: u64) -> bool {
+        let room_bytes = room_bytes.min(self.tail_room(slot));
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
         cache.settle(&mut self.events);
-        state.buffers_mut().refill_tail(now_ns, cache)
+        let has_spare = (state.tail_buffers_mut()).refill_tail(room_bytes, now_ns, cache);
+        self.reserve_for_blocks(slot);
+        has_spare
+    }
+
+    /// Like [`Log::run`], for settled entries of a tail that a lessee needs. The buffer is a block.
+    #[must_use]
+    pub fn tail_run(
+        &self,
+        slot: TopicSlot,
+        ordinal: u64,
+        max_entries: u32,
+    ) -> Option<(Arc<EntryBuf>, u32, u32)> {
+        let buf = self.topics.get(slot)?.tail_buffers().get(ordinal)?;
+        let count = ((buf.end() - ordinal) as u32).min(max_entries);
+        Some((
+            Arc::clone(buf.entries()),
+            (ordinal - buf.first()) as u32,
+            count,
+        ))
     }
 
     /// Makes the next append to an open tail [tell the shard](crate::Appender::wake). Returns `false`
@@ -51,27 +89,45 @@ impl Log {
     pub fn watch_tail(&self, slot: TopicSlot) -> bool {
         self.topics
             .get(slot)
-            .is_some_and(|it| it.buffers().watch_tail())
+            .is_some_and(|it| it.tail_buffers().watch_tail())
     }
 
     /// Returns whether an open tail has something to settle.
     #[inline]
     #[must_use]
     pub fn has_unsettled_appends(&self, slot: TopicSlot) -> bool {
-        (self.topics.get(slot)).is_some_and(|it| it.buffers().has_unsettled_appends())
+        (self.topics.get(slot)).is_some_and(|it| it.tail_buffers().has_unsettled_appends())
     }
 
     /// Returns how much memory an open tail has for its rate.
     #[must_use]
     pub fn tail_size(&self, slot: TopicSlot, now_ns: u64) -> TailSize {
-        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.buffers().tail_size(now_ns))
+        (self.topics.get(slot)).map_or(TailSize::Least, |it| it.tail_buffers().tail_size(now_ns))
     }
 
-    /// Grants a read lease on the entries from the live `ordinal` on. Returns `None` if some of
-    /// them precede the open tail, or it has too many leases. The topic must not be trimmed past
-    /// the entries that the lease has taken.
+    /// Returns the state of a topic's tail, if that is open.
     #[must_use]
-    pub fn grant_lease(&self, slot: TopicSlot, ordinal: u64) -> Option<LeaseReader> {
-        self.topics.get(slot)?.buffers().grant_lease(ordinal)
+    pub fn tail_view(&self, slot: TopicSlot) -> Option<TailView> {
+        self.topics.get(slot)?.tail_buffers().tail_view()
+    }
+
+    /// Returns the number of read leases that a topic's tail can still grant.
+    #[must_use]
+    pub fn free_leases(&self, slot: TopicSlot) -> usize {
+        (self.topics.get(slot)).map_or(0, |it| it.tail_buffers().free_leases())
+    }
+
+    /// Grants a read lease on the entries from the live `ordinal` on. The topic must not be trimmed
+    /// past the lease's cursor, except within the tail's current block.
+    ///
+    /// # Panics
+    /// If `ordinal` precedes the open tail, or no lease is [free](Log::free_leases).
+    #[must_use]
+    pub fn grant_lease(&mut self, slot: TopicSlot, ordinal: u64, rules: LeaseRules) -> LeaseReader {
+        let topic = self.topics.get_or_default(slot);
+        if let Some(mapped) = topic.mapped_mut() {
+            mapped.needed_from = mapped.needed_from.min(ordinal);
+        }
+        topic.tail_buffers().grant_lease(ordinal, rules)
     }
 }

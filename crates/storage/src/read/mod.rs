@@ -152,7 +152,7 @@ impl Fetcher {
     ) -> Fetch {
         let Some(topic) = topics
             .get(slot)
-            .filter(|it| (it.first()..it.ready()).contains(&ordinal))
+            .filter(|it| (it.first()..it.written()).contains(&ordinal))
         else {
             return Fetch::NotNeeded;
         };
@@ -368,7 +368,10 @@ impl Fetcher {
             request.plan.count / 2,
         );
         let end = (request.plan.first + u64::from(entries)).max(first + 1);
-        let (ordinals, demand) = (first..end.min(topic.ready()), Demand { entries, bytes: 0 });
+        let (ordinals, demand) = (
+            first..end.min(topic.written()),
+            Demand { entries, bytes: 0 },
+        );
         let Some(plan) = ReadPlan::new(topic.index(), ordinals, demand, u64::MAX) else {
             return Some(buffer);
         };

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::entry::{EntryMeta, SubKey, TopicKey, TopicSlot};
 use crate::log::salvaged::FoundTopic;
-use crate::op::{DiskDone, DiskError, DiskOp, SegmentId};
+use crate::op::{DiskError, Execute, SegmentId};
 use crate::options::Options;
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
@@ -41,9 +41,6 @@ pub use self::segment::flipped_tail;
 /// skips more. This only has to put the log ahead of a clock that has not advanced, and a wider
 /// margin would put it ahead of a correct one.
 const LEDGER_MARGIN: u64 = 1 << 10;
-
-/// Executes an operation of the new log and waits for it.
-pub type Execute<'a> = dyn FnMut(DiskOp) -> DiskDone + 'a;
 
 /// A topic to copy.
 #[derive(Clone, Debug, PartialEq, Eq)]

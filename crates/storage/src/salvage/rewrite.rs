@@ -7,9 +7,9 @@ use crate::collect::sweep::AckedExtent;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::Refused;
 use crate::log::Log;
-use crate::op::DiskError;
+use crate::op::{DiskError, Execute};
 use crate::options::Options;
-use crate::salvage::{Execute, KeptTopic, unreadable};
+use crate::salvage::{KeptTopic, unreadable};
 use crate::topic::cursor::AckDelta;
 use crate::topic::recovered::RecoveredTopic;
 

@@ -73,6 +73,13 @@ impl Allocator {
         is_coming
     }
 
+    /// Lets segments grow to `bytes` in the background, if the disk has room.
+    pub(crate) fn request_size(&mut self, bytes: u64, now_ns: u64) {
+        if !self.is_full() {
+            self.size.request(bytes, now_ns);
+        }
+    }
+
     /// Returns whether [`Allocator::request_spare`] is still without a result.
     pub(crate) fn is_awaited(&self) -> bool {
         self.awaited.is_some()

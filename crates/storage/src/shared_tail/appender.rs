@@ -7,7 +7,7 @@ use pelton_rings::{BlockWriter, Filled};
 
 use super::{SHARD, SHARED_BODY_BYTES_MAX, SharedTail};
 use crate::cache::buffer::EntryBuf;
-use crate::cache::record::{Origin, PlainEntry, RECORD_OVERHEAD_MAX};
+use crate::cache::record::{Credit, Origin, PlainEntry, RECORD_OVERHEAD_MAX, label_of, set_first};
 use crate::position::Position;
 
 /// Appends to a [`SharedTail`] from one thread. No call blocks.
@@ -16,7 +16,7 @@ pub struct Appender {
     tail: Arc<SharedTail>,
     place: Option<Place>,
     /// The readers to wake. One that slept on a seal is woken after the entry that follows it.
-    sleepers: u8,
+    sleepers: u64,
 }
 
 #[derive(Debug)]
@@ -24,7 +24,28 @@ struct Place {
     // Dropped first, so that a buffer without other holders has no writer either.
     writer: BlockWriter<Origin>,
     buffer: Arc<EntryBuf>,
+    // Copies of what each append checks.
     body_bytes_max: usize,
+    credit: Credit,
+    opening: u64,
+    /// The earliest deadline and the last producer with sequence ids that it has added to the block's
+    /// summary.
+    deadline_ms: u64,
+    numbering: Option<u64>,
+}
+
+impl Place {
+    #[inline(always)]
+    fn summarize(&mut self, entry: &PlainEntry) {
+        let summary = &self.writer.block().header().summary;
+        if entry.deadline_ms != 0 && entry.deadline_ms < self.deadline_ms {
+            self.deadline_ms = entry.deadline_ms;
+            summary.add_deadline(entry.deadline_ms);
+        }
+        if entry.ids.is_some() && self.numbering.replace(entry.producer) != Some(entry.producer) {
+            summary.add_numbering();
+        }
+    }
 }
 
 /// Returns the largest body that a block of `capacity` takes.
@@ -51,12 +72,16 @@ impl Appender {
     }
 
     /// Appends an entry whose body `fill` writes, possibly more than once. Returns `None` if the tail
-    /// is closed or has no block for it. [`Appender::wake`] must follow in either case.
+    /// is closed, or has no block or no credit for it. [`Appender::wake`] must follow in either case.
     #[inline(always)]
     pub fn append(&mut self, entry: &PlainEntry, fill: impl Fn(&mut [u8])) -> Option<Position> {
         loop {
             let seal = match &mut self.place {
-                Some(place) if entry.bytes <= place.body_bytes_max => {
+                Some(place)
+                    if entry.bytes <= place.body_bytes_max
+                        && let Some(entry) = entry.within(&place.credit, place.opening) =>
+                {
+                    place.summarize(&entry);
                     let appended = place.writer.append(
                         entry.shape(),
                         #[inline(always)]
@@ -67,7 +92,9 @@ impl Appender {
                     );
                     match appended {
                         Ok(Filled { index, sleepers }) => {
-                            self.sleepers |= sleepers;
+                            if sleepers != 0 {
+                                self.sleepers |= self.tail.to_wake(&place.buffer, index, sleepers);
+                            }
                             return Some(place.writer.block().header().position(index));
                         }
                         Err(seal) => Some(seal),
@@ -121,15 +148,26 @@ impl Appender {
             (Some(left), _) if left.number < number => current,
             (Some(left), Some((seal, next))) => {
                 let first = left.first.load(Ordering::Relaxed) + u64::from(seal.index);
+                set_first(next.shared_block(), first);
                 let origin = next.shared_block().header();
-                origin.first.store(first, Ordering::Relaxed);
                 self.sleepers |= if origin.is_refill_due { SHARD } else { 0 };
                 next
             }
             (Some(_), None) => return false,
         };
+        let (block, origin) = (
+            Arc::clone(next.shared_block()),
+            next.shared_block().header(),
+        );
         self.place = Some(Place {
-            writer: BlockWriter::new(Arc::clone(next.shared_block())),
+            credit: origin.credit,
+            opening: origin.opening,
+            deadline_ms: u64::MAX,
+            numbering: None,
+            writer: match label_of(next.shared_block()) {
+                Some(label) => BlockWriter::stamping(block, label.stamper()),
+                None => BlockWriter::new(block),
+            },
             body_bytes_max: body_bytes_max(next.capacity()),
             buffer: next,
         });

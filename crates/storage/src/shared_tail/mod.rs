@@ -1,4 +1,4 @@
-//! The shared tail of a memory topic: the blocks that producers append to, and that consumers read,
+//! The shared tail of a topic: the blocks that producers append to, and that consumers read,
 //! without the shard.
 //!
 //! The log links spare blocks after the current one, and counts the entries afterwards. It ends a
@@ -6,26 +6,30 @@
 
 mod appender;
 mod lease;
+mod reader;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
+use pelton_flow::{Filter, LeaseRules};
 
 use crate::cache::buffer::EntryBuf;
+use crate::cache::record::Credit;
 
 pub use appender::Appender;
 pub(crate) use appender::body_bytes_max;
-pub use lease::{LeaseReader, ReadLease, Taken, TakenRun};
+pub use lease::ReadLease;
+pub use reader::{LeaseReader, Taken, TakenRun};
 
 /// The largest body that is appended to a shared tail.
 pub const SHARED_BODY_BYTES_MAX: usize = 16 << 10;
 
 /// The most read leases on one topic. Each costs a producer one wake-up.
-pub(crate) const LEASES_MAX: usize = 4;
+pub(crate) const LEASES_MAX: usize = 32;
 
 /// The shard's bit among the sleepers of a cell. The lower ones belong to the leases.
-pub(crate) const SHARD: u8 = 1 << LEASES_MAX;
+pub(crate) const SHARD: u64 = 1 << LEASES_MAX;
 
 /// The state that a topic's producers share with its log. It outlives each opening of the tail.
 #[derive(Debug, Default)]
@@ -33,7 +37,13 @@ pub struct SharedTail {
     /// The last block that the log has entered, while the tail is open.
     current: ArcSwapOption<EntryBuf>,
     is_open: AtomicBool,
-    leases: [ArcSwapOption<ReadLease>; LEASES_MAX],
+    /// The present opening if the topic deduplicates, or else 0.
+    checks_ids: AtomicU64,
+    /// The lease that owns each bit of a cell. A grant replaces the whole table, so that a producer
+    /// loads it once however many consumers it wakes.
+    leases: ArcSwapOption<Vec<Arc<ReadLease>>>,
+    /// The bits of the leases that skip some entries.
+    filtered: AtomicU64,
     /// The number of blocks so far. Only the log uses it.
     blocks: AtomicU64,
 }
@@ -44,6 +54,18 @@ impl SharedTail {
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether a producer with this [credit](crate::Ids::credit) may be able to append entries
+    /// with sequence ids.
+    #[must_use]
+    pub fn takes_ids(&self, credit: u64) -> bool {
+        [0, credit].contains(&self.checks_ids.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_opening(&self, opening: u64, credit: &Credit) {
+        let checks_ids = if credit.deduplicates { opening } else { 0 };
+        self.checks_ids.store(checks_ids, Ordering::Relaxed);
     }
 
     pub(crate) fn set_current(&self, block: Option<&Arc<EntryBuf>>) {
@@ -57,35 +79,87 @@ impl SharedTail {
         self.blocks.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Grants a lease from `ordinal` on, which is in `slot` of `block`. Returns `None` if all are in
-    /// use.
+    /// Returns the number of leases that can still be granted.
+    pub(crate) fn free_leases(&self) -> usize {
+        let leases = self.leases.load();
+        let leases = leases.iter().flat_map(|it| it.iter());
+        LEASES_MAX - leases.filter(|it| !it.is_revoked()).count()
+    }
+
+    /// Grants a lease from `ordinal` on, which is in `slot` of `block`. One must be
+    /// [free](SharedTail::free_leases).
     pub(crate) fn grant(
         &self,
         block: &Arc<EntryBuf>,
         slot: u32,
         ordinal: u64,
-    ) -> Option<LeaseReader> {
-        let is_free =
-            |it: &ArcSwapOption<ReadLease>| it.load().as_ref().is_none_or(|it| it.is_revoked());
-        let index = self.leases.iter().position(is_free)?;
-        let reader = LeaseReader::new(Arc::clone(block), slot, ordinal, 1 << index);
-        self.leases[index].store(Some(Arc::clone(reader.lease())));
-        Some(reader)
+        rules: LeaseRules,
+    ) -> LeaseReader {
+        let mut leases = (self.leases.load().as_deref().cloned()).unwrap_or_default();
+        let index = leases.iter().position(|it| it.is_revoked());
+        let index = index.unwrap_or(leases.len());
+        assert!(index < LEASES_MAX, "a lease is free");
+        let (bit, filtered) = (1 << index, self.filtered.load(Ordering::Relaxed));
+        let filtered = match rules.filter {
+            Filter::All => filtered & !bit,
+            _ => filtered | bit,
+        };
+        self.filtered.store(filtered, Ordering::Relaxed);
+        let lease = Arc::new(ReadLease::new(ordinal, rules));
+        match leases.get_mut(index) {
+            Some(revoked) => *revoked = Arc::clone(&lease),
+            None => {
+                leases.reserve_exact(1);
+                leases.push(Arc::clone(&lease));
+            }
+        }
+        self.leases.store(Some(Arc::new(leases)));
+        LeaseReader::new(lease, Arc::clone(block), slot, bit)
+    }
+
+    /// Returns which of the `sleepers` on a cell must be woken for the entry that has filled it. The
+    /// others would skip that entry, and now sleep on the next cell.
+    #[inline(never)]
+    fn to_wake(&self, buffer: &EntryBuf, slot: u32, sleepers: u64) -> u64 {
+        let filtered = sleepers & self.filtered.load(Ordering::Relaxed);
+        if filtered == 0 {
+            return sleepers;
+        }
+        let block = buffer.shared_block();
+        let ordinal = block.header().first.load(Ordering::Relaxed) + u64::from(slot);
+        let entry = buffer.appended_from(slot, ordinal).next();
+        let (entry, mut skipping) = (entry.expect("the cell is filled"), 0);
+        self.for_each_lease(filtered, |lease, bit| {
+            skipping |= if lease.skips(&entry) { bit } else { 0 };
+        });
+        match skipping != 0 && block.pass_over(slot, skipping) {
+            true => sleepers & !skipping,
+            false => sleepers,
+        }
     }
 
     /// Wakes the holders of the leases whose bits are set.
-    pub(crate) fn wake(&self, sleepers: u8) {
-        for (index, lease) in self.leases.iter().enumerate() {
-            if sleepers >> index & 1 == 1
-                && let Some(lease) = &*lease.load()
-            {
-                lease.wake();
-            }
+    pub(crate) fn wake(&self, sleepers: u64) {
+        self.for_each_lease(sleepers, |lease, _| lease.wake());
+    }
+
+    #[inline(always)]
+    fn for_each_lease(&self, mut bits: u64, mut visit: impl FnMut(&ReadLease, u64)) {
+        if bits & !SHARD == 0 {
+            return;
+        }
+        let Some(leases) = &*self.leases.load() else {
+            return;
+        };
+        while let Some(lease) = leases.get(bits.trailing_zeros() as usize) {
+            let bit = bits & bits.wrapping_neg();
+            visit(lease, bit);
+            bits ^= bit;
         }
     }
 
     /// Drops the leases, and with them the wakers of their holders.
     pub(crate) fn clear_leases(&self) {
-        self.leases.iter().for_each(|lease| lease.store(None));
+        self.leases.store(None);
     }
 }

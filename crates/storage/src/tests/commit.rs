@@ -652,3 +652,46 @@ fn a_failed_write_keeps_the_receipts_of_a_sync_that_was_in_flight() {
     let slot = world.topic(1);
     assert_eq!(world.bodies(slot, 0), [b"1", b"2"]);
 }
+
+#[test]
+fn acks_of_a_written_topic_share_one_sync_within_the_ack_delay() {
+    let mut world = World::new(Options {
+        segment_bytes: 4 << 20,
+        ..small()
+    });
+    let slot = world.log.open_topic(TopicKey(1), Durability::Written);
+    world.log.open_sub(slot, SubKey(1), None);
+    let mut last = world.publish(slot, b"first");
+    let (syncs, acked_ns) = (world.log.stats().syncs, world.now_ns);
+    let mut ticket = Ticket(0);
+    for _ in 0..20 {
+        ticket = (world.log).ack_record(slot, SubKey(1), AckDelta::MarkDelete(last));
+        last = world.append(slot, b"next").unwrap().position;
+        world.settle();
+        assert!(world.log.done_through(Durability::Written) >= ticket);
+    }
+    assert_eq!(world.log.stats().syncs, syncs);
+
+    let due_ns = world.log.next_deadline().expect("the acks are not synced");
+    assert!(due_ns <= acked_ns + world.options.ack_delay_ns);
+    world.now_ns = due_ns;
+    world.settle();
+    assert!(world.log.done_through(Durability::Synced) >= ticket);
+    assert_eq!(world.log.stats().syncs, syncs + 1);
+    assert_eq!(world.log.next_deadline(), None);
+}
+
+#[test]
+fn an_ack_of_a_synced_topic_is_synced_with_the_block_of_a_written_entry() {
+    let mut world = World::new(small());
+    let (slot, other) = (
+        world.topic(1),
+        world.log.open_topic(TopicKey(2), Durability::Written),
+    );
+    world.log.open_sub(slot, SubKey(1), None);
+    let ack = AckDelta::MarkDelete(world.publish(slot, b"1"));
+    let ticket = world.log.ack_record(slot, SubKey(1), ack);
+    world.append(other, b"w").unwrap();
+    world.settle();
+    assert!(world.log.done_through(Durability::Synced) >= ticket);
+}

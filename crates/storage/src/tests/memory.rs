@@ -206,3 +206,41 @@ fn the_charges_of_the_topics_add_up_to_the_backlog() {
     }
     assert!(refused > 0);
 }
+
+#[test]
+fn a_larger_free_buffer_does_not_take_a_topic_into_the_reserve() {
+    let mut log = Log::in_memory(Options {
+        memory_backlog_bytes: 1 << 20,
+        ..small()
+    });
+    let [source, destination] = [1, 2].map(|key| log.open_topic(TopicKey(key), Durability::Memory));
+    let body = vec![7; 512 << 10];
+    // Leaves a free buffer that is four times as large as the following entries need.
+    log.append(source, &entry(&body, 1), 9).unwrap();
+    log.run(source, 0, 1);
+    log.trim(source, 1);
+    let small = entry(&body[..130_000], 1);
+    while log.append(source, &small, 9).is_ok() {}
+    let (used, limit) = log.backlog_memory();
+    assert!(used <= limit / 8 * 7, "{used}");
+    log.append(destination, &entry(&body, 1), 9).unwrap();
+}
+
+#[test]
+fn only_an_empty_topic_can_overdraw_the_backlog() {
+    let mut log = Log::in_memory(Options {
+        memory_backlog_bytes: 1 << 20,
+        ..small()
+    });
+    let [first, second, third] =
+        [1, 2, 3].map(|key| log.open_topic(TopicKey(key), Durability::Memory));
+    let body = vec![7; 512 << 10];
+    let large = entry(&body, 1);
+    log.append(first, &large, 9).unwrap();
+    log.append(second, &large, 9).unwrap();
+    assert_eq!(log.append(third, &large, 9), Err(Refused::NoMemory));
+    assert!(log.overdraw(third, body.len()));
+    log.append(third, &large, 9).unwrap();
+    assert_eq!(log.append(third, &large, 9), Err(Refused::NoMemory));
+    assert!(!log.overdraw(third, body.len()));
+}

@@ -8,13 +8,16 @@ use std::sync::Arc;
 use self::shared::OpenTail;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, class_charge, class_for};
+use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, Fit, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf, unshared};
 use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
 use crate::topic::index::Totals;
 
-pub use shared::{Settled, TailSize};
+pub use shared::{Opening, Settled, TailSize, TailView};
+
+/// The list of buffers keeps room for this many, so that light traffic never allocates.
+const LIST_CAPACITY_MIN: usize = 4;
 
 #[derive(Debug)]
 struct Frozen {
@@ -79,14 +82,14 @@ impl Buffers {
     #[inline(always)]
     pub(super) fn open(
         &mut self,
-        class: u8,
+        (class, fit): (u8, Fit),
         first: u64,
         before: Totals,
         durable: bool,
         pool: &mut BufPool,
     ) -> u8 {
         assert!(self.tail.is_none(), "the shared tail is open");
-        let (mut shell, class) = pool.take(class);
+        let (mut shell, class) = pool.take(class, fit);
         self.discard_open(durable, pool);
         unshared(&mut shell).swap(&mut self.open);
         self.shell = Some(shell);
@@ -160,7 +163,7 @@ impl Buffers {
 
     /// Returns the frozen buffer that holds `ordinal`.
     #[inline(always)]
-    pub(super) fn get(&self, ordinal: u64) -> Option<&FrozenBuf> {
+    pub(crate) fn get(&self, ordinal: u64) -> Option<&FrozenBuf> {
         Some(self.find(ordinal)?.1)
     }
 
@@ -264,8 +267,9 @@ impl Buffers {
     }
 
     pub(super) fn shrink_list(&mut self) {
-        if self.frozen.len() < self.frozen.capacity() / 4 {
-            self.frozen.shrink_to(self.frozen.len() * 2);
+        let needed = self.frozen.len().max(LIST_CAPACITY_MIN);
+        if needed < self.frozen.capacity() / 4 {
+            self.frozen.shrink_to(needed * 2);
         }
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod cursor;
 pub(crate) mod dedup;
 pub(crate) mod index;
 pub(crate) mod ledgers;
+mod mapped;
 pub(crate) mod positions;
 pub(crate) mod reads;
 pub(crate) mod recovered;
@@ -23,9 +24,10 @@ use crate::topic::cursor::{Cursor, Cursors};
 use crate::topic::dedup::Sequences;
 use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::{LedgerList, LedgerSpan};
+use crate::topic::mapped::MappedTail;
 use crate::topic::reads::ReadState;
 
-pub use buffers::{Settled, TailSize};
+pub use buffers::{Opening, Settled, TailSize, TailView};
 
 /// Remembers an item's index in a batch, so that it can be updated without a search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,12 +52,14 @@ impl BatchSlot {
 /// The state of a topic that has been used.
 ///
 /// The live entries are the ordinals `first..end`, except for holes in the index. In a durable topic
-/// `first <= ready <= end`, the index covers the live entries, and those from `ready` on stay in
-/// memory. A memory topic has no index or cursors and keeps all live entries in `buffers`.
+/// `first <= written <= ready <= end`, the index covers the live entries, and those from `written` on
+/// stay in memory. A memory topic has no index or cursors and keeps all live entries in `buffers`.
 #[derive(Debug, Default)]
 pub(crate) struct TopicState {
     first: u64,
-    /// End of the entries that have reached the topic's durability.
+    /// End of the entries that have reached the topic's durability in the log.
+    written: u64,
+    /// Likewise, but including those that are in the tail file only.
     ready: u64,
     end: u64,
     /// Position of the next entry. Its ledger is 0 while none is open.
@@ -64,11 +68,13 @@ pub(crate) struct TopicState {
     totals: Totals,
     ledgers: LedgerList,
     buffers: Buffers,
+    /// Present in a `Written` topic that has a shared tail, open or not.
+    mapped: Option<Box<MappedTail>>,
     index: Index,
     cursors: Cursors,
     sequences: Sequences,
     reads: ReadState,
-    /// The highest trim requested, which is applied as entries become ready.
+    /// The highest trim requested, which is applied as entries are written.
     trim_target: u64,
     /// True while a `Ready` event is queued, so that commits are reported once.
     ready_queued: bool,
@@ -83,6 +89,7 @@ impl TopicState {
     pub(crate) fn stored(first: u64, ledgers: LedgerList, index: Index) -> TopicState {
         TopicState {
             first,
+            written: index.end(),
             ready: index.end(),
             end: index.end(),
             ledgers,
@@ -94,6 +101,11 @@ impl TopicState {
     #[inline]
     pub(crate) fn first(&self) -> u64 {
         self.first
+    }
+
+    #[inline]
+    pub(crate) fn written(&self) -> u64 {
+        self.written
     }
 
     #[inline]
@@ -187,7 +199,7 @@ impl TopicState {
     /// Returns the end of the range from `ordinal` on that can and must be read from disk.
     pub(crate) fn unread_end(&self, ordinal: u64) -> u64 {
         let cached = self.buffers.next_cached(ordinal).unwrap_or(u64::MAX);
-        let end = cached.min(self.ready).max(ordinal);
+        let end = cached.min(self.written).max(ordinal);
         self.reads.readable_end(ordinal, end)
     }
 
@@ -221,12 +233,17 @@ impl TopicState {
         (ordinal, position)
     }
 
-    /// Counts the entries that were appended to the shared tail, after closing it if `closes`.
+    /// Counts the entries that were appended to the shared tail, after closing it if `closes`. Those
+    /// of a mapped tail become part of the topic only when the caller copies them.
     pub(crate) fn settle_tail(&mut self, closes: bool, cache: &mut Cache) -> Settled {
+        let blocks = (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks);
         let settled = match closes {
-            true => self.buffers.close_tail(self.totals, cache),
-            false => self.buffers.settle_tail(self.totals, cache),
+            true => blocks.close_tail(self.totals, &mut self.sequences, cache),
+            false => blocks.settle_tail(self.totals, &mut self.sequences, cache),
         };
+        if self.mapped.is_some() {
+            return settled;
+        }
         self.end += settled.entries;
         self.next = self.next.nth(settled.entries);
         self.totals.messages = self.totals.messages.wrapping_add(settled.messages);
@@ -237,13 +254,14 @@ impl TopicState {
         settled
     }
 
+    /// Returns the buffers that include the blocks of the shared tail.
     #[inline]
-    pub(crate) fn buffers(&self) -> &Buffers {
-        &self.buffers
+    pub(crate) fn tail_buffers(&self) -> &Buffers {
+        self.mapped().map_or(&self.buffers, |it| &it.blocks)
     }
 
-    pub(crate) fn buffers_mut(&mut self) -> &mut Buffers {
-        &mut self.buffers
+    pub(crate) fn tail_buffers_mut(&mut self) -> &mut Buffers {
+        (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks)
     }
 
     /// Starts a ledger span at the position `next`.
@@ -348,13 +366,13 @@ impl TopicState {
         self.ledgers.trim(before);
     }
 
-    /// Trims a durable topic as far as its entries are ready, and defers the rest.
+    /// Trims a durable topic as far as its entries are written, and defers the rest.
     #[inline(never)]
     fn trim_stored(&mut self, before: u64, cache: &mut Cache, segments: &mut Segments) {
         // What a missing page holds back is not deferred: a seek may need it once the page is there.
         let before = self.index.releasable(before);
         self.trim_target = self.trim_target.max(before);
-        let before = before.min(self.ready);
+        let before = before.min(self.written);
         if before <= self.first {
             return;
         }

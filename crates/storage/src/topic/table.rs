@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{BufPool, class_charge, class_for};
+use crate::cache::pool::{BufPool, Fit, LOOSE_FACTOR, class_charge, class_for};
 use crate::cache::{Cache, FrozenBuf};
 use crate::entry::{Durability, NewEntry, SubKey, TopicKey, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
@@ -139,6 +139,9 @@ impl Topics {
                 state.index.release(state.end, segments);
             }
             state.trim_memory(state.end, &mut self.cache);
+            if let Some(mapped) = &mut state.mapped {
+                mapped.blocks.trim(state.end, &mut self.cache);
+            }
             state.buffers.discard_open(durable, self.cache.pool_mut());
         }
         self.cache.settle(events);
@@ -315,19 +318,25 @@ impl Topics {
         &mut self,
         slot: TopicSlot,
         tail: &Arc<SharedTail>,
-        body_bytes: usize,
+        opening: super::Opening,
         now_ns: u64,
     ) -> bool {
+        let is_stored = self.durability(slot).is_stored();
         let (state, cache) = self.with_cache(slot);
-        if state.next.ledger == 0 {
+        let owner = state.mapped().map(|it| it.owner);
+        // After a crash, a mapped entry must not follow one that was lost.
+        if state.next.ledger == 0 || is_stored && (owner.is_none() || state.ready < state.end) {
             return false;
         }
-        state.buffers.freeze(slot, false, false, cache);
-        state.buffers.shrink(cache.pool_mut());
+        if !is_stored {
+            state.buffers.freeze(slot, false, false, cache);
+            state.buffers.shrink(cache.pool_mut());
+        }
         let end = (state.end, state.next, state.totals);
-        (state.buffers).open_tail(tail, body_bytes, end, now_ns, cache)
+        (state.tail_buffers_mut()).open_tail(tail, (opening, owner), end, now_ns, cache)
     }
 
+    #[inline(always)]
     pub(crate) fn with_cache(&mut self, slot: TopicSlot) -> (&mut TopicState, &mut Cache) {
         let state = self.rows[slot.0 as usize].state_or_default();
         (state, &mut self.cache)
@@ -363,31 +372,68 @@ impl Topics {
         if bytes > self.memory_entry_bytes_max {
             return Err(Refused::TooLarge);
         }
+        let class = self.get_or_default(slot).buffers.next_class(bytes);
+        let size = match (self.cache).backlog_has_room(LOOSE_FACTOR * class_charge(class)) {
+            true => (class, Fit::Loose),
+            false => (self.admit_near_limit(slot, bytes, events)?, Fit::Exact),
+        };
+        self.open_memory_buffer(slot, size);
+        Ok(self.with_ledger(slot))
+    }
+
+    /// Returns the class of a buffer for `bytes` that the backlog limit admits.
+    #[cold]
+    fn admit_near_limit(
+        &mut self,
+        slot: TopicSlot,
+        bytes: usize,
+        events: &mut Events,
+    ) -> Result<u8, Refused> {
         if !self.cache.backlog_has_room(class_charge(class_for(bytes))) {
             self.set_emptied(None);
         }
-        let row = &mut self.rows[slot.0 as usize];
-        let durability = row.durability;
-        let state = row.state_or_default();
-        let (buffers, cache) = (&mut state.buffers, &mut self.cache);
-        let mut class = buffers.next_class(bytes);
-        if !cache.backlog_has_room(class_charge(class)) {
-            buffers.shrink(cache.pool_mut());
-            let mut held = buffers.backlog_charge();
-            if durability == Durability::NonPersistent {
-                // Its entries are trimmed at once, and live on in deliveries.
-                held += cache.pool().lent_bytes() - cache.pool().lent_stored_bytes();
-            }
-            if held == 0 || !cache.backlog_admits(held, class_charge(class)) {
-                // Fall back to the smallest buffer that holds the entry.
-                class = class_for(bytes);
-                cache.make_backlog_room(held, class_charge(class), events)?;
-            }
+        let durability = self.durability(slot);
+        let (state, cache) = self.with_cache(slot);
+        let class = state.buffers.next_class(bytes);
+        if cache.backlog_has_room(class_charge(class)) {
+            return Ok(class);
         }
-        buffers.freeze(slot, false, true, cache);
-        let class = buffers.open(class, state.end, state.totals, false, cache.pool_mut());
+        state.buffers.shrink(cache.pool_mut());
+        let mut held = state.buffers.backlog_charge();
+        if durability == Durability::NonPersistent {
+            // Its entries are trimmed at once and live on in deliveries, so it never seems to hold
+            // any. It must not fill the reserve of the topics that really hold nothing.
+            cache.pool_mut().poll_lent();
+            cache.settle(events);
+            held += cache.lent_bytes_if_in_reserve();
+        }
+        if held > 0 && cache.backlog_admits(held, class_charge(class)) {
+            return Ok(class);
+        }
+        // Fall back to the smallest buffer that holds the entry.
+        let class = class_for(bytes);
+        cache.make_backlog_room(held, class_charge(class), events)?;
+        Ok(class)
+    }
+
+    /// See [`crate::Log::overdraw`].
+    pub(crate) fn overdraw(&mut self, slot: TopicSlot, bytes: usize) -> bool {
+        let is_empty = self.get(slot).is_none_or(|it| it.first == it.end);
+        let is_allowed = is_empty && self.durability(slot) == Durability::Memory;
+        if is_allowed {
+            self.open_memory_buffer(slot, (class_for(bytes), Fit::Exact));
+            self.with_ledger(slot);
+        }
+        is_allowed
+    }
+
+    /// Replaces a memory topic's open buffer, and charges the new one to the backlog.
+    #[inline(always)]
+    fn open_memory_buffer(&mut self, slot: TopicSlot, size: (u8, Fit)) {
+        let (state, cache) = self.with_cache(slot);
+        state.buffers.freeze(slot, false, true, cache);
+        let class = (state.buffers).open(size, state.end, state.totals, false, cache.pool_mut());
         cache.charge_backlog(class_charge(class));
-        Ok(self.with_ledger(slot))
     }
 
     /// Opens a buffer with room for `bytes`, after evicting the tail cache down to its limit.
@@ -398,9 +444,8 @@ impl Topics {
         buffers.freeze(slot, true, true, &mut self.cache);
         while self.cache.tail_victim().is_some_and(|key| self.evict(key)) {}
         let state = self.rows[slot.0 as usize].state_or_default();
-        state
-            .buffers
-            .open(class, state.end, state.totals, true, self.cache.pool_mut());
+        let (size, pool) = ((class, Fit::Loose), self.cache.pool_mut());
+        (state.buffers).open(size, state.end, state.totals, true, pool);
     }
 
     #[inline(always)]
@@ -414,17 +459,17 @@ impl Topics {
         state
     }
 
-    /// Evicts a buffer. Returns false if some of its entries are not ready yet.
+    /// Evicts a buffer. Returns false if some of its entries are not written yet.
     fn evict(&mut self, key: BufKey) -> bool {
         let state = self.get_mut(key.slot);
-        let buf = state.and_then(|state| state.buffers.remove(key.first, state.ready));
+        let buf = state.and_then(|state| state.buffers.remove(key.first, state.written));
         buf.map(|buf| self.cache.release(buf)).is_some()
     }
 
     #[inline]
     pub(crate) fn evict_below(&mut self, slot: TopicSlot, before: u64) {
         if let Some(state) = &mut self.rows[slot.0 as usize].state {
-            let before = before.min(state.ready);
+            let before = before.min(state.written);
             state.buffers.evict_below(before, &mut self.cache);
         }
     }
@@ -557,13 +602,24 @@ impl Topics {
         events: &mut Events,
     ) {
         let row = &mut self.rows[topic.slot.0 as usize];
-        if row.generation != topic.generation || row.durability != reached {
+        let is_current = row.generation == topic.generation;
+        let Some(state) = row.state.as_mut().filter(|_| is_current) else {
             return;
+        };
+        if row.durability != reached {
+            // Only a `Written` topic has a mapped tail, so its entries are now synced.
+            return state.note_synced(end);
         }
-        let Some(state) = &mut row.state else { return };
-        state.ready = end;
-        if !std::mem::replace(&mut state.ready_queued, true) {
-            events.push_back(LogEvent::Ready(topic.slot));
+        state.written = end;
+        state.release_blocks(&mut self.cache);
+        if state.ready < end {
+            state.ready = end;
+            if !std::mem::replace(&mut state.ready_queued, true) {
+                events.push_back(LogEvent::Ready(topic.slot));
+            }
+        } else if state.mapped.is_some() {
+            // `Ready` would have the shard settle the tail and write again, without end.
+            events.push_back(LogEvent::Written(topic.slot));
         }
         if state.trim_target > state.first {
             state.trim_stored(state.trim_target, &mut self.cache, segments);

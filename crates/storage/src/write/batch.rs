@@ -57,6 +57,8 @@ pub(super) struct Batch {
     freed: Vec<SegmentSlot>,
     /// Has an entry of a `Written` topic, which does not wait for the sync in flight.
     has_written: bool,
+    /// Its block is synced at once. That is so for everything but the entries and acks of `Written`
+    /// topics.
     needs_sync: bool,
 }
 
@@ -110,7 +112,11 @@ impl Batch {
     }
 
     pub(super) fn needs_sync(&self) -> bool {
-        self.needs_sync || self.has_records()
+        self.needs_sync || !self.freed.is_empty()
+    }
+
+    pub(super) fn require_sync(&mut self) {
+        self.needs_sync = true;
     }
 
     pub(super) fn has_records(&self) -> bool {
@@ -214,7 +220,6 @@ impl Batch {
             *slot = BatchSlot::new(self.ticket, self.marks.len());
             self.marks.push(Mark { cursor, at });
         }
-        self.needs_sync = true;
     }
 
     pub(super) fn push_reset(
@@ -235,14 +240,7 @@ impl Batch {
     }
 
     pub(super) fn push_partial(&mut self, (topic, sub): CursorKey, at: Position, words: &[u64]) {
-        push_fragment(
-            self.begin_record(),
-            (topic.0, sub.0),
-            at,
-            words,
-            0,
-            usize::MAX,
-        );
+        push_fragment(self.begin_ack(), (topic.0, sub.0), at, words, 0, usize::MAX);
     }
 
     pub(super) fn push_acked(&mut self, cursor: CursorKey, first: Position, count: u32) {
@@ -274,7 +272,7 @@ impl Batch {
             return;
         }
         let at = self.records.len();
-        push_acked_section(self.begin_record(), cursor, first, count);
+        push_acked_section(self.begin_ack(), cursor, first, count);
         self.ranges = Some(OpenRanges {
             at,
             cursor,
@@ -286,9 +284,14 @@ impl Batch {
 
     /// Returns the buffer to append exactly one section to.
     pub(super) fn begin_record(&mut self) -> &mut Vec<u8> {
+        self.needs_sync = true;
+        self.begin_ack()
+    }
+
+    /// Like [`Batch::begin_record`], for a section whose topic decides whether it needs a sync.
+    fn begin_ack(&mut self) -> &mut Vec<u8> {
         self.record_sections += 1;
         self.ranges = None;
-        self.needs_sync = true;
         &mut self.records
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::entry::{NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::Appended;
 use crate::format::SECTION_HEADER_BYTES;
 use crate::format::ack_set::PARTIAL_HEAD_BYTES;
@@ -135,7 +135,7 @@ impl Batches {
     pub(super) fn ack(
         &mut self,
         key: CursorKey,
-        topic: &mut TopicState,
+        (topic, durability): (&mut TopicState, Durability),
         delta: AckDelta<'_>,
     ) -> Option<Ticket> {
         let (first, end) = (topic.first(), topic.end());
@@ -185,6 +185,10 @@ impl Batches {
         }
         if changed {
             cursor.changed_in(self.open.ticket());
+            if durability == Durability::Synced {
+                // That also syncs any earlier batch that has a part of the ack.
+                self.open.require_sync();
+            }
         }
         Some(cursor.ticket())
     }
@@ -240,7 +244,6 @@ impl Batches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::Durability;
     use crate::options::Options;
     use crate::topic::recovered::RecoveredTopics;
 

@@ -18,6 +18,9 @@ use crate::write::snapshot::Part;
 /// Space in the active segment that is reserved for records while there is no spare.
 const RESERVE_BYTES: u64 = 1 << 20;
 
+/// See [`PendingBlock::sync_by_ns`].
+pub(super) const NO_SYNC: u64 = u64::MAX;
+
 /// The space that a block needs in its segment and in the footer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BlockSize {
@@ -43,7 +46,9 @@ pub(super) struct PendingBlock {
     pub(super) segment: SegmentSlot,
     pub(super) offset: u64,
     pub(super) bytes: usize,
-    pub(super) needs_sync: bool,
+    /// When its sync has to start, in monotonic nanoseconds: 0 for at once, and [`NO_SYNC`] if it
+    /// can wait for that of a later block.
+    pub(super) sync_by_ns: u64,
     /// `None` for a footer.
     pub(super) batch: Option<Batch>,
 }
@@ -106,12 +111,14 @@ impl Chain {
     }
 
     /// Encodes the batch's records, the checkpoint part and the batch's entries into `buffer`, and
-    /// indexes the entries. They must be frozen.
+    /// indexes the entries. They must be frozen. Acks that need no sync at once get one by
+    /// `acks_due_ns`.
     pub(super) fn append(
         &mut self,
         buffer: &mut [u8],
         batch: Batch,
         part: &Part,
+        acks_due_ns: u64,
         topics: &mut Topics,
         io: &mut Io,
     ) -> PendingBlock {
@@ -146,7 +153,11 @@ impl Chain {
             segment,
             offset: u64::from(header.page) * PAGE_BYTES as u64,
             bytes: header.pages as usize * PAGE_BYTES,
-            needs_sync: batch.needs_sync() || part.len() > 0,
+            sync_by_ns: match batch.needs_sync() || part.len() > 0 {
+                true => 0,
+                false if batch.has_records() => acks_due_ns,
+                false => NO_SYNC,
+            },
             batch: Some(batch),
         }
     }
@@ -228,7 +239,7 @@ impl Chain {
             offset: u64::from(header.page) * PAGE_BYTES as u64,
             bytes: footer.len() + PAGE_BYTES,
             // Blocks of the next segment only count as synced once this one is.
-            needs_sync: true,
+            sync_by_ns: 0,
             batch: None,
         }
     }

@@ -7,7 +7,8 @@
 //!
 //! Blocks normally bypass the page cache, which costs less CPU and latency than a buffered write
 //! and a sync. The receipts of `Written` topics refer to the page cache, so once such a topic is
-//! opened all blocks are buffered.
+//! opened all blocks are buffered. A block with nothing but the entries and acks of such topics does
+//! not start a sync: its acks share one with those of the following blocks, within the ack delay.
 
 mod batch;
 mod batches;
@@ -76,8 +77,12 @@ struct Schedule {
 }
 
 impl Schedule {
+    fn acks_due_ns(&self) -> u64 {
+        self.last_block_ns.saturating_add(self.ack_delay_ns)
+    }
+
     fn ack_delay_elapsed(&self, now_ns: u64) -> bool {
-        now_ns.saturating_sub(self.last_block_ns) >= self.ack_delay_ns
+        now_ns >= self.acks_due_ns()
     }
 }
 
@@ -231,7 +236,7 @@ impl Writer {
     pub(crate) fn ack(
         &mut self,
         key: CursorKey,
-        topic: &mut TopicState,
+        topic: (&mut TopicState, Durability),
         delta: AckDelta<'_>,
     ) -> Option<Ticket> {
         self.batches.ack(key, topic, delta)
@@ -355,6 +360,19 @@ impl Writer {
 
     /// Returns when `flush` has work to do even if nothing else happens.
     pub(crate) fn next_deadline(&self, allocator: &Allocator, io: &Io) -> Option<u64> {
+        let block_ns = self.next_block_ns(allocator, io);
+        // The completion of a write starts the sync that is due.
+        match self
+            .syncs
+            .due_ns()
+            .filter(|_| !self.buffered.is_in_flight())
+        {
+            Some(sync_ns) => Some(block_ns.map_or(sync_ns, |it| it.min(sync_ns))),
+            None => block_ns,
+        }
+    }
+
+    fn next_block_ns(&self, allocator: &Allocator, io: &Io) -> Option<u64> {
         let schedule = &self.schedule;
         if schedule.needs_segment && (allocator.is_full() || io.segments.next_spare().is_none()) {
             let can_hoist = allocator.is_full() && self.batches.iter().any(Batch::has_records);
@@ -374,8 +392,7 @@ impl Writer {
             return Some(io.now_ns);
         }
         let open = self.batches.open();
-        (open.has_records() && !open.has_entries())
-            .then(|| schedule.last_block_ns.saturating_add(schedule.ack_delay_ns))
+        (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns())
     }
 
     /// Lets a stalled block try again, after any operation has completed.
@@ -562,15 +579,19 @@ impl Writer {
         if self.checkpoint.is_active() {
             self.fill_part(size, bytes, allocator, topics, io);
         }
+        // The batch's acks have arrived since the previous block, or else are late already.
+        let acks_due_ns = self.schedule.acks_due_ns();
         (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
         let force_sync =
             std::mem::take(&mut self.schedule.barrier) || !self.syncs.is_epoch_synced();
         let len = pages(bytes + self.part.len()) * PAGE_BYTES;
         let uses_page_cache = io.uses_page_cache;
         let encode = |buffer: &mut [u8]| {
-            let mut block = self.chain.append(buffer, batch, &self.part, topics, io);
+            let mut block = (self.chain).append(buffer, batch, &self.part, acks_due_ns, topics, io);
             self.checkpoint.on_block(block.seq, block.bytes, &self.part);
-            block.needs_sync |= force_sync;
+            if force_sync {
+                block.sync_by_ns = 0;
+            }
             block
         };
         if uses_page_cache {

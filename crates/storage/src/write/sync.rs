@@ -9,7 +9,7 @@ use crate::segment::Io;
 use crate::topic::table::Topics;
 use crate::write::batch::Batch;
 use crate::write::batches::Batches;
-use crate::write::chain::PendingBlock;
+use crate::write::chain::{NO_SYNC, PendingBlock};
 
 /// The blocks that are written but not synced, oldest first.
 ///
@@ -18,8 +18,8 @@ use crate::write::chain::PendingBlock;
 pub(super) struct SyncTracker {
     blocks: VecDeque<PendingBlock>,
     bytes: u64,
-    /// Number of `blocks` with `needs_sync`.
-    waiting: u32,
+    /// The earliest [`PendingBlock::sync_by_ns`] of `blocks`, if any needs a sync.
+    sync_by_ns: Option<u64>,
     /// The last block that the sync or commit in flight covers.
     in_flight: Option<u64>,
     written: Ticket,
@@ -46,9 +46,20 @@ impl SyncTracker {
         self.in_flight.is_some()
     }
 
-    /// Returns whether no sync is in flight or required.
+    /// Returns whether no sync is in flight or required at once.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.is_none() && self.waiting == 0
+        self.in_flight.is_none() && self.sync_by_ns != Some(0)
+    }
+
+    /// Returns when the next sync has to be submitted, unless one is in flight.
+    pub(super) fn due_ns(&self) -> Option<u64> {
+        self.sync_by_ns.filter(|_| self.in_flight.is_none())
+    }
+
+    fn add_deadline(&mut self, sync_by_ns: u64) {
+        if sync_by_ns < self.sync_by_ns.unwrap_or(NO_SYNC) {
+            self.sync_by_ns = Some(sync_by_ns);
+        }
     }
 
     pub(super) fn is_all_synced(&self) -> bool {
@@ -63,7 +74,7 @@ impl SyncTracker {
         events: &mut Events,
     ) {
         self.bytes += block.bytes as u64;
-        self.waiting += u32::from(block.needs_sync);
+        self.add_deadline(block.sync_by_ns);
         if let Some(batch) = &block.batch {
             self.written = self.written.max(batch.ticket());
             if self.epoch_synced {
@@ -73,13 +84,14 @@ impl SyncTracker {
         self.blocks.push_back(block);
     }
 
-    /// Syncs the oldest segment if a block requires it or more than `bytes_max` are unsynced. The
+    /// Syncs the oldest segment if a block requires it by now or more than `bytes_max` are unsynced. The
     /// sync covers only the blocks that are fully written by now.
     pub(super) fn submit(&mut self, bytes_max: u64, io: &mut Io) {
         let Some(first) = self.blocks.front() else {
             return;
         };
-        if self.in_flight.is_some() || self.waiting == 0 && self.bytes <= bytes_max {
+        let is_due = self.sync_by_ns.is_some_and(|ns| ns <= io.now_ns) || self.bytes > bytes_max;
+        if self.in_flight.is_some() || !is_due {
             return;
         }
         let covered = self
@@ -109,7 +121,6 @@ impl SyncTracker {
         let is_first = !std::mem::replace(&mut self.epoch_synced, true);
         while let Some(block) = self.blocks.pop_front_if(|block| block.seq <= through) {
             self.bytes -= block.bytes as u64;
-            self.waiting -= u32::from(block.needs_sync);
             let Some(batch) = block.batch else {
                 io.segments.on_synced(block.segment);
                 let segment = io.segments.id(block.segment);
@@ -123,6 +134,8 @@ impl SyncTracker {
             make_ready(&batch, Durability::Synced, topics, io, events);
             batches.recycle(batch);
         }
+        let deadlines = self.blocks.iter().map(|block| block.sync_by_ns);
+        self.sync_by_ns = deadlines.min().filter(|&ns| ns != NO_SYNC);
         if is_first {
             for batch in self.blocks.iter().filter_map(|block| block.batch.as_ref()) {
                 make_ready(batch, Durability::Written, topics, io, events);
@@ -165,7 +178,7 @@ mod tests {
                 segment,
                 offset: 0,
                 bytes: 4096,
-                needs_sync: seq == 3,
+                sync_by_ns: if seq == 3 { 0 } else { NO_SYNC },
                 batch: Some(Batch::default()),
             };
             tracker.on_written(block, &mut topics, &mut io, &mut events);

@@ -1,9 +1,8 @@
-//! CPU affinity and thread pinning.
+//! CPU affinity masks.
 
 use std::fmt;
 use std::io;
 use std::mem;
-use std::sync::OnceLock;
 
 use crate::cpu::list::{CPUS_MAX, format_cpu_list};
 use crate::syscall::check;
@@ -11,30 +10,6 @@ use crate::syscall::check;
 /// An affinity mask of CPUs 0 to 1,023.
 #[derive(Clone, Copy)]
 pub struct CpuSet(libc::cpu_set_t);
-
-/// Returns the CPUs available to the process at the first call, or an empty set on error.
-///
-/// [`pin`] calls this first, so pinning does not affect the result.
-#[must_use]
-pub fn cpus_allowed() -> &'static CpuSet {
-    static BEFORE_PINNING: OnceLock<CpuSet> = OnceLock::new();
-    BEFORE_PINNING.get_or_init(|| CpuSet::of_this_thread().unwrap_or_else(|_| CpuSet::empty()))
-}
-
-/// Pins the calling thread to `cpu`.
-///
-/// # Errors
-/// EINVAL if the CPU does not exist or is outside the cpuset. Callers should report this and
-/// continue unpinned.
-pub fn pin(cpu: usize) -> io::Result<()> {
-    let _ = cpus_allowed();
-    // `core_affinity` panics on a number that does not fit a mask.
-    CpuSet::empty().add(cpu)?;
-    match core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) {
-        true => Ok(()),
-        false => Err(io::Error::last_os_error()),
-    }
-}
 
 impl CpuSet {
     /// Creates an empty set.
@@ -49,10 +24,15 @@ impl CpuSet {
     /// # Errors
     /// EINVAL if the kernel's mask is larger than a `CpuSet`.
     pub fn of_this_thread() -> io::Result<Self> {
+        Self::of_thread(0)
+    }
+
+    /// Returns the affinity mask of the thread with the kernel's id `thread`, where 0 is the caller.
+    pub(crate) fn of_thread(thread: libc::pid_t) -> io::Result<Self> {
         let mut set = Self::empty();
         let size = mem::size_of::<libc::cpu_set_t>();
         // SAFETY: the pointer covers `size` bytes that this call may write.
-        check(unsafe { libc::sched_getaffinity(0, size, &raw mut set.0) })?;
+        check(unsafe { libc::sched_getaffinity(thread, size, &raw mut set.0) })?;
         Ok(set)
     }
 
@@ -136,12 +116,7 @@ impl fmt::Display for CpuSet {
 
 #[cfg(test)]
 mod tests {
-    use super::{CpuSet, cpus_allowed, pin};
-
-    fn current_cpu() -> Option<usize> {
-        // SAFETY: sched_getcpu takes no arguments and accesses no user memory.
-        usize::try_from(unsafe { libc::sched_getcpu() }).ok()
-    }
+    use super::CpuSet;
 
     #[test]
     fn displays_in_kernel_list_format() {
@@ -153,27 +128,5 @@ mod tests {
         assert_eq!(set.len(), 6);
         assert!(set.add(1024).is_err());
         assert!(!set.contains(4096));
-    }
-
-    #[test]
-    fn pinning_does_not_change_cpus_allowed() {
-        let before = *cpus_allowed();
-        let cpu = before.iter().next().expect("one CPU at least");
-        let seen = crate::spawn_named("pinned", move || {
-            pin(cpu).expect("an allowed CPU");
-            (
-                CpuSet::of_this_thread().expect("a mask").len(),
-                current_cpu(),
-            )
-        });
-        let (len, ran_on) = seen.expect("a thread").join().expect("no panic");
-        assert_eq!((len, ran_on), (1, Some(cpu)));
-        assert_eq!(*cpus_allowed(), before);
-    }
-
-    #[test]
-    fn pinning_to_missing_cpu_fails() {
-        assert!(pin(1024).is_err());
-        assert!(pin(1023).is_err() || cpus_allowed().contains(1023));
     }
 }

@@ -2,9 +2,9 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::cpu::affinity::{cpus_allowed, pin};
 use crate::cpu::cgroup::quota;
 use crate::cpu::list::{check_cpu_list, format_cpu_list};
+use crate::cpu::process::{cpus_allowed, pin};
 use crate::cpu::spawn::spawn_named;
 
 /// The CPUs of all live claims.
@@ -86,7 +86,7 @@ fn partition(list: Option<&[usize]>, claimed: &[usize]) -> (Vec<usize>, Vec<usiz
 }
 
 /// Asks the kernel, on a thread of its own, whether each CPU can be used. The affinity mask cannot
-/// tell: it lacks isolated CPUs, and those that the caller has pinned itself away from.
+/// tell: it lacks isolated CPUs.
 fn check_available(list: &[usize]) -> Result<(), String> {
     let (list, allowed) = (list.to_vec(), cpus_allowed());
     let probe = move || {

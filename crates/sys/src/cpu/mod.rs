@@ -1,9 +1,11 @@
-//! Threads and CPUs: affinity, reservations, cgroup quotas and the spin policy.
+//! Threads and CPUs: affinity, signals, reservations, cgroup quotas and the spin policy.
 
 pub(crate) mod affinity;
 pub(crate) mod cgroup;
 pub(crate) mod claim;
 pub(crate) mod list;
+pub(crate) mod process;
+mod signals;
 pub(crate) mod spawn;
 pub(crate) mod spin;
 pub(crate) mod times;

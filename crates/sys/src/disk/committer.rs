@@ -11,9 +11,8 @@ use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 
-use crate::cpu::affinity::cpus_allowed;
 use crate::cpu::spawn::spawn_named;
-use crate::disk::pool::{Job, prepare_thread, run_job};
+use crate::disk::pool::{Job, run_job};
 
 /// A log has one commit or sync in flight. Any excess waits in the disk's table.
 const QUEUE_CAPACITY: usize = 16;
@@ -26,14 +25,9 @@ pub(super) struct Committer {
 }
 
 impl Committer {
-    /// Starts the thread, which does not inherit the caller's pinning.
     pub(super) fn start() -> io::Result<Self> {
         let (sender, jobs) = bounded(QUEUE_CAPACITY);
-        let mask = *cpus_allowed();
-        let thread = spawn_named("pelton-commit", move || {
-            prepare_thread(&mask);
-            serve(&jobs);
-        })?;
+        let thread = spawn_named("pelton-commit", move || serve(&jobs))?;
         Ok(Self {
             running: Some((sender, thread)),
         })

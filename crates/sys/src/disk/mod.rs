@@ -17,7 +17,6 @@ pub(crate) mod tasks;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
@@ -32,7 +31,8 @@ use crate::disk::pool::{IoPool, Port};
 use crate::disk::table::{CommitProgress, Kind, OpTable, Operation, ReadProgress};
 use crate::disk::tasks::{Reserves, TaskWork};
 use crate::event::notify::Notifier;
-use crate::fs::file::{Access, SegmentFile};
+use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::file::SegmentFile;
 use crate::fs::memory::Memory;
 use crate::uring::{CQ_ENTRIES, Uring};
 
@@ -155,7 +155,7 @@ impl Disk {
     pub fn open_file(
         &mut self,
         file: FileId,
-        path: &Path,
+        path: &AnchoredPath,
         access: Access,
         direct: bool,
     ) -> io::Result<()> {

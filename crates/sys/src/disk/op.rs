@@ -1,8 +1,8 @@
 //! Disk operations and their completions.
 
 use std::io;
-use std::path::PathBuf;
 
+use crate::fs::anchored::AnchoredPath;
 use crate::fs::kv::{Kv, KvWrite};
 use crate::fs::memory::Memory;
 
@@ -66,7 +66,7 @@ pub enum FileTask {
     /// the file on failure. The completion returns `header`.
     Create {
         /// The new file, which must not exist.
-        path: PathBuf,
+        path: AnchoredPath,
         /// The length in bytes.
         bytes: u64,
         /// Written at offset 0 after the fill, so that an unfinished file has no valid header.
@@ -78,9 +78,9 @@ pub enum FileTask {
     /// after the rename removes the file. Returns `header`.
     Recycle {
         /// The current path.
-        from_path: PathBuf,
+        from_path: AnchoredPath,
         /// The new path, which must not exist.
-        to_path: PathBuf,
+        to_path: AnchoredPath,
         /// The new header.
         header: Memory,
         /// Whether to remove the file and fail instead, if the [`Reserves`](crate::Reserves) need
@@ -91,7 +91,7 @@ pub enum FileTask {
     /// descriptor, and this task must not consume one meant for [`Op::Sync`].
     Prewrite {
         /// The file to write.
-        path: PathBuf,
+        path: AnchoredPath,
         /// The byte offset of the range.
         offset: u64,
         /// The length of the range.
@@ -101,7 +101,7 @@ pub enum FileTask {
     /// Uses the [`Reserves`](crate::Reserves) on a full disk. Returns `memory`.
     Append {
         /// The file to write.
-        path: PathBuf,
+        path: AnchoredPath,
         /// Its length so far. With 0, the file is created and the directory is synced.
         offset: u64,
         /// The data.
@@ -111,17 +111,17 @@ pub enum FileTask {
     /// them on failure.
     Link {
         /// Existing files that never change, and their new paths in one directory.
-        paths: Vec<(PathBuf, PathBuf)>,
+        paths: Vec<(AnchoredPath, AnchoredPath)>,
     },
     /// Removes a file if it exists and syncs the directory.
     Unlink {
         /// The file to remove.
-        path: PathBuf,
+        path: AnchoredPath,
     },
     /// Removes a file if it exists. It may be there again after a crash.
     Discard {
         /// The file to remove.
-        path: PathBuf,
+        path: AnchoredPath,
     },
     /// Evicts a file's clean pages from the page cache.
     DropCache {
@@ -131,7 +131,7 @@ pub enum FileTask {
     /// Syncs a directory.
     SyncDir {
         /// The directory to sync.
-        path: PathBuf,
+        path: AnchoredPath,
     },
     /// Writes metadata in one durable transaction.
     Kv(KvBatch),

@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use crate::cpu::affinity::cpus_allowed;
+use crate::cpu::process::cpus_allowed;
 use crate::syscall::{Resource, rlimit};
 use crate::uring::seccomp::{ChildVerdict, try_in_child};
 use crate::uring::self_test::self_test;
@@ -169,7 +169,7 @@ impl DiskPlan {
         }
         Ok(Self {
             report,
-            options: UringOptions::new(Step(1), *cpus_allowed()),
+            options: UringOptions::new(Step(1), cpus_allowed()),
         })
     }
 

@@ -4,14 +4,12 @@ use std::fmt;
 use std::io;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::ptr;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, select};
 
-use crate::cpu::affinity::{CpuSet, cpus_allowed};
 use crate::cpu::spawn::spawn_named;
 use crate::disk::op::RawCompletion;
 use crate::disk::tasks::{self, TaskWork};
@@ -34,6 +32,7 @@ pub struct IoPool(Arc<Pool>);
 struct Pool {
     /// `None` once the pool closes.
     queues: Option<Queues>,
+    calls: IoCalls,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_count: usize,
 }
@@ -41,6 +40,21 @@ struct Pool {
 struct Queues {
     fast: Sender<Job>,
     slow: Sender<Job>,
+}
+
+type Call = Box<dyn FnOnce() + Send>;
+
+/// Runs closures that may block on the threads of an [`IoPool`]. It does not keep the pool alive, so a
+/// closure may own one.
+#[derive(Clone, Debug)]
+pub struct IoCalls(Sender<Call>);
+
+impl IoCalls {
+    /// Queues `call` without blocking. Returns false if the queue is full or the pool is gone. A pool
+    /// that is dropped may skip the calls that it has not begun.
+    pub fn try_run(&self, call: impl FnOnce() + Send + 'static) -> bool {
+        self.0.try_send(Box::new(call)).is_ok()
+    }
 }
 
 /// A unit of work and the destination of its result.
@@ -92,36 +106,39 @@ pub fn pool_threads(shards: usize) -> usize {
 }
 
 impl IoPool {
-    /// Starts `threads` unpinned threads (at least 2) named `pelton-io-N`, with all signals
-    /// blocked.
+    /// Starts `threads` threads (at least 2) named `pelton-io-N`.
     ///
     /// # Errors
     /// If a thread cannot be spawned.
     pub fn new(threads: usize) -> io::Result<Self> {
         let (fast, fast_jobs) = bounded(FAST_QUEUE_CAPACITY);
         let (slow, slow_jobs) = bounded(SLOW_QUEUE_CAPACITY);
-        let mask = *cpus_allowed();
+        let (calls, queued_calls) = bounded(SLOW_QUEUE_CAPACITY);
         let thread_count = threads.max(2);
         let mut handles = Vec::with_capacity(thread_count);
         for index in 0..thread_count {
             let fast_jobs = fast_jobs.clone();
-            let slow_jobs = if index == 0 {
-                crossbeam_channel::never()
+            let (slow_jobs, queued_calls) = if index == 0 {
+                (crossbeam_channel::never(), crossbeam_channel::never())
             } else {
-                slow_jobs.clone()
+                (slow_jobs.clone(), queued_calls.clone())
             };
-            let body = move || {
-                prepare_thread(&mask);
-                serve(&fast_jobs, &slow_jobs);
-            };
+            let body = move || serve(&fast_jobs, &slow_jobs, &queued_calls);
             handles.push(spawn_named(&format!("pelton-io-{index}"), body)?);
         }
         let queues = Some(Queues { fast, slow });
         Ok(Self(Arc::new(Pool {
             queues,
+            calls: IoCalls(calls),
             threads: Mutex::new(handles),
             thread_count,
         })))
+    }
+
+    /// Returns a handle that runs closures on this pool.
+    #[must_use]
+    pub fn calls(&self) -> IoCalls {
+        self.0.calls.clone()
     }
 
     /// Makes dropping the last clone wait for `thread` too.
@@ -175,20 +192,8 @@ impl Port {
     }
 }
 
-/// Applies `mask` and blocks signals, leaving them to the application's threads.
-pub(super) fn prepare_thread(mask: &CpuSet) {
-    // Fails if the cpuset has changed; the thread then keeps its inherited mask.
-    let _ = mask.apply();
-    // SAFETY: a sigset_t contains only integers; all zeros is a valid value, filled below.
-    let mut all: libc::sigset_t = unsafe { mem::zeroed() };
-    // SAFETY: the set is valid for writes.
-    unsafe { libc::sigfillset(&raw mut all) };
-    // SAFETY: the set outlives the call, and the pointer for the old mask may be null.
-    unsafe { libc::pthread_sigmask(libc::SIG_BLOCK, &raw const all, ptr::null_mut()) };
-}
-
 /// Runs jobs until the queues are closed and empty.
-fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>) {
+fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>, calls: &Receiver<Call>) {
     loop {
         if let Ok(job) = fast.try_recv() {
             run_job(job);
@@ -197,6 +202,14 @@ fn serve(fast: &Receiver<Job>, slow: &Receiver<Job>) {
         let received = select! {
             recv(fast) -> job => job,
             recv(slow) -> job => job,
+            recv(calls) -> call => match call {
+                Ok(call) => {
+                    // A panic must not cost the pool a thread.
+                    let _ = catch_unwind(AssertUnwindSafe(call));
+                    continue;
+                }
+                Err(closed) => Err(closed),
+            },
         };
         match received {
             Ok(job) => run_job(job),

@@ -1,17 +1,16 @@
 //! Blocking file tasks, run on the I/O pool.
 
-use std::fs;
 use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use crate::disk::op::{FileTask, Fill};
-use crate::fs::file::{Access, SegmentFile, c_path, sync_dir};
+use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::file::SegmentFile;
 use crate::fs::memory::Memory;
 use crate::fs::reserve::{Reserve, is_copied_on_write, take_space};
-use crate::syscall::{check, record_effect, with_path};
+use crate::syscall::{record_effect, with_path};
 
 /// Zeros are synced in chunks of this size. Concurrent commits had a p99 of 0.36 ms with it, and of
 /// 7.6 ms with one sync per 64 MiB.
@@ -26,38 +25,45 @@ static ZEROS: LazyLock<Memory> = LazyLock::new(|| Memory::new(CHUNK_BYTES as usi
 /// removed.
 #[derive(Debug)]
 pub struct Reserves {
-    dir: PathBuf,
+    metadata: Reserve,
+    dir: AnchoredPath,
     /// The size of the largest segment so far.
     segment_bytes: AtomicU64,
 }
 
 impl Reserves {
-    /// Returns the reserves of the log in `dir` and of the metadata in its parent, without creating
+    /// Returns the reserves of the log in `dir` and of the metadata in `data_dir`, without creating
     /// them. The former grows when a segment of more than `segment_bytes` is created.
     #[must_use]
-    pub fn new(dir: &Path, segment_bytes: u64) -> Reserves {
+    pub fn new(data_dir: &AnchoredPath, dir: &AnchoredPath, segment_bytes: u64) -> Reserves {
         Reserves {
-            dir: dir.to_owned(),
+            metadata: Reserve::for_metadata(data_dir),
+            dir: dir.clone(),
             segment_bytes: segment_bytes.into(),
         }
     }
 
     /// Restores both; see [`Reserve::restore`].
     pub fn restore(&self) {
-        Reserve::for_metadata(parent(&self.dir)).restore();
+        self.metadata.restore();
         self.appends().restore();
     }
 
     /// Returns the reserve of [`FileTask::Append`].
     pub(crate) fn appends(&self) -> Reserve {
+        self.appends_for(self.segment_bytes.load(Ordering::Relaxed))
+    }
+
+    fn appends_for(&self, segment_bytes: u64) -> Reserve {
         // On a full disk, the log writes packs of at most a third of a segment.
-        Reserve::new(&self.dir, self.segment_bytes.load(Ordering::Relaxed) / 2)
+        Reserve::new(&self.dir, segment_bytes / 2)
     }
 
     /// Sets aside the reserve for a segment of `bytes`, and keeps it if `create` then succeeds.
     fn cover(&self, bytes: u64, create: impl FnOnce() -> io::Result<usize>) -> io::Result<usize> {
         let covered = self.segment_bytes.load(Ordering::Relaxed);
-        Reserves::new(&self.dir, covered.max(bytes)).restore();
+        self.metadata.restore();
+        self.appends_for(covered.max(bytes)).restore();
         let result = create();
         if result.is_ok() {
             self.segment_bytes.fetch_max(bytes, Ordering::Relaxed);
@@ -103,7 +109,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
                 true => unlink(&from_path).and_then(|_| {
                     restore();
                     let error = io::ErrorKind::StorageFull.into();
-                    Err(with_path("recycle", &from_path, &error))
+                    Err(with_path("recycle", &from_path.shown(), &error))
                 }),
                 false => recycle(&from_path, &to_path, &header),
             };
@@ -133,7 +139,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
             work.file.map_or(Ok(()), |file| file.forget()).map(|()| 0),
             None,
         ),
-        FileTask::SyncDir { path } => (sync_dir(&path).map(|()| 0), None),
+        FileTask::SyncDir { path } => (path.sync_dir().map(|()| 0), None),
         FileTask::Kv(batch) => (
             batch.kv.apply(&batch.writes).map(|()| batch.writes.len()),
             None,
@@ -142,7 +148,7 @@ pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, O
 }
 
 fn create(
-    path: &Path,
+    path: &AnchoredPath,
     bytes: u64,
     header: &Memory,
     fill: Fill,
@@ -156,7 +162,7 @@ fn create(
             Fill::Allocate | Fill::Zeros => write_zeros(&file, 0..bytes, closing)?,
         }
         write_header(&file, header)?;
-        sync_dir(parent(path))?;
+        path.parent().sync_dir()?;
         // An O_DIRECT commit over cached pages would have to evict them first.
         let _ = file.forget();
         Ok(())
@@ -166,34 +172,35 @@ fn create(
         .map_err(|error| {
             // A failed fallocate can leave blocks allocated.
             remove_failed(path);
-            with_path("create", path, &error)
+            with_path("create", &path.shown(), &error)
         })
 }
 
-fn recycle(from: &Path, to: &Path, header: &Memory) -> io::Result<usize> {
-    rename_new(from, to).map_err(|error| with_path("rename to", to, &error))?;
-    record_effect("rename to", to);
+fn recycle(from: &AnchoredPath, to: &AnchoredPath, header: &Memory) -> io::Result<usize> {
+    from.rename_new(to)
+        .map_err(|error| with_path("rename to", &to.shown(), &error))?;
+    record_effect("rename to", &to.shown());
     let finish = || {
         // Make the rename durable first. The new header may reach the disk at any time after the
         // write, and under the old name recovery would treat it as corruption.
-        sync_dir(parent(to))?;
+        to.parent().sync_dir()?;
         write_header(&SegmentFile::open(to, Access::ReadWrite, false)?, header)
     };
     finish().map(|()| header.len()).map_err(|error| {
         remove_failed(to);
-        with_path("recycle", to, &error)
+        with_path("recycle", &to.shown(), &error)
     })
 }
 
 /// Space that moved from the reserve into appended files would never return if every freed file
 /// were recycled. Neither would the files from before copy-on-write was disabled go away.
-fn is_better_removed(path: &Path, reserves: Option<&Reserves>) -> bool {
+fn is_better_removed(path: &AnchoredPath, reserves: Option<&Reserves>) -> bool {
     reserves.is_some_and(|it| it.appends().is_low())
-        || is_copied_on_write(path) && !is_copied_on_write(parent(path))
+        || is_copied_on_write(path) && !is_copied_on_write(&path.parent())
 }
 
 fn append(
-    path: &Path,
+    path: &AnchoredPath,
     offset: u64,
     bytes: &[u8],
     reserve: Option<&Reserve>,
@@ -209,35 +216,37 @@ fn append(
         // Allocating first finds a full disk before anything is written.
         file.allocate(offset, bytes.len() as u64)
             .and_then(|_| write_synced(&file, offset, bytes, closing))
-            .map_err(|error| with_path("write to", path, &error))
+            .map_err(|error| with_path("write to", &path.shown(), &error))
     };
     match reserve {
         Some(reserve) => reserve.spend(write, || false)?,
         None => write()?,
     }
     if offset == 0 {
-        sync_dir(parent(path))?;
+        path.parent().sync_dir()?;
     }
     Ok(bytes.len())
 }
 
-fn link_all(paths: &[(PathBuf, PathBuf)], closing: &AtomicBool) -> io::Result<()> {
+fn link_all(paths: &[(AnchoredPath, AnchoredPath)], closing: &AtomicBool) -> io::Result<()> {
     let mut linked = 0;
     let mut link_each = || {
         for (from, to) in paths {
             link(from, to, closing)?;
             linked += 1;
         }
-        paths.first().map_or(Ok(()), |(_, to)| sync_dir(parent(to)))
+        paths
+            .first()
+            .map_or(Ok(()), |(_, to)| to.parent().sync_dir())
     };
     link_each().inspect_err(|_| paths[..linked].iter().for_each(|(_, to)| remove_failed(to)))
 }
 
-fn link(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
+fn link(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Result<()> {
     use libc::{EMLINK, ENOSYS, EOPNOTSUPP, EPERM, EXDEV};
-    let result = match fs::hard_link(from, to) {
+    let result = match from.hard_link(to) {
         Ok(()) => {
-            record_effect("link", to);
+            record_effect("link", &to.shown());
             Ok(())
         }
         Err(error) => match error.raw_os_error() {
@@ -245,10 +254,10 @@ fn link(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
             _ => Err(error),
         },
     };
-    result.map_err(|error| with_path(&format!("link {} to", from.display()), to, &error))
+    result.map_err(|error| with_path(&format!("link {} to", from.display()), &to.shown(), &error))
 }
 
-fn copy(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
+fn copy(from: &AnchoredPath, to: &AnchoredPath, closing: &AtomicBool) -> io::Result<()> {
     let source = SegmentFile::open(from, Access::Read, false)?;
     let target = SegmentFile::open(to, Access::CreateNew, true)?;
     let (mut chunk, mut offset) = (Memory::new(SYNC_BYTES), 0);
@@ -262,24 +271,24 @@ fn copy(from: &Path, to: &Path, closing: &AtomicBool) -> io::Result<()> {
     copy_chunks().inspect_err(|_| remove_failed(to))
 }
 
-fn prewrite(path: &Path, range: Range<u64>, closing: &AtomicBool) -> io::Result<usize> {
+fn prewrite(path: &AnchoredPath, range: Range<u64>, closing: &AtomicBool) -> io::Result<usize> {
     let file = SegmentFile::open(path, Access::ReadWrite, true)?;
     write_zeros(&file, range, closing)
         .map(|()| 0)
-        .map_err(|error| with_path("write zeros to", path, &error))
+        .map_err(|error| with_path("write zeros to", &path.shown(), &error))
 }
 
-fn unlink(path: &Path) -> io::Result<usize> {
+fn unlink(path: &AnchoredPath) -> io::Result<usize> {
     discard(path)?;
-    sync_dir(parent(path)).map(|()| 0)
+    path.parent().sync_dir().map(|()| 0)
 }
 
-fn discard(path: &Path) -> io::Result<usize> {
-    match fs::remove_file(path) {
+fn discard(path: &AnchoredPath) -> io::Result<usize> {
+    match path.remove_file() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(with_path("unlink", path, &error));
+            return Err(with_path("unlink", &path.shown(), &error));
         }
-        _ => record_effect("unlink", path),
+        _ => record_effect("unlink", &path.shown()),
     }
     Ok(0)
 }
@@ -326,29 +335,8 @@ fn write_synced(
     Ok(())
 }
 
-/// Renames a file, failing if the target exists.
-fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
-    let (from_c, to_c) = (c_path(from)?, c_path(to)?);
-    let (here, flags) = (libc::AT_FDCWD, libc::RENAME_NOREPLACE);
-    // SAFETY: both paths are C strings that outlive the call.
-    match check(unsafe { libc::renameat2(here, from_c.as_ptr(), here, to_c.as_ptr(), flags) }) {
-        // The file system does not support RENAME_NOREPLACE.
-        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
-            if to.exists() {
-                return Err(io::ErrorKind::AlreadyExists.into());
-            }
-            fs::rename(from, to)
-        }
-        other => other.map(drop),
-    }
-}
-
 /// Removes the file of a failed task. Errors are ignored so as not to mask the original one.
-fn remove_failed(path: &Path) {
-    let _ = fs::remove_file(path);
-    let _ = sync_dir(parent(path));
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().unwrap_or(Path::new("."))
+fn remove_failed(path: &AnchoredPath) {
+    let _ = path.remove_file();
+    let _ = path.parent().sync_dir();
 }

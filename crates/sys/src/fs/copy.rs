@@ -1,9 +1,9 @@
 //! Copies files that an engine has open.
 
 use std::io;
-use std::path::Path;
 
-use crate::fs::file::{Access, IoMode, SegmentFile, is_direct_unsupported};
+use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::file::{IoMode, SegmentFile, is_direct_unsupported};
 use crate::fs::memory::Memory;
 use crate::syscall::{retry, with_path};
 
@@ -16,9 +16,14 @@ const CHUNK_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// Any I/O error, with the path added; `Interrupted` as soon as `is_cancelled` returns true.
-pub fn copy_file(from: &Path, to: &Path, is_cancelled: impl Fn() -> bool) -> io::Result<u64> {
+pub fn copy_file(
+    from: &AnchoredPath,
+    to: &AnchoredPath,
+    is_cancelled: impl Fn() -> bool,
+) -> io::Result<u64> {
     let source = SegmentFile::open(from, Access::Read, true)?;
     let target = SegmentFile::open(to, Access::CreateNew, true)?;
+    let (from, to) = (source.path(), target.path());
     let (mut chunk, mut offset) = (Memory::new(CHUNK_BYTES), 0);
     loop {
         if is_cancelled() {

@@ -9,8 +9,8 @@ use crate::syscall::{Resource, rlimit};
 
 static HELD: AtomicU64 = AtomicU64::new(0);
 
-/// Standard streams, the lock, metadata stores, signal pipes and the admin listener's runtime.
-const PER_PROCESS: u64 = 20;
+/// Standard streams, the locks, metadata stores, signal pipes and the admin listener's runtime.
+const PER_PROCESS: u64 = 23;
 /// Listeners, the poller and the ring.
 const PER_SHARD: u64 = 8;
 

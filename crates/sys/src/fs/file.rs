@@ -9,6 +9,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use rustix::fs::OFlags;
+
+use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::descriptors::HeldDescriptors;
 use crate::fs::memory::{MEMORY_ALIGN, Memory};
 use crate::syscall::{check, check_size, record_effect, retry, with_path};
@@ -47,17 +50,6 @@ pub fn make_absolute(path: &mut PathBuf) {
     }
 }
 
-/// How a file is opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// Read-only.
-    Read,
-    /// Read and write an existing file.
-    ReadWrite,
-    /// Create a file for reading and writing; fails if it exists. Does not sync the directory.
-    CreateNew,
-}
-
 /// The mode used for direct reads, in fallback order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -88,16 +80,12 @@ impl SegmentFile {
     ///
     /// # Errors
     /// The error of `open`, with the path added.
-    pub fn open(path: &Path, access: Access, direct: bool) -> io::Result<Self> {
-        let mut options = private_file();
-        options
-            .read(true)
-            .write(access != Access::Read)
-            .create_new(access == Access::CreateNew);
+    pub fn open(path: &AnchoredPath, access: Access, direct: bool) -> io::Result<Self> {
+        let shown = path.shown();
         let buffered =
-            retry(|| options.open(path)).map_err(|error| with_path("open", path, &error))?;
+            (path.open_file(access)).map_err(|error| with_path("open", &shown, &error))?;
         if access == Access::CreateNew {
-            record_effect("create", path);
+            record_effect("create", &shown);
         }
         let (direct, mode) = if direct {
             open_direct(path, access)?
@@ -108,7 +96,7 @@ impl SegmentFile {
         let mode = AtomicU8::new(mode as u8);
         Ok(Self {
             _counted: HeldDescriptors::new(1 + u64::from(direct.is_some())),
-            path: path.to_owned(),
+            path: shown,
             buffered,
             direct,
             mode,
@@ -116,7 +104,7 @@ impl SegmentFile {
         })
     }
 
-    /// Returns the path the file was opened with.
+    /// Returns the path that the file was opened with, for messages.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
@@ -283,7 +271,10 @@ impl SegmentFile {
     }
 
     /// Drops the clean pages of the file from the page cache.
-    pub(crate) fn forget(&self) -> io::Result<()> {
+    ///
+    /// # Errors
+    /// The error of `posix_fadvise`.
+    pub fn forget(&self) -> io::Result<()> {
         drop_clean_pages(&self.buffered)
     }
 }
@@ -313,16 +304,15 @@ pub(crate) fn fallocate(file: &File, offset: u64, bytes: u64) -> io::Result<bool
 }
 
 /// Opens a second descriptor with O_DIRECT, if the file system supports it.
-fn open_direct(path: &Path, access: Access) -> io::Result<(Option<File>, IoMode)> {
-    let mut options = OpenOptions::new();
-    options
-        .read(true)
-        .write(access != Access::Read)
-        .custom_flags(libc::O_DIRECT);
-    match retry(|| options.open(path)) {
+fn open_direct(path: &AnchoredPath, access: Access) -> io::Result<(Option<File>, IoMode)> {
+    let flags = match access {
+        Access::Read => OFlags::RDONLY,
+        Access::ReadWrite | Access::CreateNew => OFlags::RDWR,
+    };
+    match path.open_with(flags | OFlags::DIRECT) {
         Ok(file) => Ok((Some(file), IoMode::Direct)),
         Err(error) if is_direct_unsupported(&error) => Ok((None, IoMode::DontCache)),
-        Err(error) => Err(with_path("open for O_DIRECT", path, &error)),
+        Err(error) => Err(with_path("open for O_DIRECT", &path.shown(), &error)),
     }
 }
 

@@ -3,9 +3,10 @@
 mod checked;
 
 use std::fmt;
+use std::fs::File;
 use std::io;
 use std::panic::catch_unwind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,6 +16,7 @@ use redb::{
 };
 
 use self::checked::CheckedFile;
+use crate::fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
 use crate::fs::reserve::{Reserve, is_full};
 use crate::syscall::with_path;
 
@@ -29,7 +31,11 @@ const COUNTER_BYTES_MAX: usize = 20;
 pub struct Kv(Arc<Shared>);
 
 struct Shared {
-    path: PathBuf,
+    path: AnchoredPath,
+    /// The file that `path` led to when the store was opened.
+    inode: Inode,
+    /// Keeps another file from getting that inode while `database` is closed.
+    _file: File,
     opener: Opener,
     reserve: Reserve,
     /// `None` after an error, until the file has been reopened.
@@ -38,7 +44,7 @@ struct Shared {
 
 static WRITE_FAILURES: AtomicU64 = AtomicU64::new(0);
 
-type Opener = fn(&Path) -> Result<Database, redb::Error>;
+type Opener = fn(File) -> Result<Database, redb::Error>;
 
 /// One change of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,31 +56,37 @@ pub struct KvWrite {
 }
 
 impl Kv {
+    /// Like [`Kv::open_at`], for a directory that is not open yet.
+    ///
+    /// # Errors
+    /// As [`Kv::open_at`].
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let anchored = AnchoredPath::of_file(path);
+        Self::open_at(&anchored.map_err(|error| with_path("open metadata", path, &error))?)
+    }
+
     /// Opens or creates the store at `path`.
     ///
     /// # Errors
     /// `InvalidData` if the file is corrupt or not a store; it is left unchanged. Also fails on I/O
     /// errors or if another process has it open. The message includes the path.
-    pub fn open(path: &Path) -> io::Result<Self> {
+    pub fn open_at(path: &AnchoredPath) -> io::Result<Self> {
         if let Some(why) = find_damage(read_file("open metadata", path)?) {
             let path = path.display();
             let text =
                 format!("open metadata {path}: damaged, or not a Pelton metadata store ({why})");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        Self::open_with(path, |path| {
+        Self::open_with(path, |file| {
             let mut builder = redb::Builder::new();
             builder.set_cache_size(CACHE_BYTES);
-            let mut options = super::file::private_file();
-            options.read(true).write(true).create(true).truncate(false);
-            let file = CheckedFile::new(options.open(path)?)?;
-            Ok(builder.create_with_backend(file)?)
+            Ok(builder.create_with_backend(CheckedFile::new(file)?)?)
         })
     }
 
-    fn open_with(path: &Path, opener: Opener) -> io::Result<Self> {
+    fn open_with(path: &AnchoredPath, opener: Opener) -> io::Result<Self> {
         let open = || -> Result<Database, redb::Error> {
-            let database = opener(path)?;
+            let database = opener(path.open_or_create()?)?;
             // Create the table so that `load` needs no special case for a new store.
             let mut transaction = database.begin_write()?;
             transaction.set_two_phase_commit(true);
@@ -83,18 +95,34 @@ impl Kv {
             Ok(database)
         };
         let fresh = !path.exists();
-        let reserve = Reserve::for_metadata(path.parent().unwrap_or(Path::new(".")));
+        let reserve = Reserve::for_metadata(&path.parent());
         let open = || open().map_err(|error| failed("open metadata", path, &error));
         let database = reserve.spend(open, || false)?;
-        if fresh && let Some(dir) = path.parent() {
-            crate::fs::file::sync_dir(dir)?;
+        if fresh {
+            path.parent().sync_dir()?;
         }
+        let file = path.open_with(rustix::fs::OFlags::PATH);
+        let file = file.map_err(|error| with_path("open metadata", &path.shown(), &error))?;
         Ok(Self(Arc::new(Shared {
-            path: path.to_owned(),
+            path: path.clone(),
+            inode: FileStatus::of(&file)?.inode,
+            _file: file,
             opener,
             reserve,
             database: Mutex::new(Some(database)),
         })))
+    }
+
+    /// Returns the path of the store's file.
+    #[must_use]
+    pub fn path(&self) -> &AnchoredPath {
+        &self.0.path
+    }
+
+    /// Returns the file that the store has open.
+    #[must_use]
+    pub fn inode(&self) -> Inode {
+        self.0.inode
     }
 
     /// Returns all pairs in key order.
@@ -114,7 +142,7 @@ impl Kv {
     ///
     /// # Errors
     /// If the commit fails. The store is unchanged and accepts writes again once the cause is
-    /// fixed. `InvalidData` if the file has been damaged since it was opened.
+    /// fixed. `InvalidData` if the file has been damaged, deleted or replaced since it was opened.
     pub fn apply(&self, writes: &[KvWrite]) -> io::Result<()> {
         let reserve = &self.0.reserve;
         let result = reserve.spend(|| self.commit(writes), || self.adds_key(writes));
@@ -142,6 +170,7 @@ impl Kv {
     }
 
     fn commit(&self, writes: &[KvWrite]) -> io::Result<()> {
+        self.0.check_in_place("write metadata")?;
         // A transaction that has failed may turn out to have committed.
         let recover = |it: &Database| is_applied(it, writes).ok()?.then_some(());
         self.0
@@ -176,21 +205,35 @@ impl Shared {
         }
     }
 
+    /// Fails if the file is no longer at its path, because the next open would not find its records.
+    fn check_in_place(&self, what: &str) -> io::Result<()> {
+        match self.path.find_loss(Some(self.inode)) {
+            Some(loss) => Err(self.damaged(what, &format!("it has been {loss}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn damaged(&self, what: &str, why: &str) -> io::Error {
+        let text = format!(
+            "{what} {}: damaged while in use ({why}); stop, then restore the directory from a \
+             backup or run `pelton log repair`",
+            self.path.display()
+        );
+        io::Error::new(io::ErrorKind::InvalidData, text)
+    }
+
     fn reopen(&self, what: &str) -> io::Result<Database> {
+        self.check_in_place(what)?;
         let bytes = read_file(what, &self.path)?;
         // Opening such a file would replace all records by an empty store.
         let lost = bytes
             .is_empty()
             .then(|| "it is missing or empty".to_owned());
         if let Some(why) = lost.or_else(|| find_damage(bytes)) {
-            let text = format!(
-                "{what} {}: damaged while in use ({why}); stop, then restore the directory from a \
-                 backup or run `pelton log repair`",
-                self.path.display()
-            );
-            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            return Err(self.damaged(what, &why));
         }
-        (self.opener)(&self.path).map_err(|error| failed(what, &self.path, &error))
+        let open = || (self.opener)(self.path.open_file(Access::ReadWrite)?);
+        open().map_err(|error| failed(what, &self.path, &error))
     }
 }
 
@@ -243,7 +286,7 @@ fn is_applied(database: &Database, writes: &[KvWrite]) -> Result<bool, redb::Err
     Ok(true)
 }
 
-fn failed(what: &str, path: &Path, error: &redb::Error) -> io::Error {
+fn failed(what: &str, path: &AnchoredPath, error: &redb::Error) -> io::Error {
     let kind = match error {
         redb::Error::Io(error) if is_full(error) => error.kind(),
         _ => io::ErrorKind::Other,
@@ -258,10 +301,10 @@ impl fmt::Debug for Kv {
 }
 
 /// A file that is missing counts as empty.
-fn read_file(what: &str, path: &Path) -> io::Result<Vec<u8>> {
-    match std::fs::read(path) {
+fn read_file(what: &str, path: &AnchoredPath) -> io::Result<Vec<u8>> {
+    match path.read() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        result => result.map_err(|error| with_path(what, path, &error)),
+        result => result.map_err(|error| with_path(what, &path.shown(), &error)),
     }
 }
 
@@ -289,15 +332,14 @@ fn find_damage(bytes: Vec<u8>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::OpenOptions;
+    use std::fs::File;
     use std::io;
-    use std::path::Path;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use redb::backends::FileBackend;
     use redb::{Database, StorageBackend};
 
-    use super::{Kv, KvWrite};
+    use super::{AnchoredPath, Kv, KvWrite};
 
     static IS_FULL: AtomicBool = AtomicBool::new(false);
 
@@ -306,10 +348,8 @@ mod tests {
     struct OnFullDisk(FileBackend);
 
     impl OnFullDisk {
-        fn create(path: &Path) -> Result<Database, redb::Error> {
-            let mut options = OpenOptions::new();
-            let options = options.read(true).write(true).create(true).truncate(false);
-            let file = FileBackend::new(options.open(path)?)?;
+        fn create(file: File) -> Result<Database, redb::Error> {
+            let file = FileBackend::new(file)?;
             Ok(redb::Builder::new().create_with_backend(OnFullDisk(file))?)
         }
 
@@ -353,6 +393,7 @@ mod tests {
     fn recovers_after_disk_full() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("meta.redb");
+        let path = AnchoredPath::of_file(&path).expect("a directory");
         let kv = Kv::open_with(&path, OnFullDisk::create).expect("a new store");
         kv.apply(&[put("topic/a", "1")]).expect("a write");
         IS_FULL.store(true, Ordering::Relaxed);

@@ -3,19 +3,23 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::fork::LockedFd;
+use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::reserve::is_full;
 use crate::syscall::{check, retry};
 
 /// An `flock` on `DIR/LOCK`, which contains the holder's process id. The kernel releases the lock
 /// when the process exits; the file remains.
+///
+/// The directory itself is locked too. Otherwise deleting the file would let a second engine in.
 #[derive(Debug)]
 pub struct DirLock {
-    _fd: Arc<LockedFd>,
+    _fds: [Arc<LockedFd>; 2],
     file: File,
+    dir: File,
 }
 
 /// The name of the lock file.
@@ -50,10 +54,10 @@ impl DirLock {
     ///
     /// # Errors
     /// [`LockError::Held`] if any process, including this one, holds the lock.
-    pub fn take(dir: &Path) -> Result<Self, LockError> {
-        let path = dir.join(LOCK_FILE);
-        match Self::try_take(&path, true) {
-            Ok(Ok(file)) => Ok(Self::new(file)),
+    pub fn take(dir: &AnchoredPath) -> Result<Self, LockError> {
+        let path = dir.join(LOCK_FILE).shown();
+        match Self::try_take(dir, true) {
+            Ok(Ok(lock)) => Ok(lock),
             Ok(Err(holder)) => Err(LockError::Held { path, holder }),
             Err(source) => Err(LockError::Io { path, source }),
         }
@@ -63,29 +67,22 @@ impl DirLock {
     ///
     /// # Errors
     /// As [`DirLock::take`].
-    pub fn take_read_only(dir: &Path) -> Result<Option<Self>, LockError> {
-        let path = dir.join(LOCK_FILE);
-        match Self::try_take(&path, false) {
-            Ok(Ok(file)) => Ok(Some(Self::new(file))),
+    pub fn take_read_only(dir: &AnchoredPath) -> Result<Option<Self>, LockError> {
+        let path = dir.join(LOCK_FILE).shown();
+        match Self::try_take(dir, false) {
+            Ok(Ok(lock)) => Ok(Some(lock)),
             Ok(Err(holder)) => Err(LockError::Held { path, holder }),
             Err(source) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(LockError::Io { path, source }),
         }
     }
 
-    fn new(file: File) -> Self {
-        let _fd = LockedFd::new(file.as_raw_fd());
-        Self { _fd, file }
-    }
-
-    fn try_take(path: &Path, writes: bool) -> io::Result<Result<File, String>> {
-        let mut options = super::file::private_file();
-        let mut file = options
-            .read(true)
-            .write(writes)
-            .create(writes)
-            .truncate(false)
-            .open(path)?;
+    fn try_take(dir: &AnchoredPath, writes: bool) -> io::Result<Result<Self, String>> {
+        let mut file = match writes {
+            true => dir.join(LOCK_FILE).open_or_create()?,
+            false => dir.join(LOCK_FILE).open_file(Access::Read)?,
+        };
+        let dir = dir.open_file(Access::Read)?;
         let fd = file.as_raw_fd();
         // SAFETY: the descriptor is open; flock accesses no user memory.
         let locked = retry(|| check(unsafe { libc::flock(fd, libc::LOCK_EX | libc::LOCK_NB) }));
@@ -103,24 +100,45 @@ impl DirLock {
                 "unknown".to_owned()
             }));
         }
-        if !writes {
-            return Ok(Ok(file));
+        let _fds = [fd, dir.as_raw_fd()].map(LockedFd::new);
+        let mut lock = Self { _fds, file, dir };
+        // A directory cannot be opened for writing, so it takes only read locks. Testing for another
+        // one first is no race, because the lock file admits one process at a time. On a file system
+        // without such locks, the lock file is all there is.
+        let other = lock_records(&lock.dir, libc::F_OFD_GETLK, libc::F_WRLCK);
+        if other.is_ok_and(|kind| kind != libc::F_UNLCK) {
+            return Ok(Err("unknown".to_owned()));
         }
-        let named = file
-            .set_len(0)
-            .and_then(|()| writeln!(file, "{}", std::process::id()));
+        let _ = lock_records(&lock.dir, libc::F_OFD_SETLK, libc::F_RDLCK);
+        if !writes {
+            return Ok(Ok(lock));
+        }
+        let named =
+            (lock.file.set_len(0)).and_then(|()| writeln!(lock.file, "{}", std::process::id()));
         match named {
             // The id only improves an error message, and the engine must open on a full disk.
             Err(error) if !is_full(&error) => Err(error),
-            _ => Ok(Ok(file)),
+            _ => Ok(Ok(lock)),
         }
     }
+}
+
+/// Runs an `fcntl` lock command on all of `file`, and returns the kind of lock that it reports.
+/// Unlike `flock`, it does not conflict with `flock DIR COMMAND` or with `systemd-tmpfiles`.
+fn lock_records(file: &File, command: libc::c_int, kind: libc::c_int) -> io::Result<libc::c_int> {
+    // SAFETY: a flock contains only integers, and all zeros is the range of the whole file.
+    let mut lock: libc::flock = unsafe { std::mem::zeroed() };
+    lock.l_type = kind as libc::c_short;
+    // SAFETY: the descriptor is open, and the lock commands access only `lock`.
+    check(unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) })?;
+    Ok(lock.l_type.into())
 }
 
 impl Drop for DirLock {
     fn drop(&mut self) {
         // Closing is not enough: a child that another thread has spawned holds the descriptor, and the
         // lock with it, until its exec.
+        let _ = lock_records(&self.dir, libc::F_OFD_SETLK, libc::F_UNLCK);
         // SAFETY: the descriptor is open; flock accesses no user memory.
         let _ = unsafe { libc::flock(self.file.as_raw_fd(), libc::LOCK_UN) };
     }
@@ -128,34 +146,49 @@ impl Drop for DirLock {
 
 #[cfg(test)]
 mod tests {
-    use super::{DirLock, LockError};
+    use super::{AnchoredPath, DirLock, LOCK_FILE, LockError};
+
+    fn take(dir: &tempfile::TempDir) -> Result<DirLock, LockError> {
+        DirLock::take(&AnchoredPath::open(dir.path()).expect("a directory"))
+    }
+
+    #[test]
+    fn deleting_the_lock_file_does_not_unlock_the_directory() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let lock = take(&dir).expect("the first");
+        std::fs::remove_file(dir.path().join(LOCK_FILE)).expect("removed");
+        assert!(matches!(take(&dir), Err(LockError::Held { .. })));
+        drop(lock);
+        drop(take(&dir).expect("free again"));
+    }
 
     #[test]
     fn second_lock_reports_the_holder() {
         let dir = tempfile::tempdir().expect("a directory");
-        let lock = DirLock::take(dir.path()).expect("the first");
-        let Err(LockError::Held { holder, .. }) = DirLock::take(dir.path()) else {
+        let lock = take(&dir).expect("the first");
+        let Err(LockError::Held { holder, .. }) = take(&dir) else {
             panic!("a second lock was given");
         };
         assert_eq!(holder, std::process::id().to_string());
         drop(lock);
-        drop(DirLock::take(dir.path()).expect("free again"));
+        drop(take(&dir).expect("free again"));
     }
 
     #[test]
     fn inherited_descriptor_does_not_keep_the_lock() {
         let dir = tempfile::tempdir().expect("a directory");
-        let lock = DirLock::take(dir.path()).expect("the first");
+        let lock = take(&dir).expect("the first");
         // Like a forked child before exec, this shares the open file description.
-        let _child = lock.file.try_clone().expect("a descriptor");
+        let _child = [&lock.file, &lock.dir].map(|it| it.try_clone().expect("a descriptor"));
         drop(lock);
-        drop(DirLock::take(dir.path()).expect("free again"));
+        drop(take(&dir).expect("free again"));
     }
 
     #[test]
     fn a_missing_directory_is_an_io_error_with_its_path() {
         let dir = tempfile::tempdir().expect("a directory");
-        let error = DirLock::take(&dir.path().join("none")).expect_err("no such folder");
+        let dir = AnchoredPath::open(dir.path()).expect("a directory");
+        let error = DirLock::take(&dir.join("none")).expect_err("no such folder");
         assert!(error.to_string().contains("none/LOCK"), "{error}");
     }
 }

@@ -1,9 +1,11 @@
 //! Blocking file access, aligned buffers, the metadata store and the directory lock.
 
+pub(crate) mod anchored;
 pub(crate) mod copy;
 pub(crate) mod descriptors;
 pub(crate) mod file;
 pub(crate) mod kv;
 pub(crate) mod lock;
+pub(crate) mod mapped;
 pub(crate) mod memory;
 pub(crate) mod reserve;

@@ -1,13 +1,13 @@
 //! Disk space that is set aside for the writes that free space on a full disk.
 
-use std::fs::{File, Metadata};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
 use std::sync::{PoisonError, RwLock};
 
-use crate::fs::file::{fallocate, private_file};
+use crate::fs::anchored::{Access, AnchoredPath, FileStatus};
+use crate::fs::file::fallocate;
 use crate::syscall::check;
 
 const RESERVE_FILE: &str = ".reserve";
@@ -26,21 +26,21 @@ static RELEASED: RwLock<()> = RwLock::new(());
 /// values may refer to it.
 #[derive(Clone, Debug)]
 pub struct Reserve {
-    path: PathBuf,
+    path: AnchoredPath,
     bytes: u64,
 }
 
 impl Reserve {
     /// Returns the reserve of `bytes` in `dir`, without creating it.
     #[must_use]
-    pub fn new(dir: &Path, bytes: u64) -> Reserve {
+    pub fn new(dir: &AnchoredPath, bytes: u64) -> Reserve {
         let path = dir.join(RESERVE_FILE);
         Reserve { path, bytes }
     }
 
     /// Returns the reserve that each [`Kv`](crate::Kv) in `dir` uses, if it has been created.
     #[must_use]
-    pub fn for_metadata(dir: &Path) -> Reserve {
+    pub fn for_metadata(dir: &AnchoredPath) -> Reserve {
         Reserve::new(dir, METADATA_BYTES)
     }
 
@@ -49,8 +49,8 @@ impl Reserve {
     pub fn restore(&self) {
         if !self
             .path
-            .metadata()
-            .is_ok_and(|it| it.len() == self.bytes && !is_sparse(&it))
+            .status()
+            .is_ok_and(|it| it.bytes == self.bytes && !it.is_sparse)
         {
             let _ = take_space(|| self.resize());
         }
@@ -83,7 +83,7 @@ impl Reserve {
     }
 
     fn held(&self) -> u64 {
-        self.path.metadata().map_or(0, |file| file.len())
+        self.path.status().map_or(0, |file| file.bytes)
     }
 
     fn step(&self) -> u64 {
@@ -91,16 +91,14 @@ impl Reserve {
     }
 
     fn resize(&self) -> io::Result<()> {
-        let mut options = private_file();
-        let options = options.write(true).create(true).truncate(false);
-        let file = options.open(&self.path)?;
+        let file = self.path.open_or_create()?;
         let mut held = file.metadata()?.len();
         if held > self.bytes {
             held = self.bytes;
             file.set_len(held)?;
         }
         // A copy of the directory may have left holes, which reserve nothing.
-        if is_sparse(&file.metadata()?) {
+        if FileStatus::of(&file)?.is_sparse {
             fallocate(&file, 0, held)?;
         }
         while held < self.bytes {
@@ -117,17 +115,13 @@ impl Reserve {
     fn release(&self, floor: u64) -> bool {
         let held = self.held();
         let shrink = || {
-            let file = private_file().write(true).open(&self.path)?;
+            let file = self.path.open_file(Access::ReadWrite)?;
             file.set_len(held.saturating_sub(self.step()).max(floor))?;
             // A journaling file system reuses blocks only after their release is committed.
             file.sync_all()
         };
         held > floor && shrink().is_ok()
     }
-}
-
-fn is_sparse(file: &Metadata) -> bool {
-    file.blocks() * 512 < file.len()
 }
 
 /// Runs `allocate` at a time when it cannot take the space that a reserve has just released.
@@ -144,8 +138,10 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 
 /// On btrfs, makes the files that are created in `dir` from now on overwrite their blocks in place.
 /// Otherwise every write needs new space, and preallocation reserves nothing. Best effort.
-pub fn disable_copy_on_write(dir: &Path) {
-    let Ok(dir) = File::open(dir) else { return };
+pub fn disable_copy_on_write(dir: &AnchoredPath) {
+    let Ok(dir) = dir.open_file(Access::Read) else {
+        return;
+    };
     if let Some(flags) = btrfs_flags(&dir).filter(|flags| flags & NO_COPY_ON_WRITE == 0) {
         let flags = flags | NO_COPY_ON_WRITE;
         // SAFETY: the descriptor is open, and this request reads one int.
@@ -154,8 +150,11 @@ pub fn disable_copy_on_write(dir: &Path) {
 }
 
 /// Returns whether `path` is a file on btrfs that is copied on write.
-pub(crate) fn is_copied_on_write(path: &Path) -> bool {
-    let flags = File::open(path).ok().and_then(|file| btrfs_flags(&file));
+pub(crate) fn is_copied_on_write(path: &AnchoredPath) -> bool {
+    let flags = path
+        .open_file(Access::Read)
+        .ok()
+        .and_then(|file| btrfs_flags(&file));
     flags.is_some_and(|flags| flags & NO_COPY_ON_WRITE == 0)
 }
 
@@ -192,7 +191,7 @@ mod tests {
     #[test]
     fn releases_only_what_a_write_needs() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(dir.path(), BYTES);
+        let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
         reserve.restore();
         spend(&reserve, 0, false).unwrap();
         assert_eq!(reserve.held(), BYTES);
@@ -212,18 +211,18 @@ mod tests {
     fn a_sparse_copy_of_any_length_is_restored() {
         for len in [BYTES / 2, BYTES, 2 * BYTES] {
             let dir = tempfile::tempdir().unwrap();
-            let reserve = Reserve::new(dir.path(), BYTES);
-            let file = File::create(&reserve.path).unwrap();
+            let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
+            let file = reserve.path.open_or_create().unwrap();
             file.set_len(len).unwrap();
             reserve.restore();
-            assert!(reserve.held() == BYTES && !is_sparse(&file.metadata().unwrap()));
+            assert!(reserve.held() == BYTES && !FileStatus::of(&file).unwrap().is_sparse);
         }
     }
 
     #[test]
     fn other_errors_release_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let reserve = Reserve::new(dir.path(), BYTES);
+        let reserve = Reserve::new(&AnchoredPath::open(dir.path()).unwrap(), BYTES);
         reserve.restore();
         let failed = reserve.spend(|| Err::<(), _>(io::Error::other("no")), || false);
         assert_eq!(failed.unwrap_err().to_string(), "no");

@@ -5,11 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::clock::nanos;
-use crate::cpu::affinity::cpus_allowed;
 use crate::cpu::cgroup::quota;
+use crate::cpu::process::cpus_allowed;
 use crate::cpu::spin::{SpinInput, SpinVerdict, spin_verdict};
 use crate::disk::plan::{Backend, DiskChoice, DiskPlan, memlock_limit, read_trimmed};
-use crate::fs::file::{Access, IoMode, SegmentFile};
+use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 use crate::host::Fact;
 use crate::host::limits::raw_fdatasync_ns;
@@ -300,7 +301,7 @@ fn with_scratch<T>(
 ) -> std::io::Result<T> {
     let path = dir.join(format!(".pelton-check-{}", std::process::id()));
     let _ = fs::remove_file(&path);
-    let file = SegmentFile::open(&path, Access::CreateNew, true)?;
+    let file = SegmentFile::open(&AnchoredPath::of_file(&path)?, Access::CreateNew, true)?;
     let filled = crate::fs::file::zero_range(&file, 0, pages * 4096);
     let result = filled.map(|()| run(&file));
     let _ = fs::remove_file(&path);

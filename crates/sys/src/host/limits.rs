@@ -272,7 +272,13 @@ fn read_by_threads(file: &File, bytes: u64) -> io::Result<()> {
         }
     };
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..READ_DEPTH).map(|_| scope.spawn(read)).collect();
+        let threads = crate::start_threads(|prepare| {
+            let body = move || {
+                prepare();
+                read()
+            };
+            Vec::from_iter((0..READ_DEPTH).map(|_| scope.spawn(body)))
+        });
         for thread in threads {
             thread
                 .join()

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{create, on_every_driver, pattern, read, task};
+use super::{at, create, on_every_driver, pattern, read, task};
 use crate::{CommitRoute, FileId, FileTask, Fill, IoFault, Kv, KvBatch, KvWrite, Memory, Op};
 
 #[test]
@@ -173,7 +173,7 @@ fn create_recycle_and_unlink() {
 
             let mut header = done.memory.expect("the header back");
             header.as_mut_slice().fill(8);
-            let (from_path, to_path) = (first.clone(), second.clone());
+            let (from_path, to_path) = (at(&first), at(&second));
             let done = fixture.one(task(FileTask::Recycle {
                 from_path,
                 to_path,
@@ -191,15 +191,11 @@ fn create_recycle_and_unlink() {
                 .expect("forgotten");
             fixture.disk.close_file(FileId(5));
             fixture
-                .one(task(FileTask::Unlink {
-                    path: second.clone(),
-                }))
+                .one(task(FileTask::Unlink { path: at(&second) }))
                 .result
                 .expect("unlinked");
             fixture
-                .one(task(FileTask::Unlink {
-                    path: second.clone(),
-                }))
+                .one(task(FileTask::Unlink { path: at(&second) }))
                 .result
                 .expect("gone already");
             assert!(!second.exists());
@@ -220,9 +216,9 @@ fn failed_create_or_recycle_has_no_side_effects() {
         assert_eq!(error.kind(), std::io::ErrorKind::AlreadyExists);
         let from_path = fixture.dir.path().join("from");
         fs::write(&from_path, "consumed").expect("a file");
-        let (header, to_path) = (Memory::new(4096), taken.clone());
+        let (header, to_path) = (Memory::new(4096), at(&taken));
         let recycle = FileTask::Recycle {
-            from_path: from_path.clone(),
+            from_path: at(&from_path),
             to_path,
             header,
             is_optional: false,
@@ -281,7 +277,7 @@ fn closing_a_file_frees_its_id() {
         assert!(
             fixture
                 .disk
-                .open_file(FileId(1), &path, crate::Access::Read, true)
+                .open_file(FileId(1), &at(&path), crate::Access::Read, true)
                 .is_err()
         );
         fixture.disk.close_file(FileId(1));

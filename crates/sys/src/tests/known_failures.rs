@@ -150,7 +150,7 @@ fn uring_short_write_eintr_failed_sync_is_not_retried() {
 fn uring_short_write_eintr_writes_resume() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("file");
-    let file = SegmentFile::open(&path, Access::CreateNew, false).expect("a file");
+    let file = SegmentFile::open(&super::at(&path), Access::CreateNew, false).expect("a file");
     // An inline write reports a short count but retries EINTR and EAGAIN.
     script_writes([Err(libc::EINTR), Err(libc::EAGAIN), Ok(100)]);
     assert_eq!(file.write_at(0, &pattern(LEN)).expect("a short write"), 100);
@@ -337,7 +337,9 @@ fn uring_cancel_fd_leak_closing_with_reads_in_flight_leaks_no_descriptor() {
                 fixture.name
             );
             fixture
-                .one(task(FileTask::SyncDir { path: dir.clone() }))
+                .one(task(FileTask::SyncDir {
+                    path: super::at(&dir),
+                }))
                 .result
                 .expect("synced");
         }

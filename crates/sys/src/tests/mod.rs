@@ -15,8 +15,8 @@ use tempfile::TempDir;
 
 use self::skip::skip;
 use crate::{
-    Access, Completion, Disk, DiskChoice, DiskPlan, FileId, FileTask, Fill, IoPool, Memory, Op,
-    Poller,
+    Access, AnchoredPath, Completion, Disk, DiskChoice, DiskPlan, FileId, FileTask, Fill, IoPool,
+    Memory, Op, Poller,
 };
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -82,7 +82,7 @@ impl Fixture {
 
     pub(super) fn open(&mut self, file: u64, path: &Path, direct: bool) {
         self.disk
-            .open_file(FileId(file), path, Access::ReadWrite, direct)
+            .open_file(FileId(file), &at(path), Access::ReadWrite, direct)
             .expect("opened");
     }
 
@@ -147,6 +147,10 @@ pub(super) fn read(file: u64, offset: u64, len: usize, direct: bool) -> Op {
     }
 }
 
+pub(super) fn at(file: &Path) -> AnchoredPath {
+    AnchoredPath::of_file(file).expect("its directory exists")
+}
+
 pub(super) fn task(task: FileTask) -> Op {
     Op::Task(Box::new(task))
 }
@@ -160,7 +164,7 @@ pub(super) fn create(path: &Path, bytes: u64, fill: Fill) -> FileTask {
     let mut header = Memory::new(4096);
     header.as_mut_slice().fill(9);
     FileTask::Create {
-        path: path.to_owned(),
+        path: at(path),
         bytes,
         header,
         fill,

@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use super::{create, pattern};
+use super::{at, create, pattern};
 use crate::disk::tasks::{TaskWork, run};
 use crate::hooks::{recorded, script_writes};
-use crate::{FileTask, Fill, Kv, KvWrite, Memory, Reserve, Reserves, sync_dir};
+use crate::{AnchoredPath, FileTask, Fill, Kv, KvWrite, Memory, Reserve, Reserves, sync_dir};
 
 /// Runs a task on this thread, so that the thread-local hooks apply.
 fn run_inline(file_task: FileTask) -> std::io::Result<usize> {
@@ -52,7 +52,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
     ];
     assert_eq!(effects, expected);
     let effects = recorded(|| {
-        let (from_path, to_path, header) = (a.clone(), b.clone(), Memory::new(4096));
+        let (from_path, to_path, header) = (at(&a), at(&b), Memory::new(4096));
         run_inline(FileTask::Recycle {
             from_path,
             to_path,
@@ -66,7 +66,7 @@ fn seg_dir_fsync_follows_create_and_precedes_recycled_header() {
         ["rename to b", "sync directory d", "write b", "sync b"]
     );
     let effects = recorded(|| {
-        run_inline(FileTask::Unlink { path: b.clone() }).expect("unlinked");
+        run_inline(FileTask::Unlink { path: at(&b) }).expect("unlinked");
     });
     assert_eq!(effects, ["unlink b", "sync directory d"]);
     let effects = recorded(|| {
@@ -88,7 +88,7 @@ fn partial_create_or_recycle_leaves_no_file() {
     assert!(!a.exists());
     fs::write(&a, pattern(64 << 10)).expect("a file");
     script_writes([Err(libc::EIO)]);
-    let (from_path, to_path, header) = (a.clone(), b.clone(), Memory::new(4096));
+    let (from_path, to_path, header) = (at(&a), at(&b), Memory::new(4096));
     run_inline(FileTask::Recycle {
         from_path,
         to_path,
@@ -135,13 +135,13 @@ fn failed_create_frees_its_space() {
                 .expect("the file");
             file.write_all_at(&vec![1; 768 << 10], 0)
                 .expect("overwritten");
-            run_inline(FileTask::Unlink { path: small }).expect("unlinked");
+            run_inline(FileTask::Unlink { path: at(&small) }).expect("unlinked");
         }
     });
 }
 
 fn append(path: &Path, offset: u64, bytes: usize) -> FileTask {
-    let (path, mut memory) = (path.to_owned(), Memory::new(bytes));
+    let (path, mut memory) = (at(path), Memory::new(bytes));
     memory.as_mut_slice().copy_from_slice(&pattern(bytes));
     FileTask::Append {
         path,
@@ -169,15 +169,15 @@ fn append_and_link_sync_their_file_and_directory() {
     );
     let effects = recorded(|| assert_eq!(run_inline(append(&a, 300 << 10, 4096)).unwrap(), 4096));
     assert_eq!(effects, ["write a", "sync a"]);
-    let paths = vec![(a.clone(), b.clone())];
+    let paths = vec![(at(&a), at(&b))];
     let effects = recorded(|| _ = run_inline(FileTask::Link { paths }).expect("linked"));
     assert_eq!(effects, ["link b", "sync directory d"]);
     assert!(fs::read(&b).expect("there") == [pattern(300 << 10), pattern(4096)].concat());
 
-    let paths = vec![(a.clone(), c.clone()), (a.clone(), b.clone())];
+    let paths = vec![(at(&a), at(&c)), (at(&a), at(&b))];
     run_inline(FileTask::Link { paths }).expect_err("b exists");
     assert!(b.exists() && !c.exists());
-    run_inline(FileTask::Unlink { path: none.clone() }).expect("nothing to do");
+    run_inline(FileTask::Unlink { path: at(&none) }).expect("nothing to do");
     let (work, closing) = (append(&none, 0, 4096), AtomicBool::new(true));
     let work = TaskWork {
         task: work,
@@ -198,7 +198,7 @@ fn link_copies_to_another_file_system() {
         fs::write(&from, pattern(3 << 20)).expect("a file");
         let link = |name| {
             run_inline(FileTask::Link {
-                paths: vec![(from.clone(), dir.join(name))],
+                paths: vec![(at(&from), at(&dir.join(name)))],
             })
         };
         link("b").expect("copied");
@@ -214,7 +214,8 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         let [log, old, new, pack] =
             ["log", "log/old", "log/new", "log/pack"].map(|it| dir.join(it));
         fs::create_dir(&log).expect("a directory");
-        let reserves = Arc::new(Reserves::new(&log, 0));
+        let data_dir = AnchoredPath::open(dir).expect("a directory");
+        let reserves = Arc::new(Reserves::new(&data_dir, &at(&log), 0));
         let run = |task| run_with(task, Some(reserves.clone()));
         let kv = Kv::open(&dir.join("kv")).expect("a store");
         run(create(&old, 1 << 20, Fill::Allocate)).expect("created");
@@ -240,8 +241,8 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
 
         run(append(&pack, 0, 256 << 10)).expect("the reserve has room");
         let recycle = |from: &Path, to: &Path, is_optional| FileTask::Recycle {
-            from_path: from.to_owned(),
-            to_path: to.to_owned(),
+            from_path: at(from),
+            to_path: at(to),
             header: Memory::new(4096),
             is_optional,
         };
@@ -250,8 +251,8 @@ fn reserves_are_spent_on_a_full_disk_and_restored() {
         run(recycle(&new, &old, true)).expect_err("the reserves need it");
         assert!(!old.exists() && !new.exists());
         fs::remove_file(dir.join("filler")).expect("removed");
-        run(FileTask::Unlink { path: pack }).expect("removed");
-        assert!(!reserves.appends().is_low() && !Reserve::for_metadata(dir).is_low());
+        run(FileTask::Unlink { path: at(&pack) }).expect("removed");
+        assert!(!reserves.appends().is_low() && !Reserve::for_metadata(&data_dir).is_low());
     });
 }
 
@@ -278,7 +279,7 @@ fn prewrite_zeroes_and_syncs_only_its_range() {
     fs::write(&path, pattern(1 << 20)).expect("written");
     let (offset, bytes) = (64 << 10, 300 << 10);
     let effects = recorded(|| {
-        let path = path.clone();
+        let path = at(&path);
         run_inline(FileTask::Prewrite {
             path,
             offset,
@@ -291,7 +292,7 @@ fn prewrite_zeroes_and_syncs_only_its_range() {
     expected[offset as usize..(offset + bytes) as usize].fill(0);
     assert!(fs::read(&path).expect("there") == expected);
     let gone = FileTask::Prewrite {
-        path: dir.path().join("b"),
+        path: at(&dir.path().join("b")),
         offset,
         bytes,
     };

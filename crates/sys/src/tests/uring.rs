@@ -188,7 +188,7 @@ fn a_restricted_ring_refuses_other_opcodes() {
 #[test]
 fn the_single_worker_and_the_commit_thread_do_not_inherit_pinning() {
     let Some(plan) = ring_plan() else { return };
-    let allowed = *cpus_allowed();
+    let allowed = cpus_allowed();
     let shard = crate::spawn_named("shard", move || {
         pin(allowed.iter().next().expect("a CPU")).expect("pinned");
         let mut fixture = Fixture::new(&plan, "ring");

@@ -3,8 +3,8 @@
 use pelton_flow::Account;
 use pelton_storage::Encoding;
 
-use super::{InitialPosition, SubscriptionProperties};
-use crate::api::{Backoff, TopicId};
+use super::{InitialPosition, RequestError, SubscriptionProperties};
+use crate::api::{ADMIN_READER_PREFIX, Backoff, COMPACTION_SUBSCRIPTION, Resource, TopicId};
 use crate::keys::KeyRange;
 
 /// A producer to attach.
@@ -89,6 +89,8 @@ pub struct Subscribe {
     pub kind: SubscriptionKind,
     /// Where a new subscription starts.
     pub initial: InitialPosition,
+    /// What happens if entries that the subscription should deliver are gone.
+    pub on_gap: OnGap,
     /// Whether the subscription is stored and retains its backlog. A non-durable one is deleted
     /// with its last consumer. Must match an existing subscription.
     pub durable: bool,
@@ -130,6 +132,7 @@ impl Subscribe {
             subscription: subscription.into(),
             kind: SubscriptionKind::Shared,
             initial: InitialPosition::Earliest,
+            on_gap: OnGap::Warn,
             durable: true,
             consumer: String::new(),
             priority_level: 0,
@@ -146,6 +149,21 @@ impl Subscribe {
     }
 }
 
+/// What a new subscription does about a *gap*: entries that were removed before it could deliver them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OnGap {
+    /// Skips them silently, for a reader that only looks for an entry.
+    Ignore,
+    /// Skips them with a warning.
+    #[default]
+    Warn,
+    /// Refuses the request if its start is gone, and otherwise acts like `Warn`.
+    RefuseStart,
+    /// Never skips: refuses such a start or seek, and stops at a later gap until the next seek. Only
+    /// for a subscription that is not durable, since this is not stored.
+    Stop,
+}
+
 /// The limits of a topic that apply to one request. They come with the request because they bind only
 /// the server's clients. The default has none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,6 +174,51 @@ pub struct SubscribeLimits {
     pub subscriptions: u32,
     /// Whether the subscription must exist already.
     pub must_exist: bool,
+}
+
+impl SubscribeLimits {
+    /// Checks that the subscription `name` may be created on a topic that has `counted`
+    /// [subscriptions](crate::FoundTopic::counted_subscriptions).
+    ///
+    /// # Errors
+    /// Returns the limit that forbids it.
+    pub fn check_new_subscription(
+        self,
+        topic: &str,
+        name: &str,
+        counted: u32,
+    ) -> Result<(), RequestError> {
+        if self.must_exist {
+            return Err(RequestError::MustExist {
+                topic: topic.to_owned(),
+                subscription: name.to_owned(),
+            });
+        }
+        self.check_room(topic, counted)?;
+        // A client could evade the limits with a name that is not counted.
+        if self != SubscribeLimits::default() && is_internal_subscription(name) {
+            let why = "has a name that is reserved for the server";
+            return Err(RequestError::not_possible(
+                Resource::Subscription,
+                name,
+                why,
+            ));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_room(self, topic: &str, counted: u32) -> Result<(), RequestError> {
+        if self.subscriptions > 0 && counted >= self.subscriptions {
+            let (topic, limit) = (topic.to_owned(), self.subscriptions);
+            return Err(RequestError::SubscriptionLimit { topic, limit });
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a subscription is the server's own, which [`SubscribeLimits`] do not count.
+pub(crate) fn is_internal_subscription(name: &str) -> bool {
+    name == COMPACTION_SUBSCRIPTION || name.starts_with(ADMIN_READER_PREFIX)
 }
 
 /// The delays that a consumer asks for. With either, later entries overtake earlier ones even on an

@@ -182,6 +182,13 @@ pub enum RequestError {
         /// The cause, and any alternative.
         why: &'static str,
     },
+    /// Entries from the requested position on are gone, and the subscription
+    /// [does not skip them](super::OnGap).
+    #[error("topic {topic:?} no longer has all entries from that position on")]
+    Gap {
+        /// The topic.
+        topic: String,
+    },
     /// An entry that the request depends on could not be read.
     #[error("reading topic {topic:?} failed: {error}")]
     ReadFailed {

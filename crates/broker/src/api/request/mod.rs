@@ -78,6 +78,7 @@ impl Request {
         let create = NamedOp::Create {
             durability,
             subscriptions: BTreeSet::new(),
+            subscription_settings: Box::default(),
             policy: None,
             is_partition: false,
         };
@@ -128,7 +129,11 @@ impl Request {
             Request::Named(_, op) => op.handling(),
             Request::Topic(_, op) => op.handling(),
             Request::Subscription(_, name, op) => op.handling(name),
-            Request::OpenProducer(_) => Handling::changes(Needs::Closed).opens(),
+            Request::OpenProducer(it) if it.access == ProducerAccess::ExclusiveWithFencing => {
+                Handling::changes(Needs::Closed).opens()
+            }
+            // Sends must not wait for it, because it may wait until their producer closes.
+            Request::OpenProducer(_) => Handling::ordered(Needs::Closed).opens(),
             Request::CloseProducer { .. } => {
                 Handling::immediate(Needs::Closed).behind(Fence::Entries)
             }

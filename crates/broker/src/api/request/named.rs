@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pelton_storage::Durability;
 
 use super::{Fence, Handling, NameChange, Needs};
-use crate::api::InheritedPolicy;
+use crate::api::{InheritedPolicy, SubscriptionSettings};
 
 /// The operation of a [`crate::Request::Named`].
 #[derive(Clone, Debug)]
@@ -18,6 +18,8 @@ pub enum NamedOp {
         durability: Durability,
         /// Durable subscriptions, at the earliest position. Ignored if the topic exists.
         subscriptions: BTreeSet<String>,
+        /// The settings of those subscriptions.
+        subscription_settings: Box<SubscriptionSettings>,
         /// `None` for the default. Ignored if the topic exists.
         policy: Option<Box<InheritedPolicy>>,
         /// Becomes [`crate::FoundTopic::is_partition`]. Ignored if the topic exists.

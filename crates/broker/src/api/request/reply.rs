@@ -1,13 +1,14 @@
 //! The results of successful requests.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pelton_storage::{Durability, Position};
 
-use super::{RequestError, SkipTo, SubscriptionProperties};
+use super::{RequestError, SkipTo};
 use crate::api::{
     BrokerStats, ConsumerId, ConsumerStats, CopyId, Explanation, Paged, Policy, ProducerId, Run,
-    Settings, StorageStats, TopicId, TopicStats, TopicSummary, TopicTimes, TopicTotals,
+    Settings, StorageStats, SubscriptionSettings, TopicId, TopicStats, TopicSummary, TopicTimes,
+    TopicTotals,
 };
 
 /// The result of a successful request.
@@ -163,8 +164,10 @@ pub struct FoundTopic {
     pub overridden: BTreeSet<String>,
     /// Names of its durable subscriptions.
     pub subscriptions: Vec<String>,
-    /// The properties of the subscriptions that have any, by name.
-    pub properties: BTreeMap<String, SubscriptionProperties>,
+    /// The settings of its subscriptions, durable or not.
+    pub subscription_settings: SubscriptionSettings,
+    /// The subscriptions that count toward [`crate::SubscribeLimits::subscriptions`].
+    pub counted_subscriptions: u32,
     /// The last entry that was appended, whether it still exists or not.
     pub last: Option<Position>,
     /// Likewise, the last entry that has reached the topic's durability.

@@ -18,7 +18,7 @@ impl Subscription {
     /// lease.
     #[inline(always)]
     pub(in crate::subscription) fn collect_acks(&mut self, port: Port, cx: &mut Ctx) {
-        if !self.is_leased() {
+        if !self.is_leased_to(port) {
             let acked = cx.consumers[port].account().take_acks(&mut cx.ack_ranges);
             self.apply_counted_acks(port, acked, cx);
             if !cx.ack_ranges.is_empty() {
@@ -321,6 +321,7 @@ impl Subscription {
     /// Removes entries on the engine's behalf. They are counted under `cause`, not as acked.
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
+        self.stop_before(ordinals.clone(), cx);
         self.exclude_from_stats(ordinals.clone(), cx);
         self.ack(ordinals, cx);
         self.stats.reclassify_acks(before, cause, cx.now.wall_ms);
@@ -341,8 +342,9 @@ impl Subscription {
 
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
     pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        self.stop_before(ordinals.clone(), cx);
         self.exclude_from_stats(ordinals.clone(), cx);
-        let mut rest = ordinals.clone();
+        let (mut rest, mut missed) = (ordinals.clone(), 0);
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
             let (end, messages) = match self.cursor.unacked_in(ordinal, self.slot(), &cx.log) {
                 Some(messages) => (ordinal + 1, messages.into()),
@@ -357,6 +359,7 @@ impl Subscription {
                 State::Held(port) => self.release_held(port, ordinal, messages, cx),
                 waiting => {
                     self.stats.count_removed(Removal::Trimmed, messages);
+                    missed += messages;
                     self.backpressure.request_pass();
                     self.unlist(&cx.log, ordinal, waiting);
                 }
@@ -366,6 +369,7 @@ impl Subscription {
             self.chunks.forget(ordinal);
             rest.start = end;
         }
+        self.warn_overtaken(missed, cx);
         self.cursor.forget(ordinals);
         self.update_charged_tracking(cx);
         self.wake_unblocked(cx);

@@ -97,8 +97,19 @@ impl Cursor {
         self.window.delay(ordinal);
     }
 
-    pub(crate) fn shrink(&mut self) {
-        self.window.shrink();
+    /// Frees the capacity that a burst has left behind, if it is far more than `expected` entries in
+    /// flight need.
+    pub(crate) fn shrink(&mut self, expected: u64) {
+        fn shrink<T>(list: &mut Vec<T>, expected: usize) {
+            if list.capacity() / 4 > expected.max(list.len()) {
+                list.shrink_to(expected);
+            }
+        }
+        self.window.shrink(expected);
+        shrink(&mut self.journal.acks, expected as usize);
+        shrink(&mut self.journal.partial, expected as usize);
+        self.journal.ranges.clear();
+        shrink(&mut self.journal.ranges, expected as usize);
     }
 
     /// Marks consecutive entries as held by the consumer at `port`.
@@ -456,8 +467,8 @@ impl Cursor {
 
     /// Returns the cost of delivering an entry, from the index.
     pub(crate) fn cost(&self, ordinal: u64, slot: TopicSlot, log: &Log) -> (Messages, Bytes) {
-        let messages = self.unacked_in(ordinal, slot, log).unwrap_or(1);
-        let bytes = log.bytes(slot, ordinal).unwrap_or(0);
+        let (all, bytes) = log.size(slot, ordinal).unwrap_or((1, 0));
+        let messages = self.partial(ordinal).map_or(all, AckSet::left);
         (Messages(messages.into()), Bytes(bytes.into()))
     }
 

@@ -143,9 +143,10 @@ impl Window {
         (self.states.capacity() * size_of::<u64>() + self.old.bytes()) as u64
     }
 
-    /// Frees the capacity that many unacked entries have left behind.
-    pub(crate) fn shrink(&mut self) {
-        let needed = 2 * self.states.len().max(RECENT_MAX as usize);
+    /// Frees the capacity that many unacked entries have left behind, if it is far more than `expected`
+    /// entries need.
+    pub(crate) fn shrink(&mut self, expected: u64) {
+        let needed = 2 * self.states.len().max(expected.min(RECENT_MAX) as usize);
         if self.states.capacity() > 2 * needed {
             self.states.shrink_to(needed);
         }

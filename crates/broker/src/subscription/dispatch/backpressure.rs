@@ -1,8 +1,8 @@
 //! Unacked-message caps, holds and pausing.
 //!
 //! Caps are checked with every delivery. Holds come from limits that are checked periodically: the
-//! number of ack ranges, the engine's unacked messages and their memory. A blocked subscription reads
-//! no new entries, but still redelivers.
+//! number of ack ranges, the engine's unacked messages and their memory. A reader that must not skip
+//! entries is held at a gap. A blocked subscription reads no new entries, but still redelivers.
 
 use super::key_shared::hash_of;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
@@ -39,13 +39,17 @@ struct Holds {
     ranges_ns: Option<u64>,
     engine_ns: Option<u64>,
     memory_ns: Option<u64>,
+    gap_ns: Option<u64>,
     /// Whether the cap was reached when the holds last changed.
     was_at_cap: bool,
 }
 
 impl Holds {
     fn any(&self) -> bool {
-        self.ranges_ns.is_some() || self.engine_ns.is_some() || self.memory_ns.is_some()
+        self.ranges_ns.is_some()
+            || self.engine_ns.is_some()
+            || self.memory_ns.is_some()
+            || self.gap_ns.is_some()
     }
 }
 
@@ -74,6 +78,11 @@ impl Backpressure {
     pub(crate) fn headroom(&self, consumer_unacked: u64) -> i64 {
         let own = self.consumer_cap.headroom(consumer_unacked);
         i64::try_from(own.min(self.cap.headroom(self.unacked))).unwrap_or(i64::MAX)
+    }
+
+    /// Like [`Backpressure::headroom`], for the consumer's own cap alone.
+    pub(crate) fn own_headroom(&self, consumer_unacked: u64) -> i64 {
+        i64::try_from(self.consumer_cap.headroom(consumer_unacked)).unwrap_or(i64::MAX)
     }
 
     pub(crate) fn total_headroom(&self) -> i64 {
@@ -146,7 +155,7 @@ impl Backpressure {
         }
     }
 
-    /// Lifts the caps that are not reached now, for a subscription with only this consumer.
+    /// Lifts the caps that are not reached now: the subscription's, and that of this consumer.
     pub(crate) fn forget_peak(&mut self, consumer: &mut Consumer) {
         consumer.forget_peak(&self.consumer_cap);
         self.holds.was_at_cap = self.cap.is_reached(false, self.unacked);
@@ -240,6 +249,10 @@ impl Backpressure {
         self.set_hold(|it| &mut it.memory_ns, held.then_some(now_ns))
     }
 
+    pub(crate) fn set_gap_hold(&mut self, held: bool, now_ns: u64) -> bool {
+        self.set_hold(|it| &mut it.gap_ns, held.then_some(now_ns))
+    }
+
     fn set_paused_by_operator(&mut self, paused: bool) {
         self.paused_by_operator = paused;
     }
@@ -261,6 +274,7 @@ impl Backpressure {
     ) -> impl Iterator<Item = Reason> {
         let cap = self.cap.why(CapScope::Subscription, self.unacked);
         let active = [
+            self.holds.gap_ns.zip(Some(Why::Gap)),
             self.is_at_cap().then_some((sent_ns, cap)),
             self.holds.engine_ns.zip(engine_cap),
             self.holds.ranges_ns.zip(Some(ranges)),

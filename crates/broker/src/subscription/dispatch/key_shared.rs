@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pelton_flow::routing_hash;
 use pelton_metrics::{Counter, Lapse};
 use pelton_storage::{Log, TopicSlot};
 
@@ -15,18 +16,11 @@ use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 
-/// Returns the routing hash of an entry. Entries without a key are spread by ordinal.
+/// Returns the routing hash of an entry.
 #[inline]
 pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
-    match log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash) {
-        0 => fold(ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48),
-        hash => fold(u64::from(hash)),
-    }
-}
-
-/// Maps to 1..=65535, since 0 means "no hash".
-fn fold(hash: u64) -> u16 {
-    (hash as u16).max(1)
+    let key_hash = log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash);
+    routing_hash(key_hash, ordinal)
 }
 
 impl Subscription {
@@ -36,7 +30,7 @@ impl Subscription {
         let look_ahead = self.look_ahead();
         let ready_end = cx.log.ready_end(self.slot());
         let unpacked_start = cx.log.unpacked_start(self.slot());
-        while let Some(next) = self.next_keyed_candidate(ready_end, look_ahead) {
+        while let Some((next, known_hash)) = self.next_keyed_candidate(ready_end, look_ahead) {
             if next.ordinal < unpacked_start && self.with_page(next, cx).is_none() {
                 return;
             }
@@ -50,14 +44,15 @@ impl Subscription {
                     Screened::EndOfPass => return,
                 }
             }
-            let hash = hash_of(&cx.log, self.info.topic.slot, next.ordinal);
+            let hash = known_hash.unwrap_or_else(|| hash_of(&cx.log, self.slot(), next.ordinal));
             let Selector::KeyShared(order) = &mut self.selector else {
                 return;
             };
             let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
                 if next.state == State::Unread {
+                    order.insert_replay(next.ordinal, hash);
                     self.cursor.read_to(next.ordinal + 1);
-                    self.queue_replay(&cx.log, next.ordinal);
+                    self.mark_for_replay(next.ordinal);
                     cx.metrics.count(Counter::PlanReturned);
                     if pass.examine() {
                         return self.schedule(cx);
@@ -89,29 +84,32 @@ impl Subscription {
         }
     }
 
+    /// Returns the next entry to consider, with its hash if that needs no lookup.
     #[inline(always)]
-    fn next_keyed_candidate(&mut self, ready_end: u64, look_ahead: u64) -> Option<Candidate> {
+    fn next_keyed_candidate(
+        &mut self,
+        ready_end: u64,
+        look_ahead: u64,
+    ) -> Option<(Candidate, Option<u16>)> {
         if self.backpressure.is_full() {
             return None;
         }
         let Selector::KeyShared(order) = &self.selector else {
             return None;
         };
-        if let Some((ordinal, ..)) = order.next_ready() {
-            return Some(Candidate {
-                ordinal,
-                end: ready_end,
-                state: State::Replay,
-            });
+        let candidate = |ordinal, state| Candidate {
+            ordinal,
+            end: ready_end,
+            state,
+        };
+        if let Some((ordinal, hash, _)) = order.next_ready() {
+            return Some((candidate(ordinal, State::Replay), Some(hash)));
         }
         if self.backpressure.blocked() || order.in_replay() >= look_ahead {
             return None;
         }
-        self.cursor.next_unread(ready_end).map(|ordinal| Candidate {
-            ordinal,
-            end: ready_end,
-            state: State::Unread,
-        })
+        let ordinal = self.cursor.next_unread(ready_end)?;
+        Some((candidate(ordinal, State::Unread), None))
     }
 
     /// Returns how many entries may wait in replay before reading stops.
@@ -189,6 +187,10 @@ pub(crate) struct Drains {
 }
 
 impl Drains {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.active.is_empty()
+    }
+
     pub(crate) fn finish(&mut self, hash: u16) {
         self.finished.push(hash);
     }

@@ -28,6 +28,12 @@ pub(super) fn retry_soon(slot: TopicSlot, cx: &mut Ctx) -> u64 {
     retry_ns
 }
 
+/// Returns whether deliveries exceed the limit that applies to this topic.
+fn is_short(slot: TopicSlot, cx: &Ctx) -> bool {
+    let (used, limit) = cx.log.delivery_memory(slot);
+    used > limit
+}
+
 /// The entry that waits for memory, if any.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWait(Option<Withheld>);
@@ -52,10 +58,11 @@ impl MemoryWait {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> bool {
-        if !topic.durability.is_stored() {
+        let (slot, now_ns, consumer) = (topic.slot, cx.now.mono_ns, &cx.consumers[port]);
+        if !is_short(slot, cx) {
+            self.0 = None;
             return true;
         }
-        let (slot, now_ns, consumer) = (topic.slot, cx.now.mono_ns, &cx.consumers[port]);
         let is_working = consumer.capped_unacked() == 0 && consumer.last_active_ns().1 != 0;
         let earlier = self.0.take();
         if consumer.account().is_asking() || cx.log.admit_delivery(slot, ordinal, is_working) {
@@ -73,10 +80,10 @@ impl MemoryWait {
     }
 
     /// Describes an entry that waits for memory and has a retry pending.
-    pub(crate) fn reason(&self, ordinal: u64, cx: &Ctx) -> Option<Reason> {
+    pub(crate) fn reason(&self, slot: TopicSlot, ordinal: u64, cx: &Ctx) -> Option<Reason> {
         let withheld = self.0.filter(|it| it.ordinal == ordinal)?;
-        let is_pending = cx.now.mono_ns < withheld.retry_ns || cx.log.is_short_for_deliveries();
-        let why = MemoryPart::Deliveries.full(cx.log.delivery_memory(), (None, None));
+        let is_pending = cx.now.mono_ns < withheld.retry_ns || is_short(slot, cx);
+        let why = MemoryPart::Deliveries.full(cx.log.delivery_memory(slot), (None, None));
         is_pending.then(|| cx.now.reason(withheld.since_ns, why))
     }
 }

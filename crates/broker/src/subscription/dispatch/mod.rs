@@ -17,8 +17,8 @@ pub(super) mod tracking;
 
 use std::ops::Range;
 
-use pelton_flow::{Allowance, Budget, Bytes, Entries, Messages, Withheld};
-use pelton_storage::{Durability, EntryBuf};
+use pelton_flow::{Allowance, Budget, Bytes, Entries, Judge, Judgement, Messages, Withheld};
+use pelton_storage::{Durability, EntryAt, EntryBuf};
 
 use crate::api::{AckSet, Chunk, Effect, Policy, Run};
 use crate::consumer::Consumer;
@@ -212,7 +212,7 @@ impl Subscription {
     fn dispatch_in_turn(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let entries_per_turn = entries_per_turn(&self.policy);
         let mut chunk_owner = None;
-        let ready_end = cx.log.ready_end(self.slot());
+        let ready_end = self.gaps.limit(cx.log.ready_end(self.slot()));
         let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some(mut candidate) = self.next_candidate(ready_end) {
             if candidate.ordinal < unpacked_start {
@@ -228,7 +228,11 @@ impl Subscription {
                     Screened::EndOfPass => break,
                 }
             }
-            let picked = match chunk_owner.take() {
+            let owner = match chunk_owner.take() {
+                None => self.leasing.dealt_to(candidate, &self.members, cx),
+                owner => owner,
+            };
+            let picked = match owner {
                 Some(port) => Some((port, 1)),
                 None => self.selector.pick(&mut cx.consumers, entries_per_turn),
             };
@@ -261,6 +265,9 @@ impl Subscription {
             }
         }
         self.selector.end_of_pass();
+        if self.gaps.has_missing() {
+            self.stop_if_at_gap(cx);
+        }
     }
 
     #[inline(always)]
@@ -446,8 +453,14 @@ impl Subscription {
                         return false;
                     }
                 }
-                let messages = Messages(part_messages.unwrap_or(size.messages).into());
-                let is_admitted = budget.admit(messages, Bytes(size.bytes.into())).is_ok();
+                let entry = EntryAt {
+                    buffer: block,
+                    slot: first_slot.wrapping_add(taken.count),
+                    ordinal: ordinal.wrapping_add(taken.count.into()),
+                    messages: part_messages.unwrap_or(size.messages),
+                    bytes: size.bytes,
+                };
+                let is_admitted = Judge::new(&mut budget).judge(&entry) == Judgement::Take;
                 if is_admitted {
                     taken.add(size.messages, size.bytes.into());
                 }

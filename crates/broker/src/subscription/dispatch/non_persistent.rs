@@ -48,6 +48,15 @@ impl Subscription {
                 self.drop_next(cx.log.messages(self.slot(), next.ordinal));
                 continue;
             };
+            // Stalled consumers must not hold large entries without bound. No consumer has unacked
+            // entries here, so each may use the reserve.
+            if cx.log.is_short_for_deliveries()
+                && !cx.consumers[port].account().is_asking()
+                && !cx.log.admit_delivery(self.slot(), next.ordinal, true)
+            {
+                self.drop_next(cx.log.messages(self.slot(), next.ordinal));
+                continue;
+            }
             if let Some(allowance) = &pass.allowance
                 && !self.is_allowed(&cx.log, next.ordinal, allowance)
             {

@@ -20,12 +20,17 @@ const RUN_BYTES: u64 = 48 + INDEX_RECORD_BYTES;
 /// An ack set, a redelivery count with its timer, or a place in the queue of a key.
 const DETAIL_BYTES: u64 = 80;
 
+/// A subscription keeps room for this many entries, so that light traffic never allocates.
+const KEPT_ENTRIES: u64 = 64;
+
 /// A subscription's part of the shard's [`crate::tracking::Tracking`].
 #[derive(Debug, Default)]
 pub(crate) struct Tracked {
     charge: Charge,
     /// A shorter window needs no estimate. It is 0 while there is a charge.
     window_min: u64,
+    /// The entries that had been delivered at the last [`Subscription::take_deliveries`].
+    delivered: u64,
 }
 
 impl Tracked {
@@ -41,6 +46,11 @@ impl Tracked {
             true => cx.tracking.free_entries(),
             false => 0,
         };
+    }
+
+    /// Returns how far the count of delivered entries has grown since the last call.
+    fn advance_delivered(&mut self, delivered: u64) -> u64 {
+        delivered.saturating_sub(std::mem::replace(&mut self.delivered, delivered))
     }
 
     /// Returns the charge to the shard. The next pass estimates it again.
@@ -70,7 +80,7 @@ impl Subscription {
     #[cold]
     #[inline(never)]
     fn update_tracking(&mut self, cx: &mut Ctx) {
-        self.cursor.shrink();
+        self.cursor.shrink(u64::MAX);
         let charge = Charge {
             active: Some(self.active_bytes())
                 .filter(|&it| it > cx.tracking.free_bytes())
@@ -78,10 +88,27 @@ impl Subscription {
             listed: self.delayed.listed_entries() * LISTED_BYTES,
         };
         self.tracked.set(charge, cx);
-        // A lessee needs no pass. The backlog of its memory topic limits what it can hold.
-        let held = !self.is_leased() && !cx.tracking.admit(charge, self.slot());
+        // The backlog of a memory topic limits what a lessee can hold, so it is not blocked.
+        let is_exempt = self.is_leased() && !self.info.is_stored();
+        let held = !is_exempt && !cx.tracking.admit(charge, self.slot());
         if self.backpressure.set_memory_hold(held, cx.now.mono_ns) {
             self.schedule(cx);
+        }
+    }
+
+    /// Returns the number of entries that were delivered since the last call.
+    pub(crate) fn take_deliveries(&mut self) -> u64 {
+        let (entries, ..) = self.stats.delivered();
+        self.tracked.advance_delivered(entries.0)
+    }
+
+    /// Frees the capacity that a burst has left behind, if it is far more than `expected` entries in
+    /// flight need.
+    pub(crate) fn shrink(&mut self, expected: u64) {
+        let expected = expected.max(KEPT_ENTRIES);
+        self.cursor.shrink(expected);
+        if let Selector::KeyShared(order) = &mut self.selector {
+            order.shrink(expected as usize);
         }
     }
 

@@ -112,7 +112,7 @@ impl Subscription {
     pub(in crate::subscription) fn next_entry_reason(&self, cx: &Ctx) -> Option<Reason> {
         let position = |ordinal| cx.log.position(self.slot(), ordinal);
         let read_reason = |ordinal| {
-            let memory = self.memory.reason(ordinal, cx);
+            let memory = self.memory.reason(self.slot(), ordinal, cx);
             memory.or_else(|| self.reads.reason(ordinal, self.slot(), cx))
         };
         if let Some(reason) = self.delayed.awaited().and_then(read_reason) {

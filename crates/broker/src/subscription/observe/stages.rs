@@ -64,6 +64,10 @@ impl Samples {
         self.0.retain(|sample| !ordinals.contains(&sample.ordinal));
     }
 
+    pub(crate) fn remove_unread(&mut self, cursor: &Cursor) {
+        (self.0).retain(|sample| cursor.state(sample.ordinal) != State::Unread);
+    }
+
     /// Merges the two lightest neighbors if full. Dropping the new sample instead would sample
     /// least when latency is highest (coordinated omission).
     fn reserve(&mut self) {
@@ -117,10 +121,10 @@ impl Samples {
         }
     }
 
-    /// Samples the entries from `first` on, which a read lease has left untaken. Their consumer would
+    /// Samples the entries that read leases have left untaken. Their consumers would
     /// have done that, and they are the ones that wait longest.
-    pub(crate) fn add_untaken(&mut self, first: u64, slot: TopicSlot, cx: &Ctx) {
-        let end = cx.log.end(slot);
+    pub(crate) fn add_untaken(&mut self, cursor: &Cursor, slot: TopicSlot, cx: &Ctx) {
+        let (first, end) = (cursor.first_unread(), cx.log.end(slot));
         let meta = |ordinal| cx.log.meta(slot, ordinal);
         let Some((oldest, newest)) = (first < end)
             .then(|| meta(first).zip(meta(end - 1)))
@@ -137,7 +141,10 @@ impl Samples {
         let count = weight.min(SAMPLES_MAX as u64);
         for index in 0..count {
             let ordinal = first + (end - first) * index / count;
-            let Some(meta) = meta(ordinal) else { continue };
+            let is_unread = cursor.state(ordinal) == State::Unread;
+            let Some(meta) = meta(ordinal).filter(|_| is_unread) else {
+                continue;
+            };
             let samples = u32::try_from((weight + index) / count).unwrap_or(u32::MAX);
             let mut sample = Sample::new(ordinal, meta.arrived_ns, samples);
             sample.enter(Stage::Planned, meta.appended_ns);

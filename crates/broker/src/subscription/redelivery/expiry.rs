@@ -83,6 +83,9 @@ impl Subscription {
         why: Undeliverable,
         cx: &mut Ctx,
     ) {
+        if why != Undeliverable::OtherKey {
+            self.stop_before(ordinal..ordinal + 1, cx);
+        }
         match why {
             Undeliverable::Damaged => self.skip_damaged(cx),
             Undeliverable::Expired => self.discard(ordinal..ordinal + 1, Removal::Expired, cx),
@@ -117,7 +120,8 @@ impl Subscription {
     }
 }
 
-/// Returns what the policy allows an entry. Without its page, this is a lower bound.
+/// Returns what the policy allows an entry. This is a lower bound if its page is not loaded, or if it
+/// has a delivery time. The topic tracks the deadlines of such entries one by one.
 fn lifetime(ordinal: u64, policy: &Policy, slot: TopicSlot, log: &Log) -> Option<Lifetime> {
     let hints = Hints {
         publish_ms: log.publish_ms(slot, ordinal)?,

@@ -245,6 +245,7 @@ impl Subscription {
     ) -> u32 {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
+        self.leasing.on_returned(ordinal);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
         if self.chunks.message_of(ordinal).is_some() {
@@ -312,9 +313,15 @@ impl Subscription {
 
     /// Queues an entry for delivery ahead of the unread ones.
     pub(in crate::subscription) fn queue_replay(&mut self, log: &Log, ordinal: u64) {
+        self.mark_for_replay(ordinal);
+        self.update_key(log, ordinal, KeyOrder::insert_replay);
+    }
+
+    /// Like [`Subscription::queue_replay`], for a caller that tells the key order itself.
+    #[inline]
+    pub(in crate::subscription) fn mark_for_replay(&mut self, ordinal: u64) {
         self.cursor.set_state(ordinal, State::Replay);
         self.replay.insert(ordinal);
-        self.update_key(log, ordinal, KeyOrder::insert_replay);
     }
 
     pub(in crate::subscription) fn cancel_replay(&mut self, log: &Log, ordinal: u64) {

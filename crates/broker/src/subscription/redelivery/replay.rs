@@ -37,6 +37,17 @@ impl Replay {
     }
 
     pub(crate) fn insert(&mut self, ordinal: u64) {
+        // Key_Shared adds entries in the order that it reads them, which needs no search.
+        if let Some(mut last) = self.ranges.last_entry()
+            && *last.get() <= ordinal
+        {
+            match *last.get() == ordinal {
+                true => *last.get_mut() += 1,
+                false => drop(self.ranges.insert(ordinal, ordinal + 1)),
+            }
+            self.entries += 1;
+            return;
+        }
         let (mut start, mut end) = (ordinal, ordinal + 1);
         if let Some((&before, &before_end)) = self.ranges.range(..=ordinal).next_back() {
             if before_end > ordinal {

@@ -2,6 +2,7 @@
 //!
 //! Only the log's index is consulted, so the decision costs no permits or reads.
 
+use pelton_flow::expires_ms;
 use pelton_storage::{Hints, Log};
 
 use crate::api::Policy;
@@ -32,7 +33,8 @@ pub(crate) enum Undeliverable {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Lifetime {
     pub(crate) ttl_ms: u64,
-    /// The deadline from the policy's maximum delivery lag.
+    /// The deadline from the policy's maximum delivery lag, which counts from the delivery time if
+    /// the entry has one. That holds for every type of subscription, since the type can change.
     pub(crate) lag_ms: u64,
     /// The earlier of `lag_ms` and the entry's own deadline.
     pub(crate) late_ms: u64,
@@ -41,18 +43,24 @@ pub(crate) struct Lifetime {
 impl Lifetime {
     #[inline]
     pub(crate) fn of(hints: &Hints, policy: &Policy) -> Self {
-        let after = |span_ms| match span_ms {
-            0 => u64::MAX,
-            _ => hints.publish_ms.saturating_add(span_ms),
+        let due_ms = match policy.delayed_delivery_enabled {
+            true => hints.publish_ms.max(hints.deliver_at_ms),
+            false => hints.publish_ms,
         };
-        let lag_ms = after(policy.max_delivery_lag_millis);
+        let ttl_ms = policy.message_ttl_seconds.saturating_mul(1_000);
         Self {
-            ttl_ms: after(policy.message_ttl_seconds.saturating_mul(1_000)),
-            lag_ms,
-            late_ms: match hints.deadline_ms {
-                0 => lag_ms,
-                own_ms => own_ms.min(lag_ms),
-            },
+            ttl_ms: expires_ms(hints.publish_ms, ttl_ms, 0),
+            lag_ms: expires_ms(due_ms, policy.max_delivery_lag_millis, 0),
+            late_ms: expires_ms(due_ms, policy.max_delivery_lag_millis, hints.deadline_ms),
+        }
+    }
+
+    /// Returns the entry's deadline, unless it has none or it follows from the publish time alone. A
+    /// sweep in the order of the topic would miss such a deadline.
+    pub(crate) fn own_deadline_ms(hints: &Hints, policy: &Policy) -> Option<u64> {
+        match hints.deliver_at_ms > hints.publish_ms {
+            true => Some(Self::of(hints, policy).late_ms).filter(|&it| it != u64::MAX),
+            false => Some(hints.deadline_ms).filter(|&it| it != 0),
         }
     }
 
@@ -125,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_limit_applies_and_overrides_a_delay() {
+    fn the_earliest_limit_applies_and_only_the_lag_counts_from_the_delivery_time() {
         let policy = Policy {
             message_ttl_seconds: 1,
             max_delivery_lag_millis: 500,
@@ -152,9 +160,15 @@ mod tests {
         assert_eq!(timing(1_099, 1_100, 0, true), Timing::NotBefore(1_100));
         assert_eq!(timing(1_100, 1_100, 0, true), Timing::Due);
         assert_eq!(timing(1_099, 1_100, 0, false), Timing::Due);
+        assert_eq!(timing(1_599, 1_100, 0, true), Timing::Due);
         assert_eq!(
-            timing(1_500, 9_000, 0, true),
+            timing(1_600, 1_100, 0, true),
             Timing::Undeliverable(Undeliverable::Late)
+        );
+        assert_eq!(timing(1_999, 9_000, 0, true), Timing::NotBefore(9_000));
+        assert_eq!(
+            timing(2_000, 9_000, 0, true),
+            Timing::Undeliverable(Undeliverable::Expired)
         );
         let policy = Policy {
             max_delivery_lag_millis: 0,

@@ -16,10 +16,17 @@ impl Fixture {
         Fixture::open(tempfile::tempdir().unwrap(), &[])
     }
 
+    /// Starts a server with flags that add to the usual ones, or replace them.
+    pub(super) fn start_with(flags: &[&str]) -> Fixture {
+        Fixture::open(tempfile::tempdir().unwrap(), flags)
+    }
+
     fn open(dir: TempDir, flags: &[&str]) -> Fixture {
-        let own = ["--shards=2", "--balance=false", "--durability=synced"];
+        let mut own = vec!["--shards=2", "--balance=false", "--durability=synced"];
+        let name = |flag: &str| flag.split('=').next().map(str::to_owned);
+        own.retain(|it| flags.iter().all(|flag| name(flag) != name(it)));
         Fixture {
-            server: Server::start_in(dir, &[&own, flags].concat()),
+            server: Server::start_in(dir, &[&own[..], flags].concat()),
         }
     }
 

@@ -1,13 +1,13 @@
 //! Limits on consumers, subscriptions and topics, and on how clients subscribe.
 
 use pelton_testkit::{Client, wait_until};
-use pelton_wire::commands::{Producer, Seek, SubType, Subscribe};
+use pelton_wire::commands::{Command, Producer, Seek, SubType, Subscribe, Unsubscribe};
 use serde_json::json;
 
 use super::fixture::{Fixture, NAMESPACE};
 use crate::embedded::{Ports, both_ports};
 
-const NO_CREATION: &str = r#"{"allowAutoSubscriptionCreation":false}"#;
+pub(super) const NO_CREATION: &str = r#"{"allowAutoSubscriptionCreation":false}"#;
 const TOO_MANY_TOPICS: &str = "Exceed maximum number of topics in namespace.";
 
 /// Connects to the shard of a persistent topic, so that the client is not redirected.
@@ -181,11 +181,197 @@ fn a_subscribe_rate_limits_one_consumer_on_one_topic() {
     refused(again(), "NotAllowed", "subscribeRate");
     attach(&it, "other", "s", true).unwrap();
     it.subscribe("t");
-    it.run("PUT t/unload");
-    again().unwrap();
     set_rate(&it, 1, 1);
     wait_until(|| again().is_err());
     wait_until(|| again().is_ok());
+}
+
+#[test]
+fn a_consumer_that_the_server_closes_may_subscribe_again() {
+    for shards in ["--shards=1", "--shards=2"] {
+        let it = Fixture::start_with(&[shards]);
+        set_rate(&it, 1, 3_600);
+        let mut client = attach(&it, "t", "s", true).unwrap();
+        for request in [
+            "PUT t/unload",
+            "PUT t/unload",
+            "POST t/subscription/s/resetcursor/0",
+            "DELETE t/subscription/s?force=true",
+            "DELETE t?force=true",
+        ] {
+            it.run(request);
+            client.expect("CLOSE_CONSUMER", |it| {
+                matches!(it, Command::CloseConsumer(_)).then_some(())
+            });
+            client = attach(&it, "t", "s", true).expect(request);
+        }
+        client.close_consumer(0);
+        refused(attach(&it, "t", "s", true), "NotAllowed", "subscribeRate");
+    }
+}
+
+#[test]
+fn a_subscribe_that_is_refused_for_another_reason_does_not_count_toward_the_rate() {
+    let it = Fixture::start();
+    set_rate(&it, 1, 3_600);
+    let mut first = it.consumer("t");
+    it.run("POST t/maxConsumers 1");
+    for _ in 0..2 {
+        refused(attach(&it, "t", "s", true), "ConsumerBusy", "max consumers");
+    }
+    first.close_consumer(2);
+    attach(&it, "t", "s", true).unwrap();
+}
+
+#[test]
+fn a_non_persistent_topic_counts_only_subscriptions_with_consumers() {
+    let it = Fixture::start();
+    it.run(&format!("POST {NAMESPACE}/maxSubscriptionsPerTopic 2"));
+    let subscribe = |name| attach(&it, "non-persistent://public/default/n", name, true);
+    for name in ["a", "b", "c"] {
+        subscribe(name).unwrap().close_consumer(0);
+    }
+    let [mut first, mut second, _other] = ["a", "a", "d"].map(|name| subscribe(name).unwrap());
+    first.close_consumer(0);
+    for name in ["b", "new"] {
+        refused(subscribe(name), "NotAllowed", "maxSubscriptionsPerTopic");
+    }
+    second.close_consumer(0);
+    subscribe("b").unwrap();
+}
+
+#[test]
+fn the_subscription_limit_bounds_the_idle_subscriptions_of_a_non_persistent_topic() {
+    let it = Fixture::start();
+    it.run(&format!("POST {NAMESPACE}/maxSubscriptionsPerTopic 3"));
+    let topic = "non-persistent://public/default/n";
+    let route = "/admin/v2/non-persistent/public/default/n";
+    let _attached = attach(&it, topic, "attached", true).unwrap();
+    for n in 0..10 {
+        let mut client = attach(&it, topic, &format!("s{n}"), true).unwrap();
+        client.close_consumer(0);
+    }
+    let names = || it.get(&format!("{route}/subscriptions"));
+    assert_eq!(names(), json!(["attached", "s8", "s9"]));
+    produce_with(&it, topic, "t").unwrap();
+    assert_eq!(names(), json!(["attached", "s9", "t"]));
+    it.run(&format!("POST {NAMESPACE}/maxConsumersPerTopic 1"));
+    refused(attach(&it, topic, "new", true), "ConsumerBusy", "");
+    assert_eq!(names(), json!(["attached", "s9", "t"]));
+}
+
+#[test]
+fn a_seek_gives_a_client_no_new_subscribes() {
+    let it = Fixture::start();
+    set_rate(&it, 1, 3_600);
+    let seek = |topic| {
+        let mut client = attach(&it, topic, "s", true).unwrap();
+        client.send(Seek {
+            message_publish_time: Some(0),
+            ..Seek::default()
+        });
+        client.response(0).unwrap();
+        client
+    };
+    let assert_limited = |topic, name| {
+        refused(
+            attach(&it, topic, name, true),
+            "NotAllowed",
+            "subscribeRate",
+        );
+    };
+    seek("closed").close_consumer(0);
+    assert_limited("closed", "s");
+
+    let mut client = seek("returned");
+    client
+        .subscribe("returned", "s", SubType::Shared, 0)
+        .unwrap();
+    assert_limited("returned", "s");
+
+    drop(seek("dropped"));
+    wait_until(|| it.get("dropped/stats")["subscriptions"]["s"]["consumers"] == json!([]));
+    assert_limited("dropped", "s");
+
+    // The client may return on another connection, but only once and to the same subscription.
+    let _parked = seek("parked");
+    assert_limited("parked", "other");
+    attach(&it, "parked", "s", true).unwrap().close_consumer(0);
+    assert_limited("parked", "s");
+}
+
+#[test]
+fn a_memory_topic_admits_only_the_subscriptions_that_an_operator_has_created_and_kept() {
+    let flags = ["--durability=memory"];
+    let it = Fixture::start_with(&flags);
+    it.run(&format!(
+        "POST {NAMESPACE}/autoSubscriptionCreation {NO_CREATION}"
+    ));
+    it.run("PUT p/partitions 2");
+    for topic in ["t", "p", "gone"] {
+        for name in ["s", "deleted", "left"] {
+            it.run(&format!("PUT {topic}/subscription/{name}"));
+        }
+        it.run(&format!("DELETE {topic}/subscription/deleted"));
+    }
+    it.run("DELETE gone");
+    it.run("POST p/partitions 3");
+    for topic in ["t", "p-partition-1"] {
+        let mut client = attach(&it, topic, "left", true).unwrap();
+        client.send(Unsubscribe::default());
+        client.response(0).unwrap();
+    }
+    let check = |it: &Fixture| {
+        let assert_refused = |topic, name| {
+            let cause = "autoSubscriptionCreation";
+            refused(attach(it, topic, name, true), "SubscriptionNotFound", cause);
+        };
+        for topic in ["t", "p-partition-1"] {
+            for name in ["new", "deleted", "left"] {
+                assert_refused(topic, name);
+            }
+            attach(it, topic, "s", true).unwrap();
+        }
+        assert_refused("gone", "s");
+        attach(it, "p-partition-2", "left", true).unwrap();
+    };
+    check(&it);
+    check(&it.restart_with(&flags));
+}
+
+#[test]
+fn a_restart_locks_no_consumer_out_of_a_memory_topic() {
+    let it = Fixture::start();
+    it.run(&format!(
+        "POST {NAMESPACE}/autoSubscriptionCreation {NO_CREATION}"
+    ));
+    it.run("PUT stored");
+    let it = it.restart_with(&["--durability=memory"]);
+    it.run("PUT p/partitions 1");
+    for topic in ["t", "p"] {
+        it.run(&format!("PUT {topic}/subscription/s"));
+    }
+    let it = it.restart_with(&["--durability=memory"]);
+    for topic in ["t", "p-partition-0"] {
+        attach(&it, topic, "s", true).unwrap();
+    }
+    refused(
+        attach(&it, "stored", "s", true),
+        "SubscriptionNotFound",
+        "autoSubscriptionCreation",
+    );
+}
+
+#[test]
+fn a_subscription_of_all_partitions_counts_readers_as_a_client_does() {
+    let it = Fixture::start();
+    it.run("PUT p/partitions 2");
+    it.run("POST p/maxSubscriptionsPerTopic 1");
+    let mut reader = attach(&it, "p-partition-1", "reader", false).unwrap();
+    it.expect(409, "PUT p/subscription/s");
+    assert_eq!(it.get("p-partition-0/subscriptions"), json!([]));
+    reader.close_consumer(0);
+    it.run("PUT p/subscription/s");
 }
 
 #[test]

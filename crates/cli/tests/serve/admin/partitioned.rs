@@ -130,7 +130,7 @@ fn truncation_leaves_nothing_to_read_or_is_refused() {
 }
 
 #[test]
-fn new_partitions_get_what_a_subscription_has_on_all_others() {
+fn new_and_recreated_partitions_get_what_a_subscription_has_on_all_others() {
     let it = start();
     it.run("PUT t/subscription/other");
     for sub in ["t/subscription/s", "t-partition-0/subscription/other"] {
@@ -138,16 +138,28 @@ fn new_partitions_get_what_a_subscription_has_on_all_others() {
         it.run(&format!(
             r#"POST {sub}/dispatchRate {{"dispatchThrottlingRateInMsg":7}}"#
         ));
+        it.run(&format!("POST {sub}/pause"));
     }
     it.run("POST t/partitions 3");
-    let (it, new) = (it.restart(&[]), "t-partition-2/subscription");
-    assert_eq!(it.get(&format!("{new}/s/properties")), json!({ "k": "v" }));
-    assert_eq!(
-        it.get(&format!("{new}/s/dispatchRate"))["dispatchThrottlingRateInMsg"],
-        7
-    );
-    assert_eq!(it.get(&format!("{new}/other/properties")), json!({}));
-    it.run(&format!("GET {new}/other/dispatchRate"));
+    it.run("DELETE t-partition-1");
+    let check = |it: &Fixture| {
+        for partition in ["t-partition-1", "t-partition-2"] {
+            let new = format!("{partition}/subscription");
+            assert_eq!(it.get(&format!("{new}/s/properties")), json!({ "k": "v" }));
+            assert_eq!(
+                it.get(&format!("{new}/s/dispatchRate"))["dispatchThrottlingRateInMsg"],
+                7
+            );
+            assert_eq!(it.get(&format!("{new}/other/properties")), json!({}));
+            it.run(&format!("GET {new}/other/dispatchRate"));
+            let stats = it.get(&format!("{partition}/stats"));
+            let paused =
+                ["s", "other"].map(|name| &stats["subscriptions"][name]["pelton"]["paused"]);
+            assert_eq!(paused, [true, false]);
+        }
+    };
+    check(&it);
+    check(&it.restart(&[]));
 }
 
 #[test]

@@ -29,6 +29,35 @@ fn a_size_quota_ignores_limit_time() {
 }
 
 #[test]
+fn the_other_limit_of_a_type_is_read_back_and_has_no_effect() {
+    let it = Fixture::start();
+    it.subscribe("t");
+    let (size, age) = (
+        quota(1 << 30, 0, EVICT),
+        quota(0, 3600, "producer_exception"),
+    );
+    it.run(&format!("POST t/{SIZE} {size}"));
+    assert_eq!(
+        it.get("t/backlogQuotaMap"),
+        json!({ "destination_storage": size })
+    );
+    it.run(&format!("POST t/{AGE} {age}"));
+    let it = it.restart(&[]);
+    let both = json!({ "destination_storage": size, "message_age": age });
+    assert_eq!(it.get("t/backlogQuotaMap"), both);
+    assert_eq!(it.get("t/backlogQuota"), quota(1 << 30, 3600, EVICT));
+    it.publish("t", 20);
+    assert_eq!(it.backlog("t"), 20);
+
+    it.run(&format!(
+        "POST t/backlogQuota {}",
+        quota(1 << 30, 60, EVICT)
+    ));
+    it.run(&format!("DELETE t/{AGE}"));
+    assert_eq!(it.get(&format!("t/{SIZE}")), quota(1 << 30, -1, EVICT));
+}
+
+#[test]
 fn types_are_set_inherited_and_removed_independently() {
     let it = Fixture::start();
     it.run("PUT t");
@@ -116,4 +145,26 @@ fn quotas_stored_without_a_type_still_load() {
     it.subscribe("t");
     it.publish("t", 20);
     assert_eq!(it.backlog("t"), 20);
+}
+
+#[test]
+fn a_copy_of_a_namespace_has_the_same_limits() {
+    let it = Fixture::start();
+    for (n, (size, seconds)) in [(1 << 30, 1), (1 << 30, 0), (-1, 0), (0, 1)]
+        .into_iter()
+        .enumerate()
+    {
+        let given = quota(size, seconds, EVICT);
+        it.run(&format!("POST {NAMESPACE}/{SIZE} {given}"));
+        let map = it.get(&format!("{NAMESPACE}/backlogQuotaMap"));
+        assert_eq!(map["destination_storage"], given);
+        let [by_document, by_map] = ["document", "map"].map(|how| format!("{NAMESPACE}-{how}{n}"));
+        it.run(&format!("PUT {by_document} {}", it.get(NAMESPACE)));
+        it.run(&format!("PUT {by_map}"));
+        it.run(&format!("POST {by_map}/backlogQuotaMap {map}"));
+        for scope in [NAMESPACE, &by_document, &by_map] {
+            let limits = it.get(&format!("{scope}/backlogQuota"));
+            assert_eq!(limits, quota(size, -1, EVICT), "{scope}");
+        }
+    }
 }

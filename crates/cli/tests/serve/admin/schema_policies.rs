@@ -145,6 +145,34 @@ fn either_route_changes_the_strategy_that_a_document_has_set_by_its_deprecated_k
 }
 
 #[test]
+fn unsetting_one_form_of_the_strategy_keeps_the_other() {
+    let it = Fixture::start();
+    it.run("PUT p/partitions 2");
+    it.expect(200, UPLOAD);
+    let [current, old] = [
+        "schemaCompatibilityStrategy",
+        "schemaAutoUpdateCompatibilityStrategy",
+    ];
+    for unset in [old, current] {
+        it.run(&format!(r#"PUT {NAMESPACE}/{current} "ALWAYS_COMPATIBLE""#));
+        it.run(&format!(r#"PUT {NAMESPACE}/{old} "AlwaysCompatible""#));
+        it.run(&format!(r#"PUT {NAMESPACE}/{unset} "UNDEFINED""#));
+        assert_eq!(
+            it.get(&format!("p/{current}?applied=true")),
+            "ALWAYS_COMPATIBLE"
+        );
+        produce(&it, PARTITION, SchemaType::Int32).unwrap();
+    }
+
+    let path = format!("{NAMESPACE}-both");
+    it.run(&format!(
+        r#"PUT {path} {{"schema_auto_update_compatibility_strategy":"Full","schema_compatibility_strategy":"FULL"}}"#
+    ));
+    it.run(&format!(r#"PUT {path}/{old} "UNDEFINED""#));
+    assert_eq!(it.get(&format!("{path}/{current}?applied=true")), "FULL");
+}
+
+#[test]
 fn a_forbidden_subscription_or_a_bytes_schema_locks_no_producer_out() {
     let it = Fixture::start();
     it.run("PUT p/partitions 2");

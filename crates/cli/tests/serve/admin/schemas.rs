@@ -317,6 +317,48 @@ fn a_comparison_of_too_many_pairs_of_types_is_refused() {
     assert!(reason.contains("1000000 steps"), "{reason}");
 }
 
+/// A record as releases without schema timestamps stored it.
+fn old_record(definition: &Value) -> (&'static str, String) {
+    let data = definition.to_string().into_bytes();
+    let kind = SchemaType::Avro as i32;
+    let record = json!({ "name": "t", "type_number": kind, "data": data, "properties": [] });
+    (
+        "schema/persistent://public/default/t\n00000000",
+        record.to_string(),
+    )
+}
+
+#[test]
+fn a_version_keeps_the_time_of_its_registration() {
+    let (key, record) = old_record(&json!("int"));
+    let it = Fixture::start().restart(&[(key, &record)]);
+    let before = pelton::Clock::new().wall_ms();
+    it.expect(200, &upload("AVRO", r#""long""#));
+    let time = it.get(PATH)["timestamp"].as_u64().unwrap();
+    assert!(
+        (before..=pelton::Clock::new().wall_ms()).contains(&time),
+        "{time}"
+    );
+    let it = it.restart(&[]);
+    it.expect(200, &upload("AVRO", r#""long""#));
+    let all = &it.get(&format!("{PATH}s"))["getSchemaResponses"];
+    assert_eq!([&all[0]["timestamp"], &all[1]["timestamp"]], [0, time]);
+}
+
+#[test]
+fn a_stored_schema_beyond_the_limits_stays_usable_but_is_not_compared() {
+    let fields = (0..1_000).map(|n| json!({ "name": format!("f{n}"), "type": "int" }));
+    let mut aliased = named("R", &fields.collect());
+    aliased["aliases"] = (0..1_000).map(|n| format!("A{n}")).collect();
+    let (key, record) = old_record(&aliased);
+    let it = with_full_strategy().restart(&[(key, &record)]);
+    let same = it.expect(200, &upload("AVRO", &aliased.to_string()));
+    assert_eq!(same["version"]["version"], 0);
+    let reason = it.expect(409, &upload("AVRO", r#""int""#)).to_string();
+    let expected = "too complex to check: parsing a definition exceeds 1000000 steps";
+    assert!(reason.contains(expected), "{reason}");
+}
+
 #[test]
 fn each_side_of_a_key_value_schema_evolves() {
     let it = with_full_strategy();

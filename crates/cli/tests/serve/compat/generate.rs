@@ -114,6 +114,12 @@ fn freeze_the_amendments() {
     pack(&output("amended.tar.gz"), super::amended_data::write);
 }
 
+#[test]
+#[ignore = "a generator, run once"]
+fn freeze_the_mapped_tail() {
+    super::mapped_data::write(|data| archive_to(&output("mapped.tar.gz"), data));
+}
+
 fn output(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("frozen");
     fs::create_dir_all(&folder).unwrap();

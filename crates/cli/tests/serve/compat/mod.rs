@@ -7,6 +7,7 @@ mod compacted_data;
 mod generate;
 mod interface;
 mod library_data;
+mod mapped_data;
 mod names_data;
 mod server_data;
 mod shared_data;

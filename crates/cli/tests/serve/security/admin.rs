@@ -17,6 +17,7 @@ fn failed_logins_are_logged_without_their_credentials() {
     for (header, reason) in [
         (WRONG_PASSWORD, "wrong password"),
         ("Bearer hunter2", "malformed JWT"),
+        ("Bearer ", "the token is empty"),
         ("hunter2", "malformed Authorization header"),
     ] {
         let mut socket = admin_socket(&fixture.server);
@@ -32,7 +33,7 @@ fn failed_logins_are_logged_without_their_credentials() {
     }
     let root = format!("Bearer {}", fixture.token("root"));
     let (_, metrics) = fixture.request("GET", "/metrics", &root, "");
-    assert!(metrics.contains("{kind=\"unproven\"} 3\n"), "{metrics}");
+    assert!(metrics.contains("{kind=\"unproven\"} 4\n"), "{metrics}");
 }
 
 #[test]

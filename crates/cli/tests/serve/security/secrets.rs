@@ -103,6 +103,56 @@ fn a_credential_in_place_of_its_file_is_not_printed() {
 }
 
 #[test]
+fn a_secret_of_any_form_in_place_of_a_path_is_not_printed() {
+    let authority = Authority::new();
+    let (cert, key) = authority.issue("root");
+    let pem = fs::read_to_string(&key).unwrap();
+    let (cert, key) = (text(&cert), text(&key));
+    let config = authority.dir.path().join("pelton.toml");
+    let hex = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08";
+    let base64 = "/4bQgYhMfWWaL+qgxVrQFaO/TxsrC4Is0V1sFbDwCgg=";
+    let keys = "tls_cert tls_key tls_client_ca token_secret token_public_key password_file \
+                cluster_credentials cluster_tls_ca cluster_tls_cert cluster_tls_key";
+    for (value, secret) in [
+        (hex, hex),
+        (base64, base64),
+        (&pem, pem.lines().nth(2).unwrap()),
+    ] {
+        let lines = keys.split(' ').map(|key| format!("{key} = {value:?}\n"));
+        fs::write(&config, String::from_iter(lines)).unwrap();
+        let printed = output(&["serve", "--print-config", "--config", text(&config)], &[]);
+        assert_hides(&printed, secret, "\ntls_key = \"REDACTED\"");
+
+        for (flag, what) in [
+            ("tls-key", "TLS private key"),
+            ("tls-cert", "TLS certificate"),
+            ("tls-client-ca", "CA certificates of clients"),
+            ("token-secret", "token secret"),
+            ("token-public-key", "public key of tokens"),
+            ("password-file", "password file"),
+        ] {
+            let flag = format!("--{flag}={value}");
+            let error = startup_error(&["--tls-cert", cert, "--tls-key", key, &flag]);
+            assert_hides(
+                &error,
+                secret,
+                &format!("cannot load the {what}: no such file"),
+            );
+        }
+        let create = ["token", "create", "--role=r", &format!("--secret={value}")];
+        assert_hides(&output(&create, &[]), secret, "no such file");
+        let list = ["topics", "list", "--url=unused"];
+        let error = output(&list, &[("PELTON_TOKEN_FILE", value)]);
+        assert_hides(&error, secret, "no such file");
+    }
+    let printed = output(&["serve", "--print-config", "--tls-key", key], &[]);
+    assert!(
+        printed.contains(&format!("tls_key = {key:?}\n")),
+        "{printed}"
+    );
+}
+
+#[test]
 fn the_password_of_a_url_is_not_printed() {
     for (line, expected) in [
         ("topics list --url http://me:hunter2@a", "expected http://"),
@@ -115,6 +165,22 @@ fn the_password_of_a_url_is_not_printed() {
         (
             "serve --print-config --object-store s3://me:hunter2@b",
             "s3://REDACTED@b",
+        ),
+        (
+            "topics list --url http://me:hunter2\tx@a",
+            "expected http://",
+        ),
+        (
+            "consume t --url pulsar://me:hunter2\tx@a",
+            "expected pulsar://",
+        ),
+        (
+            "serve --print-config --cluster nats://me:x@hunter2,x@a",
+            "REDACTED@a",
+        ),
+        (
+            "serve --print-config --cluster nats://a?token=hunter2",
+            "nats://a?REDACTED",
         ),
         (
             "serve --print-config --cluster nats://me:hunter2,x@a",

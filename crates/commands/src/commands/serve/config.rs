@@ -1,10 +1,12 @@
 //! The configuration file of `pelton serve`.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::parser::ValueSource;
 use pelton_shard::default_shards;
-use toml::Table;
+use pelton_shard::text::{REDACTED, shown_path};
+use toml::{Table, Value};
 
 use crate::args::{Serve, Shards};
 use crate::config::{command, keys, load_with, merge_into};
@@ -28,7 +30,13 @@ pub(super) fn to_toml(serve: &Serve) -> Result<String, CliError> {
         let key = argument.get_id().as_str();
         let help = argument.get_help().map(ToString::to_string);
         text += &format!("# {}\n", help.unwrap_or_default());
+        // Every file that is a key holds a credential or a certificate, which users also paste in its place.
+        let is_file = argument.get_value_names().is_some_and(|it| it == ["FILE"]);
         text += &match values.get(key) {
+            Some(Value::String(path)) if is_file => match shown_path(Path::new(path)) {
+                Some(path) => format!("{key} = {}\n\n", Value::String(path)),
+                None => format!("{key} = \"{REDACTED}\" # not a file, and possibly a secret\n\n"),
+            },
             Some(value) => format!("{key} = {value}\n\n"),
             None => format!("# {key} is not set\n\n"),
         };

@@ -8,6 +8,7 @@ use pelton_balance::{
 };
 use pelton_load::render::Table;
 use pelton_load::render::style::{BOLD, DIM, PLAIN};
+use pelton_load::text::printable;
 
 /// More shards than this are shown as their highest, mean and lowest.
 const SHARDS_SHOWN: usize = 12;
@@ -195,8 +196,8 @@ fn heading(scenario: &Scenario) -> String {
     format!(
         "{BOLD}{}{PLAIN}: {}\n{} shards, {units} units, {} rounds{lag}; {} points are over the mean, \
          the least that has to move\n",
-        scenario.name,
-        scenario.title,
+        printable(&scenario.name),
+        printable(&scenario.title),
         scenario.shards.len(),
         scenario.rounds,
         format_number(scenario.excess())

@@ -7,7 +7,7 @@ mod table;
 mod tests;
 mod times;
 
-use std::io::Read as _;
+use std::io::{self, Read};
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use flate2::read::MultiGzDecoder;
@@ -205,7 +205,7 @@ fn suggest_time_field(fields: &[String]) -> Option<String> {
 }
 
 fn read_text(path: &Path) -> Result<String, InputError> {
-    let unreadable = |error: std::io::Error| (error.to_string(), "set --input to a readable file");
+    let unreadable = |error: io::Error| (error.to_string(), "set --input to a readable file");
     let too_large = || {
         (
             "it has more than 1 GiB of text".to_owned(),
@@ -216,14 +216,11 @@ fn read_text(path: &Path) -> Result<String, InputError> {
         return Err(too_large());
     }
     // A pipe has no length, so the read is limited too.
-    let mut bytes = Vec::new();
     let file = fs::OpenOptions::new()
         .read(true)
         .open(path)
         .map_err(unreadable)?;
-    file.take(FILE_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .map_err(unreadable)?;
+    let mut bytes = read_limited(file, unreadable)?;
     if bytes.starts_with(b"\x1f\x8b") {
         let packed = std::mem::take(&mut bytes);
         // The trailer has the length modulo 4 GiB, unless the file is cut short.
@@ -235,14 +232,13 @@ fn read_text(path: &Path) -> Result<String, InputError> {
             let why = "its gzip trailer states more than 1 GiB of text, or is missing".to_owned();
             return Err((why, "check it with gzip -t, or replay a part of it"));
         }
-        let mut unpacked = MultiGzDecoder::new(&packed[..]).take(FILE_BYTES_MAX + 1);
         let damaged = |error| {
             (
                 format!("its gzip data is damaged: {error}"),
                 "check it with gzip -t",
             )
         };
-        unpacked.read_to_end(&mut bytes).map_err(damaged)?;
+        bytes = read_limited(MultiGzDecoder::new(&packed[..]), damaged)?;
     }
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(too_large());
@@ -254,4 +250,20 @@ fn read_text(path: &Path) -> Result<String, InputError> {
         ));
     }
     text::decode(&bytes).map_err(|error| (error.to_string(), "save the file as UTF-8"))
+}
+
+/// Reads at most one byte more than the limit. `failed` describes an error of the input itself.
+fn read_limited(
+    input: impl Read,
+    failed: impl FnOnce(io::Error) -> InputError,
+) -> Result<Vec<u8>, InputError> {
+    let mut bytes = Vec::new();
+    match input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes) {
+        Ok(_) => Ok(bytes),
+        Err(error) if error.kind() == io::ErrorKind::OutOfMemory => Err((
+            format!("memory ran out after {} bytes of it", bytes.len()),
+            "allow the process more memory, or replay a part of it",
+        )),
+        Err(error) => Err(failed(error)),
+    }
 }

@@ -235,3 +235,17 @@ fn gzip_is_unpacked_and_its_damage_or_size_is_reported() {
     *packed.last_chunk_mut().unwrap() = (2_u32 << 30).to_le_bytes();
     assert!(read(&packed).unwrap_err().contains("more than 1 GiB"));
 }
+
+#[test]
+fn a_lack_of_memory_is_not_blamed_on_the_input() {
+    /// Fails as `read_to_end` does when it cannot grow its buffer.
+    struct Exhausted;
+    impl Read for Exhausted {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(io::ErrorKind::OutOfMemory.into())
+        }
+    }
+    let damaged = |_| ("damaged".to_owned(), "");
+    let (why, _) = read_limited(b"a,b\n".chain(Exhausted), damaged).unwrap_err();
+    assert_eq!(why, "memory ran out after 4 bytes of it");
+}

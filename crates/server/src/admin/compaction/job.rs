@@ -74,7 +74,7 @@ pub(super) async fn compact(
     horizon: Position,
 ) -> Result<Progress> {
     let mut from = progress.last_read().map(|it| it.nth(1));
-    let mut scan = Scan::new(progress, horizon, &target.shared.scratch_dir);
+    let mut scan = Scan::new(progress, horizon, target.shared.scratch_dir.as_ref());
     while from <= Some(horizon) {
         let entries = target
             .call(|topic| ShardCall::read_compacted(topic, from))

@@ -149,7 +149,10 @@ impl Compactor {
             let topics = Vec::from_iter(self.finished.borrow().keys().cloned());
             for topic in topics {
                 let is_gone = match self.target(&topic).find().await {
-                    Ok(found) => !found.properties.contains_key(COMPACTION_SUBSCRIPTION),
+                    Ok(found) => !found
+                        .subscription_settings
+                        .properties
+                        .contains_key(COMPACTION_SUBSCRIPTION),
                     Err(error) => error.is_not_found(),
                 };
                 if is_gone {
@@ -161,7 +164,7 @@ impl Compactor {
 
     fn no_progress(&self) -> Progress {
         let scratch = self.tables.borrow().upgrade();
-        let scratch = scratch.unwrap_or_else(|| Scratch::new(&self.shared.scratch_dir));
+        let scratch = scratch.unwrap_or_else(|| Scratch::new(self.shared.scratch_dir.as_ref()));
         self.tables.replace(Arc::downgrade(&scratch));
         Progress::new(scratch)
     }
@@ -298,7 +301,13 @@ impl Drop for Job {
 }
 
 fn property<'a>(topic: &'a FoundTopic, name: &str) -> Option<&'a str> {
-    Some(topic.properties.get(COMPACTION_SUBSCRIPTION)?.get(name)?)
+    Some(
+        topic
+            .subscription_settings
+            .properties
+            .get(COMPACTION_SUBSCRIPTION)?
+            .get(name)?,
+    )
 }
 
 /// Returns the last entry that the topic's last job has covered, if that has finished.

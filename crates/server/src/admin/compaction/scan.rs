@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 use pelton_codec::Stored;
+use pelton_shard::AnchoredPath;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{AckSet, Run};
 
@@ -75,7 +75,7 @@ pub(super) struct Scan {
 }
 
 impl Scan {
-    pub(super) fn new(progress: Progress, horizon: Position, dir: &Path) -> Scan {
+    pub(super) fn new(progress: Progress, horizon: Position, dir: Option<&AnchoredPath>) -> Scan {
         let scratch = Scratch::new(dir);
         Scan {
             progress,

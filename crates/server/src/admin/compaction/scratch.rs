@@ -7,11 +7,11 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use pelton_shard::AnchoredPath;
 
 use super::record::{RECORD_BYTES, Record};
 
@@ -21,7 +21,8 @@ const BLOCK_BYTES: usize = BLOCK_RECORDS * RECORD_BYTES;
 
 /// A file without a name, so that a kill leaves nothing behind. The first write creates it.
 pub(super) struct Scratch {
-    dir: PathBuf,
+    /// `None` for the system's temporary directory.
+    dir: Option<AnchoredPath>,
     file: OnceLock<File>,
     end: AtomicU64,
     /// The offsets of dropped blocks.
@@ -36,9 +37,9 @@ pub(super) struct Block {
 }
 
 impl Scratch {
-    pub(super) fn new(dir: &Path) -> Arc<Scratch> {
+    pub(super) fn new(dir: Option<&AnchoredPath>) -> Arc<Scratch> {
         Arc::new(Scratch {
-            dir: dir.to_owned(),
+            dir: dir.cloned(),
             file: OnceLock::new(),
             end: AtomicU64::new(0),
             free: unbounded(),
@@ -62,7 +63,8 @@ impl Scratch {
         if let Some(file) = self.file.get() {
             return Ok(file);
         }
-        let file = tempfile::tempfile_in(&self.dir)?;
+        let file =
+            (self.dir.as_ref()).map_or_else(tempfile::tempfile, |it| it.create_unnamed_file())?;
         Ok(self.file.get_or_init(|| file))
     }
 }

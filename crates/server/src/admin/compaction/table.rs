@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn updates_of_any_size_remove_what_a_map_would() {
         let mut random = fastrand::Rng::with_seed(1);
-        let mut table = KeyTable::new(Scratch::new(&std::env::temp_dir()));
+        let mut table = KeyTable::new(Scratch::new(None));
         let (mut model, mut serials) = (BTreeMap::new(), 0..);
         for _ in 0..60 {
             let (mut records, mut superseded) = (Vec::new(), Vec::new());
@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn an_update_that_fits_in_memory_needs_no_disk() {
-        let mut table = KeyTable::new(Scratch::new(Path::new("/nonexistent")));
+        let missing = pelton_shard::AnchoredPath::of_file(Path::new("/nonexistent")).unwrap();
+        let mut table = KeyTable::new(Scratch::new(Some(&missing)));
         let records = [message(7, 1, 1, false), message(7, 2, 1, false)].concat();
         assert_eq!(update(&mut table, &records), [vec![records[0]], vec![]]);
         assert!(!table.is_complete());

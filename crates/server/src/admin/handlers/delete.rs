@@ -95,7 +95,10 @@ pub(in crate::admin) async fn subscription(sub: Subscription<'_>) -> Result {
         };
         return sub.topic.operate(operation).await;
     }
-    sub.call(SubscriptionOp::Delete).await
+    let (path, name) = (sub.topic.path.clone(), sub.name.clone());
+    let response = sub.call(SubscriptionOp::Delete).await?;
+    cx.catalog().forget_subscription(path, name).await??;
+    Ok(response)
 }
 
 /// Fails if the program that embeds the server has a producer or consumer attached. Those cannot be

@@ -1,6 +1,6 @@
 //! Reports why subscriptions are not receiving messages.
 
-use pelton_shard::broker::Explanation;
+use pelton_shard::broker::{Explanation, FastPath};
 use pelton_shard::cluster::ShardStatus;
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
@@ -12,7 +12,8 @@ use crate::admin::target::{Subscription, Topic};
 use crate::call::Visit;
 use crate::topic::TopicPath;
 
-/// Lists waiting subscriptions, optionally filtered by `topic` and `subscription`.
+/// Lists waiting subscriptions, optionally filtered by `topic` and `subscription`. For a topic, it also
+/// tells whether the messages of the library bypass the shard.
 pub(in crate::admin) async fn get(cx: &Context) -> Result {
     let name = cx.request().query("topic")?;
     let path = name.as_deref().map(TopicPath::parse).transpose()?;
@@ -31,7 +32,12 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
             .await?
             .concat();
     }
+    let mut fast_path = match &topic {
+        Some(topic) if is_served => fast_paths(topic).await?,
+        _ => Vec::new(),
+    };
     if let Some(name) = cx.request().query("subscription")? {
+        (fast_path.iter_mut()).for_each(|path| path.subscriptions.retain(|it| it.name == name));
         elsewhere.retain(|it| it["subscription"] == *name);
         waiting.retain(|it| it.subscription == name);
         if let Some(topic) = topic
@@ -46,6 +52,7 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     Ok(response::json(Report {
         now_unix_ms,
         waiting: (waiting, elsewhere),
+        fast_path: fast_path.iter().map(fast_path_json).collect(),
         logical_shards,
         node: ownership::status(cx).map(|it| it.node),
     }))
@@ -58,6 +65,8 @@ struct Report {
     /// Those of this server, and of the other logical shards of a spread topic.
     #[serde(serialize_with = "one_by_one")]
     waiting: (Vec<Explanation>, Vec<Value>),
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fast_path: Vec<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     logical_shards: Option<Vec<ShardStatus>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,5 +131,23 @@ fn to_json(explanation: &Explanation) -> Value {
             value["text"] = reason.why.to_string().into();
         }
     }
+    value
+}
+
+/// Returns the fast path of a topic, or of each of its partitions.
+async fn fast_paths(topic: &Topic<'_>) -> Result<Vec<FastPath>> {
+    let partitions = topic.partitions().await?;
+    let whole = partitions.is_empty().then_some(&topic.path);
+    let mut paths = Vec::new();
+    for TopicPath { name, .. } in partitions.iter().chain(whole) {
+        paths.extend(topic.cx.fast_path(name).await?);
+    }
+    Ok(paths)
+}
+
+/// Serializes a fast path, adding a readable `text`.
+fn fast_path_json(path: &FastPath) -> Value {
+    let mut value = json!(path);
+    value["text"] = path.to_string().into();
     value
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{entry, position};
 use crate::admin::call::call;
 use crate::admin::reader::Reader;
-use crate::admin::request::number;
+use crate::admin::request::{number, time};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 
@@ -29,7 +29,7 @@ pub(super) async fn last_id_of(topic: &Topic<'_>) -> Result<Value> {
 
 /// Responds with the id of the first entry that was stored at a time or later.
 pub(in crate::admin) async fn id_at(topic: Topic<'_>, unix_ms: &str) -> Result {
-    let reader = Reader::open(&topic, InitialPosition::Since(number(unix_ms)?)).await?;
+    let reader = Reader::open(&topic, InitialPosition::Since(time(unix_ms)?)).await?;
     let first = advance(reader.subscription(), None, 1).await?;
     let first = first.ok_or_else(no_message)?;
     Ok(response::json(message_id(&topic, Some(first), None)))

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::admin::request::number;
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::Topic;
-use crate::catalog::{StoredSchema, split_key_value};
+use crate::catalog::{Origin, StoredSchema, split_key_value};
 use crate::pulsar::count_partitions;
 use crate::state::Shared;
 use crate::topic::TopicPath;
@@ -35,7 +35,23 @@ pub(in crate::admin) async fn subject(shared: &Shared, persistent: TopicPath) ->
     Ok(persistent)
 }
 
-pub(in crate::admin) async fn resolve(Topic { cx, path }: Topic<'_>) -> Result<Topic<'_>> {
+/// Resolves the [`subject`] of a request. While the logical shard of the non-persistent topic is down,
+/// that is the persistent topic, which must not depend on another shard. The node has already waited for
+/// a takeover when it routed the request.
+pub(in crate::admin) async fn resolve(topic: Topic<'_>) -> Result<Topic<'_>> {
+    let (shared, other) = (topic.cx.shared(), format!("non-{}", topic.path.name));
+    if let Some(member) = shared.remote(&other)
+        && member.is_home(&topic.path.name)
+        && member.locate(member.home_of(&other), &other).is_err()
+    {
+        return Ok(topic);
+    }
+    resolve_exactly(topic).await
+}
+
+/// Like [`resolve`], but fails if the subject depends on a logical shard that is down. A deletion must
+/// not report that there is no schema while the non-persistent topic may have one.
+pub(in crate::admin) async fn resolve_exactly(Topic { cx, path }: Topic<'_>) -> Result<Topic<'_>> {
     let path = subject(cx.shared(), path).await?;
     match cx.shared().remote(&path.name) {
         Some(_) => Err(HttpError::unavailable(
@@ -89,7 +105,10 @@ pub(in crate::admin) async fn compatibility(Topic { cx, path }: Topic<'_>) -> Re
 
 pub(in crate::admin) async fn upload(Topic { cx, path }: Topic<'_>) -> Result {
     let schema = parse(cx.request().body(), &path)?;
-    let version = cx.catalog().register_schema(path, schema, true).await??;
+    let version = cx
+        .catalog()
+        .register_schema(path, schema, Origin::Upload)
+        .await?;
     // Pulsar nests the version in this response only.
     Ok(response::json(json!({ "version": { "version": version } })))
 }
@@ -117,7 +136,7 @@ fn describe(version: u64, schema: &StoredSchema) -> Value {
     json!({
         "version": version,
         "type": type_name(schema.schema_type()),
-        "timestamp": 0,
+        "timestamp": schema.registered_unix_ms,
         "data": pair.flatten().unwrap_or_else(|| text(&schema.data)),
         "properties": properties,
     })
@@ -165,6 +184,7 @@ fn parse(body: &[u8], topic: &TopicPath) -> Result<StoredSchema> {
         properties: properties
             .map(|(key, value)| (key.into(), value.into()))
             .collect(),
+        registered_unix_ms: 0,
     })
 }
 

@@ -136,7 +136,7 @@ pub(super) async fn topic(
     let subscriptions = topic.subscriptions.iter().map(|sub| {
         let reasons = reasons_of(&explanations, name, &sub.name);
         let mut value = subscription(measured, sub, reasons);
-        let properties = found.properties.get(&sub.name);
+        let properties = found.subscription_settings.properties.get(&sub.name);
         value["subscriptionProperties"] = properties.map_or_else(|| json!({}), |it| json!(it));
         let details = by_consumer(sub, reasons, &consumers);
         let to_json = |it: &ConsumerStats| consumer(measured, sub, it, &details[&it.id.slot]);

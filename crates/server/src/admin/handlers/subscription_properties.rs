@@ -23,8 +23,8 @@ pub(in crate::admin) async fn get(sub: Subscription<'_>) -> Result {
 pub(in crate::admin) async fn get_here(sub: &Subscription<'_>) -> Result<Vec<Properties>> {
     let mut all = Vec::new();
     for member in sub.members().await? {
-        let (_, mut found) = member.topic.find().await?;
-        all.push(found.properties.remove(&member.name).unwrap_or_default());
+        let mut settings = member.topic.find().await?.1.subscription_settings;
+        all.push(settings.properties.remove(&member.name).unwrap_or_default());
     }
     Ok(all)
 }

@@ -1,18 +1,19 @@
 //! Creates and pauses subscriptions, and moves their cursors.
 
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, InitialPosition, Resource, SeekTo, SkipTo, SubscriptionOp, check_name,
+    COMPACTION_SUBSCRIPTION, InitialPosition, Resource, SeekTo, SkipTo, SubscribeLimits,
+    SubscriptionOp, check_name,
 };
 
 use super::{partitions, position};
 use crate::admin::context::Context;
 use crate::admin::path::Dialect;
-use crate::admin::request::number;
+use crate::admin::request::{number, time};
 use crate::admin::response::{self, HttpError, Result};
 use crate::admin::target::{Subscription, Topic};
 use crate::call::{SubscriptionChange, Visit};
-use crate::catalog::Operation;
-use crate::topic::refuse_compaction;
+use crate::catalog::{Applicant, Operation};
+use crate::topic::{Role, refuse_compaction};
 
 pub(in crate::admin) async fn list(topic: Topic<'_>) -> Result {
     topic.subscription_names().await.map(response::json)
@@ -30,7 +31,7 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
     let is_at_an_end = matches!(initial, InitialPosition::Earliest | InitialPosition::Latest);
     if is_at_an_end && !topic.exists().await? {
         check_name(Resource::Subscription, &name)?;
-        auto_create(&topic).await?;
+        auto_create(&topic, &name).await?;
     }
     if topic.partition_count().await? > 0 {
         return create_on_partitions(topic, name, initial).await;
@@ -39,22 +40,46 @@ pub(in crate::admin) async fn create(Subscription { topic, name }: Subscription<
     if topic.subscription_names().await?.contains(&name) {
         return Err(HttpError::conflict(format!("subscription {name:?} exists")));
     }
-    let mut limits = topic
-        .cx
-        .catalog()
-        .subscribe_limits(&topic.path, None)
-        .await?;
-    limits.must_exist = false;
-    Subscription { topic, name }
+    let limits = operator_limits(&topic, &name).await?;
+    let (catalog, path) = (topic.cx.catalog(), topic.path.clone());
+    // First, because a new subscription could not be removed again without the risk of losing messages.
+    let is_declared = (catalog.declare_subscription(path.clone(), name.clone())).await??;
+    let sub = Subscription {
+        topic,
+        name: name.clone(),
+    };
+    let result = sub
         .call(SubscriptionOp::CreateWithin(initial, limits))
-        .await
+        .await;
+    if is_declared && result.is_err() {
+        catalog.forget_subscription(path, name).await??;
+    }
+    result
 }
 
-/// Creates a topic as a consumer would.
-async fn auto_create(topic: &Topic<'_>) -> Result<()> {
+/// Returns the limits of clients, except that an operator may always create a subscription.
+async fn operator_limits(Topic { cx, path }: &Topic<'_>, name: &str) -> Result<SubscribeLimits> {
+    let (limits, _) = cx.catalog().subscribe_limits(path, name, None).await?;
+    Ok(SubscribeLimits {
+        must_exist: false,
+        ..limits
+    })
+}
+
+/// Creates a topic as a consumer would, unless it could not have the subscription.
+async fn auto_create(topic: &Topic<'_>, subscription: &str) -> Result<()> {
     let (catalog, path) = (topic.cx.catalog(), &topic.path);
+    let limits = operator_limits(topic, subscription).await?;
+    limits.check_new_subscription(&path.name, subscription, 0)?;
     if partitions::auto_create(topic).await? == 0 {
-        catalog.admit(path.clone(), true, None).await??;
+        let applicant = Applicant {
+            role: Role::Consumer {
+                may_register: false,
+            },
+            schema: None,
+            subscription: None,
+        };
+        catalog.admit(path.clone(), true, applicant).await?;
         catalog.operate(path.clone(), Operation::Create).await??;
     }
     Ok(())
@@ -86,7 +111,7 @@ pub(in crate::admin) async fn set_paused(sub: Subscription<'_>, paused: bool) ->
 /// Seeks to a publish time, or without one to the position in the body.
 pub(in crate::admin) async fn seek(sub: Subscription<'_>, unix_ms: Option<&str>) -> Result {
     let to = match unix_ms {
-        Some(unix_ms) => InitialPosition::Since(number(unix_ms)?).into(),
+        Some(unix_ms) => InitialPosition::Since(time(unix_ms)?).into(),
         None => position::parse(sub.topic.cx.request().body(), &sub.topic.path)?,
     };
     let change = match to {

@@ -21,6 +21,7 @@ use super::meter::Meter;
 use super::notices::Notices;
 use super::position::{ack_set, position};
 use super::subscribe::{Opening, Subscription};
+use crate::catalog::SubscribeCharge;
 use crate::error::Refusal;
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Closing, Detach, Session};
@@ -45,6 +46,7 @@ pub(super) struct Consumer {
     subscription: Subscription,
     name: String,
     claim: Claim,
+    charge: SubscribeCharge,
     epoch: Epoch,
     drain: Drain,
     notices: Notices,
@@ -70,13 +72,14 @@ pub(super) struct Delivery {
 
 impl Consumer {
     pub(super) fn new(
-        opening: Opening,
+        mut opening: Opening,
         topic: Topic,
         handle: ConsumerHandle,
         now_ns: u64,
     ) -> Consumer {
         let mut epoch = Epoch::default();
         epoch.raise(opening.epoch);
+        opening.charge.confirm();
         Consumer {
             key: opening.key,
             handle,
@@ -90,6 +93,7 @@ impl Consumer {
             start_batch: opening.start_batch,
             name: opening.name,
             claim: opening.claim,
+            charge: opening.charge,
             epoch,
             notices: Notices::default(),
             meter: Meter::new(now_ns),
@@ -290,6 +294,8 @@ impl Consumer {
         self.epoch.advance(u64::MAX);
         session.out().revoke(self.key);
         if self.parked_ns.replace(now_ns).is_none() {
+            // The client may come back on another connection, where it counts as a new consumer.
+            self.charge.allow_return();
             session.send_close(self.key.into());
         }
     }
@@ -299,7 +305,13 @@ impl Consumer {
         self.epoch.raise(epoch);
         if self.parked_ns.take().is_some() {
             self.notices.reset();
+            self.forgo_return();
         }
+    }
+
+    /// Withdraws the free subscribe that a seek has granted, because the client has no more need of it.
+    pub(super) fn forgo_return(&mut self) {
+        self.charge.withdraw_return();
     }
 
     pub(super) fn is_parked(&self) -> bool {
@@ -371,7 +383,8 @@ impl Consumer {
     }
 
     /// Sends the close for a client that has gone. The claim lasts until the reply.
-    pub(super) fn abandon(self) -> impl Future<Output = ()> {
+    pub(super) fn abandon(mut self) -> impl Future<Output = ()> {
+        self.forgo_return();
         let (reply, claim) = (self.call(self.handle.close_request()), self.claim);
         async move {
             let _ = reply.await;
@@ -380,10 +393,16 @@ impl Consumer {
     }
 
     pub(super) fn detach(
-        self,
+        mut self,
         closing: Closing,
         session: &mut Session,
     ) -> impl Future<Output = Detach> + use<> {
+        match closing {
+            // A parked consumer has been granted its return already.
+            Closing::Server | Closing::Moved if !self.is_parked() => self.charge.allow_return(),
+            Closing::Client(_) => self.forgo_return(),
+            _ => {}
+        }
         // No message may follow the close, and the shard takes back what is not acked.
         session.out().revoke(self.key);
         let detach = Detach {

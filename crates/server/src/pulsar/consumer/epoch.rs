@@ -15,7 +15,8 @@ pub(super) struct Epoch {
 
 impl Epoch {
     pub(super) fn raise(&mut self, epoch: Option<u64>) {
-        self.current = self.current.max(epoch);
+        // Java's client has -1 for no epoch, which the unsigned field would make the highest.
+        self.current = self.current.max(epoch.filter(|it| it.cast_signed() >= 0));
     }
 
     pub(super) fn begin_rewind(&mut self) {
@@ -60,6 +61,7 @@ mod tests {
         assert!(!epoch.is_rewinding());
         assert_eq!([4, 5].map(|count| epoch.advance(count)), [None, Some(2)]);
         epoch.raise(Some(1));
+        epoch.raise(Some((-1_i64).cast_unsigned()));
         assert_eq!(epoch.advance(6), Some(2));
     }
 }

@@ -31,12 +31,13 @@ use super::context::Context;
 use super::endpoints::Endpoints;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call};
-use super::topic::{OpenOptions, Topic, declared_schema};
+use super::topic::{CheckedSchema, Topic, declared_schema};
 use crate::auth::Right;
+use crate::catalog::Applicant;
 use crate::error::Refusal;
 use crate::registry::{Claim, ConsumerKey, OwnerRequest};
-use crate::state::count;
-use crate::topic::Role;
+use crate::state::{Shared, count};
+use crate::topic::{Role, TopicPath};
 use acks::AckReceipt;
 use attached::{Consumer, Delivery};
 use drain::Action;
@@ -82,7 +83,7 @@ struct Unsubscribing {
 /// The result of a request. A leading `u64` is the client's request id.
 enum Event {
     Probed(Probed),
-    TopicOpened(Box<Opening>, Result<Topic, Refusal>),
+    TopicOpened(Box<Opening>, Result<(Topic, CheckedSchema), Refusal>),
     Attached(Box<Attaching>, Result<ConsumerId, Refusal>),
     Detached(Detach),
     Acked(Rc<AckReceipt>),
@@ -293,16 +294,19 @@ impl Consumers {
         }
         // The first schema decides what producers may send, so the right to consume is not enough.
         let write_access = session.authorize(&path.name, &[Right::Produce, Right::Admin], cx);
-        let options = OpenOptions {
+        let may_create = command.force_topic_creation();
+        let applicant = Applicant {
             schema: declared_schema(command.schema),
-            may_create: command.force_topic_creation(),
+            subscription: None,
             role: Role::Consumer {
                 may_register: write_access.is_ok(),
             },
         };
         let (shared, host) = (Arc::clone(&cx.shared), session.peer().ip());
         self.tasks.start(async move {
-            let result = opening.open_topic(&shared, &path, options, host).await;
+            let result = opening
+                .open_topic(&shared, &path, may_create, applicant, host)
+                .await;
             Event::TopicOpened(Box::new(opening), result)
         });
         Ok(())
@@ -320,7 +324,7 @@ impl Consumers {
         }
     }
 
-    fn attach(&mut self, mut opening: Opening, topic: Topic) {
+    fn attach(&mut self, mut opening: Opening, topic: Topic, schema: CheckedSchema, cx: &Context) {
         let (handle, account, ports) = UnattachedConsumer::new(RING_RUNS, 0);
         let request = opening.attach_request(topic.id(), account);
         let reply = call(topic.shard(), ShardCall::subscribe(request, ports));
@@ -329,8 +333,17 @@ impl Consumers {
             topic,
             handle,
         });
-        self.tasks
-            .push(async { Event::Attached(attaching, reply.await) });
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.push(async move {
+            let mut reply = reply.await;
+            if let Ok(consumer) = reply
+                && let Err(refusal) = schema.register(&shared).await
+            {
+                close_unanswered(&shared, &attaching.topic, consumer).await;
+                reply = Err(refusal);
+            }
+            Event::Attached(attaching, reply)
+        });
     }
 
     fn on_attached(
@@ -442,6 +455,9 @@ impl Consumers {
         }
         let Subscription { topic, name, .. } = &subscription;
         let fence = has_others.then(|| cx.shared.registry.fence(topic.name(), Some(name)));
+        if let Some(consumer) = self.open.get_mut(&key) {
+            consumer.forgo_return();
+        }
         self.detach(key, Closing::Quiet, session);
         self.closed.remove(key);
         self.continue_unsubscribe(
@@ -470,8 +486,17 @@ impl Consumers {
         }
         let request = Request::Subscription(topic.id(), name.clone(), SubscriptionOp::Delete);
         let reply = call(topic.shard(), request);
-        self.tasks
-            .push(async { Event::Unsubscribed(state, reply.await) });
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.push(async move {
+            let Subscription { topic, name, .. } = &state.subscription;
+            let deleted = async {
+                let (reply, path) = (reply.await?, TopicPath::parse(topic.name())?);
+                (shared.catalog.forget_subscription(path, name.clone())).await??;
+                Ok::<_, Refusal>(reply)
+            };
+            let result = deleted.await;
+            Event::Unsubscribed(state, result)
+        });
     }
 
     /// Applies the results of finished requests, and returns their number.
@@ -488,7 +513,9 @@ impl Consumers {
         let now_ns = cx.now.mono_ns;
         match event {
             Event::Probed(probed) => self.on_probed(&probed, session, cx),
-            Event::TopicOpened(opening, Ok(topic)) => self.attach(*opening, topic),
+            Event::TopicOpened(opening, Ok((topic, schema))) => {
+                self.attach(*opening, topic, schema, cx)
+            }
             Event::TopicOpened(opening, Err(refusal)) => {
                 session.refuse_open(opening.key, opening.request_id, &refusal)
             }
@@ -666,8 +693,7 @@ impl Consumers {
             cx.spawn_cleanup(async move {
                 // `attaching` holds the claim until the shard has replied.
                 if let Event::Attached(attaching, Ok(consumer)) = task.await {
-                    let close = Request::Consumer(consumer, ConsumerOp::Close);
-                    let _ = call(shared.owner(attaching.topic.name()), close).await;
+                    close_unanswered(&shared, &attaching.topic, consumer).await;
                 }
             });
         }
@@ -677,6 +703,12 @@ impl Consumers {
         let found = self.open.iter().filter(|(_, it)| predicate(it));
         found.map(|(key, _)| key).collect()
     }
+}
+
+/// Detaches a consumer whose client has not been told that it is open.
+async fn close_unanswered(shared: &Shared, topic: &Topic, consumer: ConsumerId) {
+    let close = Request::Consumer(consumer, ConsumerOp::Close);
+    let _ = call(shared.owner(topic.name()), close).await;
 }
 
 /// Sends a request that the shard handles after the consumer's queued acks.

@@ -2,8 +2,8 @@
 
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, SeekTo};
+use pelton_wire::MessageId;
 use pelton_wire::commands::Seek;
-use pelton_wire::{MessageId, NO_ID};
 
 pub(super) fn position(id: &MessageId<'_>) -> Position {
     Position {
@@ -21,9 +21,12 @@ pub(super) fn ack_set(id: &MessageId<'_>) -> Box<[u64]> {
 pub(super) fn start_at(id: &MessageId<'_>) -> InitialPosition {
     // The id of a chunked message is that of its last chunk.
     let id = &id.first_chunk_message_id.into_iter().next().unwrap_or(*id);
+    // The protocol declares both parts as unsigned, but clients hold them in signed integers.
     match (id.ledger_id, id.entry_id) {
-        (NO_ID, _) => InitialPosition::Earliest,
-        (ledger, NO_ID) => InitialPosition::At(Position { ledger, entry: 0 }),
+        (ledger, _) if ledger.cast_signed() < 0 => InitialPosition::Earliest,
+        (ledger, entry) if entry.cast_signed() < 0 => {
+            InitialPosition::At(Position { ledger, entry: 0 })
+        }
         ids if ids == (MessageId::LATEST.ledger_id, MessageId::LATEST.entry_id) => {
             InitialPosition::Latest
         }
@@ -33,7 +36,9 @@ pub(super) fn start_at(id: &MessageId<'_>) -> InitialPosition {
 
 pub(super) fn seek_target(seek: &Seek<'_>) -> Option<SeekTo> {
     let Some(id) = &seek.message_id else {
-        return Some(InitialPosition::Since(seek.message_publish_time?).into());
+        // Clients send a time before 1970 as a negative number in the unsigned field.
+        let unix_ms = seek.message_publish_time?.cast_signed().max(0);
+        return Some(InitialPosition::Since(unix_ms.cast_unsigned()).into());
     };
     let still = ack_set(id);
     let index = id.batch_index.unwrap_or(0).max(0).cast_unsigned();

@@ -3,26 +3,25 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use pelton_shard::ShardCall;
 use pelton_shard::broker::flow::Account;
-use pelton_shard::broker::keys::{KeyRange, Murmur3, murmur3_32};
+use pelton_shard::broker::keys::{KeyRange, Murmur3, Owners, Sticky, murmur3_32};
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{
-    self, InitialPosition, KeyShared, SubscribeLimits, SubscriptionKind, TopicId,
+    self, InitialPosition, KeyShared, RequestError, SubscribeLimits, SubscriptionKind, TopicId,
 };
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, KeySharedMode, SubType, Subscribe};
 
 use super::position::{position, start_at};
-use crate::catalog::Subscriber;
+use crate::catalog::{Applicant, SubscribeCharge, Subscriber};
 use crate::error::Refusal;
 use crate::properties::{self, Properties};
 use crate::pulsar::context::Context;
 use crate::pulsar::session::{Session, check_name_length};
-use crate::pulsar::topic::{OpenOptions, Topic};
+use crate::pulsar::topic::{CheckedSchema, Topic};
 use crate::registry::{Claim, ConsumerKey, Registration};
 use crate::state::Shared;
-use crate::topic::{Role, TopicPath, check_subscription_name};
+use crate::topic::{TopicPath, check_subscription_name};
 
 /// The subscription of an attached consumer.
 #[derive(Clone)]
@@ -50,6 +49,7 @@ pub(super) struct Opening {
     pub(super) epoch: Option<u64>,
     /// The entry of the start id, if that id has a batch index.
     pub(super) start_batch: Option<Position>,
+    pub(super) charge: SubscribeCharge,
     is_durable: bool,
     is_persistent: bool,
     initial: InitialPosition,
@@ -101,13 +101,14 @@ impl Opening {
             start_batch: (command.start_message_id.as_ref())
                 .filter(|id| id.batch_index >= Some(0))
                 .map(position),
+            charge: SubscribeCharge::default(),
             is_durable: command.durable(),
             is_persistent: path.persistent,
             initial: initial_position(command, cx.now.wall_ms),
             priority_level: command.priority_level(),
             failover_rank: (kind == SubscriptionKind::Failover)
                 .then(|| failover_rank(path, command.name().unwrap_or(""))),
-            key_shared: key_shared(command)?,
+            key_shared: key_shared(command, path)?,
             read_compacted: command.read_compacted(),
             properties: properties::decode("subscription", command.subscription_properties),
             limits: SubscribeLimits::default(),
@@ -120,35 +121,22 @@ impl Opening {
         &mut self,
         shared: &Shared,
         path: &TopicPath,
-        mut options: OpenOptions,
+        may_create: bool,
+        mut applicant: Applicant,
         host: IpAddr,
-    ) -> Result<Topic, Refusal> {
+    ) -> Result<(Topic, CheckedSchema), Refusal> {
         let subscriber = Subscriber {
             host,
             name: self.name.clone(),
             id: self.key.0,
-            moves: shared.router.moves_of(&path.name),
         };
-        self.limits = shared
+        (self.limits, self.charge) = shared
             .catalog
-            .subscribe_limits(path, Some(subscriber))
+            .subscribe_limits(path, self.claim.name(), Some(subscriber))
             .await?;
         self.limits.must_exist &= self.is_durable;
-        // A consumer that the shard is going to refuse must not leave its schema behind.
-        if self.limits.must_exist && options.schema.is_some() {
-            let find = ShardCall::find_topic(path.name.clone());
-            let found = shared.owner(&path.name).call(find).await;
-            if !found.is_ok_and(|it| {
-                it.subscriptions
-                    .iter()
-                    .any(|name| name == self.claim.name())
-            }) {
-                options.role = Role::Consumer {
-                    may_register: false,
-                };
-            }
-        }
-        Ok(Topic::open(shared, path, options).await?.0)
+        applicant.subscription = Some((self.claim.name().to_owned(), self.limits));
+        Topic::open(shared, path, may_create, applicant).await
     }
 
     pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> broker::Subscribe {
@@ -157,6 +145,7 @@ impl Opening {
             subscription: self.claim.name().to_owned(),
             kind: self.kind,
             initial: self.initial,
+            on_gap: broker::OnGap::Warn,
             durable: self.is_durable,
             consumer: self.name.clone(),
             priority_level: self.priority_level,
@@ -204,9 +193,9 @@ fn failover_rank(topic: &TopicPath, consumer: &str) -> u64 {
 }
 
 fn initial_position(command: &Subscribe<'_>, now_ms: u64) -> InitialPosition {
-    let rollback_ms = command
-        .start_message_rollback_duration_sec()
-        .saturating_mul(1_000);
+    // The field is unsigned, but clients send signed values. As in Pulsar, a negative one is ignored.
+    let rollback_s = command.start_message_rollback_duration_sec().cast_signed();
+    let rollback_ms = rollback_s.max(0).cast_unsigned().saturating_mul(1_000);
     match (&command.start_message_id, command.initial_position) {
         _ if rollback_ms > 0 => InitialPosition::Since(now_ms.saturating_sub(rollback_ms)),
         (Some(id), _) if !command.durable() => start_at(id),
@@ -215,7 +204,7 @@ fn initial_position(command: &Subscribe<'_>, now_ms: u64) -> InitialPosition {
     }
 }
 
-fn key_shared(command: &Subscribe<'_>) -> Result<KeyShared, Refusal> {
+fn key_shared(command: &Subscribe<'_>, path: &TopicPath) -> Result<KeyShared, Refusal> {
     let Some(meta) = &command.key_shared_meta else {
         return Ok(KeyShared::default());
     };
@@ -230,10 +219,22 @@ fn key_shared(command: &Subscribe<'_>) -> Result<KeyShared, Refusal> {
         SubType::KeyShared if is_sticky && ranges.is_empty() => {
             Err(refusal("a sticky consumer needs at least one range"))
         }
-        SubType::KeyShared if is_sticky || ranges.is_empty() => Ok(KeyShared {
-            ranges,
-            allow_out_of_order_delivery: meta.allow_out_of_order_delivery(),
-        }),
+        SubType::KeyShared if is_sticky || ranges.is_empty() => {
+            // The shard would find ranges that overlap each other only after the topic is created.
+            if is_sticky && let Err(why) = Owners::Sticky(Sticky::default()).join(0, "", &ranges) {
+                let (topic, subscription) = (path.name.clone(), command.subscription.to_owned());
+                return Err(RequestError::KeyRanges {
+                    topic,
+                    subscription,
+                    why,
+                }
+                .into());
+            }
+            Ok(KeyShared {
+                ranges,
+                allow_out_of_order_delivery: meta.allow_out_of_order_delivery(),
+            })
+        }
         SubType::Exclusive if !command.durable() => Ok(KeyShared {
             ranges,
             ..KeyShared::default()

@@ -3,6 +3,7 @@
 //! A message names its schema by a version, which a consumer looks up on the topic that it reads.
 
 use crate::call::Call;
+use crate::catalog::Origin;
 use crate::error::Refusal;
 use crate::state::Shared;
 use crate::topic::TopicPath;
@@ -29,7 +30,12 @@ pub(super) async fn import_schema(
             let call = Call::ImportSchema { topic, schema };
             member.call(shard, &call).await?
         }
-        None => shared.catalog.import_schema(to, schema).await??,
+        None => {
+            (shared
+                .catalog
+                .register_schema(to, schema, Origin::DeadLetter))
+            .await?
+        }
     };
     Ok(Some(version))
 }

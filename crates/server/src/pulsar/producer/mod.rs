@@ -1,5 +1,6 @@
 //! The producers of a connection: PRODUCER, SEND and CLOSE_PRODUCER.
 
+mod admission;
 mod chunk_names;
 mod open;
 mod overflow;
@@ -11,11 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_shard::broker::{
-    InitialPosition, OpenedProducer, ProducerAccess, Request, RequestError, SubscriptionOp, TopicOp,
-};
+use pelton_shard::broker::{OpenedProducer, ProducerAccess, ProducerId, Request, TopicOp};
 use pelton_shard::memory::{Borrower, Purpose};
-use pelton_shard::{CallError, ProducerHandle, ShardCall, UnattachedProducer};
+use pelton_shard::{ProducerHandle, ShardCall, UnattachedProducer};
 use pelton_wire::ServerError;
 use pelton_wire::commands::{self, CloseProducer, Command, Send};
 
@@ -25,14 +24,15 @@ use super::context::Context;
 use super::endpoints::Endpoints;
 use super::session::{Closing, Detach, Probed, Recent, Session};
 use super::tasks::{Pass, Tasks, call};
-use super::topic::{OpenOptions, Topic, check_schemaless, declared_schema};
+use super::topic::{Topic, declared_schema};
 use super::transport::Outbox;
 use crate::auth::Right;
 use crate::catalog::ProducerPermit;
 use crate::error::Refusal;
 use crate::registry::{Claim, ProducerKey};
 use crate::state::Shared;
-use crate::topic::{Role, TopicPath, check_subscription_name};
+use crate::topic::check_subscription_name;
+use admission::{Admitted, admit};
 use chunk_names::ChunkNames;
 use open::{OpenResponse, Opening};
 use overflow::Overflow;
@@ -86,23 +86,20 @@ struct Producer {
     response: OpenResponse,
 }
 
-/// A topic that has accepted a producer's schema, and has room for the producer.
-struct Admitted {
-    topic: Topic,
-    schema_version: Option<u64>,
-    permit: ProducerPermit,
-}
-
 struct Attaching {
     opening: Opening,
-    admitted: Admitted,
+    topic: Topic,
+    permit: ProducerPermit,
     handle: UnattachedProducer,
 }
 
+/// A producer that the shard has attached, and the version of its schema.
+type Opened = (OpenedProducer, Option<u64>);
+
 enum Event {
     Probed(Probed),
-    TopicOpened(Opening, Result<Admitted, Refusal>),
-    Attached(Box<Attaching>, Result<OpenedProducer, Refusal>),
+    TopicOpened(Opening, Result<Box<Admitted>, Refusal>),
+    Attached(Box<Attaching>, Result<Opened, Refusal>),
     Detached(Detach),
 }
 
@@ -337,15 +334,11 @@ impl Producers {
             let text = format!("Producer with name '{name}' is already connected to topic");
             return Err(Refusal::new(ServerError::ProducerBusy, text));
         }
-        let options = OpenOptions {
-            schema: declared_schema(command.schema),
-            may_create: true,
-            role: Role::Producer,
-        };
-        let shared = Arc::clone(&cx.shared);
+        let (shared, schema) = (Arc::clone(&cx.shared), declared_schema(command.schema));
         let subscription = command.initial_subscription().map(str::to_owned);
         self.tasks.start(async move {
-            Event::TopicOpened(opening, admit(&shared, path, options, subscription).await)
+            let admitted = admit(&shared, path, schema, subscription).await;
+            Event::TopicOpened(opening, admitted.map(Box::new))
         });
         Ok(())
     }
@@ -358,7 +351,7 @@ impl Producers {
             match event {
                 Event::Probed(probed) => self.on_probed(&probed, session, cx),
                 Event::TopicOpened(opening, Ok(admitted)) => {
-                    self.attach(opening, admitted, session)
+                    self.attach(opening, *admitted, session, cx)
                 }
                 Event::TopicOpened(opening, Err(refusal)) => {
                     session.refuse_open(opening.key, opening.request_id, &refusal)
@@ -384,9 +377,20 @@ impl Producers {
         }
     }
 
-    fn attach(&mut self, opening: Opening, admitted: Admitted, session: &mut Session) {
-        let topic = &admitted.topic;
+    fn attach(
+        &mut self,
+        opening: Opening,
+        admitted: Admitted,
+        session: &mut Session,
+        cx: &Context,
+    ) {
+        let Admitted {
+            topic,
+            permit,
+            mut effects,
+        } = admitted;
         if opening.access == ProducerAccess::WaitForExclusive {
+            effects.prepare_to_wait();
             // A second response follows when access is granted.
             let name = opening.claim.name().to_owned();
             OpenResponse::default().send(opening.request_id, &name, session);
@@ -397,24 +401,36 @@ impl Producers {
         let reply = call(topic.shard(), open);
         let attaching = Box::new(Attaching {
             opening,
-            admitted,
+            topic,
+            permit,
             handle,
         });
-        self.tasks
-            .push(async { Event::Attached(attaching, reply.await) });
+        let shared = Arc::clone(&cx.shared);
+        self.tasks.push(async move {
+            let opened = async {
+                let opened = reply.await?;
+                let version = effects.apply(&shared, &attaching.topic).await;
+                if version.is_err() {
+                    close_unanswered(&shared, &attaching.topic, opened.id).await;
+                }
+                Ok((opened, version?))
+            };
+            let result = opened.await;
+            Event::Attached(attaching, result)
+        });
     }
 
     fn on_attached(
         &mut self,
         attaching: Attaching,
-        result: Result<OpenedProducer, Refusal>,
+        result: Result<Opened, Refusal>,
         session: &mut Session,
         cx: &Context,
     ) {
-        let (opening, mut topic) = (attaching.opening, attaching.admitted.topic);
+        let (opening, mut topic) = (attaching.opening, attaching.topic);
         let (key, request_id) = (opening.key, opening.request_id);
         self.queued.remove(&key);
-        let opened = match result {
+        let (opened, schema_version) = match result {
             Ok(opened) => opened,
             Err(refusal) => return session.refuse_open(key, request_id, &refusal),
         };
@@ -428,11 +444,11 @@ impl Producers {
             closing: None,
             topic,
             claim: opening.claim,
-            permit: attaching.admitted.permit,
+            permit: attaching.permit,
             access: opening.access,
             response: OpenResponse {
                 is_ready: true,
-                schema_version: attaching.admitted.schema_version,
+                schema_version,
                 topic_epoch: opened.topic_epoch,
                 last_sequence: opened.last_sequence,
             },
@@ -532,11 +548,8 @@ impl Producers {
             let shared = Arc::clone(&cx.shared);
             cx.spawn_cleanup(async move {
                 // `attaching` holds the name until the shard has replied.
-                if let Event::Attached(attaching, Ok(opened)) = task.await {
-                    let close = Request::CloseProducer {
-                        producer: opened.id,
-                    };
-                    let _ = call(shared.owner(attaching.admitted.topic.name()), close).await;
+                if let Event::Attached(attaching, Ok((opened, _))) = task.await {
+                    close_unanswered(&shared, &attaching.topic, opened.id).await;
                 }
             });
         }
@@ -573,51 +586,13 @@ impl Producer {
     }
 }
 
-async fn admit(
-    shared: &Shared,
-    path: TopicPath,
-    options: OpenOptions,
-    initial_subscription: Option<String>,
-) -> Result<Admitted, Refusal> {
-    if options.schema.is_none() {
-        check_schemaless(shared, &path).await?;
-    }
-    let (topic, schema_version) = Topic::open(shared, &path, options).await?;
-    let (permit, verdict) = shared.catalog.admit_producer(path.clone());
-    if let Some(verdict) = verdict {
-        verdict.await??;
-    }
-    if let Some(name) = initial_subscription {
-        create_subscription(shared, &path, &topic, name).await?;
-    }
-    Ok(Admitted {
-        topic,
-        schema_version,
-        permit,
-    })
-}
-
-/// Creates a durable subscription unless it exists. Dead-letter producers ask for one so that their
-/// messages are retained. Fails only if a policy forbids it.
-async fn create_subscription(
-    shared: &Shared,
-    path: &TopicPath,
-    topic: &Topic,
-    name: String,
-) -> Result<(), Refusal> {
-    let limits = shared.catalog.subscribe_limits(path, None).await?;
-    let create = SubscriptionOp::CreateWithin(InitialPosition::Earliest, limits);
-    let request = Request::Subscription(topic.id(), name, create);
-    match topic.shard().call(request).await {
-        Err(CallError::Refused(
-            error @ (RequestError::MustExist { .. }
-            | RequestError::SubscriptionLimit { .. }
-            | RequestError::NotPossible { .. }),
-        )) if limits != Default::default() => Err(Refusal::not_allowed(format!(
-            "cannot create the initial subscription: {error}"
-        ))),
-        _ => Ok(()),
-    }
+/// Detaches a producer whose client has not been told that it is open.
+async fn close_unanswered(shared: &Shared, topic: &Topic, producer: ProducerId) {
+    let _ = call(
+        shared.owner(topic.name()),
+        Request::CloseProducer { producer },
+    )
+    .await;
 }
 
 /// Removes a producer from the queue for exclusive access, which fails its attach request.

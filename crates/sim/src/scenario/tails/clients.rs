@@ -1,35 +1,26 @@
-//! Producers and consumers that work without the shard, as the library's handles do.
+//! Consumers that work without the shard, as the library's handles do.
 //! They only set flags for the shard, which sees those in a later turn.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Wake, Waker};
 
-use pelton_broker::flow::{Counted, Grant, Granter};
-use pelton_broker::storage::{Appender, LeaseReader, PlainEntry, Taken};
-use pelton_broker::{ConsumerId, ProducerId};
+use pelton_broker::flow::{Counted, Filter, Grant, Granter};
+use pelton_broker::storage::{LeaseReader, Taken};
+use pelton_broker::{ConsumerId, Now};
 
 use super::World;
-use super::rules::{State, body};
+use super::rules::State;
+use super::rules::order::Member;
 use crate::check::{Check, Violation, ensure};
 use crate::driver::{DeliveredEntry, Delivery};
-
-#[derive(Debug)]
-pub(super) struct Producer {
-    pub(super) id: ProducerId,
-    pub(super) appender: Appender,
-    /// The ordinals of the entries that went through the ring, by sequence.
-    pub(super) pushed: Vec<usize>,
-    pub(super) receipts: usize,
-    pub(super) has_appended: bool,
-}
 
 #[derive(Debug)]
 pub(super) struct Consumer {
     pub(super) id: ConsumerId,
     pub(super) sub: usize,
+    pub(super) priority: i32,
     pub(super) granter: Granter,
     pub(super) accepts_leases: bool,
     /// Whether it grants what it has received.
@@ -38,7 +29,6 @@ pub(super) struct Consumer {
     pub(super) delivered: u64,
     pub(super) ring: VecDeque<Arrival>,
     pub(super) lease: Option<LeaseReader>,
-    pub(super) reached_limit: Option<u64>,
     pub(super) received: VecDeque<usize>,
     pub(super) sleep: Arc<Sleep>,
     pub(super) has_granted: bool,
@@ -86,12 +76,11 @@ impl Consumer {
         self.sleep.set(false);
     }
 
-    fn take_leased(&mut self, will_sleep: bool) -> Option<Delivery> {
+    fn take_leased(&mut self, will_sleep: bool, now: Now) -> Option<Delivery> {
         let reader = self.lease.as_mut()?;
-        let limit = reader.lease().limit();
-        let headroom = limit.saturating_sub(self.granter.received_total());
-        let permits = headroom.min(self.granter.outstanding().max(0).cast_unsigned());
-        match reader.take(permits as u32, will_sleep) {
+        let taken = reader.take(&self.granter, will_sleep, || (now.mono_ns, now.wall_ms));
+        self.has_granted |= reader.take_notice();
+        match taken {
             Taken::Run(run) => {
                 let slots = run.first_slot..run.first_slot + run.count;
                 let entries = slots.map(|slot| DeliveredEntry::at(reader.block(), slot));
@@ -104,9 +93,6 @@ impl Consumer {
                     still: None,
                 });
             }
-            Taken::Nothing if headroom == 0 => {
-                self.has_granted |= self.reached_limit.replace(limit) != Some(limit);
-            }
             Taken::Nothing => {}
             Taken::Revoked => self.lease = None,
         }
@@ -115,49 +101,45 @@ impl Consumer {
 }
 
 impl World {
-    /// Appends an entry directly, and returns whether the tail took it. The producer is preempted by
-    /// `meanwhile` while it writes the record, and afterwards until [`World::wake_readers`].
-    pub(super) fn append(
-        &mut self,
-        at: usize,
-        (messages, bytes): (u32, usize),
-        meanwhile: Option<fn(&mut World) -> Check>,
-    ) -> Result<bool, Violation> {
-        let entry = PlainEntry {
-            bytes,
-            messages,
-            publish_ms: self.now.wall_ms,
-            arrived_ns: self.now.mono_ns,
-            appended_ns: self.now.mono_ns,
-            ..PlainEntry::default()
+    /// Describes the consumers of a subscription to the model.
+    pub(super) fn members(&self, sub: usize) -> Vec<Member> {
+        let member = |it: &Consumer| Member {
+            slot: it.id.slot as usize,
+            priority: it.priority,
+            permits: it.permits(),
+            is_known: !it.has_granted && !it.has_acked,
+            is_idle: it.sleep.is_set(),
         };
-        let idle = Appender::new(Arc::clone(self.producers[at].appender.tail()));
-        let mut appender = std::mem::replace(&mut self.producers[at].appender, idle);
-        let state = RefCell::new((&mut *self, meanwhile, Ok(())));
-        let position = appender.append(&entry, |to| {
-            let (world, meanwhile, result) = &mut *state.borrow_mut();
-            if let Some(meanwhile) = meanwhile.take() {
-                *result = meanwhile(world);
-            }
-            to.copy_from_slice(&body(world.model.entries.len(), bytes));
-        });
-        state.into_inner().2?;
-        self.producers[at].appender = appender;
-        let Some(position) = position else {
-            return Ok(false);
-        };
-        let ordinal = self.model.entries.len();
-        ensure("tail closed", !self.model.forbids_appends(), || {
-            format!("entry {ordinal} has bypassed the checks")
-        })?;
-        self.model.check_position(ordinal, position)?;
-        self.accept(messages, bytes, true);
-        Ok(true)
+        self.consumers_of(sub).map(member).collect()
     }
 
-    pub(super) fn wake_readers(&mut self, at: usize) {
-        let producer = &mut self.producers[at];
-        producer.has_appended |= producer.appender.wake();
+    /// Checks a run that a pass has delivered or a consumer has taken, and charges its permits.
+    pub(super) fn deliver(&mut self, run: &Delivery) -> Check {
+        let at = run.consumer.slot as usize;
+        let sub = self.consumer(at).sub;
+        self.model.deliver(sub, run, &self.members(sub))?;
+        self.consumer(at).delivered += u64::from(run.messages);
+        Ok(())
+    }
+
+    pub(super) fn consumer(&mut self, at: usize) -> &mut Consumer {
+        self.consumers[at].as_mut().expect("it is attached")
+    }
+
+    fn count_taken(&mut self, at: usize, entries: u64) {
+        let reader = self.consumers[at].as_ref().and_then(|it| it.lease.as_ref());
+        let (rules, totals) = (
+            reader.expect("it has a lease").lease().rules(),
+            &mut self.totals,
+        );
+        totals.leased += entries;
+        totals.rated += entries * u64::from(rules.is_rated);
+        totals.timed += entries * u64::from(rules.max_age_ms.is_some());
+        match rules.filter {
+            Filter::All => {}
+            Filter::Turn { .. } => totals.taken_by_turn += entries,
+            Filter::Hashes(_) => totals.taken_by_key += entries,
+        }
     }
 
     /// Receives one run. Returns `false` if there is none.
@@ -168,13 +150,9 @@ impl World {
         consumer.sleep.set(false);
         let run = loop {
             let had_lease = consumer.lease.is_some();
-            if let Some(run) = consumer.take_leased(will_sleep) {
-                ensure("rate limit", !self.model.is_rate_limited(), || {
-                    format!("consumer {at} has taken entries without tokens")
-                })?;
-                self.model.deliver(consumer.sub, &run, consumer.permits())?;
-                consumer.delivered += u64::from(run.messages);
-                self.totals.leased += run.entries.len() as u64;
+            if let Some(run) = consumer.take_leased(will_sleep, self.now) {
+                self.deliver(&run)?;
+                self.count_taken(at, run.entries.len() as u64);
                 break run;
             }
             self.totals.revocations += u64::from(had_lease && consumer.lease.is_none());
@@ -182,7 +160,7 @@ impl World {
                 Some(Arrival::Run(run)) => break run,
                 Some(Arrival::Lease(reader)) => {
                     (reader.lease()).set_waker(Waker::from(Arc::clone(&consumer.sleep)));
-                    (consumer.lease, consumer.reached_limit) = (Some(reader), None);
+                    consumer.lease = Some(reader);
                 }
                 None => {
                     consumer.granter.ask();
@@ -192,6 +170,7 @@ impl World {
             }
         };
         self.totals.delivered += run.entries.len() as u64;
+        let consumer = self.consumer(at);
         consumer.granter.received(run.messages);
         let ordinals = run.first_ordinal as usize..;
         consumer.received.extend(ordinals.take(run.entries.len()));

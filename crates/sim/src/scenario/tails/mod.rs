@@ -4,27 +4,36 @@
 //! Steps that this scenario has no other use for, such as disk completions, make a consumer receive.
 
 mod clients;
+mod entry;
+mod expiry;
+mod habits;
+mod pace;
 mod requests;
 mod rules;
 mod runtime;
 mod sends;
+mod stats;
 
 use std::cell::Cell;
 
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::flow::DispatchRate;
-use pelton_broker::storage::{Durability, Options as LogOptions, SHARED_BODY_BYTES_MAX};
+use pelton_broker::storage::{Durability, Options as LogOptions};
 use pelton_broker::{Now, Policy, Reply, Request, TopicId, TopicOp};
 
 use crate::check::{Check, Violation, ensure, violation};
 use crate::driver::Driver;
-use crate::scenario::{START, Totals, advance};
+use crate::scenario::{START, Totals};
 use crate::steps::{Step, run_steps};
-use clients::{Consumer, Producer};
+use clients::Consumer;
+use habits::Habits;
 use rules::{Model, SUBS};
+use sends::Producer;
 
 const PRODUCERS: usize = 3;
+const NAMES: [&str; PRODUCERS] = ["a", "b", "c"];
 const CONSUMERS: usize = 7;
+const NACK_DELAY_MS: u32 = 20;
 
 /// Runs the steps, recording progress in `at`.
 pub(crate) fn run(seed: u64, steps: &[Step], at: &Cell<usize>) -> Result<Totals, Violation> {
@@ -41,6 +50,7 @@ struct World {
     disk: Disk,
     meta: Meta,
     model: Model,
+    habits: Habits,
     topic: TopicId,
     producers: Vec<Producer>,
     /// Few slots make it likely that a subscription has one consumer, and that a step picks it.
@@ -49,33 +59,6 @@ struct World {
     was_direct: bool,
     reply: Option<Reply>,
     totals: Totals,
-}
-
-fn policy(seed: u16) -> Policy {
-    let mut rng = Rng(seed.into());
-    let rare = rng.below(20);
-    let only = |case: u64, value: i64| if rare == case { value } else { 0 };
-    let mut one_of = |all: &[u64]| all[rng.below(all.len() as u64) as usize];
-    Policy {
-        max_unacked_messages_per_consumer: one_of(&[0, 0, 0, 1, 8, 50, 200]),
-        max_unacked_messages_per_subscription: one_of(&[0, 0, 0, 0, 20, 200]),
-        dispatch_rate: DispatchRate::messages_per_second(only(0, 700)),
-        subscription_dispatch_rate: DispatchRate::messages_per_second(only(1, 300)),
-        dispatch_throttling_on_non_backlog_consumer_enabled: true,
-        deduplication_enabled: rare == 2,
-        active_consumer_failover_delay_time_millis: 0,
-        ..Policy::default()
-    }
-}
-
-/// Returns the messages and bytes of an entry.
-fn shape(size: u8) -> (u32, usize) {
-    let bytes = match size {
-        0..4 => SHARED_BODY_BYTES_MAX - usize::from(size),
-        4..32 => usize::from(size) * 80,
-        _ => usize::from(size - 32),
-    };
-    ([1, 1, 1, 2, 7][usize::from(size % 5)], bytes)
 }
 
 impl World {
@@ -89,13 +72,18 @@ impl World {
         };
         let (mut disk, meta) = (Disk::default(), Meta::new(1));
         let opened = Driver::open(0, &options, &mut disk, &meta.records(), START);
-        let consumers = [1, 2, 3, CONSUMERS][rng.below(4) as usize];
+        let habits = Habits::new(seed, &mut rng);
+        let consumers = match habits.pool {
+            None => [1, 2, 3, CONSUMERS],
+            Some(_) => [2, 2, 3, 5],
+        }[rng.below(4) as usize];
         let mut world = World {
             now: START,
             core: opened.map_err(|what| violation("recovery", what))?.core,
             disk,
             meta,
             model: Model::default(),
+            habits,
             topic: TopicId(0),
             producers: Vec::new(),
             consumers: (0..consumers).map(|_| None).collect(),
@@ -103,24 +91,29 @@ impl World {
             reply: None,
             totals: Totals::default(),
         };
+        world.model.set_time(START);
         world.model.end_ledger();
         let open = Request::open_topic("t".to_owned(), Durability::Memory);
         if let Reply::Topic(topic) = world.ask(open)? {
             world.topic = topic;
         }
-        world.set_policy(policy(rng.below(1 << 16) as u16))?;
-        for at in 0..PRODUCERS {
-            let producer = world.open_producer(at)?;
+        world.choose_policy(rng.below(1 << 16) as u16)?;
+        for (at, name) in NAMES.into_iter().enumerate() {
+            let producer = world.open_producer(at, name)?;
             world.producers.push(producer);
         }
         Ok(world)
     }
 
     fn step(&mut self, step: Step) -> Check {
-        advance(&mut self.now, 1_000);
+        self.advance(1_000);
         let consumers = self.consumers.len();
         let slot = |pick: u8| usize::from(pick) % consumers;
         match step {
+            _ if self.habits.avoids(step) && !self.model.entries.len().is_multiple_of(4) => {
+                self.settle()?;
+                (0..consumers).try_for_each(|at| self.receive_if_woken(at))
+            }
             Step::Publish {
                 producer,
                 entries,
@@ -138,11 +131,9 @@ impl World {
             Step::CloseProducer { producer } if !self.model.is_terminated => {
                 let at = usize::from(producer) % PRODUCERS;
                 self.settle()?;
-                self.ask(Request::CloseProducer {
-                    producer: self.producers[at].id,
-                })?;
-                self.producers[at] = self.open_producer(at)?;
-                Ok(())
+                // Some take the name of another producer.
+                let name = if producer < 64 { 0 } else { at };
+                self.replace_producer(at, NAMES[name])
             }
             Step::Subscribe {
                 topic,
@@ -152,7 +143,12 @@ impl World {
                 start,
                 granted,
             } => {
-                let sub = if sub < 200 { slot(topic) } else { slot(sub) } % SUBS;
+                let (sub, who) = match self.habits.pool {
+                    None => (if sub < 200 { slot(topic) } else { slot(sub) } % SUBS, who),
+                    // Most accept leases, and keep enough permits to take turns.
+                    Some(_) if who < 224 => (slot(topic) / 3, who & 62 | 64),
+                    Some(_) => (slot(topic) / 3, who),
+                };
                 self.attach(slot(topic), sub, [kind, who, start])?;
                 self.grant(slot(topic), (granted | who & 64).into());
                 Ok(())
@@ -188,7 +184,7 @@ impl World {
             Step::SetPolicy {
                 topic: 0..128,
                 seed,
-            } => self.set_policy(policy(seed)),
+            } => self.choose_policy(seed),
             Step::DeleteTopic { topic } => self.pause(slot(topic) % SUBS, topic < 128),
             Step::Terminate { topic } if topic < 64 => {
                 self.ask(Request::Topic(self.topic, TopicOp::Terminate))?;
@@ -208,14 +204,21 @@ impl World {
 
     /// Drains every subscription, and checks that the idle topic needs no memory and no timer.
     fn finish(&mut self) -> Check {
-        if self.model.is_rate_limited() {
-            self.set_policy(Policy::default())?;
+        if self.model.was_rate_limited {
+            self.set_policy(Policy {
+                dispatch_rate: DispatchRate::default(),
+                subscription_dispatch_rate: DispatchRate::default(),
+                ..self.model.policy.clone()
+            })?;
         }
         for sub in 0..SUBS {
             self.unsubscribe(sub)?;
             if self.model.subs[sub].as_ref().is_some_and(|it| it.is_paused) {
                 self.pause(sub, false)?;
             }
+        }
+        if self.habits.delays_nacks {
+            self.pass(u64::from(NACK_DELAY_MS) * 1_000_000)?;
         }
         (0..self.consumers.len()).for_each(|at| self.grant(at, 1 << 20));
         let end = self.model.entries.len();
@@ -236,7 +239,8 @@ impl World {
                     )?;
                 }
             }
-            if self.model.subs.iter().flatten().all(|it| it.floor() == end) {
+            let model = &self.model;
+            if model.subs.iter().flatten().all(|it| model.floor(it) == end) {
                 return self.check_idle();
             }
         }

@@ -7,26 +7,42 @@ use pelton_broker::{
 };
 
 use super::clients::Consumer;
-use super::rules::{State, Sub};
+use super::rules::order::Member;
+use super::rules::{SUBS, State};
 use crate::check::{Check, ensure, violation};
 use crate::client::SubscribeOptions;
+use crate::model::key_shared::Keys;
 use crate::steps::Step;
 
-use super::World;
+use super::{NACK_DELAY_MS, World};
 
 impl World {
     pub(super) fn attach(&mut self, at: usize, sub: usize, [kind, who, start]: [u8; 3]) -> Check {
         use SubscriptionKind::{Exclusive, Failover, Shared};
-        let kind = (self.model.subs[sub].as_ref()).map_or_else(
-            || [Shared, Shared, Exclusive, Failover][usize::from(kind % 4)],
-            |it| it.kind,
-        );
+        let kinds = [
+            Shared,
+            SubscriptionKind::KeyShared,
+            Shared,
+            Exclusive,
+            Failover,
+        ];
+        let new_kind = self
+            .habits
+            .pool
+            .unwrap_or(kinds[usize::from(kind) % kinds.len()]);
+        let kind = (self.model.subs[sub].as_ref()).map_or(new_kind, |it| it.kind);
+        let priority = i32::from(self.habits.has_priorities && kind == Shared && start % 2 == 1);
         let is_taken = kind == Exclusive && self.consumers_of(sub).next().is_some();
         if self.consumers[at].is_some() || is_taken {
             return Ok(());
         }
         let end = self.model.entries.len();
-        let floors = self.model.subs.iter().flatten().map(Sub::floor);
+        let floors = self
+            .model
+            .subs
+            .iter()
+            .flatten()
+            .map(|it| self.model.floor(it));
         let first = floors.min().filter(|_| start < 128).unwrap_or(end);
         let (granter, mut account) = Granter::pair();
         let accepts_leases = who % 8 != 7;
@@ -38,7 +54,7 @@ impl World {
                 kind,
                 durable: true,
                 name: "c".to_owned(),
-                priority: 0,
+                priority,
                 rank: None,
                 keys: KeyShared::default(),
             }
@@ -53,25 +69,23 @@ impl World {
         let Reply::Consumer(id) = reply else {
             return Err(violation("refused", format!("{reply:?}")));
         };
-        self.model.subs[sub].get_or_insert_with(|| {
-            let mut sub = Sub {
-                kind,
-                states: vec![State::Unread; end],
-                is_paused: false,
-            };
-            sub.start_at(first);
-            sub
-        });
+        self.model.subscribe(sub, kind, first);
+        self.model.join(sub, &self.members(sub));
+        if kind == SubscriptionKind::KeyShared {
+            let keys = Keys::new(&KeyShared::default(), &self.model.policy);
+            let keys = self.model.sub(sub).keys.get_or_insert(keys);
+            keys.join(at, "c", &[]);
+        }
         self.consumers[at] = Some(Consumer {
             id,
             sub,
+            priority,
             granter,
             accepts_leases,
             refills: who < 160,
             delivered: 0,
             ring: Default::default(),
             lease: None,
-            reached_limit: None,
             received: Default::default(),
             sleep: Default::default(),
             has_granted: false,
@@ -94,7 +108,9 @@ impl World {
             return Ok(());
         };
         self.ask(Request::Consumer(id, ConsumerOp::Close))?;
-        self.model.sub(sub).return_all(at);
+        let state = self.model.sub(sub);
+        state.return_all(at, self.now);
+        state.keys.iter_mut().for_each(|it| it.leave(at));
         let lease = self.consumers[at].take().and_then(|it| it.lease);
         let has_ended = lease.is_none_or(|it| it.lease().is_revoked());
         ensure("lease ended", has_ended, || format!("{id:?} has left"))
@@ -142,11 +158,16 @@ impl World {
             return Ok(());
         };
         let position = self.model.position(ordinal).expect("an entry exists");
+        let may_be_gone = !self.model.is_live(State::Held(at), ordinal);
         let sub = self.model.sub(consumer.sub);
         let is_single = sub.kind.is_single();
         let command = match step {
             Step::AckCumulative { .. } if is_single => Settlement::AckCumulative(position),
-            Step::Nack { .. } => Settlement::Nack(position),
+            Step::Nack { .. } if self.habits.delays_nacks && !is_single => {
+                Settlement::NackLater(position, NACK_DELAY_MS)
+            }
+            // The model could not tell whether the nack of an expired entry has any effect.
+            Step::Nack { .. } if !may_be_gone => Settlement::Nack(position),
             Step::Release { .. } if !is_single => Settlement::Release(position),
             Step::NackAll { .. } => Settlement::NackAll,
             _ => Settlement::Ack(position),
@@ -156,8 +177,15 @@ impl World {
             Settlement::AckCumulative(_) => sub.states[..=ordinal].fill(State::Acked),
             Settlement::Nack(_) | Settlement::Release(_) if !is_single => {
                 sub.states[ordinal] = State::Returned;
+                sub.reassign(self.now);
             }
-            _ => sub.return_all(at),
+            Settlement::NackLater(_, delay_ms) => {
+                let due_ns = self.now.mono_ns + u64::from(delay_ms) * 1_000_000;
+                sub.states[ordinal] = State::Delayed;
+                sub.delays.push_back((due_ns, ordinal));
+                sub.reassign(self.now);
+            }
+            _ => sub.return_all(at, self.now),
         }
         self.core.send(consumer.id, &command, self.now);
         self.pump()
@@ -165,7 +193,7 @@ impl World {
 
     /// Seeks or skips to an entry that is not trimmed.
     pub(super) fn move_cursor(&mut self, sub: usize, pick: usize, seeks: bool) -> Check {
-        let Some(floor) = self.model.subs[sub].as_ref().map(Sub::floor) else {
+        let Some(floor) = self.model.subs[sub].as_ref().map(|it| self.model.floor(it)) else {
             return Ok(());
         };
         let (end, name) = (self.model.entries.len(), sub.to_string());
@@ -176,7 +204,7 @@ impl World {
                 name,
                 SubscriptionOp::Seek(self.start(to).into()),
             ))?;
-            self.model.sub(sub).start_at(to);
+            self.model.sub(sub).start_at(to, self.now);
             (0..self.consumers.len()).for_each(|at| self.grant(at, pick as u32 % 50));
         } else if let Some(last) = self.model.position(to).filter(|_| to < end) {
             self.ask(Request::Subscription(
@@ -189,13 +217,16 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn choose_policy(&mut self, seed: u16) -> Check {
+        self.set_policy(self.habits.policy(seed, &self.model.policy))
+    }
+
     pub(super) fn set_policy(&mut self, policy: Policy) -> Check {
         self.ask(Request::Topic(
             self.topic,
             TopicOp::SetPolicy(Box::new(policy.clone())),
         ))?;
-        self.model.policy = policy;
-        self.model.was_rate_limited |= self.model.is_rate_limited();
+        self.model.set_policy(policy);
         Ok(())
     }
 
@@ -218,24 +249,31 @@ impl World {
         let Reply::TopicStats { stats, .. } = self.ask(request)? else {
             return Err(violation("refused", "no statistics".to_owned()));
         };
+        self.totals.expired += self.model.remove_overdue();
         let permits = |at: usize| self.consumers[at].as_ref().map_or(0, Consumer::permits);
         self.model.check_stats(&stats, permits)?;
         // A request runs passes only on an open tail, for handles of the library without rate limits.
-        match self.producers[0].appender.tail().is_open() && !self.model.was_rate_limited {
-            true => self.check_served("caught up", |it| it.accepts_leases),
-            false => Ok(()),
+        if self.producers[0].appender.tail().is_open() && !self.model.was_rate_limited {
+            for sub in (0..SUBS).filter(|&sub| self.consumers_of(sub).all(|it| it.accepts_leases)) {
+                let mut members = self.members(sub);
+                members.iter_mut().for_each(|it| it.is_idle = true);
+                self.check_served("caught up", sub, &members)?;
+            }
         }
+        Ok(())
     }
 
-    /// Fails if entries wait for a subscription whose consumers could all receive and are `idle`.
-    pub(super) fn check_served(&self, rule: &'static str, idle: fn(&Consumer) -> bool) -> Check {
-        let is_owed = |it: &Consumer| {
-            idle(it) && it.permits() > 0 && self.model.owes(it.sub, it.id.slot as usize)
+    /// Fails if entries wait for an idle consumer that could receive them.
+    pub(super) fn check_served(&self, rule: &'static str, sub: usize, members: &[Member]) -> Check {
+        let Some(sub) = &self.model.subs[sub] else {
+            return Ok(());
         };
-        self.consumers.iter().flatten().try_for_each(|one| {
-            ensure(rule, !self.consumers_of(one.sub).all(is_owed), || {
-                format!("entries wait for {:?}", one.id)
-            })
+        let neglected = self.model.neglected(sub, members);
+        ensure(rule, neglected.is_none(), || {
+            format!(
+                "entries wait for {neglected:?} of {:?} {members:?}",
+                sub.kind
+            )
         })
     }
 }

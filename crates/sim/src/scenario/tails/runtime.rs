@@ -1,15 +1,21 @@
 //! Runs the core as a shard would.
 
-use pelton_broker::{Event, Outcome, Reply, Request};
+use pelton_broker::{Event, Reply, Request};
 
 use super::clients::Arrival;
 use crate::check::{Check, Violation, violation};
 use crate::driver::Output;
 use crate::scenario::{ROUNDS_MAX, advance};
 
-use super::{World, shape};
+use super::World;
+use super::rules::SUBS;
 
 impl World {
+    pub(super) fn advance(&mut self, ns: u64) {
+        advance(&mut self.now, ns);
+        self.model.set_time(self.now);
+    }
+
     /// Sends a request and runs until the reply arrives.
     pub(super) fn ask(&mut self, ask: Request) -> Result<Reply, Violation> {
         let what = format!("{ask:?}");
@@ -49,7 +55,7 @@ impl World {
 
     /// Runs a turn. The bits of `races` select what clients do between its dispatch and its commit.
     pub(super) fn turn(&mut self, races: u8) -> Check {
-        advance(&mut self.now, 1_000);
+        self.advance(1_000);
         for producer in &mut self.producers {
             if std::mem::take(&mut producer.has_appended) {
                 let slot = producer.id.slot;
@@ -57,10 +63,12 @@ impl World {
             }
         }
         self.notify_of_consumers()?;
+        (self.model.subs.iter_mut().flatten()).for_each(|it| it.end_delays(self.now));
         self.core.broker().dispatch(self.now);
         self.pump()?;
         if races & 3 == 3 {
-            self.append(1, shape(races), None)?;
+            let draft = self.draft(1, 0, races);
+            self.append(1, draft, None)?;
             self.wake_readers(1);
         }
         for at in 0..self.consumers.len() {
@@ -85,7 +93,9 @@ impl World {
                 || (self.consumers.iter().flatten()).any(|it| it.has_granted || it.has_acked);
             if !is_due && !is_notified && !self.core.has_work() {
                 self.core.check_reasons()?;
-                return self.check_served("lost wake-up", |it| it.sleep.is_set());
+                self.totals.expired += self.model.remove_overdue();
+                let check = |sub| self.check_served("lost wake-up", sub, &self.members(sub));
+                return (0..SUBS).try_for_each(check);
             }
         }
         Err(violation("idle", "the shard never sleeps".to_owned()))
@@ -98,7 +108,7 @@ impl World {
             self.settle()?;
             let due_ns = self.core.next_deadline().unwrap_or(until_ns).min(until_ns);
             let ns = due_ns.saturating_sub(self.now.mono_ns);
-            advance(&mut self.now, ns);
+            self.advance(ns);
         }
         Ok(())
     }
@@ -113,10 +123,9 @@ impl World {
             };
             let consumer = (self.consumers.iter_mut().flatten()).find(|it| Some(it.id) == id);
             match (out, consumer) {
-                (Output::Delivery(run), Some(consumer)) => {
-                    self.model.deliver(consumer.sub, &run, consumer.permits())?;
-                    consumer.delivered += u64::from(run.messages);
-                    consumer.push(Arrival::Run(run));
+                (Output::Delivery(run), Some(_)) => {
+                    self.deliver(&run)?;
+                    (self.consumer(run.consumer.slot as usize)).push(Arrival::Run(run));
                 }
                 (Output::Lease(_, reader), Some(consumer)) if consumer.accepts_leases => {
                     consumer.push(Arrival::Lease(reader));
@@ -128,16 +137,9 @@ impl World {
                     consumer.received.clear();
                     consumer.sleep.set(false);
                 }
-                (Output::Receipts(receipts), _) => {
-                    let Outcome::Stored(first) = receipts.outcome else {
-                        return Err(violation("refused", format!("{receipts:?}")));
-                    };
-                    let producer = &mut self.producers[receipts.producer.slot as usize];
-                    for n in 0..u64::from(receipts.count) {
-                        let ordinal = producer.pushed[(receipts.first_sequence + n) as usize];
-                        self.model.check_position(ordinal, first.nth(n))?;
-                        producer.receipts += 1;
-                    }
+                (Output::Receipts(receipts), _) => self.on_receipts(&receipts)?,
+                (Output::Credit(id, opening), _) => {
+                    self.producers[id.slot as usize].credit = opening;
                 }
                 (Output::Reply(_, reply), _) => {
                     self.reply = Some(reply.map_err(|it| violation("refused", it.to_string()))?);

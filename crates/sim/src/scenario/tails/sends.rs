@@ -1,18 +1,75 @@
-//! Sends, directly and through a ring.
+//! Producers, which send directly or through a ring as the library's handles do.
 
-use pelton_broker::storage::{Appender, SHARED_BODY_BYTES_MAX};
-use pelton_broker::{Publish, Reply};
+use std::cell::RefCell;
+use std::sync::Arc;
 
-use super::clients::Producer;
-use super::rules::body;
-use crate::check::{Check, Violation, violation};
-use crate::client::producer_request;
+use pelton_broker::fake::Rng;
+use pelton_broker::storage::{self, Appender, PlainEntry, SHARED_BODY_BYTES_MAX};
+use pelton_broker::{
+    OpenProducer, Outcome, ProducerId, Publish, Receipts, Refusal, Reply, Request, producer_number,
+};
 
-use super::{PRODUCERS, World, shape};
+use super::entry::Entry;
+use super::rules::admission::Ids;
+use super::{NAMES, PRODUCERS, World};
+use crate::check::{Check, Violation, ensure, violation};
+use crate::model::dedup::numbered;
+
+#[derive(Debug)]
+pub(super) struct Producer {
+    pub(super) id: ProducerId,
+    name: &'static str,
+    pub(super) appender: Appender,
+    /// What has become of the entries that went through the ring, by sequence.
+    pub(super) pushed: Vec<Fate>,
+    pub(super) receipts: usize,
+    pub(super) has_appended: bool,
+    /// The last opening of the tail for which it got credit, and the highest id that it has sent.
+    pub(super) credit: u64,
+    highest_id: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    /// It has this ordinal.
+    Stored(usize),
+    Duplicate,
+    Refused,
+}
+
+/// An entry that is about to be sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Draft {
+    entry: Entry,
+    ids: Option<Ids>,
+}
+
+/// What happens while the producer in a slot is preempted in the middle of an append.
+type Meanwhile = fn(&mut World, usize, Draft) -> Check;
+
+/// An entry without a key, a deadline or ids.
+const FILLER: Draft = Draft {
+    entry: Entry {
+        messages: 1,
+        bytes: 8,
+        key_hash: 0,
+        publish_ms: 0,
+        deadline_ms: 0,
+    },
+    ids: None,
+};
 
 impl World {
-    pub(super) fn open_producer(&mut self, at: usize) -> Result<Producer, Violation> {
-        let reply = self.ask(producer_request(self.topic, at as u32))?;
+    pub(super) fn open_producer(
+        &mut self,
+        at: usize,
+        name: &'static str,
+    ) -> Result<Producer, Violation> {
+        let reply = self.ask(Request::from(OpenProducer {
+            slot: at as u32,
+            opens_over_quota: true,
+            ..OpenProducer::shared(self.topic, name)
+        }))?;
         let (Reply::Producer(opened), Some(tail)) =
             (&reply, self.core.broker().share_tail(self.topic))
         else {
@@ -20,24 +77,57 @@ impl World {
         };
         Ok(Producer {
             id: opened.id,
+            name,
             appender: Appender::new(tail),
             pushed: Vec::new(),
             receipts: 0,
             has_appended: false,
+            credit: 0,
+            highest_id: None,
         })
+    }
+
+    pub(super) fn replace_producer(&mut self, at: usize, name: &'static str) -> Check {
+        self.wake_readers(at);
+        self.turn(0)?;
+        let producer = self.producers[at].id;
+        self.ask(Request::CloseProducer { producer })?;
+        self.producers[at] = self.open_producer(at, name)?;
+        Ok(())
+    }
+
+    /// Returns the next entry of a producer. Its ids usually follow those of the producer or of its
+    /// name, and are sometimes a resend.
+    pub(super) fn draft(&self, at: usize, how: u8, size: u8) -> Draft {
+        let producer = &self.producers[at];
+        let sent = (self.model.entries.len() + producer.pushed.len()) as u64;
+        let rng = &mut Rng(sent << 16 | u64::from(how) << 8 | u64::from(size));
+        let highest = match rng.below(2) {
+            0 => producer.highest_id,
+            _ => self.model.sequences.highest(producer.name),
+        };
+        let ids = numbered(highest, rng.below(48)).filter(|_| self.habits.has_ids);
+        Draft {
+            entry: self.habits.entry(size, self.now.wall_ms, rng),
+            ids: ids.map(|ids| (producer.name, ids)),
+        }
     }
 
     /// Sends an entry. `how` selects the producer, the route and when the producer is preempted.
     pub(super) fn send(&mut self, how: u8, size: u8) -> Check {
-        let (at, (messages, mut bytes)) = (usize::from(how) % PRODUCERS, shape(size));
-        let meanwhile: Option<fn(&mut World) -> Check> = match how {
-            0..2 => Some(|world| world.set_policy(world.model.policy.clone())),
-            2..16 => Some(|world| world.turn(0)),
-            16..24 => Some(|world| world.publish(0, (1, 8), 0)),
+        let at = usize::from(how) % PRODUCERS;
+        let mut draft = self.draft(at, how, size);
+        let meanwhile: Option<Meanwhile> = match how {
+            0..2 => Some(|world, _, _| world.set_policy(world.model.policy.clone())),
+            2..16 => Some(|world, _, _| world.turn(0)),
+            16..24 => Some(|world, _, _| world.publish(0, FILLER)),
+            24..32 if draft.ids.is_some() && !self.model.is_terminated => {
+                Some(World::send_as_namesake)
+            }
             _ => None,
         };
         if how < 220 {
-            let is_appended = self.append(at, (messages, bytes), meanwhile)?;
+            let is_appended = self.append(at, draft, meanwhile)?;
             if !is_appended || how % 8 != 7 {
                 self.wake_readers(at);
             }
@@ -47,35 +137,120 @@ impl World {
         }
         self.producers[at].appender.leave();
         if how > 250 && size.is_multiple_of(4) {
-            bytes = SHARED_BODY_BYTES_MAX + 1;
+            draft.entry.bytes = SHARED_BODY_BYTES_MAX + 1;
         }
-        // A topic that has had a deadline opens no tail again, so it must be rare.
-        let deadline_ms = if how == 250 && size < 64 { u64::MAX } else { 0 };
-        self.publish(at, (messages, bytes), deadline_ms)
+        self.publish(at, draft)
+    }
+
+    /// Has a new producer with the name of the one in `at` send the same ids, and the tail open again.
+    fn send_as_namesake(&mut self, at: usize, draft: Draft) -> Check {
+        let other = (at + 1) % PRODUCERS;
+        self.replace_producer(other, self.producers[at].name)?;
+        self.publish(other, draft)?;
+        if draft.entry.bytes.is_multiple_of(2) {
+            self.replace_producer(other, NAMES[other])?;
+        }
+        for _ in 0..16 {
+            if !self.producers[at].appender.tail().is_open() {
+                self.publish(other, FILLER)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends an entry directly, and returns whether the tail took it. The producer is preempted by
+    /// `meanwhile` while it writes the record, and afterwards until [`World::wake_readers`].
+    pub(super) fn append(
+        &mut self,
+        at: usize,
+        draft: Draft,
+        meanwhile: Option<Meanwhile>,
+    ) -> Result<bool, Violation> {
+        let (Draft { entry, ids }, producer) = (draft, &mut self.producers[at]);
+        let plain = PlainEntry {
+            bytes: entry.bytes,
+            messages: entry.messages,
+            key_hash: entry.key_hash,
+            producer: producer_number(producer.name),
+            publish_ms: entry.publish_ms,
+            arrived_ns: self.now.mono_ns,
+            appended_ns: self.now.mono_ns,
+            deadline_ms: entry.deadline_ms,
+            ids: ids.map(|(_, ids)| storage::Ids {
+                highest: ids.last,
+                credit: producer.credit * u64::from(Some(ids.first) > producer.highest_id),
+            }),
+            ..PlainEntry::default()
+        };
+        let idle = Appender::new(Arc::clone(producer.appender.tail()));
+        let mut appender = std::mem::replace(&mut producer.appender, idle);
+        let state = RefCell::new((&mut *self, meanwhile, Ok(())));
+        let position = appender.append(&plain, |to| {
+            let (world, meanwhile, result) = &mut *state.borrow_mut();
+            if let Some(meanwhile) = meanwhile.take() {
+                *result = meanwhile(world, at, draft);
+            }
+            to.copy_from_slice(&entry.body(world.model.entries.len()));
+        });
+        state.into_inner().2?;
+        self.producers[at].appender = appender;
+        let Some(position) = position else {
+            return Ok(false);
+        };
+        self.note_ids(at, ids);
+        self.model
+            .check_position(self.model.entries.len(), position)?;
+        self.totals.numbered += u64::from(ids.is_some() && self.model.policy.deduplication_enabled);
+        self.totals.under_quota += u64::from(self.model.has_quota());
+        self.accept(draft, true).map(|()| true)
+    }
+
+    pub(super) fn wake_readers(&mut self, at: usize) {
+        let producer = &mut self.producers[at];
+        producer.has_appended |= producer.appender.wake();
+    }
+
+    fn note_ids(&mut self, at: usize, ids: Option<Ids>) {
+        let highest = &mut self.producers[at].highest_id;
+        *highest = ids.map(|(_, ids)| ids.last).max(*highest);
     }
 
     /// Passes an entry from a producer's ring to the broker. One that is held is given up.
-    pub(super) fn publish(
-        &mut self,
-        at: usize,
-        (messages, bytes): (u32, usize),
-        deadline_ms: u64,
-    ) -> Check {
+    fn publish(&mut self, at: usize, mut draft: Draft) -> Check {
         if self.model.is_terminated {
             return Ok(());
         }
+        self.note_ids(at, draft.ids);
+        draft.entry.publish_ms = self.now.wall_ms;
         let (ordinal, producer) = (self.model.entries.len(), &mut self.producers[at]);
+        let sequence = producer.pushed.len();
         let entry = Publish {
-            body: &body(ordinal, bytes),
-            messages,
-            sequence: producer.pushed.len() as u64,
+            body: &draft.entry.body(ordinal),
+            messages: draft.entry.messages,
+            key_hash: draft.entry.key_hash,
+            sequence: sequence as u64,
+            numbered: draft.ids.map(|(_, ids)| ids),
             arrived_ns: self.now.mono_ns,
-            deadline_ms,
+            deadline_ms: draft.entry.deadline_ms,
             ..Publish::default()
         };
         if self.core.publish(producer.id, entry, self.now) {
-            producer.pushed.push(ordinal);
-            self.accept(messages, bytes, false);
+            producer
+                .pushed
+                .push(match self.model.is_duplicate(draft.ids) {
+                    true => Fate::Duplicate,
+                    false => Fate::Stored(ordinal),
+                });
+            // A refusal is receipted at once.
+            self.pump()?;
+            match self.producers[at].pushed[sequence] {
+                Fate::Stored(_) => self.accept(draft, false)?,
+                Fate::Duplicate => self.totals.duplicates += 1,
+                Fate::Refused => {
+                    let knows_acks = !self.consumers.iter().flatten().any(|it| it.has_acked);
+                    self.model.refuse(draft.ids, knows_acks)?;
+                }
+            }
         }
         // A ledger's first receipt gives the model its positions.
         if self.model.position(ordinal).is_none() {
@@ -85,11 +260,34 @@ impl World {
         }
     }
 
-    pub(super) fn accept(&mut self, messages: u32, bytes: usize, is_direct: bool) {
-        self.model.append(messages, bytes);
+    pub(super) fn on_receipts(&mut self, receipts: &Receipts) -> Check {
+        let producer = &mut self.producers[receipts.producer.slot as usize];
+        for n in 0..u64::from(receipts.count) {
+            let fate = &mut producer.pushed[(receipts.first_sequence + n) as usize];
+            match (*fate, receipts.outcome) {
+                (Fate::Stored(ordinal), Outcome::Stored(first)) => {
+                    self.model.check_position(ordinal, first.nth(n))?;
+                }
+                (Fate::Stored(_), Outcome::Refused(Refusal::BacklogQuota)) => *fate = Fate::Refused,
+                (fate, outcome) => {
+                    let is_duplicate = (fate, outcome) == (Fate::Duplicate, Outcome::Duplicate);
+                    ensure("receipts", is_duplicate, || {
+                        format!("{outcome:?} for an entry that is {fate:?}")
+                    })?;
+                }
+            }
+            producer.receipts += 1;
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, draft: Draft, is_direct: bool) -> Check {
+        self.model.admit(&draft.entry, draft.ids)?;
+        self.model.append(draft.entry);
         self.totals.entries += 1;
         self.totals.appended += u64::from(is_direct);
         self.totals.switches += u64::from(self.was_direct != is_direct);
         self.was_direct = is_direct;
+        Ok(())
     }
 }

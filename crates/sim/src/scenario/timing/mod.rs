@@ -9,15 +9,15 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 
 use pelton_broker::fake::{Disk, Meta, Rng};
-use pelton_broker::storage::{Durability, Options as LogOptions, Position};
+use pelton_broker::storage::{Durability, Encoding, Options as LogOptions, Position};
 use pelton_broker::{
     Backoff, ConsumerOp, DeadLetter, DeadlineAction, InitialPosition, KeyShared, Letter, Now,
-    Outcome, Policy, ProducerId, Publish, Reply, Request, RequestError, Settlement, ShardOp,
-    SubscriptionKind, TopicId, TopicOp,
+    OpenProducer, Outcome, Policy, ProducerId, Publish, Refusal, Reply, Request, RequestError,
+    Settlement, ShardOp, SubscriptionKind, TopicId, TopicOp,
 };
 
 use crate::check::{Check, Violation, ensure, violation};
-use crate::client::{Consumer, SubscribeOptions, producer_request};
+use crate::client::{Consumer, SubscribeOptions, producer_name};
 use crate::driver::{Driver, Output};
 use crate::scenario::{ROUNDS_MAX, START, Totals, advance};
 use crate::steps::{End, Step, run_steps};
@@ -48,7 +48,10 @@ struct World {
     rules: TimingModel,
     topic: TopicId,
     producer: ProducerId,
+    encoding: Encoding,
     next_sequence: u64,
+    /// Publishes that must be refused for their delay, and have no receipt yet.
+    refusals_due: u32,
     consumers: [Option<Consumer>; CONSUMERS],
     /// Dead letters in flight.
     letters: VecDeque<(u64, Box<Letter>)>,
@@ -118,7 +121,9 @@ impl World {
             durability: [Durability::Synced, Durability::Memory][rng.below(2) as usize],
             topic: TopicId(0),
             producer: ProducerId { slot: 0, serial: 0 },
+            encoding: [Encoding::Native, Encoding::Pulsar][(seed % 2) as usize],
             next_sequence: 0,
+            refusals_due: 0,
             consumers: Default::default(),
             letters: VecDeque::new(),
             refused: 0,
@@ -142,7 +147,11 @@ impl World {
             self.topic,
             TopicOp::SetPolicy(Box::new(self.policy.clone())),
         ))?;
-        if let Reply::Producer(opened) = self.ask(producer_request(self.topic, 0))? {
+        let producer = OpenProducer {
+            encoding: self.encoding,
+            ..OpenProducer::shared(self.topic, producer_name(0))
+        };
+        if let Reply::Producer(opened) = self.ask(producer.into())? {
             (self.producer, self.next_sequence) = (opened.id, 0);
         }
         self.attach(0)
@@ -214,7 +223,16 @@ impl World {
             ..Publish::default()
         };
         let taken = self.core.publish(self.producer, entry, self.now);
-        if taken {
+        let delay_ms = deliver_at_ms.saturating_sub(now_ms);
+        if taken && self.encoding == Encoding::Native && self.rules.expires_before(delay_ms) {
+            self.next_sequence += 1;
+            self.refusals_due += 1;
+            self.rules.take_back();
+            self.pump()?;
+            return ensure("refusal", self.refusals_due == 0, || {
+                format!("a delay of {delay_ms} ms was accepted")
+            });
+        } else if taken {
             self.next_sequence += 1;
             self.totals.entries += 1;
         } else {
@@ -405,6 +423,12 @@ impl World {
                         self.read
                             .extend(letters.map(|letter| (letter.properties, letter.body)));
                     }
+                }
+                Output::Receipts(receipts)
+                    if self.refusals_due > 0
+                        && receipts.outcome == Outcome::Refused(Refusal::DelayTooLong) =>
+                {
+                    self.refusals_due -= 1;
                 }
                 Output::Receipts(receipts) => {
                     let stored = matches!(receipts.outcome, Outcome::Stored(_));

@@ -275,6 +275,15 @@ impl TimingModel {
 
     // Times.
 
+    /// Returns `true` if the TTL would leave an entry with this delay less than 100 ms for delivery.
+    pub(super) fn expires_before(&self, delay_ms: u64) -> bool {
+        let ttl_ms = self.policy.message_ttl_seconds * 1_000;
+        self.policy.delayed_delivery_enabled
+            && ttl_ms > 0
+            && delay_ms > 0
+            && ttl_ms < delay_ms + 100
+    }
+
     /// Returns the time at which the entry's TTL expires.
     fn expires_ms(&self, number: usize) -> u64 {
         match self.policy.message_ttl_seconds {
@@ -288,7 +297,11 @@ impl TimingModel {
         let entry = &self.entries[number];
         let lag_ms = self.policy.max_delivery_lag_millis;
         let own = entry.deadline_ms > 0 && entry.deadline_ms <= now.wall_ms;
-        own || lag_ms > 0 && entry.publish_ms + lag_ms <= now.wall_ms
+        let due_ms = match self.policy.delayed_delivery_enabled {
+            true => entry.publish_ms.max(entry.deliver_at_ms),
+            false => entry.publish_ms,
+        };
+        own || lag_ms > 0 && due_ms + lag_ms <= now.wall_ms
     }
 
     fn is_over(&self, number: usize, now: Now) -> bool {

@@ -1,18 +1,23 @@
 //! The log's side of a shared tail: offers blocks, and counts the entries in them.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
+use pelton_flow::LeaseRules;
 use pelton_rings::Found;
 
 use super::{Buffers, Frozen};
 use crate::cache::buffer::EntryBuf;
+use crate::cache::mapped;
 use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
-use crate::cache::record::Origin;
+use crate::cache::record::{Credit, Origin, label_of, set_first};
 use crate::cache::{Cache, Spare};
+use crate::format::tail::Owner;
 use crate::position::Position;
 use crate::shared_tail::{LeaseReader, SHARD, SharedTail, body_bytes_max};
+use crate::topic::dedup::Sequences;
 use crate::topic::index::Totals;
 
 /// The size of a tail's first blocks, and the spare bytes that an idle one may keep.
@@ -40,10 +45,41 @@ pub(super) struct OpenTail {
     pub(super) opened_at: u64,
     /// See [`Origin::zero`].
     zero: Position,
+    /// See [`Origin::opening`].
+    opening: u64,
+    credit: Credit,
+    /// Present if the blocks lie in the tail file.
+    owner: Option<Owner>,
     /// The size class of new blocks, which never falls.
     class: u8,
     spare_bytes: usize,
     refilled_ns: u64,
+    /// Whether the next refill is the first, or replaces a spare that producers have used.
+    has_demand: bool,
+}
+
+/// How a shared tail is opened.
+#[derive(Clone, Copy, Debug)]
+pub struct Opening {
+    /// Its blocks take bodies of at least this size.
+    pub body_bytes: usize,
+    /// What producers may append.
+    pub credit: Credit,
+    /// The most bytes that its blocks may offer.
+    pub room_bytes: u64,
+}
+
+/// The state of an open tail, as of the last settling.
+#[derive(Clone, Copy, Debug)]
+pub struct TailView {
+    /// Identifies this opening. See [`Ids::credit`](crate::Ids::credit).
+    pub opening: u64,
+    /// What producers may append.
+    pub credit: Credit,
+    /// The ordinal of the first of its entries that a lease can start at.
+    pub first: u64,
+    /// The ordinal of the first entry of the current block.
+    pub block_first: u64,
 }
 
 /// The entries that one call has counted into the log.
@@ -55,11 +91,39 @@ pub struct Settled {
     pub messages: u64,
     /// The size of their bodies.
     pub bytes: u64,
+    /// If any of them may have a deadline, a time before which none does.
+    pub deadline_ms: Option<u64>,
+}
+
+/// Records the highest sequence id of each producer among the entries in `slots`.
+fn record_ids(buffer: &EntryBuf, slots: Range<u32>, sequences: &mut Sequences) {
+    // The ids of an appender rise. So the search runs backwards, and with one producer it ends at the
+    // first id that it finds.
+    let numberings = buffer.shared_block().header().summary.numberings();
+    let metas = slots.rev().map(|slot| buffer.meta(slot));
+    let mut last = None;
+    for meta in metas
+        .take_while(|_| numberings > 0)
+        .filter(|it| it.is_numbered)
+    {
+        if last.replace(meta.producer) != Some(meta.producer) {
+            sequences.appended(meta.producer, meta.sequence);
+        }
+        if numberings == 1 {
+            break;
+        }
+    }
 }
 
 impl OpenTail {
     fn spares_wanted(&self) -> usize {
         (self.spare_bytes / class_bytes(self.class)).max(1)
+    }
+
+    fn use_spare(&mut self) -> Option<Spare> {
+        let spare = self.spares.pop_front()?;
+        self.has_demand = true;
+        Some(spare)
     }
 
     fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
@@ -68,38 +132,60 @@ impl OpenTail {
             number,
             zero: self.zero,
             is_refill_due: number.is_multiple_of(self.spares_wanted().div_ceil(2) as u64),
+            opening: self.opening,
+            credit: self.credit,
             ..Origin::default()
         };
-        cache.take_spare(self.class, origin)
+        match self.owner {
+            Some(owner) => cache.take_mapped(self.class, origin, owner),
+            None => cache.take_spare(self.class, origin),
+        }
     }
 
     /// Doubles the spares, or quadruples them if producers have used them all.
     fn grow(&mut self, cache: &Cache) {
         let factor = if self.spares.is_empty() { 4 } else { 2 };
-        let most = SPARE_BYTES_MAX.min(cache.spare_share());
+        let most = match self.owner {
+            // Mapped blocks take log space, which has to suffice for new tails too.
+            Some(_) => SPARE_BYTES_MAX / cache.open_tails() as usize,
+            None => SPARE_BYTES_MAX.min(cache.spare_share()),
+        };
         self.spare_bytes = (factor * self.spare_bytes).min(most).max(BYTES_MIN);
         let class = class_for(self.spare_bytes / SPARES_BEFORE_GROWTH + 1).saturating_sub(1);
-        self.class = class.clamp(self.class.max(class_for(BYTES_MIN)), CLASS_GROW_MAX);
+        let class = class.clamp(self.class.max(class_for(BYTES_MIN)), CLASS_GROW_MAX);
+        if is_available(class, self.owner) {
+            self.class = class;
+        }
     }
 }
 
+/// The tail file has blocks of only some size classes.
+fn is_available(class: u8, owner: Option<Owner>) -> bool {
+    owner.is_none() || mapped::index_of(class).is_some()
+}
+
 impl Buffers {
-    /// Opens a tail that takes bodies of `body_bytes`, at the topic's `end`, whose position is
-    /// `next`. There must be no open buffer. Returns `false` if memory is short.
+    /// Opens a tail at the topic's `end`, whose position is `next`. There must be no open buffer.
+    /// With an `owner`, its blocks lie in the tail file. Returns `false` if memory or room is short.
     pub(in crate::topic) fn open_tail(
         &mut self,
         shared: &Arc<SharedTail>,
-        body_bytes: usize,
+        (opening, owner): (Opening, Option<Owner>),
         (end, next, totals): (u64, Position, Totals),
         now_ns: u64,
         cache: &mut Cache,
     ) -> bool {
-        let fits = |class: &u8| body_bytes <= body_bytes_max(class_bytes(*class));
+        let fits = |&class: &u8| {
+            opening.body_bytes <= body_bytes_max(class_bytes(class)) && is_available(class, owner)
+        };
         let least = match cache.open_tails() {
             ..CROWD_TAILS => BYTES_MIN,
             _ => CROWD_BYTES,
         };
-        let Some(class) = (class_for(least)..=CLASS_GROW_MAX).find(fits) else {
+        let class = (class_for(least)..=CLASS_GROW_MAX).find(fits);
+        // The first block needs a spare at once.
+        let Some(class) = class.filter(|&it| 2 * class_bytes(it) as u64 <= opening.room_bytes)
+        else {
             return false;
         };
         let tail = OpenTail {
@@ -110,15 +196,20 @@ impl Buffers {
                 entry: next.entry.wrapping_sub(end),
                 ..next
             },
+            opening: shared.next_number() + 1,
+            credit: opening.credit,
+            owner,
             class,
             spare_bytes: class_bytes(class),
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(GROW_NS),
+            has_demand: true,
         };
         let Some(block) = tail.new_block(cache) else {
             return false;
         };
         cache.count_tails(1);
+        shared.set_opening(tail.opening, &tail.credit);
         self.tail = Some(Box::new(tail));
         self.enter(block, end, totals, cache);
         shared.set_current(Some(self.current().0));
@@ -133,8 +224,7 @@ impl Buffers {
     /// Makes a spare the current block.
     fn enter(&mut self, spare: Spare, first: u64, before: Totals, cache: &mut Cache) {
         let buf = cache.use_spare(spare, first);
-        let origin = buf.entries().shared_block().header();
-        origin.first.store(first, Ordering::Relaxed);
+        set_first(buf.entries().shared_block(), first);
         self.charged = self.charged.wrapping_add(buf.backlog_charge());
         let charged = self.charged;
         self.frozen.push_back(Frozen {
@@ -145,7 +235,12 @@ impl Buffers {
     }
 
     /// Counts the entries that were appended after those in `totals`.
-    pub(in crate::topic) fn settle_tail(&mut self, totals: Totals, cache: &mut Cache) -> Settled {
+    pub(in crate::topic) fn settle_tail(
+        &mut self,
+        totals: Totals,
+        sequences: &mut Sequences,
+        cache: &mut Cache,
+    ) -> Settled {
         let mut settled = Settled::default();
         let mut has_advanced = false;
         while self.tail.is_some() {
@@ -155,13 +250,18 @@ impl Buffers {
             let (messages, bytes) = block.totals(start..end);
             settled.messages += messages;
             settled.bytes += bytes;
+            record_ids(buffer, start..end, sequences);
+            let deadline_ms = block.header().summary.deadline_ms();
+            if start < end && deadline_ms < settled.deadline_ms.unwrap_or(u64::MAX) {
+                settled.deadline_ms = Some(deadline_ms);
+            }
             let is_sealed = block.find(end) == Found::Seal;
             settled.entries += u64::from(end - start);
             let buf = &mut self.frozen.back_mut().expect("it was just read").buf;
             buf.grow(end - start);
             let next = buf.end();
             let tail = self.tail.as_mut().filter(|_| is_sealed);
-            let Some(spare) = tail.and_then(|it| it.spares.pop_front()) else {
+            let Some(spare) = tail.and_then(|it| it.use_spare()) else {
                 break;
             };
             let before = Totals {
@@ -181,20 +281,26 @@ impl Buffers {
         settled
     }
 
-    /// Links new spares in place of those that were used. Returns `false` if there is none.
-    pub(crate) fn refill_tail(&mut self, now_ns: u64, cache: &mut Cache) -> bool {
+    /// Links new spares in place of those that were used, as long as all blocks that producers can
+    /// fill have at most `room_bytes`. Returns `false` if there is no spare.
+    pub(crate) fn refill_tail(&mut self, room_bytes: u64, now_ns: u64, cache: &mut Cache) -> bool {
+        if (self.tail.as_ref()).is_some_and(|it| it.spares.len() > it.spares_wanted() / 2) {
+            return true;
+        }
+        let mut room_bytes = room_bytes.saturating_sub(self.offered_bytes());
         let (Some(tail), Some(current)) = (&mut self.tail, self.frozen.back()) else {
             return false;
         };
-        if tail.spares.len() > tail.spares_wanted() / 2 {
-            return true;
+        // While room or memory is short, every turn tries again. That says nothing about the rate.
+        if std::mem::take(&mut tail.has_demand) {
+            if now_ns.wrapping_sub(tail.refilled_ns) < GROW_NS {
+                tail.grow(cache);
+            }
+            tail.refilled_ns = now_ns;
         }
-        if now_ns.wrapping_sub(tail.refilled_ns) < GROW_NS {
-            tail.grow(cache);
-        }
-        tail.refilled_ns = now_ns;
         let mut is_awaited = false;
         while tail.spares.len() < tail.spares_wanted()
+            && let Some(left) = room_bytes.checked_sub(class_bytes(tail.class) as u64)
             && let Some(spare) = tail.new_block(cache)
         {
             let last = tail
@@ -206,11 +312,30 @@ impl Buffers {
             fence(Ordering::SeqCst);
             is_awaited |= last.shared_block().is_sealed();
             tail.spares.push_back(spare);
+            room_bytes = left;
         }
         if is_awaited {
-            tail.shared.wake(u8::MAX);
+            tail.shared.wake(u64::MAX);
         }
         !tail.spares.is_empty()
+    }
+
+    /// Returns the capacity of the blocks that producers can fill.
+    pub(crate) fn offered_bytes(&self) -> u64 {
+        let Some(tail) = &self.tail else { return 0 };
+        let blocks = (tail.spares.iter().map(Spare::entries)).chain([self.current().0]);
+        blocks.map(|it| it.capacity() as u64).sum()
+    }
+
+    /// Updates the labels of a mapped tail's blocks, and those of its next ones.
+    pub(in crate::topic) fn set_owner(&mut self, owner: Owner) {
+        let spares = self.tail.iter_mut().flat_map(|tail| {
+            tail.owner = Some(owner);
+            tail.spares.iter().map(Spare::entries)
+        });
+        let blocks = spares.chain(self.frozen.iter().map(|it| it.buf.entries()));
+        (blocks.filter_map(|it| label_of(it.shared_block())))
+            .for_each(|label| label.set_synced_end(owner.synced_end));
     }
 
     /// Makes the next append tell the shard. Returns `false` if there is something to settle.
@@ -239,29 +364,61 @@ impl Buffers {
         }
     }
 
-    /// Grants a read lease on the entries from `ordinal` on, if they are all in the tail.
-    pub(crate) fn grant_lease(&self, ordinal: u64) -> Option<LeaseReader> {
-        let tail = self.tail.as_ref().filter(|it| it.opened_at <= ordinal)?;
-        let buf = &self.frozen[self.index_after(ordinal).checked_sub(1)?].buf;
-        (tail.shared).grant(buf.entries(), (ordinal - buf.first()) as u32, ordinal)
+    pub(crate) fn tail_view(&self) -> Option<TailView> {
+        let (tail, current) = self.tail.as_ref().zip(self.frozen.back())?;
+        Some(TailView {
+            opening: tail.opening,
+            credit: tail.credit,
+            first: tail.opened_at.max(self.frozen[0].buf.first()),
+            block_first: current.buf.first(),
+        })
     }
 
-    /// Seals every block, and counts what producers have appended until then. The leases must be
-    /// revoked.
-    pub(in crate::topic) fn close_tail(&mut self, totals: Totals, cache: &mut Cache) -> Settled {
-        let Some(tail) = &self.tail else {
-            return Settled::default();
-        };
-        tail.shared.set_current(None);
+    pub(crate) fn free_leases(&self) -> usize {
+        self.tail.as_ref().map_or(0, |it| it.shared.free_leases())
+    }
+
+    /// See [`crate::Log::grant_lease`].
+    pub(crate) fn grant_lease(&self, ordinal: u64, rules: LeaseRules) -> LeaseReader {
+        let tail = self.tail.as_ref().filter(|it| it.opened_at <= ordinal);
+        let tail = tail.expect("the entries are in the open tail");
+        let buf = &self.frozen[self.index_after(ordinal) - 1].buf;
+        (tail.shared).grant(
+            buf.entries(),
+            (ordinal - buf.first()) as u32,
+            ordinal,
+            rules,
+        )
+    }
+
+    /// Ends the appends to an open tail. Returns the bits of the readers that have to be woken.
+    pub(in crate::topic) fn seal_blocks(&self) -> u64 {
+        let Some(tail) = &self.tail else { return 0 };
         let (current, end) = self.current();
         let mut sleepers = current.shared_block().seal(end).sleepers;
         for spare in &tail.spares {
             sleepers |= spare.entries().shared_block().seal(0).sleepers;
         }
+        sleepers
+    }
+
+    /// Seals every block, and counts what producers have appended until then. The leases must be
+    /// revoked.
+    pub(in crate::topic) fn close_tail(
+        &mut self,
+        totals: Totals,
+        sequences: &mut Sequences,
+        cache: &mut Cache,
+    ) -> Settled {
+        let Some(tail) = &self.tail else {
+            return Settled::default();
+        };
+        tail.shared.set_current(None);
+        let sleepers = self.seal_blocks();
         // A consumer that wakes lets go of its block.
         tail.shared.wake(sleepers);
         tail.shared.clear_leases();
-        let settled = self.settle_tail(totals, cache);
+        let settled = self.settle_tail(totals, sequences, cache);
         self.tail = None;
         cache.count_tails(-1);
         while let Some(empty) = self.frozen.pop_back_if(|it| it.buf.first() == it.buf.end()) {

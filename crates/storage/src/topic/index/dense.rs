@@ -146,7 +146,8 @@ impl Dense {
 
     /// Frees the capacity that an earlier backlog left behind.
     pub(super) fn shrink(&mut self) {
-        if self.locations.len() < self.locations.capacity() / 4 {
+        // A short list is kept, so that light traffic never allocates.
+        if self.locations.len().max(16) < self.locations.capacity() / 4 {
             self.locations.shrink_to(self.locations.len() * 2);
             self.chunks.shrink_to(self.chunks.len() * 2);
             self.timed.shrink_to(self.timed.len() * 2);

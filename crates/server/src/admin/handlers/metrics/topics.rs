@@ -8,7 +8,9 @@ use std::io;
 
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
-use pelton_shard::exposition::{SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
+use pelton_shard::exposition::{
+    FAST_PATH_FAMILIES, FastPathSeries, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
+};
 
 use super::{Label, storage};
 use crate::admin::detail::MetricsDetail;
@@ -210,7 +212,23 @@ impl Writer<'_> {
             })
             .await?;
         }
-        Ok(())
+        self.fast_paths(FAST_PATH_FAMILIES[0]).await
+    }
+
+    /// Writes nothing on a server without producers of the library.
+    async fn fast_paths(
+        &mut self,
+        (name, help, series): (&'static str, &str, FastPathSeries),
+    ) -> io::Result<()> {
+        if self.topics.iter().all(|(_, it)| it.fast_path().is_none()) {
+            return Ok(());
+        }
+        self.per_topic((name, Kind::Gauge, help), |page, labels, topic| {
+            if let Some(path) = topic.fast_path() {
+                series(page, labels, path);
+            }
+        })
+        .await
     }
 
     async fn subscriptions(&mut self) -> io::Result<()> {
@@ -242,7 +260,7 @@ impl Writer<'_> {
             })
             .await?;
         }
-        Ok(())
+        self.fast_paths(FAST_PATH_FAMILIES[1]).await
     }
 
     async fn consumers(&mut self) -> io::Result<()> {

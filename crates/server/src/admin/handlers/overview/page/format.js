@@ -46,3 +46,15 @@ const counted = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s
  * @param {string} topic
  */
 const shortName = topic => topic.replace(/^persistent:\/\/(public\/default\/)?/, "");
+
+// Characters that reorder text or are invisible. The terminal commands escape the same ones.
+const UNPRINTABLE = String.raw`(?!\p{Variation_Selector})[\p{Cc}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}\ufff9-\ufffb\u{13430}-\u{1343f}]`;
+const JOINABLE = String.raw`(?!${UNPRINTABLE})\P{ASCII}`;
+const ESCAPED = new RegExp(String.raw`(?!\n|(?<=${JOINABLE})[\u200c\u200d]${JOINABLE})${UNPRINTABLE}`, "gu");
+
+/**
+ * Spells out unprintable characters, such as `\u{202e}`. It keeps line breaks, and the joiners with which
+ * emoji and scripts such as Persian are spelled.
+ * @param {string} text
+ */
+const printable = text => text.replace(ESCAPED, it => `\\u{${it.codePointAt(0)?.toString(16)}}`);

@@ -63,7 +63,8 @@ function whyItWaits({ waits, waitsTotal, nowUnixMs }) {
  * @param {string} text
  */
 function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
+  const shown = printable(text);
+  if (element.textContent !== shown) element.textContent = shown;
 }
 
 /**
@@ -91,7 +92,7 @@ function fillTable(table, columns, rows, isStuck = () => false) {
       if (!topic) return setText(cell, text(row));
       const link = cell.querySelector("a") ?? cell.appendChild(document.createElement("a"));
       link.href = `#${new URLSearchParams({ topic: topic(row) })}`;
-      link.title = topic(row);
+      link.title = printable(topic(row));
       setText(link, text(row));
     });
   });

@@ -4,12 +4,16 @@
 //! Input is UTF-8, or UTF-16 with a byte order mark (the output of `>` in Windows PowerShell), with
 //! LF, CRLF or CR line endings. Output has LF line endings and no byte order mark.
 
-use std::{borrow::Cow, fs, io, ops::Range, path::Path};
+mod secrets;
+
+use std::{borrow::Cow, fs, io, path::Path};
+
+pub use secrets::{
+    HIDDEN_PATH, REDACTED, argument_without_secrets, make_absolute_unless_secret, shown_path,
+    without_secrets,
+};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-
-/// Stands for a credential.
-pub const REDACTED: &str = "REDACTED";
 
 /// A file could not be read as text. The caller adds the path.
 #[derive(Debug, thiserror::Error)]
@@ -72,72 +76,44 @@ pub fn line_number(text: &str, offset: usize) -> usize {
         + 1
 }
 
-/// Returns whether `c` could move a terminal's cursor, start an escape sequence or reorder a line.
+/// Returns whether `c` could move a terminal's cursor, start an escape sequence or reorder a line, or
+/// is invisible and so makes different names look the same.
+///
+/// Besides the controls and the line separators, these are Unicode's default ignorable code points
+/// without the variation selectors, and the format characters that enclose annotations or lay out
+/// scripts. The status page has the same list.
 #[must_use]
 pub fn is_unprintable(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control()
+        || matches!(c,
+            '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{17b4}' | '\u{17b5}'
+            | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
+            | '\u{3164}' | '\u{feff}' | '\u{ffa0}' | '\u{fff0}'..='\u{fffb}'
+            | '\u{13430}'..='\u{1343f}' | '\u{1bca0}'..='\u{1bca3}' | '\u{1d173}'..='\u{1d17a}'
+            | '\u{e0000}'..='\u{e00ff}' | '\u{e01f0}'..='\u{e0fff}')
 }
 
 /// Replaces [unprintable](is_unprintable) characters by escapes such as `\n` and `\u{1b}`.
+///
+/// A zero-width joiner or non-joiner is kept between two printable characters outside ASCII, because
+/// emoji and scripts such as Persian are spelled with them.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(is_unprintable) {
         return text.into();
     }
+    let can_join = |c: Option<char>| c.is_some_and(|c| !c.is_ascii() && !is_unprintable(c));
     let mut escaped = String::new();
-    for c in text.chars() {
-        match is_unprintable(c) {
+    for (at, c) in text.char_indices() {
+        let joins = matches!(c, '\u{200c}' | '\u{200d}')
+            && can_join(text[..at].chars().next_back())
+            && can_join(text[at..].chars().nth(1));
+        match is_unprintable(c) && !joins {
             true => escaped.extend(c.escape_default()),
             false => escaped.push(c),
         }
     }
     escaped.into()
-}
-
-/// Hides the credentials that users give in place of a path or within an address: PEM sections, JSON Web
-/// Tokens, `data:` URLs, and the user and password of a URL. For messages that quote an argument.
-#[must_use]
-pub fn without_secrets(text: &str) -> String {
-    let mut text = text.to_owned();
-    if let Some(section) = pem_sections(&text) {
-        text.replace_range(section, REDACTED);
-    }
-    let words = text.split_inclusive(char::is_whitespace).map(|word| {
-        match user_info(word).or_else(|| encoded_secret(word)) {
-            Some(secret) => [&word[..secret.start], REDACTED, &word[secret.end..]].concat(),
-            None => word.to_owned(),
-        }
-    });
-    words.collect()
-}
-
-/// From the first section to the last. One that is cut off takes the rest of the text.
-fn pem_sections(text: &str) -> Option<Range<usize>> {
-    let after = |from: usize, mark: &str| Some(from + text[from..].find(mark)? + mark.len());
-    let (first, last) = (text.find("-----BEGIN")?, text.rfind("-----BEGIN")?);
-    let end = after(last, "-----END").and_then(|label| after(label, "-----"));
-    Some(first..end.unwrap_or(text.len()))
-}
-
-/// A password can have any character, so this goes by the last `@`.
-fn user_info(word: &str) -> Option<Range<usize>> {
-    let (before, _) = word.rsplit_once('@')?;
-    let (info, is_secret) = match before.split_once("://") {
-        // The name of a topic.
-        Some((scheme, _)) if scheme.ends_with("persistent") => return None,
-        Some((_, info)) => (info, info.contains(':') || !info.contains('/')),
-        None => (before.trim_start_matches(['\'', '"']), before.contains(':')),
-    };
-    is_secret.then_some(before.len() - info.len()..before.len())
-}
-
-fn encoded_secret(word: &str) -> Option<Range<usize>> {
-    // The header of a token is a JSON object.
-    let token = word.find("eyJ");
-    let token = token.filter(|&start| word[start..].matches('.').count() >= 2);
-    let start = token.or_else(|| Some(word.find("base64,")? + "base64,".len()))?;
-    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=-_.".contains(byte);
-    Some(start..start + word[start..].bytes().take_while(is_encoded).count())
 }
 
 fn to_unicode(bytes: &[u8], replacement: char) -> String {
@@ -202,20 +178,18 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_hidden_and_names_are_kept() {
-        for (text, expected) in [
-            ("'nats://u:p@ss/é@a:1' found", "'nats://REDACTED@a:1' found"),
-            ("tls://token@a,tls://token@b", "tls://REDACTED@b"),
-            ("'user:password@a'", "'REDACTED@a'"),
-            ("from token:eyJh.eyJz.c2-_: no", "from token:REDACTED: no"),
-            ("data:;base64,c2Vj+/==: no", "data:;base64,REDACTED: no"),
-            ("-----BEGIN K-----\nAA\n-----END K-----: no", "REDACTED: no"),
-            ("load -----BEGIN K----- AA AA", "load REDACTED"),
-        ] {
-            assert_eq!(without_secrets(text), expected);
+    fn invisible_characters_are_escaped_unless_they_join_letters_or_emoji() {
+        for c in
+            "\u{ad}\u{61c}\u{200b}\u{200d}\u{200f}\u{2060}\u{2067}\u{3164}\u{feff}\u{e0041}".chars()
+        {
+            assert_eq!(
+                printable(&format!("a{c}é")),
+                format!("a{}é", c.escape_unicode())
+            );
         }
-        let names = "persistent://a/b/urn:me@c s3://bucket/a@b stall@2s keyJar.pem http://a:1\n";
-        assert_eq!(without_secrets(names), names);
+        let spelled = "👩\u{200d}🔬 ❤\u{fe0f} می\u{200c}روم e\u{301} 注文";
+        assert_eq!(printable(spelled), spelled);
+        assert_eq!(printable("é\u{200d}\u{200d}é"), r"é\u{200d}\u{200d}é");
     }
 
     #[test]

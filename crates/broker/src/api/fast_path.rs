@@ -1,0 +1,136 @@
+//! Whether sends and receives bypass the shard, and if not, why.
+
+use std::fmt;
+
+use serde::{Serialize, Serializer};
+
+/// Whether a topic's messages go from senders to receivers without the shard.
+///
+/// It describes one instant. A cause that lasts for a few messages is rarely seen.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct FastPath {
+    /// The topic's name.
+    pub topic: String,
+    /// Why sends go through the shard, or `None` if they bypass it.
+    pub send_fallback: Option<SendFallback>,
+    /// One per subscription.
+    pub subscriptions: Vec<SubscriptionPath>,
+}
+
+/// Whether a subscription's consumers take their messages without the shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct SubscriptionPath {
+    /// The subscription's name.
+    pub name: String,
+    /// Why the shard dispatches its messages, or `None` if its consumers take them.
+    pub receive_fallback: Option<ReceiveFallback>,
+}
+
+impl FastPath {
+    /// Returns the path of the subscription with this name.
+    #[must_use]
+    pub fn subscription(&self, name: &str) -> Option<&SubscriptionPath> {
+        self.subscriptions.iter().find(|it| it.name == name)
+    }
+}
+
+impl fmt::Display for FastPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.send_fallback {
+            None => write!(f, "{:?}: sends are on the fast path", self.topic)?,
+            Some(why) => write!(f, "{:?}: sends go through the shard: {why}", self.topic)?,
+        }
+        for sub in &self.subscriptions {
+            match sub.receive_fallback {
+                None => write!(f, "\n  {:?}: receives are on the fast path", sub.name)?,
+                Some(why) => write!(
+                    f,
+                    "\n  {:?}: receives go through the shard: {why}",
+                    sub.name
+                )?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Defines an enum of causes. Each has a name for metrics and JSON, and a text that is both its
+/// documentation and its `Display`.
+macro_rules! fallbacks {
+    ($(#[$doc:meta])* $type:ident { $($variant:ident = $name:literal $text:literal,)+ }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum $type {
+            $(#[doc = concat!("`", $name, "`: ", $text, ".")] $variant,)+
+        }
+
+        impl $type {
+            /// Returns its name in JSON and in the `fallback` label of metrics.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                [$($name),+][self as usize]
+            }
+        }
+
+        impl fmt::Display for $type {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str([$($text),+][*self as usize])
+            }
+        }
+
+        impl Serialize for $type {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(self.name())
+            }
+        }
+    };
+}
+
+fallbacks! {
+    /// Why the sends to a topic go through the shard instead of straight into its shared tail.
+    SendFallback {
+        Durability = "durability"
+            "only memory topics have a fast path, and Written ones with a mapped tail",
+        Disabled = "disabled"
+            "the engine runs in an event loop of the program or in a cluster, or is stopping",
+        Access = "access"
+            "the topic is terminated or moving, or has a producer that is fenced or stopped",
+        Limit = "limit"
+            "the backlog is near its quota",
+        Entry = "entry"
+            "a recent entry was above 16 KiB, delayed, refused, a dead letter, an exactly-once \
+             output or from a Pulsar client",
+        Sequence = "sequence"
+            "the shard compares the sequence ids, because they do not rise or their producer has no \
+             name of its own",
+        Memory = "memory"
+            "the shard is short of memory or, with a mapped tail, of free blocks or log space",
+        Pending = "pending"
+            "nothing prevents the fast path, and one of the next 256 sends starts it",
+    }
+}
+
+fallbacks! {
+    /// Why the shard dispatches a subscription's entries instead of letting its consumers take them.
+    ReceiveFallback {
+        Sends = "sends"
+            "the topic's sends go through the shard",
+        Consumer = "consumer"
+            "the subscription has no consumer, more than 8, or one that is a handler, a reader or a \
+             Pulsar client, or 32 others of the topic are on the fast path",
+        Order = "order"
+            "something else comes first: a backlog, a redelivery, a seek, a change of the active \
+             consumer, a key that drains or has no owner, or the compacted view",
+        Limit = "limit"
+            "the subscription is paused, is near a limit, has several Shared consumers with few \
+             permits, or has a rate that is relative, is shared by shards or partitions, or exempts \
+             caught-up consumers",
+        Pending = "pending"
+            "the fast path has ended early several times, and is tried again within 256 deliveries",
+    }
+}

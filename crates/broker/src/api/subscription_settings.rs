@@ -1,0 +1,57 @@
+//! What operators and clients have set on single subscriptions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pelton_flow::DispatchRate;
+use serde::{Deserialize, Serialize};
+
+use super::{SubscriptionOp, SubscriptionProperties};
+
+/// The settings of a topic's subscriptions, by subscription name. Defaults are left out.
+///
+/// Cluster nodes of different releases exchange this as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriptionSettings {
+    /// The rates that override the policy's per-subscription rate.
+    pub rates: BTreeMap<String, DispatchRate>,
+    /// The users' properties.
+    pub properties: BTreeMap<String, SubscriptionProperties>,
+    /// The subscriptions that an operator has paused.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused: BTreeSet<String>,
+}
+
+impl SubscriptionSettings {
+    /// Returns whether every subscription has the defaults.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.rates.is_empty() && self.properties.is_empty() && self.paused.is_empty()
+    }
+
+    /// Removes the settings that `other` lacks or has with another value.
+    pub fn keep_shared_with(&mut self, other: &SubscriptionSettings) {
+        self.rates
+            .retain(|name, it| other.rates.get(name) == Some(&*it));
+        self.properties
+            .retain(|name, it| other.properties.get(name) == Some(&*it));
+        self.paused.retain(|name| other.paused.contains(name));
+    }
+
+    /// Returns the operations that give the subscription `name` these settings, on a topic that has
+    /// `current`.
+    pub fn missing_from(
+        &self,
+        current: &SubscriptionSettings,
+        name: &str,
+    ) -> impl Iterator<Item = SubscriptionOp> + use<> {
+        let rate = (self.rates.get(name))
+            .filter(|&it| current.rates.get(name) != Some(it))
+            .map(|&it| SubscriptionOp::SetRate(Some(it)));
+        let properties = (self.properties.get(name))
+            .filter(|&it| current.properties.get(name) != Some(it))
+            .map(|it| SubscriptionOp::SetProperties(it.clone()));
+        let pause = (self.paused.contains(name) && !current.paused.contains(name))
+            .then_some(SubscriptionOp::SetPaused(true));
+        [rate, properties, pause].into_iter().flatten()
+    }
+}

@@ -1,0 +1,131 @@
+//! Decides whether a subscription's consumers may take entries without a pass.
+
+use crate::api::ReceiveFallback;
+use crate::context::Ctx;
+use crate::ids::Port;
+use crate::selector::Selector;
+use crate::subscription::Subscription;
+
+/// The most leases of one subscription. Each consumer skips the entries of all the others.
+const LESSEES_MAX: usize = 8;
+
+/// The most consumers of a Shared subscription that are examined, including those of lower priority.
+const MEMBERS_MAX: usize = 2 * LESSEES_MAX;
+
+/// With a smaller look-ahead limit, Key_Shared consumers would need wider terms every few entries.
+const LOOK_AHEAD_MIN: u64 = 64;
+
+/// The consumers that a pass would choose among.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Lessees {
+    ports: [Port; LESSEES_MAX],
+    len: usize,
+}
+
+impl Lessees {
+    fn collect(ports: impl IntoIterator<Item = Port>) -> Result<Lessees, ReceiveFallback> {
+        let mut all = Lessees {
+            ports: [Port(0); LESSEES_MAX],
+            len: 0,
+        };
+        for port in ports {
+            *all.ports
+                .get_mut(all.len)
+                .ok_or(ReceiveFallback::Consumer)? = port;
+            all.len += 1;
+        }
+        Ok(all)
+    }
+
+    pub(super) fn ports(&self) -> &[Port] {
+        &self.ports[..self.len]
+    }
+}
+
+impl Subscription {
+    /// Returns the consumers that may hold leases, or why the subscription needs passes. It reads
+    /// only the present state, so no condition outlasts its cause.
+    ///
+    /// The pattern has no `..`, so a new part of a subscription does not compile until someone has
+    /// decided what it means for a lease.
+    pub(crate) fn lessees(&self, cx: &Ctx) -> Result<Lessees, ReceiveFallback> {
+        let Subscription {
+            info,
+            members,
+            selector,
+            backpressure,
+            rate,
+            seeks: _, // See `is_seeking`.
+            compacted,
+            replay,
+            delayed,
+            drains,
+            chunks,
+            leasing,
+            // These become the starting points and the terms of the leases.
+            policy: _,
+            cursor: _,
+            // The tail's credit and the policy say which times the entries in the tail can have.
+            is_timed: _,
+            // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
+            redeliveries: _,
+            // These concern entries that are not in the tail, or the passes that deliver them.
+            reads: _,
+            memory: _,
+            estimates: _,
+            gaps: _,
+            wakeup: _,
+            // The backlog of a memory topic already limits what lessees can hold. On a durable topic,
+            // too many unacked entries block the subscription.
+            tracked: _,
+            // Settling updates these as a pass would.
+            stats: _,
+            samples: _,
+            warnings: _,
+            properties: _,
+        } = self;
+        let ports = members.ports();
+        let mut is_in_order = !self.is_seeking()
+            && compacted.is_none()
+            // Otherwise the delayed entries are delivered first.
+            && (delayed.entries() == 0 || self.honors_delays());
+        let mut has_room = !backpressure.blocked() && !rate.waits_for_tokens();
+        let mut has_replay = replay.first().is_some();
+        let lessees = match selector {
+            _ if !info.durable || ports.is_empty() => return Err(ReceiveFallback::Consumer),
+            Selector::Exclusive(_) => Lessees::collect(ports.iter().copied())?,
+            Selector::Failover(election) => {
+                is_in_order &= election.may_start().is_some()
+                    && (ports.len() == 1 || election.next_deadline_ns().is_none());
+                Lessees::collect(election.active().map(Port))?
+            }
+            Selector::Shared(_) if ports.len() > MEMBERS_MAX => {
+                return Err(ReceiveFallback::Consumer);
+            }
+            Selector::Shared(_) => {
+                let level = |port: &Port| cx.consumers[*port].priority_level();
+                let best = ports.iter().map(level).min();
+                Lessees::collect(ports.iter().copied().filter(|it| Some(level(it)) == best))?
+            }
+            Selector::KeyShared(order) => {
+                is_in_order &= order.in_delay() == 0 && drains.is_empty() && chunks.is_empty();
+                has_room &= ports.len() == 1 || self.look_ahead() >= LOOK_AHEAD_MIN;
+                // Entries that a pass has only set aside for their owner can become unread again.
+                has_replay = (replay.first()).is_some_and(|(first, _)| {
+                    leasing.open.is_some() || first < leasing.returned_end
+                });
+                Lessees::collect(ports.iter().copied())?
+            }
+        };
+        let consumers = || lessees.ports().iter().map(|&port| &cx.consumers[port]);
+        if !consumers().all(|it| it.accepts_leases()) {
+            Err(ReceiveFallback::Consumer)
+        } else if !is_in_order || has_replay {
+            Err(ReceiveFallback::Order)
+        } else if !has_room || !consumers().all(|it| it.can_hold_lease()) {
+            Err(ReceiveFallback::Limit)
+        } else {
+            Ok(lessees)
+        }
+    }
+}

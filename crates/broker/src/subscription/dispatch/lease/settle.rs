@@ -1,0 +1,279 @@
+//! Accounts for what consumers have taken and acked under their read leases.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use pelton_flow::{Amounts, Filter, Judge, Judged, Judgement, Unlimited, routing_hash};
+use pelton_storage::{EntryBuf, Log, TopicSlot};
+
+use super::{Leased, Leases, LeftBehind, release_tokens};
+use crate::context::Ctx;
+use crate::selector::Selector;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+use crate::subscription::dispatch::Taken;
+
+/// An entry that leases have left behind is delivered as a run of its own, which costs about as much
+/// as this many leased entries save.
+const LEFT_BEHIND_COST: u64 = 16;
+
+impl Leased {
+    /// Reads the acks, the need and then the cursor, so that the cursor is no older than the others.
+    /// Returns whether the consumer has moved or acked.
+    fn observe(&mut self, cx: &Ctx) -> bool {
+        let account = cx.consumers[self.port].account();
+        self.acked = account.take_acks(&mut self.more_acked);
+        self.need = self.need.max(self.lease.terms().take_need());
+        self.observed = self.lease.taken();
+        self.settled < self.observed || !self.acked.is_empty() || !self.more_acked.is_empty()
+    }
+
+    /// Returns whether the log has an entry after the cursor that the consumer would not skip.
+    pub(super) fn has_untaken(&self, slot: TopicSlot, log: &Log) -> bool {
+        let mut judge = Judge::new(Unlimited).with_filter(&self.lease.rules().filter);
+        let mut next = self.settled.max(log.first(slot));
+        while let Some((block, first_slot, count)) = log.tail_run(slot, next, u32::MAX) {
+            let mut entries = block.appended_from(first_slot, next).take(count as usize);
+            if entries.any(|entry| judge.judge(&entry) != Judgement::Skip) {
+                return true;
+            }
+            next += u64::from(count);
+        }
+        false
+    }
+}
+
+impl Leases {
+    /// See [`Leasing::kept_from`](super::Leasing::kept_from). The current block is never freed, and
+    /// a consumer that sleeps in it is woken when it ends.
+    pub(super) fn update_kept_from(&mut self, slot: TopicSlot, log: &Log) {
+        if self.each[0].is_filtered() {
+            let block_first = log.tail_view(slot).map_or(0, |it| it.block_first);
+            let last = self.each.iter().map(|it| it.settled).min();
+            self.kept_from = last.filter(|&it| it <= block_first).unwrap_or(u64::MAX);
+        }
+    }
+}
+
+fn sum_taken(each: &[Leased]) -> Amounts {
+    let add = |sum: Amounts, it: &Leased| sum.zip(it.taken, u64::wrapping_add);
+    each.iter().fold(Amounts::default(), add)
+}
+
+impl Subscription {
+    /// Reads the acks and then the takes. The appends must be read after both, so that acked entries
+    /// are known as taken, and taken ones as appended. Returns whether there are any.
+    pub(crate) fn observe_leases(&mut self, cx: &Ctx) -> bool {
+        let mut has_moved = false;
+        for leased in self.leasing.open.iter_mut().flat_map(|it| &mut it.each) {
+            has_moved |= leased.observe(cx);
+        }
+        has_moved
+    }
+
+    /// Applies what [`Self::observe_leases`] has read. Returns `false` if the leases have ended.
+    pub(crate) fn settle_leases(&mut self, cx: &mut Ctx) -> bool {
+        let Some(leases) = &mut self.leasing.open else {
+            return false;
+        };
+        // Acks go through the subscription's other parts, so the list cannot stay borrowed.
+        let mut each = std::mem::take(&mut leases.each);
+        let can_hold = |it: &Leased| cx.consumers[it.port].can_hold_lease();
+        let was_free = !self.backpressure.blocked() && each.iter().all(can_hold);
+        let taken_before = sum_taken(&each);
+        if each[0].is_filtered() || matches!(self.selector, Selector::KeyShared(_)) {
+            each.iter_mut().for_each(|it| self.finish_acked(it, cx));
+            each.iter_mut().for_each(|it| self.hold_own(it, cx));
+        } else {
+            self.hold_all(&mut each[0], cx);
+        }
+        let taken = sum_taken(&each).zip(taken_before, u64::wrapping_sub);
+        let taken_ns = each.iter().map(|it| it.lease.taken_ns()).fold(0, u64::max);
+        let front = each.iter().map(|it| it.settled).fold(0, u64::max);
+        self.cursor.next_unread(front);
+        for leased in &mut each {
+            let port = leased.port;
+            while let Some(timing) = cx.consumers[port].account().take_timing(leased.settled) {
+                self.samples.adopt(timing, &self.cursor, cx);
+            }
+            self.apply_counted_acks(port, std::mem::take(&mut leased.acked), cx);
+            self.apply_ack_ranges(port, &mut leased.more_acked, cx);
+        }
+        if was_free {
+            // The acks may have come before the takes, and then no limit was reached.
+            let forget = |it: &Leased| self.backpressure.forget_peak(&mut cx.consumers[it.port]);
+            each.iter().for_each(forget);
+        }
+        let (slot, is_revoked) = (self.slot(), each[0].lease.is_revoked());
+        let leases = self.leasing.open.as_mut().expect("it was above");
+        leases.each = each;
+        leases.spent.amounts = leases.spent.amounts.zip(taken, u64::wrapping_add);
+        leases.spent.by_ns = taken_ns.min(cx.now.mono_ns);
+        let passed = front.saturating_sub(leases.front);
+        leases.left_behind = leases.left_behind + passed - taken.entries;
+        leases.front += passed;
+        let kept_from = leases.kept_from;
+        leases.update_kept_from(slot, &cx.log);
+        if kept_from < leases.kept_from || (is_revoked && kept_from != u64::MAX) {
+            // The end of the turn trims the topics of these subscriptions.
+            self.wakeup.queue_acks(self.info.id, &mut cx.scheduler);
+        }
+        if is_revoked {
+            self.end_leases(cx);
+        }
+        if self.info.is_stored() {
+            self.check_tracking(cx);
+        }
+        !is_revoked
+    }
+
+    /// Accounts for everything before the observed cursor as delivered, a block at a time.
+    fn hold_all(&mut self, leased: &mut Leased, cx: &mut Ctx) {
+        while leased.settled < leased.observed {
+            let (block, first_slot, count) = self.run_of(leased.settled..leased.observed, cx);
+            let taken = Taken::whole(&block, first_slot..first_slot + count);
+            taken.hold(
+                &mut self.cursor,
+                leased.settled,
+                leased.port,
+                &block,
+                first_slot,
+            );
+            leased.settled += u64::from(count);
+            self.cursor.read_to(leased.settled);
+            self.debit_lease(leased, &taken, taken.messages, cx);
+        }
+    }
+
+    /// Accounts for the entries that were both taken and acked since the last settling, and leaves the
+    /// other acks in `leased`.
+    ///
+    /// In a stream those are most entries. An ack shows whose entry it was, and an entry that is never
+    /// recorded as held needs no state for its key. So its record does not have to be read at all.
+    fn finish_acked(&mut self, leased: &mut Leased, cx: &mut Ctx) {
+        let ranges = &mut leased.more_acked;
+        ranges.push(std::mem::take(&mut leased.acked));
+        let (mut taken, mut block) = (Taken::default(), None::<(Arc<EntryBuf>, u32, Range<u64>)>);
+        // A consumer can hold entries from before its lease that lie after its cursor, if it got them
+        // while it owned other keys.
+        let mut older = Vec::new();
+        for range in ranges {
+            let mut new =
+                range.start.max(leased.settled).max(self.floor())..range.end.min(leased.observed);
+            if range.end > leased.observed {
+                older.push(range.start.max(leased.observed)..range.end);
+            }
+            range.end = range.end.min(leased.settled);
+            while !new.is_empty() {
+                block.take_if(|(.., ordinals)| !ordinals.contains(&new.start));
+                let (block, first_slot, ordinals) = block.get_or_insert_with(|| {
+                    let (block, first_slot, count) = self.run_of(new.start..leased.observed, cx);
+                    (block, first_slot, new.start..new.start + u64::from(count))
+                });
+                let slot = *first_slot + (new.start - ordinals.start) as u32;
+                let count = new.end.min(ordinals.end) - new.start;
+                for entry in block.appended_from(slot, new.start).take(count as usize) {
+                    if self.cursor.state(entry.ordinal) != State::Unread {
+                        older.push(entry.ordinal..entry.ordinal + 1);
+                        continue;
+                    }
+                    self.cursor.begin_ack(entry.ordinal);
+                    self.cursor.finish_ack(entry.ordinal);
+                    taken.add(entry.messages, entry.bytes.into());
+                    taken.messages += entry.messages;
+                }
+                new.start += count;
+            }
+        }
+        leased.more_acked.retain(|range| !range.is_empty());
+        leased.more_acked.append(&mut older);
+        if taken.count > 0 {
+            self.debit_lease(leased, &taken, 0, cx);
+            cx.consumers[leased.port].count_ack(cx.now.mono_ns);
+            self.stats.count_acked(taken.messages.into());
+            self.after_acks(cx);
+        }
+    }
+
+    /// Accounts for the unread entries before the observed cursor that the consumer's filter selects
+    /// as delivered.
+    fn hold_own(&mut self, leased: &mut Leased, cx: &mut Ctx) {
+        let (port, mut taken) = (leased.port, Taken::default());
+        let mut judge = Judge::new(Unlimited).with_filter(&leased.lease.rules().filter);
+        // A consumer that is behind may have skipped entries that others have acked, and that are gone.
+        let mut next = leased.settled.max(self.floor());
+        while next < leased.observed {
+            let (block, first_slot, count) = self.run_of(next..leased.observed, cx);
+            for entry in block.appended_from(first_slot, next).take(count as usize) {
+                if self.cursor.state(entry.ordinal) == State::Unread
+                    && judge.judge(&entry) == Judgement::Take
+                {
+                    taken.add(entry.messages, entry.bytes.into());
+                    taken.messages += entry.messages;
+                    (self.cursor).hold(entry.ordinal, port, std::iter::once(entry.messages));
+                    if let Selector::KeyShared(order) = &mut self.selector {
+                        let hash = routing_hash(entry.key_hash(), entry.ordinal);
+                        order.hold(hash, port.0, entry.messages.into());
+                    }
+                }
+            }
+            next += u64::from(count);
+        }
+        leased.settled = leased.observed;
+        if taken.count > 0 {
+            self.debit_lease(leased, &taken, taken.messages, cx);
+        }
+    }
+
+    /// Returns the block of the first of some taken entries, its slot, and how many of them it has.
+    fn run_of(&self, ordinals: Range<u64>, cx: &Ctx) -> (Arc<EntryBuf>, u32, u32) {
+        let most = u32::try_from(ordinals.end - ordinals.start).unwrap_or(u32::MAX);
+        let run = cx.log.tail_run(self.slot(), ordinals.start, most);
+        run.expect("taken entries are settled and not trimmed")
+    }
+
+    /// Charges taken entries like a delivery of a pass, of which `unacked` messages are still held.
+    fn debit_lease(&mut self, leased: &mut Leased, taken: &Taken, unacked: u32, cx: &mut Ctx) {
+        self.debit(
+            taken,
+            unacked,
+            &mut cx.consumers[leased.port],
+            cx.now.mono_ns,
+        );
+        cx.metrics.count_taken(taken.count, taken.messages);
+        leased.taken.entries += u64::from(taken.count);
+        leased.taken.messages += u64::from(taken.messages);
+        leased.taken.bytes += taken.bytes;
+    }
+
+    /// Returns to passes after the last settling of revoked leases.
+    #[inline(never)]
+    fn end_leases(&mut self, cx: &mut Ctx) {
+        let leases = self.leasing.open.take().expect("it is leased");
+        if self.rate.is_limited() {
+            release_tokens(self.info.id, leases.spent, cx);
+        }
+        if !leases.each[0].lease.rules().is_plain() {
+            let taken = sum_taken(&leases.each).entries;
+            self.leasing.back_off(
+                taken.saturating_sub(LEFT_BEHIND_COST * leases.left_behind),
+                cx.now.mono_ns.saturating_sub(leases.granted_ns),
+            );
+        }
+        let turn_of = |it: &Leased| match it.lease.rules().filter {
+            Filter::Turn { turn, .. } => Some((turn, it.port)),
+            Filter::All | Filter::Hashes(_) => None,
+        };
+        let mut turns = Vec::from_iter(leases.each.iter().filter_map(turn_of));
+        turns.sort_unstable_by_key(|&(turn, _)| turn);
+        let turns = Vec::from_iter(turns.into_iter().map(|(_, port)| port));
+        if let (Selector::Shared(rotation), false) = (&mut self.selector, turns.is_empty()) {
+            rotation.resume_with(turns[(leases.front % turns.len() as u64) as usize].0);
+        }
+        let ordinals = self.cursor.first_unread()..leases.front;
+        self.leasing.left =
+            (!ordinals.is_empty()).then(|| Box::new(LeftBehind { ordinals, turns }));
+        self.samples.add_untaken(&self.cursor, self.slot(), cx);
+        self.schedule(cx);
+    }
+}

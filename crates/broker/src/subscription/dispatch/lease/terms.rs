@@ -1,0 +1,152 @@
+//! Widens the terms of read leases, and answers a consumer that has stopped at them.
+//!
+//! Every stop leads to wider terms or to a pass. The one exception is a Key_Shared consumer at the
+//! look-ahead limit, which a pass could not help either. It waits until the others have moved.
+
+use pelton_flow::{Amounts, Filter, Halt, Judge, Judgement, LeaseTerms, Need, Spent, Unlimited};
+use pelton_storage::{Log, TopicSlot};
+
+use super::{Leased, Leases, TokenSource};
+use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::dispatch::backpressure::Backpressure;
+
+impl Leased {
+    /// Returns what the terms still allow the consumer to take, as of the last settling.
+    fn room(&self) -> Amounts {
+        let totals = self.lease.terms().load().totals;
+        totals.zip(self.taken, u64::saturating_sub)
+    }
+
+    /// Judges the entry at the cursor by the present terms.
+    fn judge_next(&self, slot: TopicSlot, log: &Log) -> Option<Judgement> {
+        let (block, first_slot, _) = log.tail_run(slot, self.settled, 1)?;
+        let entry = block.appended_from(first_slot, self.settled).next()?;
+        let mut judge = Judge::new(Unlimited)
+            .with_filter(&self.lease.rules().filter)
+            .with_end(self.lease.terms().load().end)
+            .with_room(self.room());
+        Some(judge.judge(&entry))
+    }
+
+    /// Returns the first ordinal that a consumer which takes turns has no permit or headroom for.
+    fn end_of_permits(&self, consumers: u32, turn: u32, caps: &Backpressure, cx: &Ctx) -> u64 {
+        let (consumers, turn) = (u64::from(consumers), u64::from(turn));
+        let next = self.settled + (consumers + turn - self.settled % consumers) % consumers;
+        let consumer = &cx.consumers[self.port];
+        let headroom = caps.own_headroom(consumer.capped_unacked());
+        let permits = consumer.account().available().min(headroom).max(0);
+        next.saturating_add(permits.cast_unsigned() * consumers)
+    }
+}
+
+impl Leases {
+    /// Returns the ordinal at which all consumers have to stop.
+    fn end(&self, look_ahead: impl FnOnce() -> u64, caps: &Backpressure, cx: &Ctx) -> u64 {
+        let end_of = |leased: &Leased| match leased.lease.rules().filter {
+            // A pass would give the entry to another consumer.
+            Filter::Turn { consumers, turn } => leased.end_of_permits(consumers, turn, caps, cx),
+            Filter::All | Filter::Hashes(_) => u64::MAX,
+        };
+        match self.each[0].lease.rules().filter {
+            // In the worst case, every further entry is left behind for a consumer that is slow.
+            Filter::Hashes(_) => {
+                (self.front).saturating_add(look_ahead().saturating_sub(self.left_behind))
+            }
+            _ => self.each.iter().map(end_of).min().unwrap_or(u64::MAX),
+        }
+    }
+}
+
+impl Subscription {
+    /// Returns what the rate limits allow the leases, or `None` if they need passes.
+    pub(super) fn reserve_tokens(
+        &self,
+        spent: Spent,
+        tokens: &mut impl TokenSource,
+        cx: &mut Ctx,
+    ) -> Option<Amounts> {
+        match self.rate.is_limited() {
+            true => tokens.reserve(self, spent, cx),
+            false => Some(Amounts::UNLIMITED),
+        }
+    }
+
+    /// Brings the terms up to date at the end of a turn. Returns `false` if the leases have to be
+    /// revoked instead.
+    pub(crate) fn renew_terms(&mut self, tokens: &mut impl TokenSource, cx: &mut Ctx) -> bool {
+        if self.lessees(cx).is_err() {
+            return false;
+        }
+        let leases = self.leasing.open.as_mut().expect("it is leased");
+        let is_rated = leases.each[0].lease.rules().is_rated;
+        let spent = std::mem::take(&mut leases.spent);
+        let room = self.reserve_tokens(spent, tokens, cx);
+        let Some(room) = room.filter(|&room| is_rated || room == Amounts::UNLIMITED) else {
+            return false;
+        };
+        self.widen_terms(room, cx);
+        let overflows = |it: &Leased| it.lease.terms().load().end < cx.log.end(self.slot());
+        let lower_level_is_due = self.has_lower_levels() && overflows(&self.leasing.each()[0]);
+        !lower_level_is_due && self.answer_needs(cx)
+    }
+
+    /// Gives the leases all that the limits allow. `room` is what their rate tokens still pay for.
+    pub(super) fn widen_terms(&self, mut room: Amounts, cx: &Ctx) {
+        let leases = self.leasing.open.as_ref().expect("it is leased");
+        let lessees = leases.each.len() as u64;
+        // Several consumers divide the subscription's headroom. One needs no count of its own for it.
+        let headroom = self.backpressure.total_headroom();
+        if lessees > 1 && headroom < i64::MAX {
+            room.messages = room.messages.min(headroom.cast_unsigned());
+        }
+        // An unlimited amount stays unlimited, however it is divided.
+        let divide = |all: u64, by: fn(u64, u64) -> u64, other| match all {
+            u64::MAX => all,
+            _ => by(all, other),
+        };
+        let share = room.zip(room, |all, _| divide(all, u64::div_ceil, lessees));
+        let minus = |all, part| divide(all, u64::saturating_sub, part);
+        let mut free = (leases.each.iter()).fold(room, |free, it| free.zip(it.room(), minus));
+        let end = leases.end(|| self.look_ahead(), &self.backpressure, cx);
+        let tails = cx.scheduler.tails.listed().len();
+        for leased in &leases.each {
+            let (consumer, old) = (&cx.consumers[leased.port], leased.lease.terms().load());
+            let added = share.zip(leased.room(), minus).zip(free, u64::min);
+            free = free.zip(added, minus);
+            let headroom = match lessees {
+                1 => self.backpressure.headroom(consumer.capped_unacked()),
+                _ => self.backpressure.own_headroom(consumer.capped_unacked()),
+            };
+            leased.lease.terms().store(LeaseTerms {
+                received: (consumer.account().delivered()).saturating_add_signed(headroom),
+                end: end.max(old.end),
+                totals: old.totals.zip(added, u64::saturating_add),
+            });
+            let interval_ns = cx.sampler.interval_ns(tails).saturating_mul(lessees);
+            leased.lease.set_sample_interval_ns(interval_ns);
+        }
+    }
+
+    /// Wakes the consumers that had stopped and can go on. Returns `false` if one needs a pass.
+    fn answer_needs(&mut self, cx: &Ctx) -> bool {
+        let slot = self.slot();
+        let leases = self.leasing.open.as_mut().expect("it is leased");
+        for leased in &mut leases.each {
+            let next = match leased.need {
+                Need::Nothing => continue,
+                Need::Terms => leased.judge_next(slot, &cx.log),
+                Need::Pass => return false,
+            };
+            match (next, &leased.lease.rules().filter) {
+                (Some(Judgement::Stop(Halt::End)), Filter::Hashes(_)) => {}
+                (Some(Judgement::Stop(_)), _) => return false,
+                _ => {
+                    leased.need = Need::Nothing;
+                    leased.lease.wake();
+                }
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,169 @@
+//! The limits within which the holder of a read lease takes entries without the shard.
+//!
+//! [`LeaseRules`] are fixed when the lease is granted. [`LeaseTerms`] are totals since then, which
+//! the shard raises as permits, acks and rate tokens come in. Because they only grow, a consumer
+//! that reads old values, or a mix of old and new ones, still stays within the limits.
+
+use crate::Filter;
+use crate::sync::{AtomicU64, Ordering};
+
+/// A quantity in each of the units that limits use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amounts {
+    /// The number of entries.
+    pub entries: u64,
+    /// The number of their messages.
+    pub messages: u64,
+    /// Their stored size.
+    pub bytes: u64,
+}
+
+impl Amounts {
+    /// No limit in any unit.
+    pub const UNLIMITED: Amounts = Amounts {
+        entries: u64::MAX,
+        messages: u64::MAX,
+        bytes: u64::MAX,
+    };
+
+    /// Returns the cost of one entry.
+    #[inline(always)]
+    #[must_use]
+    pub fn of_entry(messages: u32, bytes: u32) -> Amounts {
+        Amounts {
+            entries: 1,
+            messages: messages.into(),
+            bytes: bytes.into(),
+        }
+    }
+
+    /// Combines the two quantities of each unit.
+    #[inline(always)]
+    #[must_use]
+    pub fn zip(self, other: Amounts, combine: impl Fn(u64, u64) -> u64) -> Amounts {
+        Amounts {
+            entries: combine(self.entries, other.entries),
+            messages: combine(self.messages, other.messages),
+            bytes: combine(self.bytes, other.bytes),
+        }
+    }
+
+    /// Returns whether it is at least `other` in every unit.
+    #[inline(always)]
+    #[must_use]
+    pub fn covers(self, other: Amounts) -> bool {
+        self.entries >= other.entries
+            && self.messages >= other.messages
+            && self.bytes >= other.bytes
+    }
+}
+
+/// The conditions of a lease that never change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeaseRules {
+    /// The entries that belong to the consumer.
+    pub filter: Filter,
+    /// The topic's age limit in milliseconds, or 0 if only the entries' own deadlines apply. It is
+    /// `None` if no entry can expire.
+    pub max_age_ms: Option<u64>,
+    /// Whether the takes are paid with rate tokens.
+    pub is_rated: bool,
+}
+
+impl LeaseRules {
+    /// Returns whether only permits and [`LeaseTerms::received`] limit the consumer.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        *self == LeaseRules::default()
+    }
+}
+
+/// How far a consumer may go under its lease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// The limit on unacked messages: the consumer takes nothing once it has received this many
+    /// messages since it attached. As in a pass, the last entry may exceed it.
+    pub received: u64,
+    /// The first ordinal that it neither takes nor skips.
+    pub end: u64,
+    /// The most that it takes under this lease in all.
+    pub totals: Amounts,
+}
+
+/// What a consumer that has stopped needs from the shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// It has not stopped.
+    #[default]
+    Nothing = 0,
+    /// Wider terms and a wake-up, or else a pass.
+    Terms = 1,
+    /// A pass, because no terms let it get past the next entry.
+    Pass = 2,
+}
+
+/// [`LeaseTerms`] that the shard writes and the consumer reads, and the consumer's [`Need`].
+///
+/// A consumer that stops reports its need, notifies the shard and sleeps. The shard widens the
+/// terms and then wakes it, and that wake-up is what makes the new values visible.
+#[derive(Debug, Default)]
+pub struct SharedTerms {
+    received: AtomicU64,
+    end: AtomicU64,
+    totals: [AtomicU64; 3],
+    /// A bit for each [`Need`].
+    needs: AtomicU64,
+}
+
+impl SharedTerms {
+    /// Returns the terms.
+    #[inline(always)]
+    #[must_use]
+    pub fn load(&self) -> LeaseTerms {
+        let [entries, messages, bytes] = &self.totals;
+        LeaseTerms {
+            received: self.received(),
+            end: self.end.load(Ordering::Relaxed),
+            totals: Amounts {
+                entries: entries.load(Ordering::Relaxed),
+                messages: messages.load(Ordering::Relaxed),
+                bytes: bytes.load(Ordering::Relaxed),
+            },
+        }
+    }
+
+    /// Returns [`LeaseTerms::received`].
+    #[inline(always)]
+    #[must_use]
+    pub fn received(&self) -> u64 {
+        self.received.load(Ordering::Relaxed)
+    }
+
+    /// Publishes wider terms. Only the shard calls this.
+    pub fn store(&self, terms: LeaseTerms) {
+        let [entries, messages, bytes] = &self.totals;
+        self.received.store(terms.received, Ordering::Relaxed);
+        self.end.store(terms.end, Ordering::Relaxed);
+        entries.store(terms.totals.entries, Ordering::Relaxed);
+        messages.store(terms.totals.messages, Ordering::Relaxed);
+        bytes.store(terms.totals.bytes, Ordering::Relaxed);
+    }
+
+    /// Records a need. The consumer must notify the shard afterwards.
+    pub fn report(&self, need: Need) {
+        // Release: a shard that sees the need also sees the cursor at the entry that caused it.
+        self.needs.fetch_or(need as u64, Ordering::Release);
+    }
+
+    /// Removes the reported needs, and returns the greatest.
+    #[must_use]
+    pub fn take_need(&self) -> Need {
+        if self.needs.load(Ordering::Relaxed) == 0 {
+            return Need::Nothing;
+        }
+        match self.needs.swap(0, Ordering::Acquire) & Need::Pass as u64 {
+            0 => Need::Terms,
+            _ => Need::Pass,
+        }
+    }
+}

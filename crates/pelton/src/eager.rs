@@ -1,0 +1,112 @@
+//! Requests of several steps that proceed while nobody polls their [`Pending`].
+//!
+//! A [`Pending::of_future`] takes its next step only when its owner polls it. That is too late if sends
+//! wait for the step, because the owner may wait for a receipt first. Here each reply polls the future
+//! instead, on the shard's thread.
+#![expect(
+    clippy::disallowed_types,
+    reason = "held for one step of a request, and a shard never waits for the future's lock"
+)]
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::task::{Context, Poll, Wake, Waker};
+
+use crate::pending::Pending;
+use crate::port::UserWaker;
+use crate::wait::WaitPolicy;
+
+struct Task<T> {
+    /// `None` once it is complete or cancelled.
+    future: Mutex<Option<Pin<Box<dyn Future<Output = T> + Send>>>>,
+    result: Mutex<Option<T>>,
+    /// Makes the thread that is polling the future poll it again.
+    woken: AtomicBool,
+    owner: UserWaker,
+}
+
+/// Drops the future and its result, which closes their handles before any later open.
+struct Owner<T>(Arc<Task<T>>, WaitPolicy);
+
+impl<T: Send + 'static> Pending<T> {
+    /// Like [`Pending::of_future`], but the future proceeds without being polled. It must not block or
+    /// call the user's code.
+    pub(crate) fn eager(
+        wait: WaitPolicy,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Pending<T> {
+        let task = Task {
+            future: Mutex::new(Some(Box::pin(future))),
+            result: Mutex::new(None),
+            woken: AtomicBool::new(false),
+            owner: UserWaker::default(),
+        };
+        let owner = Owner(Arc::new(task), wait);
+        Pending::new(wait, move |waker| owner.attempt(waker))
+    }
+}
+
+impl<T: Send + 'static> Owner<T> {
+    fn attempt(&self, waker: Option<&Waker>) -> Option<T> {
+        if let Some(waker) = waker {
+            self.0.owner.register(waker);
+        }
+        // This sends the first request. It also ends the future after a fork, which wakes nobody.
+        self.0.run();
+        lock(&self.0.result).take()
+    }
+}
+
+impl<T> Drop for Owner<T> {
+    fn drop(&mut self) {
+        // In a forked child, a thread that no longer exists may hold the locks.
+        if !self.1.is_forked() {
+            let future = lock(&self.0.future).take();
+            let result = lock(&self.0.result).take();
+            drop((future, result));
+        }
+    }
+}
+
+impl<T: Send + 'static> Task<T> {
+    /// Polls the future, or leaves that to the thread that is already polling it. Returns true if this
+    /// call has completed it.
+    fn run(self: &Arc<Self>) -> bool {
+        let waker = Waker::from(Arc::clone(self));
+        self.woken.store(true, Ordering::SeqCst);
+        loop {
+            // Either this thread gets the lock, or its holder sees the flag after releasing it.
+            fence(Ordering::SeqCst);
+            if !self.woken.load(Ordering::SeqCst) {
+                return false;
+            }
+            let mut slot = match self.future.try_lock() {
+                Ok(slot) => slot,
+                Err(TryLockError::Poisoned(error)) => error.into_inner(),
+                Err(TryLockError::WouldBlock) => return false,
+            };
+            self.woken.swap(false, Ordering::SeqCst);
+            let Some(future) = slot.as_mut() else {
+                return false;
+            };
+            if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                *slot = None;
+                *lock(&self.result) = Some(value);
+                return true;
+            }
+        }
+    }
+}
+
+impl<T: Send + 'static> Wake for Task<T> {
+    fn wake(self: Arc<Self>) {
+        if self.run() {
+            self.owner.wake();
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

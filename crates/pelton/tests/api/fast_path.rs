@@ -1,0 +1,154 @@
+//! The report of whether messages bypass the shard, compared with what sends and receives do.
+
+use std::time::Duration;
+
+use pelton::Durability::{Memory, Synced};
+use pelton::SubscriptionKind::{Exclusive, Shared};
+use pelton::{
+    Consumer, Delivery, DispatchRate, EngineMetrics, Message, Policy, ReceiveFallback, SendFallback,
+};
+
+use crate::fixture::{Fixture, letters};
+use crate::shared_tail::{append, open_tail, take_leased};
+
+const FAST: (Option<SendFallback>, Option<ReceiveFallback>) = (None, None);
+
+fn metrics(fixture: &mut Fixture) -> EngineMetrics {
+    let metrics = fixture.engine.begin_metrics();
+    fixture.driver.run_until(metrics).unwrap()
+}
+
+fn fallbacks(fixture: &mut Fixture) -> (Option<SendFallback>, Option<ReceiveFallback>) {
+    let metrics = metrics(fixture);
+    let path = metrics.fast_paths().find(|it| it.topic == "t").unwrap();
+    let sub = path.subscription("s").unwrap();
+    (path.send_fallback, sub.receive_fallback)
+}
+
+fn slow_sends(why: SendFallback) -> (Option<SendFallback>, Option<ReceiveFallback>) {
+    (Some(why), Some(ReceiveFallback::Sends))
+}
+
+fn leased() -> (Fixture, Consumer) {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Shared, |it| it);
+    open_tail(&mut fixture, &mut [&mut consumer]);
+    (fixture, consumer)
+}
+
+fn with_policy(change: impl FnOnce(&mut Policy)) -> (Fixture, Consumer) {
+    let ((mut fixture, mut consumer), mut policy) = (leased(), Policy::default());
+    change(&mut policy);
+    fixture.set_policy(&policy);
+    for _ in 0..8 {
+        open_tail(&mut fixture, &mut [&mut consumer]);
+    }
+    (fixture, consumer)
+}
+
+#[test]
+fn a_topic_is_reported_as_fast_while_its_messages_need_no_turn() {
+    let mut fixture = Fixture::new(Memory);
+    let mut consumer = fixture.join(Exclusive, |it| it);
+    assert_eq!(fallbacks(&mut fixture), slow_sends(SendFallback::Pending));
+    open_tail(&mut fixture, &mut [&mut consumer]);
+    assert_eq!(fallbacks(&mut fixture), FAST);
+    append(&mut fixture, "a");
+    assert_eq!(letters(&take_leased(&mut consumer)), "a");
+
+    // The request has these dispatched, which is no reason to call the subscription slow.
+    append(&mut fixture, "bc");
+    assert_eq!(fallbacks(&mut fixture), FAST);
+    let page = metrics(&mut fixture).to_prometheus();
+    assert!(page.contains("\npelton_topic_fast_path{topic=\"t\",fallback=\"none\"} 1\n"));
+    let labels = "topic=\"t\",subscription=\"s\",fallback=\"none\"";
+    assert!(page.contains(&format!("\npelton_subscription_fast_path{{{labels}}} 1\n")));
+}
+
+#[test]
+fn a_durable_topic_names_its_durability_and_one_without_a_producer_is_left_out() {
+    let mut fixture = Fixture::new(Synced);
+    let _consumer = fixture.join(Exclusive, |it| it);
+    let unused = fixture.engine.topic("unused").begin();
+    fixture.driver.run_until(unused).unwrap();
+    let fallback = fallbacks(&mut fixture);
+    assert_eq!(fallback, slow_sends(SendFallback::Durability));
+    let metrics = metrics(&mut fixture);
+    assert_eq!(metrics.fast_paths().count(), 1);
+    let series = "\npelton_topic_fast_path{topic=\"t\",fallback=\"durability\"} 0\n";
+    assert!(metrics.to_prometheus().contains(series));
+}
+
+#[test]
+fn large_and_delayed_entries_are_named_until_the_tail_opens_again() {
+    let large = [0; 17 << 10];
+    let delayed = Message::from("later").deliver_after(Duration::from_secs(3_600));
+    for message in [Message::new(&large), delayed] {
+        let (mut fixture, _consumer) = leased();
+        let receipt = fixture.producer.send_message(message).unwrap();
+        fixture.driver.run_until(receipt).unwrap();
+        assert_eq!(fallbacks(&mut fixture), slow_sends(SendFallback::Entry));
+        fixture.send("abcd");
+        assert_eq!(fallbacks(&mut fixture).0, None);
+    }
+}
+
+#[test]
+fn a_quota_and_a_terminated_topic_are_named() {
+    let (mut fixture, _consumer) = with_policy(|it| it.backlog_quota.limit_size = 1_000);
+    assert_eq!(fallbacks(&mut fixture), slow_sends(SendFallback::Limit));
+    let terminated = fixture.topic.begin_terminate();
+    fixture.driver.run_until(terminated).unwrap();
+    assert_eq!(fallbacks(&mut fixture), slow_sends(SendFallback::Access));
+}
+
+#[test]
+fn sequence_ids_are_named_if_the_producer_has_no_name() {
+    let (mut fixture, _consumer) = with_policy(|it| it.deduplication_enabled = true);
+    let receipt = fixture
+        .producer
+        .send_message(Message::from("a").sequence(1));
+    fixture.driver.run_until(receipt.unwrap()).unwrap();
+    assert_eq!(fallbacks(&mut fixture).0, Some(SendFallback::Sequence));
+}
+
+#[test]
+fn duplicates_are_named_until_the_ids_rise_again() {
+    let (mut fixture, _consumer) = with_policy(|it| it.deduplication_enabled = true);
+    let named = fixture.topic.producer().name("p").begin();
+    let mut producer = fixture.driver.run_until(named).unwrap();
+    let mut fallback_after = |ids: &[u64]| {
+        for &id in ids {
+            let receipt = producer.send_message(Message::from("a").sequence(id));
+            fixture.driver.run_until(receipt.unwrap()).unwrap();
+        }
+        fallbacks(&mut fixture).0
+    };
+    assert_eq!(fallback_after(&Vec::from_iter(0..300)), None);
+    assert_eq!(fallback_after(&[299]), Some(SendFallback::Sequence));
+    assert_eq!(fallback_after(&[300, 301]), None);
+}
+
+#[test]
+fn a_subscription_names_its_consumers_its_order_or_its_limit() {
+    let (mut fixture, consumer) = leased();
+    drop(consumer);
+    let fallback = fallbacks(&mut fixture);
+    assert_eq!(fallback, (None, Some(ReceiveFallback::Consumer)));
+
+    // A redelivery waits for a permit.
+    let mut consumer = fixture.join(Shared, |it| it.manual_permits());
+    consumer.grant(1).unwrap();
+    fixture.send("a");
+    (fixture.take(&mut consumer).into_iter()).for_each(Delivery::nack);
+    fixture.settle();
+    let fallback = fallbacks(&mut fixture);
+    assert_eq!(fallback, (None, Some(ReceiveFallback::Order)));
+
+    let (mut fixture, _consumer) = with_policy(|it| {
+        it.dispatch_rate = DispatchRate::messages_per_second(1_000_000);
+        it.dispatch_throttling_on_non_backlog_consumer_enabled = false;
+    });
+    let fallback = fallbacks(&mut fixture);
+    assert_eq!(fallback, (None, Some(ReceiveFallback::Limit)));
+}

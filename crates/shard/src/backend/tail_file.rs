@@ -1,0 +1,109 @@
+//! A shard's tail file: the mapped memory of the shared tails of its `Written` topics.
+//!
+//! Each open creates a new file, because handles of an earlier engine may still map the old one. A clean
+//! shutdown removes it. After a crash, the next open replays its entries and then removes it.
+
+use std::io;
+use std::time::Duration;
+
+use pelton_broker::storage::{DiskDone, DiskOp, Log, Replayed, TailFile};
+use pelton_metrics::ShardMetrics;
+use pelton_sys::{AnchoredPath, MappedWords, log};
+
+use crate::backend::layout::TAIL_FILE;
+use crate::backend::{Backend, BackendDone};
+use crate::error::OpenError;
+use crate::port::FileWatch;
+
+/// How often a replay looks for the completion of an operation.
+const POLL: Duration = Duration::from_micros(100);
+
+/// Returns the contents of the file that a crash has left in a shard's `folder`, if there is one.
+pub(crate) fn read(folder: &AnchoredPath) -> Result<Option<TailFile>, OpenError> {
+    let path = folder.join(TAIL_FILE);
+    match path.read().map(TailFile::parse) {
+        Ok(None) => Err(OpenError::Foreign { path: path.shown() }),
+        Ok(file) => Ok(file),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(replay_error(folder, error)),
+    }
+}
+
+/// Stores the entries of `file` that the newly recovered `log` lacks. See [`Log::replay_tail`].
+pub(crate) fn replay(
+    file: &TailFile,
+    log: &mut Log,
+    mut backend: Backend,
+    folder: &AnchoredPath,
+) -> Result<Replayed, OpenError> {
+    let mut metrics = Box::new(ShardMetrics::new());
+    let replayed = log.replay_tail(file, &mut |op| execute(op, &mut backend, &mut metrics));
+    replayed.map_err(|error| replay_error(folder, io::Error::other(error.to_string())))
+}
+
+fn execute(op: DiskOp, backend: &mut Backend, metrics: &mut ShardMetrics) -> DiskDone {
+    backend.submit(op, 0, metrics);
+    loop {
+        backend.flush();
+        backend.reap(0, metrics);
+        if let Some(BackendDone::Disk(done)) = backend.next_completion() {
+            return done;
+        }
+        std::thread::park_timeout(POLL);
+    }
+}
+
+/// Removes the file. Its entries must be synced in the log.
+pub(crate) fn remove(folder: &AnchoredPath) -> Result<(), OpenError> {
+    let removed = (folder.join(TAIL_FILE).remove_file()).and_then(|()| folder.sync_dir());
+    removed.map_err(|error| replay_error(folder, error))
+}
+
+/// Fails unless a tail file in `folder` can be mapped safely.
+pub(crate) fn check_folder(folder: &AnchoredPath) -> Result<(), OpenError> {
+    MappedWords::check_file_system(folder).map_err(|error| map_error(folder, error))
+}
+
+/// Creates the file, and gives its blocks to `log`.
+///
+/// On a full disk the shard runs without it, because only a running engine can ack the entries that
+/// fill the disk.
+pub(crate) fn map(
+    folder: &AnchoredPath,
+    log: &mut Log,
+    watch: &FileWatch,
+) -> Result<(), OpenError> {
+    let path = folder.join(TAIL_FILE);
+    match MappedWords::create(&path, TailFile::empty().as_bytes()) {
+        Ok(mut words) => {
+            log.map_tails(|count| Box::new(words.take_front(count)));
+            watch.add_tail(path);
+        }
+        Err(error)
+            if matches!(
+                error.kind(),
+                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+            ) =>
+        {
+            log!(
+                WARN,
+                "tail_not_mapped",
+                "there is no space for {}: Written topics have no fast path until the engine is \
+             opened again",
+                path.display()
+            )
+        }
+        Err(error) => return Err(map_error(folder, error)),
+    }
+    Ok(())
+}
+
+fn map_error(folder: &AnchoredPath, source: io::Error) -> OpenError {
+    let path = folder.join(TAIL_FILE).shown();
+    OpenError::MapTail { path, source }
+}
+
+fn replay_error(folder: &AnchoredPath, source: io::Error) -> OpenError {
+    let path = folder.join(TAIL_FILE).shown();
+    OpenError::ReplayTail { path, source }
+}

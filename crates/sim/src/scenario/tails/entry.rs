@@ -1,0 +1,31 @@
+//! What the model knows of an entry.
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry {
+    pub(super) messages: u32,
+    pub(super) bytes: usize,
+    /// 0 if it has no key.
+    pub(super) key_hash: u32,
+    pub(super) publish_ms: u64,
+    /// 0 if it has none.
+    pub(super) deadline_ms: u64,
+}
+
+impl Entry {
+    /// Returns the body, which differs from that of its neighbours in every word.
+    pub(super) fn body(&self, ordinal: usize) -> Vec<u8> {
+        let mut body = (ordinal as u32)
+            .to_le_bytes()
+            .repeat(self.bytes.div_ceil(4));
+        body.truncate(self.bytes);
+        body
+    }
+
+    /// Returns the hash by which Key_Shared routes it. Entries without a key are spread by ordinal.
+    pub(super) fn hash(&self, ordinal: usize) -> u16 {
+        match self.key_hash {
+            0 => (((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as u16).max(1),
+            hash => hash as u16,
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The model of the checks of a publish: deduplication and the backlog quota.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pelton_broker::Numbered;
+
+use super::Entry;
+use super::{Model, Sub};
+use crate::check::{Check, ensure};
+
+/// A producer's name and the sequence ids of one of its entries.
+pub(in super::super) type Ids = (&'static str, Numbered);
+
+#[derive(Debug, Default)]
+pub(in super::super) struct Sequences {
+    highest: BTreeMap<&'static str, u64>,
+    /// The ids that were refused and not stored since. Their resend is no duplicate.
+    refused: BTreeSet<(&'static str, u64)>,
+}
+
+fn each((name, ids): Ids) -> impl Iterator<Item = (&'static str, u64)> {
+    (ids.first..=ids.last).map(move |id| (name, id))
+}
+
+impl Sequences {
+    pub(in super::super) fn highest(&self, name: &str) -> Option<u64> {
+        self.highest.get(name).copied()
+    }
+}
+
+impl Model {
+    /// Returns `ids` if the topic compares them.
+    fn compared(&self, ids: Option<Ids>) -> Option<Ids> {
+        ids.filter(|_| self.policy.deduplication_enabled)
+    }
+
+    pub(in super::super) fn is_duplicate(&self, ids: Option<Ids>) -> bool {
+        self.compared(ids).is_some_and(|ids| {
+            Some(ids.1.first) <= self.sequences.highest(ids.0)
+                && !each(ids).all(|it| self.sequences.refused.contains(&it))
+        })
+    }
+
+    /// Returns whether these entries of a backlog leave no room for one that is sent at `now_ms`.
+    fn is_over_quota(&self, backlog: impl Iterator<Item = usize>, now_ms: u64) -> bool {
+        let quota = &self.policy.backlog_quota;
+        let mut entries = backlog.map(|ordinal| &self.entries[ordinal]).peekable();
+        let Some(oldest_ms) = entries.peek().map(|it| it.publish_ms) else {
+            return false;
+        };
+        u64::try_from(quota.limit_time).is_ok_and(|age| now_ms >= oldest_ms + age * 1_000)
+            || usize::try_from(quota.limit_size)
+                .is_ok_and(|limit| entries.map(|it| it.bytes).sum::<usize>() >= limit)
+    }
+
+    pub(in super::super) fn has_quota(&self) -> bool {
+        let quota = &self.policy.backlog_quota;
+        quota.limit_size >= 0 || quota.limit_time >= 0
+    }
+
+    /// Checks that the topic could accept an entry that it has stored, and records its ids.
+    pub(in super::super) fn admit(&mut self, entry: &Entry, ids: Option<Ids>) -> Check {
+        let what = || format!("entry {} with {ids:?}", self.entries.len());
+        ensure("tail closed", !self.is_terminated, what)?;
+        ensure("stored once", !self.is_duplicate(ids), what)?;
+        let is_full = |sub: &Sub| {
+            self.is_over_quota(self.live(sub).map(|(ordinal, _)| ordinal), entry.publish_ms)
+        };
+        let is_over = self.has_quota() && self.subs.iter().flatten().any(is_full);
+        ensure("backlog quota", !is_over, what)?;
+        if let Some(ids) = self.compared(ids) {
+            let highest = self.sequences.highest.entry(ids.0).or_default();
+            *highest = ids.1.last.max(*highest);
+            for id in each(ids) {
+                self.sequences.refused.remove(&id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a refusal for the quota. `knows_acks` is false while the notice of an ack is on its way.
+    pub(in super::super) fn refuse(&mut self, ids: Option<Ids>, knows_acks: bool) -> Check {
+        let may_be_full = |sub: &Sub| {
+            self.is_over_quota(sub.unacked().map(|(ordinal, _)| ordinal), self.now.wall_ms)
+        };
+        let is_justified = !knows_acks || self.subs.iter().flatten().any(may_be_full);
+        ensure("refused over the quota only", is_justified, || {
+            format!("entry {}", self.entries.len())
+        })?;
+        let refused = self.compared(ids).into_iter().flat_map(each);
+        self.sequences.refused.extend(refused);
+        Ok(())
+    }
+}

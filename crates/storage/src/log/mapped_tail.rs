@@ -1,0 +1,110 @@
+//! The shared tails of `Written` topics: their log space, and the copying of their entries to the log.
+
+use pelton_rings::LentMemory;
+
+use crate::cache::mapped::MappedBlocks;
+use crate::entry::{Durability, NewEntry, TopicSlot};
+use crate::log::Log;
+use crate::topic::Settled;
+
+/// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
+/// most 22 bytes longer than its record, and a block has a cell for every 64 bytes.
+fn log_bytes(capacity: u64) -> u64 {
+    capacity / 2 * 3
+}
+
+impl Log {
+    /// Gives `Written` topics a shared tail. `take_words` returns the next words of a mapping of
+    /// [`TailFile::empty`](crate::TailFile::empty), which [`Log::replay_tail`] needs after a crash.
+    pub fn map_tails(&mut self, take_words: impl FnMut(usize) -> LentMemory) {
+        (self.topics.cache_mut()).set_mapped(MappedBlocks::new(take_words));
+    }
+
+    /// Returns whether [`Log::map_tails`] was called.
+    #[must_use]
+    pub fn maps_tails(&self) -> bool {
+        self.topics.cache().has_mapped()
+    }
+
+    /// Lets [`Log::open_tail`] succeed for a `Written` topic, once all its entries are ready. It must
+    /// be called after an append, and before that is committed.
+    pub fn prepare_mapped_tail(&mut self, slot: TopicSlot) {
+        let (key, is_mapped) = (self.topics.key(slot), self.maps_tails());
+        if let Some(store) = self.store.as_mut().filter(|_| is_mapped) {
+            self.topics.get_or_default(slot).prepare_mapped(key);
+            store.grow_for_tails();
+        }
+    }
+
+    /// Stops or resumes offering mapped blocks. The caller has to close the open tails.
+    pub fn suspend_mapped_tails(&mut self, is_suspended: bool) {
+        if let Some(store) = &mut self.store {
+            store.suspend_tails(is_suspended);
+        }
+    }
+
+    /// Returns whether settled entries are in the tail file only.
+    #[must_use]
+    pub fn has_unwritten_appends(&self) -> bool {
+        self.last_mapped > self.done_through(Durability::Written)
+    }
+
+    /// Releases the mapped blocks that are written, except for those from the ordinal `needed_from` on.
+    /// A grant of a lease lowers that until the next call.
+    pub fn keep_blocks_from(&mut self, slot: TopicSlot, needed_from: u64) {
+        let (state, cache) = self.topics.with_cache(slot);
+        if let Some(mapped) = state.mapped_mut() {
+            mapped.needed_from = needed_from;
+        }
+        state.release_blocks(cache);
+    }
+
+    /// Returns the capacity that a topic's open blocks may have, including those that are offered.
+    pub(super) fn tail_room(&self, slot: TopicSlot) -> u64 {
+        match (
+            self.topics.get(slot).and_then(|it| it.mapped()),
+            &self.store,
+        ) {
+            (Some(mapped), Some(store)) => {
+                (store.tail_room()).map_or(0, |bytes| mapped.reserved_bytes + bytes / 3 * 2)
+            }
+            _ => u64::MAX,
+        }
+    }
+
+    /// Brings the log space that is reserved for a topic's open blocks up to date.
+    pub(super) fn reserve_for_blocks(&mut self, slot: TopicSlot) {
+        let mapped = self.topics.get_mut(slot).and_then(|it| it.mapped_mut());
+        if let Some((mapped, store)) = mapped.zip(self.store.as_mut()) {
+            let offered = mapped.blocks.offered_bytes();
+            let before = std::mem::replace(&mut mapped.reserved_bytes, offered);
+            store.replace_tail_bytes(log_bytes(before), log_bytes(offered));
+        }
+    }
+
+    /// Appends the entries that settling has found in mapped blocks. They have their receipts, so they
+    /// cannot be refused.
+    #[inline(never)]
+    pub(super) fn copy_settled(&mut self, slot: TopicSlot, settled: &Settled) {
+        let mut next = self.end(slot);
+        let end = next + settled.entries;
+        while next < end {
+            let run = self.tail_run(slot, next, u32::MAX);
+            let (block, first, count) = run.expect("the entries are not written yet");
+            let writer = self.store.as_mut().expect("it is durable").writer_mut();
+            for at in first..first + count {
+                let meta = block.meta(at);
+                let entry = NewEntry {
+                    is_numbered: meta.is_numbered,
+                    ..meta.to_new(&[], block.body(at))
+                };
+                let appended = writer.append(&mut self.topics, slot, &entry, meta.appended_ns);
+                debug_assert_eq!(appended.position, meta.position);
+                self.last_mapped = appended.ticket;
+            }
+            next += u64::from(count);
+            self.topics.get_or_default(slot).set_all_ready();
+        }
+        self.reserve_for_blocks(slot);
+    }
+}

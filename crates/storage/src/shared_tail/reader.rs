@@ -1,0 +1,337 @@
+//! The consumer's side of a read lease: takes runs of entries within the lease's terms.
+
+use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
+
+use pelton_flow::{
+    Amounts, Filter, Granter, Halt, Judge, Judgement, LeaseTerms, Need, PermitsLeft,
+};
+use pelton_rings::Found;
+
+use super::ReadLease;
+use crate::cache::buffer::EntryBuf;
+
+/// The consumer has the shard settle its takes at every multiple of 2 to this power. That frees
+/// memory, bounds the work of one turn, and keeps the ack counter from overflowing.
+const SETTLE_BITS: u32 = 13;
+
+/// The consumer's side of a [`ReadLease`].
+#[derive(Debug)]
+pub struct LeaseReader {
+    lease: Arc<ReadLease>,
+    block: Arc<EntryBuf>,
+    /// The slot and the ordinal of the next entry.
+    slot: u32,
+    ordinal: u64,
+    /// This lease's bit among the sleepers of a cell.
+    bit: u64,
+    /// Absent if the lease's rules are plain.
+    usage: Option<Box<Usage>>,
+    /// The ordinal and the [limit](LeaseTerms::received) at which it last told the shard that it has
+    /// stopped. A consumer that polls would otherwise do that with every poll.
+    reported: Option<(u64, u64)>,
+    /// Whether the shard has to be notified.
+    has_notice: bool,
+}
+
+/// How much of its terms a consumer has used.
+#[derive(Debug, Default)]
+struct Usage {
+    taken: Amounts,
+    /// The terms as it last read them.
+    terms: LeaseTerms,
+    /// The ordinal and the totals at which it has used half of what those terms added. It then asks
+    /// for wider ones, which usually arrive before it has to stop.
+    halfway: Option<(u64, Amounts)>,
+    /// The entries that it had taken when it last ran out of permits.
+    entries_at_pause: u64,
+}
+
+/// The result of [`LeaseReader::take`].
+#[derive(Debug)]
+pub enum Taken {
+    /// Entries, which count as delivered.
+    Run(TakenRun),
+    /// No entry can be taken now.
+    Nothing,
+    /// The lease has ended. Later entries are dispatched.
+    Revoked,
+}
+
+/// Consecutive entries of the [reader's block](LeaseReader::block).
+#[derive(Debug)]
+pub struct TakenRun {
+    /// The slot of the first entry.
+    pub first_slot: u32,
+    /// The ordinal of the first entry.
+    pub first_ordinal: u64,
+    /// The number of entries, at least 1.
+    pub count: u32,
+    /// The number of their messages.
+    pub messages: u32,
+}
+
+/// The size of a run that ends at the reader's position. It has no entries if nothing was taken.
+/// It fits in registers, so the call for leases with terms costs the plain ones nothing.
+#[derive(Clone, Copy, Debug, Default)]
+struct RunSize {
+    count: u32,
+    messages: u32,
+}
+
+/// The entries that a judge has got past: first some that it skips, then some that it takes.
+#[derive(Debug, Default)]
+struct Scanned {
+    skipped: u32,
+    count: u32,
+    messages: u32,
+    bytes: u64,
+    /// The judgement of the entry after them, if that exists.
+    next: Option<Judgement>,
+}
+
+impl LeaseReader {
+    pub(super) fn new(lease: Arc<ReadLease>, block: Arc<EntryBuf>, slot: u32, bit: u64) -> Self {
+        LeaseReader {
+            ordinal: lease.taken(),
+            usage: (!lease.rules().is_plain()).then(Box::default),
+            lease,
+            block,
+            slot,
+            bit,
+            reported: None,
+            has_notice: false,
+        }
+    }
+
+    /// Returns the shared state.
+    #[inline(always)]
+    #[must_use]
+    pub fn lease(&self) -> &Arc<ReadLease> {
+        &self.lease
+    }
+
+    /// Returns the block of the last entries taken.
+    #[inline(always)]
+    #[must_use]
+    pub fn block(&self) -> &Arc<EntryBuf> {
+        &self.block
+    }
+
+    /// Takes as many consecutive entries as the permits and the terms allow. All earlier ones must
+    /// have been received. [`LeaseReader::take_notice`] must follow.
+    ///
+    /// If there are none and `will_sleep` is set, the [waker](ReadLease::set_waker) is called when
+    /// that changes, unless only permits are missing. `now` returns the monotonic time in nanoseconds
+    /// and the Unix time in milliseconds, and is called only if the lease's rules need them.
+    #[inline(always)]
+    pub fn take(
+        &mut self,
+        granter: &Granter,
+        will_sleep: bool,
+        now: impl FnMut() -> (u64, u64),
+    ) -> Taken {
+        let limit = self.lease.terms().received();
+        let headroom = limit.saturating_sub(granter.received_total());
+        let permits = headroom.min(granter.outstanding().max(0).cast_unsigned());
+        let permits = u32::try_from(permits).unwrap_or(u32::MAX);
+        if headroom == 0 {
+            self.report(Need::Terms, limit);
+        }
+        let run = if self.usage.is_some() {
+            self.take_within_terms(permits, limit, will_sleep, now)
+        } else if self.find_entry(will_sleep) && permits > 0 {
+            let scanned = self.scan(Judge::new(PermitsLeft::new(permits)));
+            self.advance(&scanned).unwrap_or_default()
+        } else {
+            RunSize::default()
+        };
+        match run.count {
+            0 if self.lease.is_revoked() => Taken::Revoked,
+            0 => Taken::Nothing,
+            count => Taken::Run(TakenRun {
+                first_slot: self.slot.wrapping_sub(count),
+                first_ordinal: self.ordinal.wrapping_sub(count.into()),
+                count,
+                messages: run.messages,
+            }),
+        }
+    }
+
+    /// Returns whether the tail has no entry after those that the reader has got past.
+    #[inline]
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.block.shared_block().find(self.slot) == Found::Empty
+    }
+
+    /// Returns whether the shard has to be notified because of the last take.
+    #[inline(always)]
+    pub fn take_notice(&mut self) -> bool {
+        std::mem::take(&mut self.has_notice)
+    }
+
+    #[inline(never)]
+    fn take_within_terms(
+        &mut self,
+        permits: u32,
+        limit: u64,
+        will_sleep: bool,
+        mut now: impl FnMut() -> (u64, u64),
+    ) -> RunSize {
+        while self.find_entry(will_sleep) {
+            let (rules, terms) = (self.lease.rules(), self.lease.terms().load());
+            let usage = self.usage.as_mut().expect("the rules are not plain");
+            if usage.terms != terms {
+                usage.adopt(terms, self.ordinal);
+                self.reported = None;
+            }
+            let now = (rules.is_rated || rules.max_age_ms.is_some()).then(&mut now);
+            let now_ms = rules.max_age_ms.and(now).map(|(_, now_ms)| now_ms);
+            let judge = Judge::new(PermitsLeft::new(permits))
+                .with_filter(&rules.filter)
+                .with_end(terms.end)
+                .with_room(terms.totals.zip(usage.taken, u64::saturating_sub))
+                .with_time(now_ms, rules.max_age_ms.unwrap_or(0));
+            let scanned = self.scan(judge);
+            if let Some((now_ns, _)) = now.filter(|_| scanned.count > 0) {
+                self.lease.set_taken_ns(now_ns);
+            }
+            if scanned.skipped + scanned.count > 0 {
+                let Some(run) = self.advance(&scanned) else {
+                    break;
+                };
+                let usage = self.usage.as_mut().expect("the rules are not plain");
+                self.has_notice |= usage.add(&scanned, self.ordinal);
+                if run.count > 0 {
+                    return run;
+                }
+            }
+            match scanned.next {
+                Some(Judgement::Stop(Halt::End | Halt::Room)) => self.report(Need::Terms, limit),
+                Some(Judgement::Stop(Halt::Batch | Halt::Expired)) => {
+                    self.report(Need::Pass, limit)
+                }
+                // The application grants permits itself, and polls again when it does.
+                Some(Judgement::Stop(Halt::Permits)) => self.report_pause(),
+                // It has skipped to the end of the entries.
+                _ => continue,
+            }
+            break;
+        }
+        RunSize::default()
+    }
+
+    /// Moves on to the next block if this one has ended. Returns whether there is an entry to judge.
+    #[inline(always)]
+    fn find_entry(&mut self, will_sleep: bool) -> bool {
+        loop {
+            let block = self.block.shared_block();
+            match block.find(self.slot) {
+                Found::Record(_) => return true,
+                _ if self.lease.is_revoked() => return false,
+                Found::Empty if will_sleep && !block.sleep(self.slot, self.bit) => {}
+                Found::Seal if self.enter_next_block() => {}
+                _ => return false,
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn scan(&self, mut judge: Judge<'_, PermitsLeft>) -> Scanned {
+        let mut scanned = Scanned::default();
+        // A block has at most 1,024 entries, so none of the sums overflows.
+        for entry in self.block.appended_from(self.slot, self.ordinal) {
+            match judge.judge(&entry) {
+                Judgement::Take => {
+                    scanned.count = scanned.count.wrapping_add(1);
+                    scanned.bytes = scanned.bytes.wrapping_add(entry.bytes.into());
+                }
+                Judgement::Skip if scanned.count == 0 => {
+                    scanned.skipped = scanned.skipped.wrapping_add(1);
+                }
+                next => {
+                    scanned.next = Some(next);
+                    break;
+                }
+            }
+        }
+        scanned.messages = judge.permits().spent();
+        scanned
+    }
+
+    /// Moves the shared cursor past the scanned entries, which delivers those that were taken.
+    /// Returns `None` if the lease is revoked.
+    #[inline(always)]
+    fn advance(&mut self, scanned: &Scanned) -> Option<RunSize> {
+        let passed = scanned.skipped.wrapping_add(scanned.count);
+        let (from, to) = (self.ordinal, self.ordinal.wrapping_add(passed.into()));
+        if !self.lease.advance(from, to) {
+            return None;
+        }
+        if (from ^ to) >> SETTLE_BITS != 0 {
+            self.has_notice = true;
+        }
+        (self.slot, self.ordinal) = (self.slot.wrapping_add(passed), to);
+        Some(RunSize {
+            count: scanned.count,
+            messages: scanned.messages,
+        })
+    }
+
+    /// Tells the shard that the consumer has stopped, unless it knows.
+    #[cold]
+    fn report(&mut self, need: Need, limit: u64) {
+        let place = Some((self.ordinal, limit));
+        let is_known = std::mem::replace(&mut self.reported, place) == place;
+        if !is_known {
+            self.lease.terms().report(need);
+            self.has_notice = true;
+        }
+    }
+
+    /// Has the shard settle the takes of a Key_Shared consumer that is out of permits. The others may
+    /// be waiting at the look-ahead limit for the room that those takes have made.
+    #[cold]
+    fn report_pause(&mut self) {
+        if let (Some(usage), Filter::Hashes(_)) = (&mut self.usage, &self.lease.rules().filter) {
+            self.has_notice |= usage.entries_at_pause != usage.taken.entries;
+            usage.entries_at_pause = usage.taken.entries;
+        }
+    }
+
+    #[inline(never)]
+    fn enter_next_block(&mut self) -> bool {
+        let next = self.block.next().or_else(|| {
+            // Pairs with the fence after the log links a block: either we see the link, or the log
+            // sees the seal and wakes us.
+            fence(Ordering::SeqCst);
+            self.block.next()
+        });
+        next.map(|next| (self.block, self.slot) = (next, 0))
+            .is_some()
+    }
+}
+
+impl Usage {
+    /// Starts on new terms, at the entry `ordinal`.
+    #[inline(never)]
+    fn adopt(&mut self, terms: LeaseTerms, ordinal: u64) {
+        let totals = terms.totals.zip(self.taken, u64::midpoint);
+        (self.terms, self.halfway) = (terms, Some((terms.end.midpoint(ordinal), totals)));
+    }
+
+    /// Counts a run that ends before `ordinal`. Returns whether it is time to ask for wider terms.
+    #[inline(always)]
+    fn add(&mut self, run: &Scanned, ordinal: u64) -> bool {
+        let run = Amounts {
+            entries: run.count.into(),
+            messages: run.messages.into(),
+            bytes: run.bytes,
+        };
+        self.taken = self.taken.zip(run, u64::wrapping_add);
+        let is_past =
+            |&mut (end, totals): &mut (u64, Amounts)| ordinal > end || !totals.covers(self.taken);
+        self.halfway.take_if(is_past).is_some()
+    }
+}

@@ -15,6 +15,7 @@ use std::{fs, process, thread};
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
+use tempfile::TempDir;
 
 use crate::busy::BusyThreads;
 use crate::options::{Name, Options};
@@ -36,17 +37,13 @@ fn main() -> Result<()> {
     if options.install_only {
         return Ok(());
     }
-    if options.scenes {
-        return scenes::run();
+    if let Some(names) = &options.scenes {
+        let (rows, data) = (scenes::select(names)?, data_directory(&options)?);
+        return scenes::run(&rows, options.rounds, options.pelton_only, data.path());
     }
     let out = options.out.clone().unwrap_or(options.home.join("results"));
     fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;
-    let parent = options.dir.as_ref().unwrap_or(&options.home);
-    let data = tempfile::Builder::new()
-        .prefix("pelton-peers-")
-        .tempdir_in(parent)
-        .with_context(|| format!("creating a data directory in {}", parent.display()))?;
-    remove_on_signal(data.path().to_owned())?;
+    let data = data_directory(&options)?;
     let rows = measure(&names, &options, data.path())?;
     let table = report::table(&rows);
     println!("{table}");
@@ -54,6 +51,16 @@ fn main() -> Result<()> {
     report::plot(&rows, &out.join("peers.svg")).context("writing the plot")?;
     eprintln!("wrote peers.md and peers.svg to {}", out.display());
     Ok(())
+}
+
+fn data_directory(options: &Options) -> Result<TempDir> {
+    let parent = options.dir.as_ref().unwrap_or(&options.home);
+    let data = tempfile::Builder::new()
+        .prefix("pelton-peers-")
+        .tempdir_in(parent)
+        .with_context(|| format!("creating a data directory in {}", parent.display()))?;
+    remove_on_signal(data.path().to_owned())?;
+    Ok(data)
 }
 
 /// Ctrl-C runs no destructors, and the servers' data can be gigabytes.

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 
+const NOT_FOR_SCENES: [&str; 3] = ["peers", "duration", "out"];
+
 /// Compares Pelton with other channels and servers, on an idle and on a busy host.
 #[derive(Debug, Parser)]
 #[command(override_usage = "run.sh [OPTIONS]")]
@@ -29,9 +31,20 @@ pub struct Options {
     #[arg(long, value_name = "FILE", env = "PELTON")]
     pub pelton: Option<PathBuf>,
 
-    /// Compares default options and calls with a channel, in Cargo's default release profile
-    #[arg(long, conflicts_with_all = ["peers", "duration", "dir", "out"])]
-    pub scenes: bool,
+    /// Compares default options and calls with a channel, in Cargo's default release profile.
+    /// A name selects a scene (key_shared) or one measure (key_shared.stream) (default: all)
+    #[arg(long, value_name = "NAME", num_args = 0.., conflicts_with_all = NOT_FOR_SCENES)]
+    pub scenes: Option<Vec<String>>,
+
+    /// Paired rounds of each scene
+    #[arg(long, value_name = "N", requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
+    #[arg(default_value_t = crate::ROUNDS, value_parser = clap::value_parser!(u32).range(1..))]
+    pub rounds: u32,
+
+    /// Runs only Pelton's side of each scene, for profiling
+    #[arg(long, requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
+    pub pelton_only: bool,
+
     /// Installs and builds, but measures nothing
     #[arg(long)]
     pub install_only: bool,

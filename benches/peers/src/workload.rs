@@ -1,7 +1,7 @@
 //! The schedule, messages and verification that all peers share.
 
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{hint, thread};
 
 use anyhow::{Result, bail, ensure};
 
@@ -11,11 +11,8 @@ pub type Histogram = hdrhistogram::Histogram<u64>;
 /// Slots in each in-process queue, the default of Pelton's producer.
 pub const CAPACITY: usize = 1_024;
 
-/// The time between sends while latency is measured.
-pub const INTERVAL: Duration = Duration::from_millis(1);
-
-/// Sends at the start of each latency round that are not timed, while caches fill again.
-const UNTIMED: u32 = 50;
+/// The start of each latency round is not timed, while caches fill again.
+const UNTIMED: Duration = Duration::from_millis(50);
 
 /// A peer that is silent for this long has lost a message.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,12 +34,32 @@ pub fn histogram() -> Histogram {
     Histogram::new_with_max(600_000_000_000, 3).expect("valid bounds")
 }
 
+/// The rate of a [`Schedule`], and how its sender waits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Pace {
+    /// 1,000 messages per second.
+    Sleeping,
+    /// 100,000 messages per second. A sleep would take longer than the interval.
+    Spinning,
+}
+
+impl Pace {
+    fn interval(self) -> Duration {
+        match self {
+            Pace::Sleeping => Duration::from_millis(1),
+            Pace::Spinning => Duration::from_micros(10),
+        }
+    }
+}
+
 /// Send times fixed in advance, so that a stall delays later messages instead of omitting them.
 pub struct Schedule {
+    pace: Pace,
     start: Instant,
     /// The end of the last sleep. Oversleeping is the sender's delay, not the peer's.
     awake: Instant,
     next: u32,
+    first_timed: u32,
     end: u32,
 }
 
@@ -51,21 +68,32 @@ pub struct Due(pub Option<Instant>);
 
 impl Schedule {
     pub fn new(duration: Duration) -> Schedule {
+        Schedule::with_pace(Pace::Sleeping, duration)
+    }
+
+    pub fn with_pace(pace: Pace, duration: Duration) -> Schedule {
+        let sends = |span: Duration| span.div_duration_f64(pace.interval()).ceil() as u32;
         Schedule {
+            pace,
             start: Instant::now(),
             awake: Instant::now(),
             next: 0,
-            end: UNTIMED + duration.div_duration_f64(INTERVAL).ceil() as u32,
+            first_timed: sends(UNTIMED),
+            end: sends(UNTIMED) + sends(duration),
         }
     }
 
-    /// Sleeps until a send is due. Returns false at the end.
+    /// Waits until a send is due. Returns false at the end.
     pub fn wait(&mut self) -> bool {
         if self.next == self.end {
             return false;
         }
-        let due = self.start + INTERVAL * self.next;
-        if let Some(left) = due.checked_duration_since(Instant::now()) {
+        let due = self.start + self.pace.interval() * self.next;
+        if self.pace == Pace::Spinning {
+            while Instant::now() < due {
+                hint::spin_loop();
+            }
+        } else if let Some(left) = due.checked_duration_since(Instant::now()) {
             thread::sleep(left);
             self.awake = Instant::now();
         }
@@ -74,10 +102,10 @@ impl Schedule {
 
     /// Takes the next send if it is due.
     pub fn take(&mut self) -> Option<Due> {
-        let due = self.start + INTERVAL * self.next;
+        let due = self.start + self.pace.interval() * self.next;
         (self.next < self.end && due <= Instant::now()).then(|| {
             self.next += 1;
-            Due((self.next > UNTIMED).then_some(due.max(self.awake)))
+            Due((self.next > self.first_timed).then_some(due.max(self.awake)))
         })
     }
 }

@@ -1,12 +1,17 @@
 //! The calls that the scenes make, on a channel and on Pelton.
 
+use std::marker::PhantomData;
+use std::path::Path;
+
 use anyhow::Result;
 use pelton::{Consumer, Engine, Producer, SubscriptionKind, Verdict};
+use tempfile::TempDir;
 
+use super::features::{Feature, Plain};
 use crate::workload::CAPACITY;
 
 /// The senders and receivers of a queue.
-type Ends<S, const SENDERS: usize, R, const RECEIVERS: usize> =
+pub type Ends<S, const SENDERS: usize, R, const RECEIVERS: usize> =
     Result<([S; SENDERS], [R; RECEIVERS])>;
 
 /// A source of queues for messages of `BYTES` bytes.
@@ -14,9 +19,10 @@ pub trait Channel<const BYTES: usize>: Sized + 'static {
     type Sender: Send;
     type Receiver: Send;
 
-    fn new() -> Result<Self>;
+    /// Any files go into `dir`, and are removed when the source is dropped.
+    fn new(dir: &Path) -> Result<Self>;
 
-    /// Opens a queue whose receivers compete for its messages.
+    /// Opens a queue. Its receivers compete for the messages, unless the source says otherwise.
     fn open<const SENDERS: usize, const RECEIVERS: usize>(
         &mut self,
     ) -> Ends<Self::Sender, SENDERS, Self::Receiver, RECEIVERS>;
@@ -45,7 +51,7 @@ impl<const BYTES: usize> Channel<BYTES> for Crossbeam {
     type Sender = crossbeam_channel::Sender<[u8; BYTES]>;
     type Receiver = crossbeam_channel::Receiver<[u8; BYTES]>;
 
-    fn new() -> Result<Self> {
+    fn new(_: &Path) -> Result<Self> {
         Ok(Crossbeam)
     }
 
@@ -65,40 +71,65 @@ impl<const BYTES: usize> Channel<BYTES> for Crossbeam {
     }
 }
 
-/// Memory topics of one engine, read with `for_each` or with `recv_message` and `ack`.
-pub struct Topics<const FOR_EACH: bool> {
+/// Topics of one engine, with default options except for one feature.
+pub struct Topics<F> {
     engine: Engine,
+    /// Declared after the engine, so that it is removed after the engine has stopped.
+    _data: Option<TempDir>,
     opened: usize,
+    feature: PhantomData<F>,
 }
 
-pub type Pelton = Topics<false>;
-pub type ForEach = Topics<true>;
+pub type Pelton = Topics<Plain>;
 
-impl<const BYTES: usize, const FOR_EACH: bool> Channel<BYTES> for Topics<FOR_EACH> {
+impl<const BYTES: usize, F: Feature> Channel<BYTES> for Topics<F> {
     type Sender = Producer;
     type Receiver = Consumer;
 
-    fn new() -> Result<Self> {
-        let engine = Engine::in_memory().open()?;
-        Ok(Topics { engine, opened: 0 })
+    fn new(dir: &Path) -> Result<Self> {
+        let data = F::DURABILITY.is_stored().then(|| TempDir::new_in(dir));
+        let data = data.transpose()?;
+        let builder = match &data {
+            Some(data) => Engine::builder(data.path()).mapped_tail(F::MAPS_TAIL),
+            None => Engine::in_memory(),
+        };
+        Ok(Topics {
+            engine: builder.open()?,
+            _data: data,
+            opened: 0,
+            feature: PhantomData,
+        })
     }
 
     fn open<const SENDERS: usize, const RECEIVERS: usize>(
         &mut self,
     ) -> Result<([Producer; SENDERS], [Consumer; RECEIVERS])> {
         self.opened += 1;
-        let topic = self.engine.topic(format!("t{}", self.opened)).open()?;
-        let kind = match RECEIVERS {
-            1 => SubscriptionKind::Exclusive,
-            _ => SubscriptionKind::Shared,
+        let topic = self.engine.topic(format!("t{}", self.opened));
+        let topic = topic.durability(F::DURABILITY).open()?;
+        if let Some(update) = F::POLICY {
+            topic.update_policy(update)?;
+        }
+        let consumer = |index| {
+            let subscribe = match (F::FANS_OUT, RECEIVERS) {
+                (true, _) => topic.subscribe(format!("s{index}")),
+                (false, 1) => topic.subscribe("s").kind(SubscriptionKind::Exclusive),
+                (false, _) => topic.subscribe("s").kind(F::KIND),
+            };
+            subscribe.open().expect("a consumer")
         };
-        let consumer = |_| topic.subscribe("s").kind(kind).open().expect("a consumer");
-        let producer = |_| topic.producer().open().expect("a producer");
+        let producer = |_| {
+            topic
+                .producer()
+                .name(F::PRODUCER_NAME)
+                .open()
+                .expect("a producer")
+        };
         Ok((std::array::from_fn(producer), std::array::from_fn(consumer)))
     }
 
     fn send(producer: &mut Producer, message: [u8; BYTES]) -> Result<()> {
-        Ok(producer.send(message).map(drop)?)
+        Ok(F::send(producer, message).map(drop)?)
     }
 
     fn flush(producer: &mut Producer) -> Result<()> {
@@ -115,7 +146,7 @@ impl<const BYTES: usize, const FOR_EACH: bool> Channel<BYTES> for Topics<FOR_EAC
     fn receive_while(consumer: &mut Consumer, mut read: impl FnMut(&[u8]) -> bool) -> Result<()> {
         let mut goes_on = true;
         while goes_on {
-            if FOR_EACH {
+            if F::FOR_EACH {
                 consumer.for_each(CAPACITY, |entry| {
                     goes_on &= read(entry.payload());
                     Verdict::Ack

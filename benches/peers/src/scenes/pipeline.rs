@@ -1,6 +1,7 @@
 //! Pipelines of `STAGES` stages, each of which reads one queue. The last is the scene's receiver. The
 //! others pass each message on: threads between channels, or handlers between topics.
 
+use std::path::Path;
 use std::thread;
 
 use anyhow::Result;
@@ -14,7 +15,7 @@ impl<const STAGES: usize> Channel<64> for Threads<STAGES> {
     type Sender = <Crossbeam as Channel<64>>::Sender;
     type Receiver = <Crossbeam as Channel<64>>::Receiver;
 
-    fn new() -> Result<Self> {
+    fn new(_: &Path) -> Result<Self> {
         Ok(Threads)
     }
 
@@ -48,7 +49,7 @@ impl<const STAGES: usize, const EXACTLY_ONCE: bool> Channel<64> for Handlers<STA
     type Sender = Producer;
     type Receiver = Consumer;
 
-    fn new() -> Result<Self> {
+    fn new(_: &Path) -> Result<Self> {
         let (guards, engine) = (Vec::new(), Engine::in_memory().open()?);
         Ok(Handlers { guards, engine })
     }

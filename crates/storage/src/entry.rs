@@ -209,6 +209,15 @@ impl EntryMeta {
         }
     }
 
+    /// Returns an entry of a mapped tail as its producer would have published it, with its sequence id.
+    #[inline]
+    pub(crate) fn to_published(self, body: &[u8]) -> NewEntry<'_> {
+        NewEntry {
+            is_numbered: self.is_numbered,
+            ..self.to_new(&[], body)
+        }
+    }
+
     /// Returns the size of the properties and body.
     #[must_use]
     pub fn payload_bytes(&self) -> u32 {

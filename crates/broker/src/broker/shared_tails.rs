@@ -52,21 +52,20 @@ impl Broker {
         &mut self,
         visit: fn(&mut Topic, &mut Subscriptions, &mut Ctx),
     ) {
-        // A visit may close the tail, which removes it from the set.
-        let mut from = self.cx.log.maps_tails().then_some(Bound::Unbounded);
-        while let Some(start) = from
-            && let Some(&id) = (self
-                .cx
-                .scheduler
-                .tails
-                .open
-                .range((start, Bound::Unbounded)))
-            .next()
-        {
-            if self.topics[id].is_stored() {
-                visit(&mut self.topics[id], &mut self.subs, &mut self.cx);
+        self.for_each_open_tail(|broker, id| {
+            if broker.topics[id].is_stored() {
+                visit(&mut broker.topics[id], &mut broker.subs, &mut broker.cx);
             }
-            from = Some(Bound::Excluded(id));
+        });
+    }
+
+    /// Calls `visit` for each topic with an open tail. It may close that tail.
+    fn for_each_open_tail(&mut self, mut visit: impl FnMut(&mut Broker, TopicId)) {
+        let mut next = self.cx.scheduler.tails.open.first().copied();
+        while let Some(id) = next {
+            visit(self, id);
+            let later = (Bound::Excluded(id), Bound::Unbounded);
+            next = self.cx.scheduler.tails.open.range(later).next().copied();
         }
     }
 
@@ -96,10 +95,10 @@ impl Broker {
     /// Settles every open tail, and frees what was acked.
     pub fn settle_tails(&mut self, now: Now) {
         self.cx.now = now;
-        for id in self.cx.scheduler.tails.open.clone() {
-            self.topics[id].settle_tail(&mut self.subs, &mut self.cx);
-            self.trim_now(id);
-        }
+        self.for_each_open_tail(|broker, id| {
+            broker.settle_topic(id);
+            broker.trim_now(id);
+        });
     }
 
     /// Settles the tails that are not dormant. The others notify the shard of their next entry.
@@ -221,9 +220,7 @@ impl Broker {
     }
 
     pub(super) fn catch_up_all(&mut self, needs: Needs) {
-        for id in self.cx.scheduler.tails.open.clone() {
-            self.catch_up(id, needs);
-        }
+        self.for_each_open_tail(|broker, id| broker.catch_up(id, needs));
     }
 
     /// Makes a topic look as if its entries had been published and dispatched one by one.

@@ -50,8 +50,10 @@ impl Broker {
     pub(super) fn maintain_log(&mut self) {
         // A step may pack entries and unload their index records. A pass loads those again before it
         // delivers, but a lessee would take the entries without them.
-        self.for_each_mapped_tail(Topic::reclaim_written);
-        self.record_acks();
+        if self.cx.log.maps_tails() {
+            self.for_each_mapped_tail(Topic::reclaim_written);
+            self.record_acks();
+        }
         let needs = Needs {
             topics: &self.topics,
             subs: &self.subs,

@@ -422,9 +422,11 @@ impl Topic {
 
     /// Handles entries that became durable or were read.
     pub(crate) fn on_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.wake(subs, cx);
-        if self.tail.is_some() {
-            self.on_mapped_entries_ready(subs, cx);
+        self.schedule_subs(subs, cx);
+        if self.has_open_tail() {
+            self.settle_tail(subs, cx);
+        } else if self.tail.is_some() {
+            self.open_mapped_tail_if_due(subs, cx);
         }
         self.trim_if_acked(subs, cx);
     }

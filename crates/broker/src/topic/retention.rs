@@ -81,19 +81,19 @@ impl Trimmer {
         topic.retained.trim_queued = false;
         // The log would defer a trim of mapped entries until they are written. By then a seek, a
         // reader or a move may need them.
-        let ready = cx.log.written_end(topic.info.slot);
-        let (mut lowest, mut has_lagging) = (ready, false);
+        let written = cx.log.written_end(topic.info.slot);
+        let (mut lowest, mut has_lagging) = (written, false);
         if let Some(pinned) = topic.retained.pinned {
             lowest = lowest.min(pinned);
         }
         for sub in topic.subs_in(subs) {
             has_lagging |= !sub.info().durable || sub.has_estimates();
-            lowest = lowest.min(sub.kept_from().unwrap_or(ready));
+            lowest = lowest.min(sub.kept_from().unwrap_or(written));
         }
         if let Some(retention) = self.retention_of(topic, subs) {
             lowest = self.first_retained(topic, lowest, &retention, cx);
         } else if topic.subs.is_empty() {
-            topic.count_discarded(ready, cx);
+            topic.count_discarded(written, cx);
         }
         if self.keeps_tails() {
             lowest = self.keep_tail(topic, lowest, cx);

@@ -218,16 +218,10 @@ impl Topic {
         }
     }
 
-    /// Handles a completed write or read of a topic that has a mapped tail.
-    ///
-    /// A closed tail opens if enough publishes could have used it, and all of them are ready now.
-    /// Otherwise a crash could lose an entry that precedes one with a receipt.
+    /// Opens a mapped tail after a write, if enough publishes could have used it and all of them are
+    /// written. Otherwise a crash could lose an entry that precedes one with a receipt.
     #[inline(never)]
-    pub(super) fn on_mapped_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        if self.has_open_tail() {
-            // Settling schedules passes only for new entries, but one may have waited for this read.
-            return self.schedule_subs(subs, cx);
-        }
+    pub(super) fn open_mapped_tail_if_due(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let slot = self.info.slot;
         // Without a producer the topic may be about to be deleted, with its tail closed for that.
         if self.access.attached() > 0 && cx.log.ready_end(slot) == cx.log.end(slot) {

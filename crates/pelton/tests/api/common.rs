@@ -26,16 +26,33 @@ pub(crate) fn small(directory: &Path) -> Builder {
     Engine::builder(directory).segment_bytes(64 * 1024)
 }
 
-/// Copies a directory. That of a running engine may rename or remove a spare segment meanwhile.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+    try_copy_dir(from, to).unwrap();
+}
+
+/// Copies the directory of an engine that is open but takes no turn. Its I/O threads may still rename
+/// or remove a spare segment, in which case the copy starts again.
+pub(crate) fn copy_open_dir(from: &Path, to: &Path) {
+    while let Err(error) = try_copy_dir(from, to) {
+        assert!(
+            error.kind() == std::io::ErrorKind::NotFound && from.is_dir(),
+            "{error}"
+        );
+        std::fs::remove_dir_all(to).unwrap();
+    }
+}
+
+fn try_copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         match from.is_dir() {
-            true => copy_dir(&from, &to),
-            false => assert!(std::fs::copy(&from, to).is_ok() || !from.exists()),
+            true => try_copy_dir(&from, &to)?,
+            false => drop(std::fs::copy(from, to)?),
         }
     }
+    Ok(())
 }
 
 /// A memory topic with a subscription from the start.

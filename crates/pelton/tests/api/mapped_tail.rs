@@ -13,7 +13,7 @@ use pelton::{
 };
 use tempfile::TempDir;
 
-use crate::common::{LONG, Random, check_seeds, copy_dir, receive, stats_of};
+use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of};
 use crate::mappable::mappable_dir;
 use crate::shared_tail::take_leased;
 
@@ -92,7 +92,7 @@ impl Mapped {
     fn copy(&mut self) -> PathBuf {
         self.copies += 1;
         let copy = self.root.path().join(self.copies.to_string());
-        copy_dir(&self.data(), &copy);
+        copy_open_dir(&self.data(), &copy);
         copy
     }
 

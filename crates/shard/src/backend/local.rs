@@ -116,6 +116,10 @@ impl LocalDisk {
         &mut self.driver
     }
 
+    pub(crate) fn files(&self) -> &FileWatch {
+        self.guard.watch()
+    }
+
     pub(super) fn kv(&self) -> &Kv {
         &self.kv
     }
@@ -129,7 +133,7 @@ impl LocalDisk {
     }
 
     pub(super) fn remove_tail_file(&self) {
-        if self.guard.watch().forget_tail() {
+        if self.files().forget_tail() {
             // The next open finds nothing to replay in a file that is left.
             let _ = tail_file::remove(&self.dir);
         }

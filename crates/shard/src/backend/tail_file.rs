@@ -11,6 +11,7 @@ use pelton_metrics::ShardMetrics;
 use pelton_sys::{AnchoredPath, MappedWords, log};
 
 use crate::backend::layout::TAIL_FILE;
+use crate::backend::local::to_disk_error;
 use crate::backend::{Backend, BackendDone};
 use crate::error::OpenError;
 use crate::port::FileWatch;
@@ -79,20 +80,13 @@ pub(crate) fn map(
             log.map_tails(|count| Box::new(words.take_front(count)));
             watch.add_tail(path);
         }
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-            ) =>
-        {
-            log!(
-                WARN,
-                "tail_not_mapped",
-                "there is no space for {}: Written topics have no fast path until the engine is \
+        Err(error) if to_disk_error(&error, String::new()).is_full() => log!(
+            WARN,
+            "tail_not_mapped",
+            "there is no space for {}: Written topics have no fast path until the engine is \
              opened again",
-                path.display()
-            )
-        }
+            path.display()
+        ),
         Err(error) => return Err(map_error(folder, error)),
     }
     Ok(())

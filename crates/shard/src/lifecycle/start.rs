@@ -215,10 +215,10 @@ impl ShardConfig {
         }
         let mut recovered = self.recover_with_tail(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
-        let (mut disk, files) = self.open_disk(data, &poller)?;
+        let mut disk = self.open_disk(data, &poller)?;
         (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
         if self.options.mapped_tail {
-            tail_file::map(dir, &mut recovered.log, &files)?;
+            tail_file::map(dir, &mut recovered.log, disk.files())?;
         }
         let broker = self.restore_broker(recovered)?;
         let keeps_mark = end < mark && high_water::awaits_erasure(broker.log());
@@ -244,7 +244,7 @@ impl ShardConfig {
         };
         // The file continues the end of the log. If the loss of that is accepted, so is the file's.
         if recovered.report.reached.is_none() {
-            let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, poller)?.0)));
+            let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, poller)?)));
             let replayed = tail_file::replay(&file, &mut recovered.log, backend, dir)?;
             let Shared { index, monitor, .. } = &*self.links.shared;
             let note = format!("shard {index} replayed {} mapped entries", replayed.entries);
@@ -260,11 +260,7 @@ impl ShardConfig {
     }
 
     /// Opens the files of the shard's recovered log.
-    fn open_disk(
-        &self,
-        data: &DataDir,
-        poller: &Poller,
-    ) -> Result<(LocalDisk, Arc<FileWatch>), OpenError> {
+    fn open_disk(&self, data: &DataDir, poller: &Poller) -> Result<LocalDisk, OpenError> {
         let Shared { index, monitor, .. } = &*self.links.shared;
         let (shard, dir) = (*index, &data.folders[*index as usize]);
         let mut driver = Disk::open(&data.plan, &data.pool, &poller.notifier())
@@ -279,15 +275,8 @@ impl ShardConfig {
         let segment_bytes = self.options.log.segment_bytes;
         open_segments(&mut driver, &files, &data.path, dir, segment_bytes)?;
         let (folders, kv) = (Arc::clone(&data.folders), Kv::clone(&data.kv));
-        let disk = LocalDisk::new(
-            driver,
-            folders,
-            shard,
-            Arc::clone(&files),
-            kv,
-            Arc::clone(monitor),
-        );
-        Ok((disk, files))
+        let monitor = Arc::clone(monitor);
+        Ok(LocalDisk::new(driver, folders, shard, files, kv, monitor))
     }
 
     /// Builds a shard whose log is recovered from a simulated disk.

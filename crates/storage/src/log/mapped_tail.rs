@@ -3,7 +3,7 @@
 use pelton_rings::LentMemory;
 
 use crate::cache::mapped::MappedBlocks;
-use crate::entry::{Durability, NewEntry, TopicSlot};
+use crate::entry::{Durability, TopicSlot};
 use crate::log::Log;
 use crate::topic::Settled;
 
@@ -94,10 +94,7 @@ impl Log {
             let writer = self.store.as_mut().expect("it is durable").writer_mut();
             for at in first..first + count {
                 let meta = block.meta(at);
-                let entry = NewEntry {
-                    is_numbered: meta.is_numbered,
-                    ..meta.to_new(&[], block.body(at))
-                };
+                let entry = meta.to_published(block.body(at));
                 let appended = writer.append(&mut self.topics, slot, &entry, meta.appended_ns);
                 debug_assert_eq!(appended.position, meta.position);
                 self.last_mapped = appended.ticket;

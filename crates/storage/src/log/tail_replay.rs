@@ -1,7 +1,7 @@
 //! Moves the entries that a crash has left in the tail file to the log.
 
 use crate::cache::record::parse_record;
-use crate::entry::{Durability, NewEntry, Ticket};
+use crate::entry::{Durability, Ticket};
 use crate::format::tail::{StoredRun, TailFile};
 use crate::log::Log;
 use crate::op::{DiskError, Execute};
@@ -72,10 +72,7 @@ impl Log {
                 }
                 let slot =
                     *slot.get_or_insert_with(|| self.open_topic(run.topic, Durability::Synced));
-                let entry = NewEntry {
-                    is_numbered: meta.is_numbered,
-                    ..meta.to_new(&[], body)
-                };
+                let entry = meta.to_published(body);
                 self.topics.continue_at(slot, position);
                 let writer = self.store.as_mut().expect("it was recovered").writer_mut();
                 self.last_mapped = writer.append(&mut self.topics, slot, &entry, 0).ticket;

@@ -261,10 +261,11 @@ impl Topic {
         let (slot, shared) = (self.info.slot, tail.appender.tail());
         let is_wanted = Arc::strong_count(shared) > 1 && !cx.scheduler.tails.is_disabled();
         if !is_wanted || !cx.log.open_tail(slot, shared, opening, cx.now.mono_ns) {
-            // A mapped tail is tried at most once for each write. It usually lacks only a spare
-            // segment, as in a new directory, and that is soon there.
-            if self.info.durability == Durability::Memory {
-                tail.backoff = BACKOFF_MAX;
+            match self.info.durability {
+                Durability::Memory => tail.backoff = BACKOFF_MAX,
+                // A mapped tail usually lacks only a spare segment, which is soon there. So the
+                // write of the next publish tries again.
+                _ => tail.plain = tail.backoff - 1,
             }
             if is_wanted {
                 self.note_no_room(opening.room_bytes);

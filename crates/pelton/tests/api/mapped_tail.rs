@@ -466,16 +466,18 @@ fn a_stalled_consumer_keeps_its_delivery_while_the_file_is_reused() {
         .unwrap();
     mapped.append(1);
     let held = mapped.receive(&mut consumer, first..first + 1).remove(0);
-    // Twice the size of the file.
-    let large = Vec::from_iter((0..4_000).map(|number| {
-        let receipt = mapped.producer.send([number as u8; 8_000]).unwrap();
-        let is_direct = receipt.try_get().is_some();
-        (mapped.driver.run_until(receipt).unwrap(), is_direct)
-    }));
-    assert!(large[3_000..].iter().any(|&(_, is_direct)| is_direct));
+    // The tail closes whenever the log has no spare segment, so the disk's speed decides which sends
+    // use it. Those that do add up to more than the blocks of their size in the file.
+    let (mut large, mut direct_bytes) = (Vec::new(), 0);
+    while direct_bytes < 16 << 20 {
+        assert!(large.len() < 100_000, "the tail stays closed");
+        let receipt = mapped.producer.send([large.len() as u8; 8_000]).unwrap();
+        direct_bytes += receipt.try_get().map_or(0, |_| 8_000);
+        large.push(mapped.driver.run_until(receipt).unwrap());
+    }
     assert_eq!(held.payload(), payload(first));
     drop(mapped.receive(&mut consumer, first + 1..mapped.sent.len()));
-    for (number, (position, _)) in large.into_iter().enumerate() {
+    for (number, position) in large.into_iter().enumerate() {
         let delivery = mapped.driver.run_until(consumer.recv_async()).unwrap();
         assert!(delivery.position() == position && delivery.payload() == [number as u8; 8_000]);
         delivery.ack();

@@ -34,6 +34,13 @@ pub struct Block<H> {
     /// The filled cells are a prefix. The last one can only become the seal.
     memory: BlockMemory,
     header: H,
+    /// The bytes before this offset were initialised before the block was shared. A writer zeroes any
+    /// later ones when it reserves them.
+    ///
+    /// New memory is needed while a backlog grows, and its page faults take about a millisecond for
+    /// each megabyte. The writers that cause the backlog should wait for those, and not the thread that
+    /// creates blocks, which also has to deliver it.
+    initialised: usize,
     /// The bytes that writers have reserved. It may exceed their number.
     reserved: CachePadded<AtomicUsize>,
 }
@@ -87,8 +94,10 @@ impl<H> Block<H> {
 
     fn with_memory(bytes: usize, memory: impl FnOnce(usize) -> BlockMemory, header: H) -> Block<H> {
         assert!(bytes.is_power_of_two() && (256..=BLOCK_BYTES_MAX).contains(&bytes));
+        let memory = memory(bytes);
         Block {
-            memory: memory(bytes),
+            initialised: memory.label().map_or(0, |_| bytes),
+            memory,
             header,
             reserved: CachePadded::default(),
         }
@@ -116,7 +125,8 @@ impl<H> Block<H> {
         // Only the cell after the records can hold the seal or sleepers.
         let records = self.count_records(0) as usize;
         self.memory.cells_mut()[..=records].fill_with(Cell::default);
-        (self.header, *self.reserved.get_mut()) = (header, 0);
+        let reserved = std::mem::take(self.reserved.get_mut());
+        (self.header, self.initialised) = (header, self.initialised.max(reserved));
     }
 
     /// Returns the header.
@@ -252,7 +262,7 @@ impl<H> Block<H> {
 
     #[inline(always)]
     fn at(&self, offset: usize) -> *mut u8 {
-        let start = UnsafeCell::raw_get(self.memory.bytes().as_ptr());
+        let start = UnsafeCell::<u64>::raw_get(self.memory.bytes().as_ptr().cast());
         start.cast::<u8>().wrapping_add(offset)
     }
 }
@@ -311,7 +321,7 @@ impl<H> BlockWriter<H> {
         &self.block
     }
 
-    /// Appends a record. `fill` gets its head and body, which hold bytes of earlier records.
+    /// Appends a record. `fill` gets its head and body, which hold zeros or bytes of earlier records.
     ///
     /// # Errors
     /// Returns the seal if the block has ended, or was ended by this call for lack of room.
@@ -410,6 +420,11 @@ impl<H> BlockWriter<H> {
             self.offset = start + gap;
         }
         self.end = capacity.min(start + wanted);
+        let fresh = start.max(self.block.initialised);
+        if fresh < self.end {
+            // SAFETY: the bytes lie within the block, and have just been reserved for this writer.
+            unsafe { self.block.at(fresh).write_bytes(0, self.end - fresh) };
+        }
         self.end - self.offset >= bytes
     }
 

@@ -8,6 +8,7 @@
 //! ```
 
 use std::cell::UnsafeCell;
+use std::mem::MaybeUninit;
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
 
@@ -35,7 +36,7 @@ pub const fn lent_words(bytes: usize) -> usize {
 /// until it is dropped.
 pub(crate) struct BlockMemory {
     cells: NonNull<[Cell]>,
-    bytes: NonNull<[UnsafeCell<u64>]>,
+    bytes: NonNull<[MaybeUninit<UnsafeCell<u64>>]>,
     /// Without it, `cells` and `bytes` are boxes.
     lender: Option<Box<Lender>>,
 }
@@ -50,12 +51,12 @@ struct Lender {
 unsafe impl Send for BlockMemory {}
 
 impl BlockMemory {
+    /// The bytes are not initialised.
     pub(crate) fn allocate(bytes: usize) -> BlockMemory {
         let cells = (0..bytes / BYTES_PER_CELL).map(|_| Cell::default());
-        let words = (0..bytes / 8).map(|_| UnsafeCell::new(0));
         BlockMemory {
             cells: Box::leak(cells.collect()).into(),
-            bytes: Box::leak(words.collect()).into(),
+            bytes: Box::leak(Box::new_uninit_slice(bytes / 8)).into(),
             lender: None,
         }
     }
@@ -93,7 +94,7 @@ impl BlockMemory {
     }
 
     #[inline(always)]
-    pub(crate) fn bytes(&self) -> &[UnsafeCell<u64>] {
+    pub(crate) fn bytes(&self) -> &[MaybeUninit<UnsafeCell<u64>>] {
         // SAFETY: see the type.
         unsafe { self.bytes.as_ref() }
     }

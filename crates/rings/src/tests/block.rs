@@ -35,6 +35,24 @@ fn filled(index: u32, sleepers: u64) -> Filled {
 }
 
 #[test]
+fn writers_see_no_bytes_of_an_earlier_allocation() {
+    // The allocator is likely to return this memory again.
+    drop(std::hint::black_box(vec![u64::MAX; 1 << 10]));
+    let mut block = Arc::new(Block::new(8 << 10, 0));
+    for records in [1, 9, 3, 100] {
+        let mut writers = [(); 2].map(|()| BlockWriter::new(Arc::clone(&block)));
+        for index in 0..records {
+            let _ = writers[index % 2].append(shape(0, 200, 0), |_, body| {
+                assert!(body.iter().all(|&it| it <= 1));
+                body.fill(1);
+            });
+        }
+        drop(writers);
+        Arc::get_mut(&mut block).unwrap().reset(0);
+    }
+}
+
+#[test]
 fn records_keep_their_shapes_and_start_aligned() {
     let (block, [mut writer]) = writers(BLOCK_BYTES_MAX);
     let shapes = [

@@ -2,13 +2,22 @@
 //!
 //! The waker publishes (Release), **fences**, then loads the state. The sleeper sets the state,
 //! **fences**, then rechecks every source of work. At least one side sees the other's write: either
-//! the waker sees `SLEEPING` or the sleeper sees the item. Both fences are required, as the loom
+//! the waker sees the sleep or the sleeper sees the item. Both fences are required, as the loom
 //! mutants in `tests/mutants.rs` show.
 
 use crate::sync::{AtomicU32, CachePadded, Ordering, fence};
 
-const AWAKE: u32 = 0;
-const SLEEPING: u32 = 1;
+/// The state of an owner that no ring has to wake. Any other state is the least [`Urgency`] that does.
+const AWAKE: u32 = u32::MAX;
+
+/// How soon the owner of a doorbell has to see some work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The owner may choose to sleep through it; see [`Doorbell::announce_for`].
+    Deferrable,
+    /// It ends every sleep.
+    Immediate,
+}
 
 /// Whether a producer must wake the shard.
 #[must_use = "the shard must be woken on `Wake::Needed`"]
@@ -45,14 +54,14 @@ impl Doorbell {
     pub fn ring(&self) -> Wake {
         // Pairs with the fence in `announce`.
         fence(Ordering::SeqCst);
-        self.ring_fenced()
+        self.ring_fenced(Urgency::Immediate)
     }
 
     /// Like `ring`, for a caller that has already fenced after publishing.
     #[inline(always)]
-    pub(crate) fn ring_fenced(&self) -> Wake {
-        if self.0.load(Ordering::Relaxed) == SLEEPING
-            && self.0.swap(AWAKE, Ordering::AcqRel) == SLEEPING
+    pub(crate) fn ring_fenced(&self, urgency: Urgency) -> Wake {
+        if self.0.load(Ordering::Relaxed) <= urgency as u32
+            && self.0.swap(AWAKE, Ordering::AcqRel) != AWAKE
         {
             return Wake::Needed;
         }
@@ -66,7 +75,14 @@ impl Doorbell {
     /// costs one read-modify-write per sleep.
     #[inline]
     pub fn announce(&self) {
-        self.0.swap(SLEEPING, Ordering::AcqRel);
+        self.announce_for(Urgency::Deferrable);
+    }
+
+    /// Like [`announce`](Doorbell::announce), for a sleep that only work of the `least` urgency or more
+    /// ends. An owner that sleeps through other work must be sure that something else will wake it.
+    #[inline]
+    pub fn announce_for(&self, least: Urgency) {
+        self.0.swap(least as u32, Ordering::AcqRel);
         // Pairs with the fence in `ring`.
         fence(Ordering::SeqCst);
     }
@@ -79,7 +95,7 @@ impl Doorbell {
 
     /// Returns whether the owner is asleep or about to sleep. For diagnostics only.
     pub fn is_announced(&self) -> bool {
-        self.0.load(Ordering::Relaxed) == SLEEPING
+        self.0.load(Ordering::Relaxed) != AWAKE
     }
 }
 

@@ -73,7 +73,7 @@ pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found};
 pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, lent_words};
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
-pub use doorbell::{Doorbell, Wake};
+pub use doorbell::{Doorbell, Urgency, Wake};
 pub use loan::{Lender, Loan};
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,

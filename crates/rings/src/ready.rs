@@ -1,6 +1,6 @@
 //! A bitmap of the sources that have published.
 
-use crate::doorbell::{Doorbell, Wake};
+use crate::doorbell::{Doorbell, Urgency, Wake};
 use crate::sync::{AtomicU64, Ordering, fence};
 
 /// Unused words at both ends: a shard scans all words, so they are packed, but not with anything
@@ -60,16 +60,24 @@ impl ReadyWords {
     /// If `bit` is out of range.
     #[inline]
     pub fn set_and_ring(&self, bit: usize, doorbell: &Doorbell) -> Wake {
+        self.set_and_ring_with(Urgency::Immediate, bit, doorbell)
+    }
+
+    /// Like [`set_and_ring`](ReadyWords::set_and_ring), for work of any urgency.
+    #[inline]
+    pub fn set_and_ring_with(&self, urgency: Urgency, bit: usize, doorbell: &Doorbell) -> Wake {
         let (word, mask) = self.word_of(bit);
         if word.load(Ordering::Relaxed) & mask != 0 {
             // Pairs with the fence in `take`, and of `Doorbell::announce`.
             fence(Ordering::SeqCst);
             if word.load(Ordering::Relaxed) & mask != 0 {
-                return doorbell.ring_fenced();
+                return doorbell.ring_fenced(urgency);
             }
         }
         word.fetch_or(mask, Ordering::Release);
-        doorbell.ring()
+        // Pairs with the fence of `Doorbell::announce`.
+        fence(Ordering::SeqCst);
+        doorbell.ring_fenced(urgency)
     }
 
     /// Returns whether any bit is set (Acquire loads: suitable for the recheck before sleeping).
@@ -147,6 +155,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn deferrable_work_wakes_only_an_owner_that_waits_for_it() {
+        let (ready, bell) = (ReadyWords::new(1), Doorbell::new());
+        let ring = |urgency| ready.set_and_ring_with(urgency, 0, &bell);
+        bell.announce_for(Urgency::Immediate);
+        // The second finds its bit set.
+        assert_eq!([Urgency::Deferrable; 2].map(ring), [Wake::NotNeeded; 2]);
+        assert!(ready.any());
+        assert_eq!(ring(Urgency::Immediate), Wake::Needed);
+        bell.announce();
+        assert_eq!(ring(Urgency::Deferrable), Wake::Needed);
+    }
 
     #[test]
     fn no_sources_is_no_words() {

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use self::attributes::EntryAttributes;
 use self::receipt::{ReceiptTracker, blame_fork};
-use crate::Clock;
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
@@ -31,6 +30,7 @@ use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerState};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
 use crate::wait::Waiter;
+use crate::{Clock, Durability};
 
 pub use builder::{ProducerBuilder, QUEUE_ENTRIES_MAX};
 pub use claim::Claim;
@@ -171,9 +171,18 @@ impl Producer {
             }
         }
         self.wait_for_room(message.framed_bytes())?;
+        Ok(self.queue_reserved(message))
+    }
+
+    /// Queues a message that has its room, and notifies the shard.
+    #[inline(always)]
+    fn queue_reserved(&mut self, message: &Message<'_>) -> Receipt {
         self.push_one(message);
-        self.handle.notify();
-        Ok(self.receipt())
+        match self.topic.durability {
+            Durability::Synced => self.handle.notify_synced(message.framed_bytes()),
+            _ => self.handle.notify(),
+        }
+        self.receipt()
     }
 
     /// Sends `payload` if the queue has room, without blocking.
@@ -219,11 +228,7 @@ impl Producer {
         room: Result<bool, SendError>,
     ) -> Result<Receipt, TrySendError<Message<'m>>> {
         match room {
-            Ok(true) => {
-                self.push_one(&message);
-                self.handle.notify();
-                Ok(self.receipt())
-            }
+            Ok(true) => Ok(self.queue_reserved(&message)),
             Ok(false) => Err(TrySendError::Full(message)),
             Err(error) => Err(TrySendError::Failed {
                 payload: message,

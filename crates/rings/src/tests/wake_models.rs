@@ -4,7 +4,7 @@ use loom::thread;
 
 use super::models::{Popped, Ring, START, check};
 use crate::sync::Arc;
-use crate::{Doorbell, PriorityReceiver, ReadyWords, Wake, priority, spsc};
+use crate::{Doorbell, PriorityReceiver, ReadyWords, Urgency, Wake, priority, spsc};
 
 /// The idle loop of a shard over the two lanes, until `items` have arrived. A lost wake-up is a
 /// deadlock, which loom reports.
@@ -160,6 +160,34 @@ fn wakes_for_peers(peers: usize, items: u32, preemptions: usize, with_one_fence:
             .into_iter()
             .map(|producer| producer.join().unwrap())
             .collect();
+    });
+}
+
+/// The shard sleeps through deferrable work (bit 0) until its commit completes (bit 1).
+#[test]
+fn deferrable_work_is_found_whenever_the_commit_completes() {
+    check(3, || {
+        let shared = Arc::new((ReadyWords::new(64), Doorbell::new()));
+        let sources = [(0, Urgency::Deferrable), (1, Urgency::Immediate)].map(|(bit, urgency)| {
+            let (shared, owner) = (Arc::clone(&shared), thread::current());
+            thread::spawn(move || {
+                wake(&owner, shared.0.set_and_ring_with(urgency, bit, &shared.1));
+                shared // Dropped after the join, as above.
+            })
+        });
+        let ((ready, doorbell), mut found) = (&*shared, 0);
+        while found != 0b11 {
+            doorbell.announce_for(match found & 0b10 {
+                0 => Urgency::Immediate,
+                _ => Urgency::Deferrable,
+            });
+            if !ready.any() {
+                thread::park();
+            }
+            doorbell.disarm();
+            found |= ready.take(0);
+        }
+        let _ends = sources.map(|it| it.join().unwrap());
     });
 }
 

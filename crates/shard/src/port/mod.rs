@@ -18,7 +18,7 @@ use pelton_broker::{
 };
 use pelton_metrics::{Counter, Counters, ShardMetrics};
 use pelton_rings::{
-    CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Wake,
+    CachePadded, Doorbell, Full, PriorityRing, ReadyWords, Sender, SlotReceiver, Urgency, Wake,
     priority_ring,
 };
 use pelton_sys::fork::{CloseOnFork, close_on_fork};
@@ -489,7 +489,11 @@ impl ShardHandle {
     #[inline(never)]
     pub(crate) fn appended(&self, slot: u32) {
         let shared = &self.shared;
-        shared.wake(shared.appends.set_and_ring(slot, shared.doorbell()));
+        shared.wake(
+            shared
+                .appends
+                .set_and_ring(Urgency::Immediate, slot, shared.doorbell()),
+        );
     }
 
     /// Returns the time on the engine's clock.
@@ -686,21 +690,30 @@ impl Shared {
     /// See [`ShardHandle::published`].
     #[inline(always)]
     pub(crate) fn published(&self, slot: u32) {
-        let wake = self.publishes.set_and_ring(slot, self.doorbell());
+        self.published_with(Urgency::Immediate, slot);
+    }
+
+    #[inline(always)]
+    fn published_with(&self, urgency: Urgency, slot: u32) {
+        let wake = self.publishes.set_and_ring(urgency, slot, self.doorbell());
         self.wake(wake);
     }
 
     /// See [`ShardHandle::granted`].
     #[inline]
     pub(crate) fn granted(&self, slot: u32) {
-        let wake = self.grants.set_and_ring(slot, self.doorbell());
+        let wake = self
+            .grants
+            .set_and_ring(Urgency::Immediate, slot, self.doorbell());
         self.wake(wake);
     }
 
     /// See [`ShardHandle::acked`].
     #[inline(always)]
     pub(crate) fn acked(&self, slot: u32) {
-        let wake = self.acks.set_and_ring(slot, self.doorbell());
+        let wake = self
+            .acks
+            .set_and_ring(Urgency::Immediate, slot, self.doorbell());
         self.wake(wake);
     }
 

@@ -7,7 +7,7 @@ use std::task::{Wake, Waker};
 
 use pelton_broker::storage::Position;
 use pelton_broker::{ProducerId, Request};
-use pelton_rings::{SlotSender, slots};
+use pelton_rings::{SlotSender, Urgency, slots};
 use pelton_sys::Clock;
 
 use super::memory::Borrower;
@@ -24,6 +24,11 @@ const PREFETCH_AHEAD: usize = 8;
 
 /// A buffer up to this size is part of the cost of a slot, and does not count against the budget.
 const UNCOUNTED_BYTES_MAX: usize = 256;
+
+/// The most entries, and the largest, that wait in a ring for the commit in flight. The shard has to
+/// copy them before it can start the next commit, which must take less time than a wake-up.
+const DEFERRED_ENTRIES_MAX: usize = 64;
+const DEFERRED_BYTES_MAX: usize = 1 << 10;
 
 const RING_IS_FULL: &str = "pushed to a full producer ring";
 
@@ -399,6 +404,22 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     pub fn notify(&mut self) {
         self.publish();
         self.shard().published(self.id.slot);
+    }
+
+    /// Like [`ProducerHandle::notify`], after one push of `bytes` to a `Synced` topic.
+    ///
+    /// While a commit is in flight, the entry can only wait for the next. So a shard that sleeps until
+    /// then is woken just often enough to keep the ring from filling.
+    #[inline]
+    pub fn notify_synced(&mut self, bytes: usize) {
+        self.publish();
+        // Both are powers of two.
+        let interval = DEFERRED_ENTRIES_MAX.min(self.ring.capacity() / 2) as u64;
+        let urgency = match bytes <= DEFERRED_BYTES_MAX && self.sent & (interval - 1) != 0 {
+            true => Urgency::Deferrable,
+            false => Urgency::Immediate,
+        };
+        self.shard().shared.published_with(urgency, self.id.slot);
     }
 
     /// Returns a waker that gives the producer's current shard a turn. Unlike with

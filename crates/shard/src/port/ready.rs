@@ -1,6 +1,6 @@
 //! Ready bits for the producers or consumers of a shard.
 
-use pelton_rings::{Doorbell, ReadyWords, Wake};
+use pelton_rings::{Doorbell, ReadyWords, Urgency, Wake};
 
 /// One bit per port slot. The shard reads only the words of slots that it has used.
 #[derive(Debug)]
@@ -13,11 +13,11 @@ impl ReadyBits {
 
     /// Ignores a bit that is out of range.
     #[inline(always)]
-    pub(super) fn set_and_ring(&self, bit: u32, doorbell: &Doorbell) -> Wake {
+    pub(super) fn set_and_ring(&self, urgency: Urgency, bit: u32, doorbell: &Doorbell) -> Wake {
         if bit as usize / 64 >= self.0.words() {
             return Wake::NotNeeded;
         }
-        self.0.set_and_ring(bit as usize, doorbell)
+        self.0.set_and_ring_with(urgency, bit as usize, doorbell)
     }
 
     /// Returns the number of words needed for `bits`.

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use pelton_broker::earlier;
 use pelton_metrics::Counter;
+use pelton_rings::Urgency;
 use pelton_sys::Poller;
 
 use crate::turn::Shard;
@@ -101,7 +102,13 @@ impl Shard {
         self.observer.begin_idle(start_ns, self.inbox.stalled());
         let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, in_flight.commit);
         if !spun {
-            self.park(deadline_ns, None);
+            // Deferrable work is entries of `Synced` topics. They cannot be committed before the
+            // commit in flight has completed, and that completion wakes the shard.
+            let least = match in_flight.sync || in_flight.commit {
+                true => Urgency::Immediate,
+                false => Urgency::Deferrable,
+            };
+            self.park_for(least, deadline_ns, None);
         }
         self.parker.record_gap(start_ns, spun, in_flight);
     }
@@ -155,13 +162,18 @@ impl Shard {
     ///
     /// Returns false if the engine is simulated and nothing would ever end the sleep.
     pub(crate) fn park(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
+        self.park_for(Urgency::Deferrable, deadline_ns, max_ns)
+    }
+
+    /// Like [`Shard::park`], but sleeps through new work below the `least` urgency.
+    fn park_for(&mut self, least: Urgency, deadline_ns: Option<u64>, max_ns: Option<u64>) -> bool {
         if self.backend.world().is_some() {
             return self.advance_simulated_time(deadline_ns, max_ns);
         }
         self.shared.suspend_heartbeat();
-        let timeout_ns = self.arm(deadline_ns, max_ns);
+        let timeout_ns = self.arm_for(least, deadline_ns, max_ns);
         if timeout_ns != Some(0) {
-            self.sleep(timeout_ns);
+            self.sleep(least, timeout_ns);
         }
         self.disarm();
         true
@@ -170,7 +182,16 @@ impl Shard {
     /// Makes all new work notify the poller, until [`Shard::disarm`]. Returns how long the shard may
     /// sleep. It announces the sleep before the last check for work, so that no wake-up is lost.
     pub(crate) fn arm(&mut self, deadline_ns: Option<u64>, max_ns: Option<u64>) -> Option<u64> {
-        self.shared.doorbell().announce();
+        self.arm_for(Urgency::Deferrable, deadline_ns, max_ns)
+    }
+
+    fn arm_for(
+        &mut self,
+        least: Urgency,
+        deadline_ns: Option<u64>,
+        max_ns: Option<u64>,
+    ) -> Option<u64> {
+        self.shared.doorbell().announce_for(least);
         self.backend.arm_sleep();
         match self.timeout_ns(deadline_ns, max_ns) {
             timeout_ns if timeout_ns != Some(0) && !self.has_work() => timeout_ns,
@@ -188,10 +209,11 @@ impl Shard {
         self.has_work() || self.backend.world().is_some_and(|world| world.sleep(ns))
     }
 
-    fn sleep(&mut self, timeout_ns: Option<u64>) {
+    fn sleep(&mut self, least: Urgency, timeout_ns: Option<u64>) {
         self.observer.counters().increment(Counter::Sleeps);
         let mut woken = self.wait(timeout_ns);
         if !woken
+            && least == Urgency::Deferrable
             && (self.inbox.has_work() || self.inbox.has_acks())
             && self.shared.doorbell().is_announced()
         {

@@ -174,6 +174,9 @@ impl Shard {
         if self.parker.never_sleeps() {
             self.broker.enable_tail_polling();
         }
+        if !self.clock.is_manual() {
+            self.broker.enable_lingering();
+        }
         while !self.is_stopped() {
             let work = self.turn();
             // Cheaper than an empty turn, which would delay the next message.

@@ -64,6 +64,17 @@ impl Broker {
         }
     }
 
+    /// See [`pelton_storage::Log::enable_lingering`].
+    pub fn enable_lingering(&mut self) {
+        self.cx.log.enable_lingering();
+    }
+
+    /// Announces that the next turn follows at once with more input, so that its entries can share a
+    /// write with those of this turn.
+    pub fn expect_more_input(&mut self) {
+        self.cx.log.expect_more_appends();
+    }
+
     /// Records the turn's acks, trims, and commits everything at once. Returns the turn's last
     /// receipts that need no commit; they follow all effects.
     #[inline(always)]

@@ -199,7 +199,8 @@ impl Shard {
             work.control += control;
             work.data += before - budget - control;
             match item {
-                None => break,
+                None if budget == 0 => return self.broker.expect_more_input(),
+                None => return,
                 Some(Item::Control(item)) => self.on_control(item, now),
                 Some(Item::Granted(slot)) => self.on_granted(slot, now, work),
                 Some(Item::Peer { from, data }) => self.on_peer(from, data, now),

@@ -235,6 +235,22 @@ impl Log {
         self.topics.trim(slot, before, segments, &mut self.events);
     }
 
+    /// Lets the entries of a steady stream on `Written` topics wait for some microseconds, so that they
+    /// share a page. The caller's time must reach [`Log::next_deadline`] by itself.
+    pub fn enable_lingering(&mut self) {
+        if let Some(store) = &mut self.store {
+            store.writer_mut().enable_lingering();
+        }
+    }
+
+    /// Lets the next [`Log::flush_turn`] keep a small block open, if appends are filling it quickly.
+    /// [`Log::next_deadline`] then asks for another turn at once.
+    pub fn expect_more_appends(&mut self) {
+        if let Some(store) = &mut self.store {
+            store.writer_mut().expect_more_appends();
+        }
+    }
+
     /// Ends a turn: reclaims buffers that deliveries have dropped, and issues the writes that are
     /// due.
     #[inline]

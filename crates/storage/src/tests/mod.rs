@@ -7,6 +7,7 @@ mod dump;
 mod hints;
 mod holes;
 mod index_memory;
+mod linger;
 mod memory;
 mod partial_acks;
 mod reads;

@@ -16,6 +16,7 @@ mod buffered;
 pub(crate) mod chain;
 pub(crate) mod checkpoint;
 mod direct;
+mod linger;
 mod snapshot;
 mod sync;
 
@@ -42,6 +43,7 @@ use crate::write::buffered::BufferedWriter;
 use crate::write::chain::{BlockSize, Chain, reserve_pages};
 use crate::write::checkpoint::Checkpoint;
 use crate::write::direct::DirectWriter;
+use crate::write::linger::Linger;
 use crate::write::snapshot::Part;
 use crate::write::sync::SyncTracker;
 
@@ -100,6 +102,7 @@ pub(crate) struct Writer {
     buffered: BufferedWriter,
     syncs: SyncTracker,
     schedule: Schedule,
+    linger: Linger,
     /// The memory for the index of the segments, and the length of the log that it has to cover.
     index_budget: (u64, u64),
 }
@@ -118,6 +121,7 @@ impl Writer {
             direct: DirectWriter::new(options.commit_bytes as usize),
             buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
             syncs: SyncTracker::default(),
+            linger: Linger::default(),
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
                 barrier: false,
@@ -153,6 +157,14 @@ impl Writer {
 
     pub(crate) fn commit_soon(&mut self) {
         self.batches.expedite();
+    }
+
+    pub(crate) fn enable_lingering(&mut self) {
+        self.linger.enable_waits();
+    }
+
+    pub(crate) fn expect_more_appends(&mut self) {
+        self.linger.set_expects_more(true);
     }
 
     pub(crate) fn begin_close(&mut self) {
@@ -314,6 +326,7 @@ impl Writer {
         events: &mut Events,
     ) -> bool {
         self.close_if_due(io);
+        self.linger.set_expects_more(false);
         self.schedule.stalled = false;
         let mut disk_full = false;
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
@@ -387,9 +400,11 @@ impl Writer {
             || self.batches.has_closed()
             || self.needs_empty_block(io)
             || awaits_sync && !self.syncs.is_in_flight()
-            || self.is_batch_due()
         {
             return Some(io.now_ns);
+        }
+        if self.is_batch_due() {
+            return Some(io.now_ns.max(self.linger.due_ns()));
         }
         let open = self.batches.open();
         (open.has_records() && !open.has_entries()).then(|| schedule.acks_due_ns())
@@ -472,13 +487,22 @@ impl Writer {
         open.has_records() && (self.batches.is_urgent() || !self.is_open())
     }
 
+    /// Returns whether the open batch waits for more entries although it is due.
+    fn lingers(&mut self, now_ns: u64) -> bool {
+        let open = self.batches.open();
+        self.is_open()
+            && !self.batches.is_urgent()
+            && (self.linger).holds(open.entry_bytes(), !open.needs_sync(), now_ns)
+    }
+
     fn close_if_due(&mut self, io: &Io) {
         if self.batches.has_closed() || !self.buffered.is_idle() {
             return;
         }
-        if self.is_batch_due()
+        if self.is_batch_due() && !self.lingers(io.now_ns)
             || self.batches.open().has_records() && self.schedule.ack_delay_elapsed(io.now_ns)
         {
+            self.linger.release(io.now_ns);
             self.batches.close();
         }
         if self.schedule.lifecycle == Lifecycle::Draining

@@ -24,18 +24,30 @@ replace() { # FILE OLD NEW
     s/\Q$ENV{OLD}\E/$ENV{NEW}/' "$copy/$1"
 }
 
+# Runs `cargo test` on the simulation that has to catch the mutant $name.
+simulate() { # ARGUMENT...
+  case $name in
+    mapped-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
+    *) cargo test -q --locked -p pelton-sim --test sim "$@" ;;
+  esac
+}
+
 # One world after the other: a later one is not run for a mutant that an earlier one has caught.
-holds() { cargo test -q --locked -p pelton-sim --test sim -- "$1"; }
+survives() {
+  local world worlds=(regression_seeds shared_tails every_rule_holds every_rule_of_times collection_keeps)
+  [[ $name != mapped-* ]] || worlds=(tests::mapped_tail)
+  for world in "${worlds[@]}"; do simulate -- "$world" || return; done
+}
 
 try() { # NAME FILE OLD NEW
   local name=$1 file=$2 began log seed
   cp "$copy/$file" "$copy/original"
   replace "$file" "$3" "$4" || { echo "mutants: $name does not fit $file" >&2; exit 3; }
   log=$copy/$name.log
-  (cd "$copy" && cargo test -q --locked -p pelton-sim --test sim --no-run) >"$log" 2>&1 ||
+  (cd "$copy" && simulate --no-run) >"$log" 2>&1 ||
     { cat "$log" >&2; echo "mutants: $name does not compile" >&2; exit 3; }
   began=$(date +%s%N)
-  if (cd "$copy" && holds regression_seeds && holds shared_tails && holds every_rule_holds && holds every_rule_of_times && holds collection_keeps) >"$log" 2>&1; then
+  if (cd "$copy" && survives) >"$log" 2>&1; then
     survivors+=("$name")
     printf '%-44s NOT caught\n' "$name"
   else

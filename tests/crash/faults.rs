@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use pelton::{
-    AckError, Consumer, Durability, Engine, Producer, Receipt, ReceiptError, SendError, TopicError,
+    AckError, Consumer, Durability, Engine, FailureKind, InitialPosition, Producer, Receipt,
+    ReceiptError, SendError, TopicError,
 };
 
-use crate::child::{TOPIC, number, open, payload, subscribe};
+use crate::child::{SUBSCRIPTION, TOPIC, number, open, payload, subscribe};
 use crate::power::{LoopDisk, Tmpfs};
 
 /// Reached only by a call that hangs.
@@ -314,6 +315,9 @@ fn a_write_that_fails_poisons_the_log() {
             let dir = Path::new(&dir).join(format!("{durability:?}"));
             with_deadline("a failing write", move || write_fails(&dir, durability));
         }
+        if let Some(root) = crate::mappable::mappable_dir() {
+            with_deadline("a failing write", move || mapped_write_fails(root.path()));
+        }
         return;
     }
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
@@ -348,6 +352,44 @@ fn write_fails(dir: &Path, durability: Durability) {
     setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("the limit can be restored");
     sent.refused.extend(rest.refused);
     drop(sent.check(dir));
+}
+
+/// The limit does not apply to a mapping, so entries get receipts although the log cannot store them.
+fn mapped_write_fails(root: &Path) {
+    let dir = root.join("data");
+    let opened = Engine::builder(&dir).mapped_tail(true).open_driven();
+    let (engine, mut driver) = opened.expect("the engine opens");
+    let topic = engine.topic(TOPIC).durability(Durability::Written).begin();
+    let topic = driver.run_until(topic).expect("the topic opens");
+    let created = topic.begin_create_subscription(SUBSCRIPTION, InitialPosition::Earliest);
+    driver.run_until(created).expect("it is created");
+    let mut producer = (driver.run_until(topic.producer().begin())).expect("it attaches");
+    let mut sent = Sent::default();
+    for next in 0..MESSAGES_MAX {
+        let receipt = producer.send(payload(next)).expect("the log works");
+        if let Some(outcome) = receipt.try_get() {
+            sent.note(next, outcome);
+            break;
+        }
+        sent.note(next, driver.run_until(receipt));
+    }
+    let (soft, hard) = getrlimit(Resource::RLIMIT_FSIZE).expect("getrlimit succeeds");
+    setrlimit(Resource::RLIMIT_FSIZE, 4_096, hard).expect("the limit can be lowered");
+    while engine.health()[0].failures(FailureKind::LogPoisoned) == 0 {
+        driver.run_until(engine.begin_stats()).expect("statistics");
+    }
+    setrlimit(Resource::RLIMIT_FSIZE, soft, hard).expect("the limit can be restored");
+    let refused = producer.send(payload(MESSAGES_MAX));
+    assert!(
+        matches!(refused, Err(SendError::Poisoned { .. })),
+        "{refused:?}"
+    );
+    // A backup omits the tail file, so it would lack the last entry.
+    let backup = driver.run_until(engine.begin_backup(root.join("backup")));
+    check_text(&backup.expect_err("the log is incomplete"), &[]);
+    assert!(!driver.shutdown(DEADLINE).expect("a report").clean);
+    engine.shutdown(DEADLINE);
+    drop(sent.check(&dir));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod hints;
 mod holes;
 mod index_memory;
 mod linger;
+mod mapped_tail;
 mod memory;
 mod partial_acks;
 mod reads;

@@ -212,8 +212,12 @@ impl Shard {
     fn sleep(&mut self, least: Urgency, timeout_ns: Option<u64>) {
         self.observer.counters().increment(Counter::Sleeps);
         let mut woken = self.wait(timeout_ns);
+        // Work after a timeout is normal if the shard has slept through it on purpose. And the short
+        // timeouts of a stream often end while a sender is in a burst; what is due then must not wait.
+        let expects_wake =
+            least == Urgency::Deferrable && timeout_ns.is_none_or(|ns| ns >= RETRY_NS);
         if !woken
-            && least == Urgency::Deferrable
+            && expects_wake
             && (self.inbox.has_work() || self.inbox.has_acks())
             && self.shared.doorbell().is_announced()
         {

@@ -35,7 +35,7 @@ pub struct Block<H> {
     memory: BlockMemory,
     header: H,
     /// The bytes before this offset were initialised before the block was shared. A writer zeroes any
-    /// later ones when it reserves them.
+    /// later ones when it reserves them. Like `reserved`, it may exceed the capacity.
     ///
     /// New memory is needed while a backlog grows, and its page faults take about a millisecond for
     /// each megabyte. The writers that cause the backlog should wait for those, and not the thread that

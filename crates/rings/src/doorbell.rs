@@ -7,10 +7,10 @@
 
 use crate::sync::{AtomicU32, CachePadded, Ordering, fence};
 
-/// The state of an owner that no ring has to wake. Any other state is the least [`Urgency`] that does.
+/// The state of an owner that is awake. That of a sleeping one is the least [`Urgency`] that wakes it.
 const AWAKE: u32 = u32::MAX;
 
-/// How soon the owner of a doorbell has to see some work.
+/// How soon the owner of a doorbell has to see some work, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
     /// The owner may choose to sleep through it; see [`Doorbell::announce_for`].

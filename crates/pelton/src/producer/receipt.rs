@@ -46,6 +46,9 @@ impl Receipt {
     }
 
     /// Returns the outcome if it is known, without blocking.
+    ///
+    /// A later send that bypasses the queue can have its outcome a moment sooner. Use
+    /// [`Producer::flush`](crate::Producer::flush) to wait for all earlier sends.
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
         self.poll_result(None)

@@ -26,7 +26,7 @@ const PREFETCH_AHEAD: usize = 8;
 const UNCOUNTED_BYTES_MAX: usize = 256;
 
 /// The most entries, and the largest, that wait in a ring for the commit in flight. The shard has to
-/// copy them before it can start the next commit, which must take less time than a wake-up.
+/// copy them before it can start the next commit, so more would delay that commit.
 const DEFERRED_ENTRIES_MAX: usize = 64;
 const DEFERRED_BYTES_MAX: usize = 1 << 10;
 

@@ -32,8 +32,8 @@ const FAILURES_MAX: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Linger {
-    /// Whether time passes by itself. Otherwise nothing may end a wait.
-    has_real_time: bool,
+    /// Whether a stream may wait. With a manual clock, a wait might never end.
+    is_enabled: bool,
     expects_more: bool,
     /// The entry bytes of the open batch when it was last seen, and when they last grew.
     bytes: usize,
@@ -48,8 +48,8 @@ pub(super) struct Linger {
 }
 
 impl Linger {
-    pub(super) fn enable_waits(&mut self) {
-        self.has_real_time = true;
+    pub(super) fn enable(&mut self) {
+        self.is_enabled = true;
     }
 
     /// Sets whether the next turn follows at once with more input.
@@ -75,9 +75,12 @@ impl Linger {
             self.waiting_since_ns = None;
             return true;
         }
-        // A wait that begins late would be too short to show whether entries keep arriving.
-        let until_ns = self.due_ns().max(self.released_ns + INTERVAL_NS * 3 / 4);
-        let waits = self.has_real_time
+        let until_ns = match self.waiting_since_ns {
+            Some(_) => self.due_ns(),
+            // A wait that began any later would be too short to show whether entries keep arriving.
+            None => self.released_ns + INTERVAL_NS * 3 / 4,
+        };
+        let waits = self.is_enabled
             && may_wait
             && bytes <= SMALL_BYTES_MAX
             && self.streak >= STREAK_MIN * STREAK_GROWTH.pow(self.failures)

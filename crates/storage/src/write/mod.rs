@@ -160,7 +160,7 @@ impl Writer {
     }
 
     pub(crate) fn enable_lingering(&mut self) {
-        self.linger.enable_waits();
+        self.linger.enable();
     }
 
     pub(crate) fn expect_more_appends(&mut self) {

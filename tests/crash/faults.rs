@@ -365,7 +365,8 @@ fn mapped_write_fails(root: &Path) {
     driver.run_until(created).expect("it is created");
     let mut producer = (driver.run_until(topic.producer().begin())).expect("it attaches");
     let mut sent = Sent::default();
-    for next in 0..MESSAGES_MAX {
+    for next in 0.. {
+        assert!(next < MESSAGES_MAX, "the tail does not open");
         let receipt = producer.send(payload(next)).expect("the log works");
         if let Some(outcome) = receipt.try_get() {
             sent.note(next, outcome);

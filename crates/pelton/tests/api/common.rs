@@ -26,6 +26,16 @@ pub(crate) fn small(directory: &Path) -> Builder {
     Engine::builder(directory).segment_bytes(64 * 1024)
 }
 
+/// Repeats `attempt` until it returns `true`, for at most [`LONG`].
+pub(crate) fn until(what: &str, mut attempt: impl FnMut() -> bool) {
+    let clock = Clock::new();
+    let end_ns = clock.now_ns() + LONG.as_nanos() as u64;
+    while !attempt() {
+        assert!(clock.now_ns() < end_ns, "timed out waiting until {what}");
+        std::thread::yield_now();
+    }
+}
+
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     try_copy_dir(from, to).unwrap();
 }

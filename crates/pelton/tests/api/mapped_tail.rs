@@ -13,7 +13,7 @@ use pelton::{
 };
 use tempfile::TempDir;
 
-use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of};
+use crate::common::{LONG, Random, check_seeds, copy_open_dir, receive, stats_of, until};
 use crate::mappable::mappable_dir;
 use crate::shared_tail::take_leased;
 
@@ -36,8 +36,9 @@ fn builder(data: &Path) -> Builder {
 }
 
 fn payload(number: usize) -> Vec<u8> {
-    let mut payload = (number as u64).to_le_bytes().to_vec();
-    payload.resize(8 + number * 37 % 200, number as u8);
+    // The text keeps a search of the tail file from finding the number in a header.
+    let mut payload = [(number as u64).to_le_bytes(), *b"payload!"].concat();
+    payload.resize(16 + number * 37 % 200, number as u8);
     payload
 }
 
@@ -367,14 +368,17 @@ fn a_move_and_fewer_shards_keep_the_entries_of_the_tail() {
             .unwrap();
         drop(topic.subscribe("s").open().unwrap());
         let mut producer = topic.producer().open().unwrap();
-        let mut send_until_direct = || loop {
-            let receipt = producer.send(payload(sent)).unwrap();
-            let is_direct = receipt.try_get().is_some();
-            receipt.wait().unwrap();
-            sent += 1;
-            if is_direct && sent % 10 == 0 {
-                break;
-            }
+        let mut send_until_direct = || {
+            until("the tail is open", || {
+                let is_open = engine.explain_fast_path().unwrap()[0]
+                    .send_fallback
+                    .is_none();
+                for _ in 0..10 {
+                    producer.send(payload(sent)).unwrap().wait().unwrap();
+                    sent += 1;
+                }
+                is_open
+            })
         };
         send_until_direct();
         if topic.shard() as u32 != shard {
@@ -594,10 +598,11 @@ fn topics_that_get_no_block_send_through_the_shard() {
     let names = Vec::from_iter((0..100).map(|it| format!("t{it}")));
     let open = |name: &String| open_topic(&mapped.engine, &mut mapped.driver, name).1;
     let (mut producers, mut direct) = (Vec::from_iter(names.iter().map(open)), 0);
-    for round in 0..4 {
-        direct = 0;
+    let mut rounds = 0;
+    while rounds < 4 || direct == 0 {
+        (rounds, direct) = (rounds + 1, 0);
         for producer in &mut producers {
-            let receipt = producer.send([round; 100]).unwrap();
+            let receipt = producer.send([rounds; 100]).unwrap();
             match receipt.try_get() {
                 Some(_) => direct += 1,
                 None => drop(mapped.driver.run_until(receipt).unwrap()),
@@ -612,7 +617,7 @@ fn topics_that_get_no_block_send_through_the_shard() {
             backlog(&engine, name)
                 .iter()
                 .map(|it| it.payload()[0])
-                .eq(0..4)
+                .eq(1..=rounds)
         );
     }
 }

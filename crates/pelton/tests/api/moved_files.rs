@@ -8,7 +8,7 @@ use pelton::{
     SendError, Unhealthy, inspect,
 };
 
-use crate::common::{LONG, copy_dir, receive, small, subscribed};
+use crate::common::{LONG, copy_dir, receive, small, subscribed, until};
 
 /// An engine whose topic `t` keeps every entry for a subscription.
 struct Sender {
@@ -215,6 +215,10 @@ fn an_idle_engine_reports_a_loss_in_its_health_backups_and_shutdown() {
             let mut sender = after_loss(root.path(), lose);
             check(&mut sender, root.path());
             sender.engine.abort();
+            // The thread that finds a loss counts it just after it has made it known.
+            until("the loss is counted", || {
+                sender.failures(FailureKind::FilesLost) > 0
+            });
             assert_eq!(sender.failures(FailureKind::FilesLost), 1, "{cause}");
         }
     }

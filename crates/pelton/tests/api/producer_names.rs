@@ -2,7 +2,7 @@
 
 use pelton::{DeduplicationLimits, Engine, InitialPosition, Message, Producer, Topic};
 
-use crate::common::{LONG, copy_dir, memory, receive, small, subscribed};
+use crate::common::{LONG, copy_dir, copy_open_dir, memory, receive, small, subscribed};
 
 fn at_most(names: u32) -> Option<DeduplicationLimits> {
     let mut limits = DeduplicationLimits::default();
@@ -99,7 +99,7 @@ fn a_crash_after_an_accepted_loss_brings_no_forgotten_name_back() {
     copy_dir(&earlier, &log);
 
     let _before_any_turn = small(&dir).accept_loss(true).open_driven().unwrap();
-    copy_dir(&dir, &crashed);
+    copy_open_dir(&dir, &crashed);
     let error = small(&crashed).open().unwrap_err().to_string();
     assert!(error.contains("files were truncated or removed"), "{error}");
     for accepts_loss in [true, false] {

@@ -137,8 +137,12 @@ impl Broker {
         }
         let mut pass = Pass::new(sub.policy());
         if topic.has_open_tail() {
-            let (least, entries) = (pass.entries_left, sub.members().entries_per_turn(cx));
-            pass.entries_left = u64::from(entries).clamp(least, least * TAIL_PASS_FACTOR);
+            // An append gives every subscription a pass in the same turn, and a request waits for all of
+            // them. So their handlers share the time of one short turn.
+            let entries =
+                u64::from(sub.members().entries_per_turn(cx)) / topic.subs().len().max(1) as u64;
+            let least = pass.entries_left;
+            pass.entries_left = entries.clamp(least, least * TAIL_PASS_FACTOR);
         }
         sub.dispatch(&mut pass, cx);
         end_pass(sub, topic.messages(), || Wait::RateLimited, cx);

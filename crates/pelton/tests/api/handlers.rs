@@ -196,3 +196,35 @@ fn a_reject_applies_even_if_a_nack_in_the_same_run_rewinds() {
     }
     assert_eq!(all.try_iter().collect::<Vec<_>>(), [1, 2, 2]);
 }
+
+/// A request waits for the end of the turn, so more handlers must not make that longer.
+#[test]
+fn the_fast_handlers_of_a_topic_share_one_short_turn() {
+    for handlers in [1, 4] {
+        let (clock, hands) = pelton::Clock::manual();
+        let builder = Engine::in_memory().clock(clock.clone());
+        let (engine, mut driver) = builder.open_driven().unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let hands = std::sync::Arc::new(hands);
+        let _guards = Vec::from_iter((0..handlers).map(|index| {
+            let (clock, hands) = (clock.clone(), std::sync::Arc::clone(&hands));
+            let handler = topic
+                .subscribe(format!("s{index}"))
+                .begin_handler(move |_| {
+                    hands.set_ns(clock.now_ns() + 100);
+                    Verdict::Ack
+                });
+            driver.run_until(handler).unwrap()
+        }));
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        let mut longest_ns = 0;
+        for _ in 0..100 {
+            (0..1_000).for_each(|_| drop(producer.try_send("m")));
+            let start_ns = clock.now_ns();
+            driver.run_once();
+            longest_ns = longest_ns.max(clock.now_ns() - start_ns);
+            while driver.run_once().more {}
+        }
+        assert_eq!(longest_ns, 50_000, "{handlers} handlers");
+    }
+}

@@ -223,7 +223,7 @@ fn the_fast_handlers_of_a_topic_share_one_short_turn() {
             let start_ns = clock.now_ns();
             driver.run_once();
             longest_ns = longest_ns.max(clock.now_ns() - start_ns);
-            while driver.run_once().more {}
+            while driver.run_once().items > 0 {}
         }
         assert_eq!(longest_ns, 50_000, "{handlers} handlers");
     }

@@ -21,6 +21,7 @@ use pelton_sys::{
 use slab::Slab;
 
 use crate::backend::commit_route::CommitRouter;
+use crate::backend::disk_error::to_disk_error;
 use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
@@ -561,19 +562,6 @@ fn memory_of(buffer: PageBuf) -> Memory {
 fn buffer_of(memory: Memory) -> PageBuf {
     let (bytes, start, len) = memory.into_parts();
     PageBuf::from_parts(bytes, start, len)
-}
-
-/// The log classifies failures by errno. An `io::Error` with added context has only its kind left,
-/// so the errno is reconstructed from that.
-pub(crate) fn to_disk_error(error: &io::Error, text: String) -> DiskError {
-    let errno = error.raw_os_error().unwrap_or(match error.kind() {
-        io::ErrorKind::StorageFull => DiskError::ENOSPC,
-        io::ErrorKind::QuotaExceeded => DiskError::EDQUOT,
-        io::ErrorKind::Interrupted => DiskError::EINTR,
-        io::ErrorKind::WouldBlock | io::ErrorKind::ResourceBusy => DiskError::EAGAIN,
-        _ => DiskError::EIO,
-    });
-    DiskError { errno, text }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Executes the disk and metadata operations that the broker requests.
 
 mod commit_route;
+pub(crate) mod disk_error;
 mod file_guard;
 mod gate;
 pub(crate) mod high_water;

@@ -11,8 +11,8 @@ use pelton_broker::storage::{
 };
 use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero_range};
 
+use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::{TAIL_FILE, failed, list_segments};
-use crate::backend::local::to_disk_error;
 use crate::error::OpenError;
 use crate::port::{FailureKind, FileWatch, Monitor};
 

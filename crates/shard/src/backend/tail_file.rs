@@ -10,8 +10,8 @@ use pelton_broker::storage::{DiskDone, DiskOp, Log, Replayed, TailFile};
 use pelton_metrics::ShardMetrics;
 use pelton_sys::{AnchoredPath, MappedWords, log};
 
+use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::TAIL_FILE;
-use crate::backend::local::to_disk_error;
 use crate::backend::{Backend, BackendDone};
 use crate::error::OpenError;
 use crate::port::FileWatch;

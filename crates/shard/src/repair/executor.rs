@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use pelton_broker::storage::{DiskDone, DiskOp, DiskOpKind, PageBuf, SegmentId};
 use pelton_sys::{Access, AnchoredPath, SegmentFile};
 
-use crate::backend::local::to_disk_error;
+use crate::backend::disk_error::to_disk_error;
 
 pub(super) struct Executor {
     dir: AnchoredPath,

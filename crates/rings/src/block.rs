@@ -22,6 +22,10 @@ pub const BLOCK_BYTES_MAX: usize = 1 << 16;
 /// A writer reserves this fraction of a block at a time.
 const RESERVATIONS: usize = 16;
 
+/// A writer zeroes this much at a time. For more than 2 KiB, glibc uses `rep stosb`, which callgrind
+/// counts as an instruction for each byte. That would distort the instruction counts of a send.
+const ZEROED_BYTES_MAX: usize = 1 << 10;
+
 /// How far ahead a writer prefetches. Filling a cell waits for all earlier stores, so their cache
 /// lines must have arrived by then.
 const PREFETCH_BYTES: usize = 1 << 10;
@@ -420,10 +424,12 @@ impl<H> BlockWriter<H> {
             self.offset = start + gap;
         }
         self.end = capacity.min(start + wanted);
-        let fresh = start.max(self.block.initialised);
-        if fresh < self.end {
+        let mut fresh = start.max(self.block.initialised);
+        while fresh < self.end {
+            let len = ZEROED_BYTES_MAX.min(self.end - fresh);
             // SAFETY: the bytes lie within the block, and have just been reserved for this writer.
-            unsafe { self.block.at(fresh).write_bytes(0, self.end - fresh) };
+            unsafe { self.block.at(fresh).write_bytes(0, len) };
+            fresh += len;
         }
         self.end - self.offset >= bytes
     }

@@ -194,7 +194,13 @@ fn check(seed: u64, is_power_cut: bool) -> u64 {
     }
     assert!(replayed[1] == 0, "seed {seed}: a replay was repeated");
 
-    let (mut world, _) = World::open(disk, options()).unwrap();
+    // A power cut can leave no trace of a new ledger. As in an engine on a real disk, the time of the
+    // open then keeps its id from being used again.
+    let later = Options {
+        opened_us: Some(1_000_000),
+        ..options()
+    };
+    let (mut world, _) = World::open(disk, later).unwrap();
     let (slot, mut next) = (world.topic(1), promised.trimmed);
     let first = (promised.positions.get(next)).map(|&at| world.log.ordinal_at_or_after(slot, at));
     let first = first.unwrap_or(world.log.end(slot));

@@ -8,6 +8,7 @@ use pelton_storage::{Log, TopicSlot};
 use crate::api::{Effect, Now, Reason, RequestError, RequestId, Response, Why};
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
+use crate::isolation::Isolation;
 use crate::metrics::{Metrics, Sampler};
 use crate::scheduler::Scheduler;
 use crate::tracking::Tracking;
@@ -25,6 +26,7 @@ pub(crate) struct Ctx {
     pub(crate) dead_letters: DeadLetters,
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
+    pub(crate) isolation: Isolation,
     pub(crate) metrics: Metrics,
     pub(crate) sampler: Sampler,
     /// Memory for the ranges of an ack counter. It is empty between calls.
@@ -39,6 +41,7 @@ impl Ctx {
             tracking: Tracking::new(log.tracking_limit()),
             log,
             now: Now::default(),
+            isolation: Isolation::default(),
             effects: VecDeque::new(),
             consumers: Consumers::default(),
             dead_letters: DeadLetters::default(),

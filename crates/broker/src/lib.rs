@@ -31,6 +31,7 @@ mod context;
 mod dead_letter;
 pub mod fake;
 mod ids;
+mod isolation;
 pub mod keys;
 mod metadata;
 mod metrics;
@@ -55,6 +56,7 @@ pub use pelton_storage as storage;
 
 pub use api::*;
 pub use broker::{Broker, DetachedTopic, QueueWait};
+pub use isolation::Isolation;
 pub use rebuild::RebuiltMetadata;
 pub use topic::{HotTopic, TopicLoad};
 pub use watchdog::Faults;

@@ -11,7 +11,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 
 use crate::api::{
-    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, Letter, MetaOp,
+    Amendment, CopyHead, DISPATCH_RATE_KEY, Effect, InitialPosition, KeepNewest, Letter, MetaOp,
     NEXT_KEY_PREFIX, OpenProducer, Options, Request, RequestId, RestoreError, Settings, Subscribe,
     SubscriptionProperties, TOPIC_PREFIX, TopicId, TopicRecord,
 };
@@ -44,6 +44,8 @@ pub(crate) enum Change {
     Settings(TopicId, Arc<Settings>, BTreeSet<String>),
     SubscriptionRate(SubId, Option<DispatchRate>),
     Paused(SubId, bool),
+    /// Sets the limit that a consumer has asked for, and attaches the consumer.
+    KeepNewest(SubId, KeepNewest, Box<Subscribe>),
     Properties(SubId, SubscriptionProperties),
     DispatchRate(DispatchRate),
     /// Opens a copy of another shard's topic under this key.

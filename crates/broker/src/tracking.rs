@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use pelton_storage::{SharedLimit, TopicSlot};
+use pelton_storage::{ID_MEMORY_BYTES, SharedLimit, TopicSlot};
 
 /// The most that the tracking of one entry is taken to cost.
 const ENTRY_BYTES_MAX: u64 = 384;
@@ -21,6 +21,8 @@ pub(crate) struct Charge {
 pub(crate) struct Tracking {
     limit: u64,
     used: Charge,
+    /// The ids of idempotent sends that the topics remember.
+    ids: u64,
     /// Topics with a subscription that waits for room.
     waiting: BTreeSet<TopicSlot>,
 }
@@ -30,13 +32,31 @@ impl Tracking {
         Self {
             limit,
             used: Charge::default(),
+            ids: 0,
             waiting: BTreeSet::new(),
         }
     }
 
     /// Returns the bytes in use and their limit.
     pub(crate) fn memory(&self) -> (u64, u64) {
-        (self.used.active + self.used.listed, self.limit)
+        (
+            self.used.active + self.used.listed + self.ids * ID_MEMORY_BYTES,
+            self.limit,
+        )
+    }
+
+    /// Returns how many ids fit in their half of the limit.
+    pub(crate) fn ids_max(&self) -> u64 {
+        self.limit / 2 / ID_MEMORY_BYTES
+    }
+
+    pub(crate) fn has_room_for_id(&self) -> bool {
+        self.ids < self.ids_max()
+    }
+
+    /// Replaces a topic's number of ids.
+    pub(crate) fn replace_ids(&mut self, old: u64, new: u64) {
+        self.ids = self.ids + new - old;
     }
 
     /// Returns the bytes that a subscription may use without being charged.

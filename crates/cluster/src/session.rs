@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -189,7 +189,21 @@ impl Session {
             lease.epoch,
             lease.reached,
         );
-        run_on(&self.data.bulk, open).await
+        let volume = run_on(&self.data.bulk, open).await?;
+        self.follow_format(&volume);
+        Ok(volume)
+    }
+
+    /// Lets a volume's engine write log format 5, now or when the cluster is upgraded.
+    fn follow_format(&self, volume: &ReplicatedVolume) {
+        let (mut view, flag) = (self.view.clone(), volume.log_format_5_flag());
+        let is_done = move |view: &View| {
+            flag.store(view.has_attempts_format(), Ordering::Relaxed);
+            view.has_attempts_format() || Arc::strong_count(&flag) == 1
+        };
+        if !is_done(&view.borrow()) {
+            tokio::spawn(async move { view.wait_for(is_done).await.map(drop) });
+        }
     }
 
     /// Changes a lease, however long NATS is away. Returns the new one, or `None` once `edit` declines.

@@ -28,9 +28,11 @@ pub(crate) const DIRECTIVES_KEY: &str = "directives";
 pub(crate) const NO_ROOM: &str = "has no room for it";
 
 /// The newest format of a cluster that this release reads. Formats 1 and 2 are those of the log.
-pub(crate) const FORMAT: u8 = SPREAD_FORMAT;
+pub(crate) const FORMAT: u8 = ATTEMPTS_FORMAT;
 /// The format from which the partitions of a topic can be in several logical shards.
 pub(crate) const SPREAD_FORMAT: u8 = 3;
+/// The format from which the logs can have the records of log format 5: attempts and ids.
+const ATTEMPTS_FORMAT: u8 = 4;
 
 /// Identifies one run of a node. Ids sort by the time of their start.
 pub(crate) type NodeId = String;
@@ -258,6 +260,10 @@ impl View {
     /// Returns whether the cluster has [`SPREAD_FORMAT`] or a later one.
     pub(crate) fn has_spread_format(&self) -> bool {
         (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= SPREAD_FORMAT)
+    }
+
+    pub(crate) fn has_attempts_format(&self) -> bool {
+        (self.settings.as_ref()).is_some_and(|(it, _)| it.format >= ATTEMPTS_FORMAT)
     }
 
     /// Returns the directives and their revision.

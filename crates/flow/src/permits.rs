@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::Messages;
 use crate::acks::AckCounter;
 use crate::counted::Counted;
+use crate::notices::Notices;
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::timings::{Timing, Timings};
 
@@ -28,6 +29,7 @@ pub struct Permits {
     rewinds: AtomicU64,
     /// The messages delivered before the last rewind.
     stale: AtomicU64,
+    notices: Notices,
     acks: AckCounter,
     asked: Asked,
     timings: Timings,
@@ -77,6 +79,7 @@ impl Granter {
             parked: AtomicBool::new(false),
             rewinds: AtomicU64::new(0),
             stale: AtomicU64::new(0),
+            notices: Notices::default(),
             acks: AckCounter::new(),
             asked: Asked(AtomicU64::new(0)),
             timings: Timings::new(),
@@ -169,6 +172,13 @@ impl Granter {
         self.received < self.permits.stale.load(Ordering::Relaxed)
     }
 
+    /// Returns the notices of this pair.
+    #[inline(always)]
+    #[must_use]
+    pub fn notices(&self) -> &Notices {
+        &self.permits.notices
+    }
+
     /// Returns a handle for acking through this pair.
     #[must_use]
     pub fn ack_sender(&self) -> AckSender {
@@ -186,6 +196,13 @@ impl AckSender {
     #[inline(always)]
     pub fn add(&self, first: u64, entries: u32) -> Counted {
         self.0.acks.add(first, entries)
+    }
+
+    /// Returns the notices of this pair.
+    #[inline(always)]
+    #[must_use]
+    pub fn notices(&self) -> &Notices {
+        &self.0.notices
     }
 
     /// Reads the clock if one of these entries is [sampled](Granter::start_timing).
@@ -267,6 +284,13 @@ impl Account {
         self.accepts_leases
     }
 
+    /// Returns the notices of this pair.
+    #[inline(always)]
+    #[must_use]
+    pub fn notices(&self) -> &Notices {
+        &self.permits.notices
+    }
+
     /// Debits the messages of one delivery.
     pub fn spend(&mut self, messages: Messages) {
         self.delivered += messages.0;
@@ -283,6 +307,13 @@ impl Account {
     /// Records that all deliveries so far have been taken back.
     pub fn mark_stale(&self) {
         self.permits.stale.store(self.delivered, Ordering::Relaxed);
+        self.permits.notices.raise_attention();
+    }
+
+    /// Returns the number of messages that were delivered before the last [`Account::mark_stale`].
+    #[must_use]
+    pub fn stale(&self) -> u64 {
+        self.permits.stale.load(Ordering::Relaxed)
     }
 
     /// Returns the total number of messages delivered.

@@ -152,6 +152,7 @@ counters! {
 
     @later
     Duplicates = "pelton_duplicate_entries_total", Count, None, "Entries that were receipted and not stored again: resends, and repeated outputs of exactly-once stages.";
+    AckTimeouts = "pelton_ack_timeouts_total", Count, None, "Deliveries that were nacked because their ack timeout had passed.";
 }
 
 impl From<Counter> for ShardCounter {

@@ -199,6 +199,22 @@ impl Pair {
         self.leave_once()
     }
 
+    /// Raises the format of a pair that an earlier release has created, so that it stores attempts and
+    /// [ids](crate::Message::id) from a moment later on. Earlier releases cannot join afterwards. A new
+    /// pair has the newest format already.
+    ///
+    /// # Errors
+    /// Fails if a member still runs an earlier release, or NATS cannot be reached.
+    pub fn upgrade_format(&self) -> Result<(), PairError> {
+        let node = self.node.as_ref().filter(|_| self.process.is_current());
+        let node = node.ok_or_else(|| PairError::Backend(FORKED.to_owned()))?;
+        let answer = node.cluster().upgrade().wait();
+        answer
+            .map_err(|it| it.to_string())
+            .flatten()
+            .map_err(PairError::Backend)
+    }
+
     fn leave_once(&mut self) -> Result<(), PairError> {
         let node = self.node.take();
         if !self.process.is_current() {

@@ -250,7 +250,7 @@ pub use error::{
     SelectError, SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError,
     TrySendError,
 };
-pub use message::{KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
+pub use message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
 pub use producer::{
     Claim, Forwarder, PendingReply, Producer, ProducerBuilder, QUEUE_ENTRIES_MAX, Receipt,
@@ -266,11 +266,12 @@ pub use pelton_shard::broker::flow::{DispatchRate, ScopeKind as LimitScope, Unit
 pub use pelton_shard::broker::keys::KeyRange;
 pub use pelton_shard::broker::storage::{Durability, Position};
 pub use pelton_shard::broker::{
-    BacklogPolicy, BacklogQuota, Backoff, BrokerStats, CapScope, ConsumerStats, DeadLetter,
-    DeadlineAction, DeduplicationLimits, Explanation, FastPath, InitialPosition, KeyStats,
-    MESSAGES_PER_ENTRY_MAX, MemoryPart, Obstacle, PausedBy, Policy, ProducerAccess, Properties,
-    Reason, ReceiveFallback, Retention, SeekTo, SendFallback, StorageStats, SubscriptionKind,
-    SubscriptionPath, SubscriptionStats, Timestamps, Tokens, TopicStats, TopicSummary, Waited, Why,
+    BacklogPolicy, BacklogQuota, Backoff, BrokerStats, Cancellation, CapScope, ConsumerStats,
+    DeadLetter, DeadlineAction, DeduplicationLimits, Explanation, FastPath, InitialPosition,
+    KeyStats, MESSAGES_PER_ENTRY_MAX, MemoryPart, Obstacle, PausedBy, Policy, ProducerAccess,
+    Properties, Reason, ReceiveFallback, Retention, SeekTo, SendFallback, StorageStats,
+    SubscriptionKind, SubscriptionPath, SubscriptionStats, Timestamps, Tokens, TopicStats,
+    TopicSummary, Waited, Why,
 };
 // The machine baselines of `pelton bench`.
 #[doc(hidden)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use pelton_codec::native::{self, Frame};
 pub(crate) use pelton_codec::native::{frame_in_place, framed_bytes};
 
+use crate::port::IdHash;
 use crate::{Clock, MessageProperties};
 
 /// The size of the header that precedes each encoded message.
@@ -12,6 +13,9 @@ pub const MESSAGE_HEADER_BYTES: usize = native::HEADER_BYTES;
 
 /// The maximum length of a message key, in bytes.
 pub const KEY_BYTES_MAX: usize = native::KEY_BYTES_MAX;
+
+/// The maximum length of a [`Message::id`].
+pub const ID_BYTES_MAX: usize = 256;
 
 /// A borrowed message: a payload, optionally with a key, properties, an event time and delivery
 /// options.
@@ -47,6 +51,7 @@ pub struct Message<'a> {
     pub(crate) deliver: Timestamp,
     pub(crate) deadline: Timestamp,
     pub(crate) sequence: Option<u64>,
+    pub(crate) id: Option<&'a [u8]>,
 }
 
 /// An optional wall-clock time.
@@ -195,18 +200,52 @@ impl<'a> Message<'a> {
         self
     }
 
+    /// Makes the send idempotent: if the topic remembers a message with this id, it stores nothing.
+    /// The receipt then has the position of that message, and [says so](crate::Receipt::is_duplicate).
+    ///
+    /// An id has 1 to [`ID_BYTES_MAX`] bytes, and applies to all producers of the topic. It is as durable
+    /// as its message, and is remembered for [a window](crate::Topic::set_id_window), also after the
+    /// message was acknowledged. Only a 128-bit hash is kept, so consumers do not see the id.
+    ///
+    /// A message with an id cannot be part of a batch. If it has no key, the id chooses its partition.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let mut producer = engine.topic("jobs").open()?.producer().open()?;
+    /// let job = pelton::Message::new(b"send invoice").id(b"invoice-42");
+    /// let position = producer.send_message(job)?.wait()?;
+    ///
+    /// let again = producer.send_message(job)?;
+    /// assert_eq!(again.wait()?, position);
+    /// assert!(again.is_duplicate());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn id(mut self, id: &'a [u8]) -> Message<'a> {
+        self.id = Some(id);
+        self
+    }
+
+    /// Returns the hash of the id. It is stored, so the function and its key can never change.
+    pub(crate) fn id_hash(&self) -> Option<IdHash> {
+        let hash = siphasher::sip128::SipHasher24::new().hash(self.id?);
+        Some(IdHash([hash.h1, hash.h2]))
+    }
+
     /// Returns `true` if the message has a delivery time, deadline or sequence id.
     #[inline]
     pub(crate) fn has_extras(&self) -> bool {
         !matches!(
-            (self.deliver, self.deadline, self.sequence),
-            (Timestamp::Unset, Timestamp::Unset, None)
+            (self.deliver, self.deadline, self.sequence, self.id),
+            (Timestamp::Unset, Timestamp::Unset, None, None)
         )
     }
 
+    /// Returns whether no shared tail can take it, because it has a delivery time or an id.
     #[inline(always)]
-    pub(crate) fn is_delayed(&self) -> bool {
-        !matches!(self.deliver, Timestamp::Unset)
+    pub(crate) fn needs_shard(&self) -> bool {
+        !matches!(self.deliver, Timestamp::Unset) || self.id.is_some()
     }
 
     /// Returns the encoded size of the message, including its header.

@@ -1,15 +1,16 @@
 //! The items of the lower crates that the handles use.
 
-pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Counted, Granter};
+pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Counted, FinalCounts, Granter};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{
-    Encoding, EntryBuf, EntryMeta, Options as LogOptions, SHARED_BODY_BYTES_MAX, payload_offset,
+    Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, SHARED_BODY_BYTES_MAX,
+    payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, ConsumerId, ConsumerOp, Delays, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
-    Numbered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply,
-    Request, RequestError, Run, ShardOp, StopOn, Subscribe, SubscriptionOp, TopicId, TopicOp,
-    producer_number,
+    AckSet, Address, ConsumerId, ConsumerOp, Delays, DeliveryId, DeliveryOp, IdWindow, KeepNewest,
+    KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered, OnGap, OpenProducer, OpenedProducer,
+    OutputId, Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn,
+    Subscribe, SubscriptionOp, TopicId, TopicOp, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason, ConsumerHandle,

@@ -370,6 +370,7 @@ fn look(
         let starts = record.subscriptions.iter().filter_map(|sub| {
             let (ledger, entry) = sub.starts_after?;
             let start = CursorState {
+                attempts: Vec::new(),
                 topic: TopicKey(record.key),
                 sub: SubKey(sub.key),
                 mark_delete: Some(Position { ledger, entry }),

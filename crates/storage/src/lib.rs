@@ -54,6 +54,8 @@ pub use entry::{
     payload_offset,
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
+pub use format::attempts::{Attempts, Running};
+pub use format::ids::IdHash;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
@@ -76,6 +78,7 @@ pub use shared_tail::{
 pub use stats::LogStats;
 pub use topic::bitmap::Bitmap;
 pub use topic::cursor::{AckDelta, CursorState};
+pub use topic::ids::ID_MEMORY_BYTES;
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
 pub use topic::{Opening, Settled, TailSize, TailView};

@@ -183,10 +183,21 @@ impl Store {
         topics: &mut Topics,
         events: &mut Events,
     ) -> Result<Appended, Refused> {
+        self.admit(entry.stored_bytes(), now_ns, events)?;
+        Ok(self.writer.append(topics, slot, entry, now_ns))
+    }
+
+    /// Checks that the log has room for a group of entries that takes `bytes` of one block.
+    #[inline(always)]
+    pub(crate) fn admit(
+        &mut self,
+        bytes: usize,
+        now_ns: u64,
+        events: &mut Events,
+    ) -> Result<(), Refused> {
         if self.io.ops.is_poisoned() {
             return Err(Refused::Poisoned);
         }
-        let bytes = entry.stored_bytes();
         let block_bytes = BLOCK_HEADER_BYTES + SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES + bytes;
         if block_bytes > self.admission.block_bytes_max {
             self.check_space(block_bytes, now_ns, events)?;
@@ -198,7 +209,7 @@ impl Store {
             self.admission.starved = true;
             return Err(Refused::NoMemory);
         }
-        Ok(self.writer.append(topics, slot, entry, now_ns))
+        Ok(())
     }
 
     /// Refuses a block of `bytes` unless the existing segments have room for it.

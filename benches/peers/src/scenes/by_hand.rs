@@ -1,4 +1,4 @@
-//! What a program would build from channels to get keyed order, fan-out or durability.
+//! Keyed order, fan-out and durability, built from channels as a program would.
 
 use std::io::Write as _;
 use std::path::Path;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_metrics::{StageTimes, Warning};
-use pelton_storage::{DiskDone, DiskOp, EntryBuf, LeaseReader, Position};
+use pelton_storage::{DiskDone, DiskOp, EntryBuf, IdHash, LeaseReader, Position};
 
 use super::{Letter, LimitMessage, Reason, Reply, Request, RequestError, Settlement, Why};
 
@@ -167,6 +167,8 @@ pub struct Publish<'a> {
     pub chunk: Option<Chunk>,
     /// Set if an exactly-once stage has produced the entry.
     pub output: Option<OutputId>,
+    /// The id of an idempotent send.
+    pub id: Option<&'a IdHash>,
 }
 
 /// Identifies an output of an exactly-once stage. It is stored only if its sequence exceeds the
@@ -374,6 +376,9 @@ pub struct Run {
     pub messages: u32,
     /// The redelivery count of every entry in the run.
     pub redeliveries: u32,
+    /// The messages before the first entry that were removed without a delivery, and that no earlier
+    /// run has reported.
+    pub missed: u64,
     /// The unacked messages, as in [`crate::AckPart::still`], if the run is one partially acked batch.
     pub still: Option<Box<[u64]>>,
 }
@@ -400,6 +405,8 @@ pub enum Outcome {
     Unstored,
     /// A duplicate: this sequence id or a higher one is already stored with the topic's durability.
     Duplicate,
+    /// An entry with the same id is already stored at this position, with the topic's durability.
+    DuplicateOf(Position),
     /// Definitely not stored.
     Refused(Refusal),
     /// The log failed before the outcome was known: it may or may not be there after a reopen.
@@ -434,6 +441,10 @@ pub enum Refusal {
     BacklogQuota,
     /// Some messages of the batch are duplicates, and others are not.
     PartlyDuplicate,
+    /// The shard has no memory for another id.
+    IdMemoryFull,
+    /// The log cannot store ids until its cluster is upgraded.
+    IdUnsupported,
 }
 
 /// Whether the log accepts publishes.

@@ -103,7 +103,7 @@ fallbacks! {
         Limit = "limit"
             "the backlog is near its quota",
         Entry = "entry"
-            "a recent entry was above 16 KiB, delayed, refused, a dead letter, an exactly-once \
+            "a recent entry was above 16 KiB, delayed, idempotent, refused, a dead letter, an exactly-once \
              output or from a Pulsar client",
         Sequence = "sequence"
             "the shard compares the sequence ids, because they do not rise or their producer has no \

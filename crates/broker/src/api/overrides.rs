@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::{DeduplicationLimits, Policy};
+use super::{DeduplicationLimits, IdWindow, Policy};
 
 /// The policy that a new partition gets from the existing ones.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,6 +17,8 @@ pub struct InheritedPolicy {
     pub policy: Policy,
     /// The limits, if the program has set them.
     pub deduplication_limits: Option<DeduplicationLimits>,
+    /// The first partition's window for ids.
+    pub id_window: IdWindow,
     /// The JSON names of its overridden fields.
     pub overridden: BTreeSet<String>,
 }

@@ -307,6 +307,21 @@ pub enum Why {
         /// The subscription of that topic that is furthest behind, for [`MemoryPart::Backlog`].
         held_by_subscription: Option<String>,
     },
+    /// The consumer gets nothing until it has emptied its window and receives again. An entry that it
+    /// held has timed out or was dropped, or the subscription is [recovering](Why::CrashRecovery).
+    #[non_exhaustive]
+    NotReceiving {
+        /// The consumer's name.
+        consumer: String,
+    },
+    /// The engine has crashed, so attempts are recorded before they are made, and entries that were
+    /// running at a crash are delivered one at a time.
+    #[non_exhaustive]
+    CrashRecovery {
+        /// The entry of this subscription that is running alone, if any.
+        #[serde(serialize_with = "as_text")]
+        suspect: Option<Position>,
+    },
     /// A topic that the consumer forwards to does not take its output.
     #[non_exhaustive]
     DestinationBlocked {
@@ -609,6 +624,19 @@ impl fmt::Display for Why {
             }
             Why::Gap => {
                 f.write_str("entries were removed before the reader got them; seek past them")
+            }
+            Why::NotReceiving { consumer } => {
+                write!(f, "consumer {consumer:?} gets more when it next receives")
+            }
+            Why::CrashRecovery { suspect: Some(at) } => {
+                write!(
+                    f,
+                    "entry {}:{} may have caused a crash, and runs alone",
+                    at.ledger, at.entry
+                )
+            }
+            Why::CrashRecovery { suspect: None } => {
+                f.write_str("after a crash, attempts are recorded before they are made")
             }
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {

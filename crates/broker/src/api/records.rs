@@ -6,7 +6,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::{Durability, SubKey, TopicKey};
 use serde::{Deserialize, Serialize};
 
-use super::{Policy, Settings, StoredSettings, SubscriptionProperties};
+use super::{KeepNewest, Policy, Settings, StoredSettings, SubscriptionProperties};
 
 /// Prefix of the keys of topic records; the topic's name follows.
 pub const TOPIC_PREFIX: &str = "topic/";
@@ -120,6 +120,9 @@ pub struct SubscriptionRecord {
     /// Whether an operator has paused it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
+    /// The limits of a lossy subscription.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_newest: Option<KeepNewest>,
     /// The users' properties.
     #[serde(default, skip_serializing_if = "SubscriptionProperties::is_empty")]
     pub properties: SubscriptionProperties,
@@ -133,6 +136,7 @@ impl SubscriptionRecord {
             starts_after: None,
             dispatch_rate: None,
             paused: false,
+            keep_newest: None,
             properties: SubscriptionProperties::new(),
         }
     }

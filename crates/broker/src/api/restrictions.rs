@@ -27,6 +27,8 @@ impl Settings {
             age_quota: _,
             // Only names without a producer are forgotten.
             deduplication_limits: _,
+            // An entry with an id always goes through the shard.
+            id_window: _,
         } = self;
         let Policy {
             deduplication_enabled,

@@ -25,6 +25,27 @@ pub struct Settings {
     pub age_quota: Option<BacklogQuota>,
     /// Without limits, deduplication never forgets a producer name.
     pub deduplication_limits: Option<DeduplicationLimits>,
+    /// Only the library sends ids, so the server leaves this as it is.
+    pub id_window: IdWindow,
+}
+
+/// How long a topic remembers the ids of idempotent sends. An id is forgotten at either limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct IdWindow {
+    /// The time from the first send.
+    pub millis: u64,
+    /// The number of newest ids.
+    pub ids: u32,
+}
+
+impl Default for IdWindow {
+    fn default() -> Self {
+        Self {
+            millis: 10 * 60 * 1_000,
+            ids: 10_000,
+        }
+    }
 }
 
 /// The JSON name of [`Settings::deduplication_limits`].

@@ -38,9 +38,7 @@ pub enum Settlement {
     Release(Position),
     /// Dead-letters an entry immediately. Without a dead-letter policy it is discarded and counted.
     Reject(Position),
-    /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
-    NackForRewind(Position),
-    /// Rewinds the subscription, if a [`Settlement::NackForRewind`] has asked for that or `is_forced` is
+    /// Rewinds the subscription, if a [`DeliveryOp::NackForRewind`] has asked for that or `is_forced` is
     /// set. The consumer gets an [answer](pelton_flow::Account::answer_rewind) in either case.
     Rewind {
         /// Whether to rewind without a nack.
@@ -48,6 +46,64 @@ pub enum Settlement {
     },
     /// Like a forced [`Settlement::Rewind`], except that the consumer keeps the entries before this one.
     RewindFrom(Position),
+    /// Settles nothing, but asks whether anything is ready for a consumer that has received this many
+    /// messages. The answer is a delivery, or else a [confirmation](pelton_flow::Notices::confirm_drained).
+    AskIfDrained(u64),
+    /// An action on one delivery of an entry. It is ignored if the entry has been taken back since, even
+    /// if the same consumer holds it again.
+    ///
+    /// The fields are those of a [`DeliveryId`] and a [`DeliveryOp`], whose padding would enlarge
+    /// every lane item.
+    OfDelivery {
+        /// See [`DeliveryId::ordinal`].
+        ordinal: u64,
+        /// See [`DeliveryId::number`].
+        number: u32,
+        /// The action.
+        op: DeliveryOp,
+    },
+}
+
+/// Identifies one delivery of an entry to a consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeliveryId {
+    /// The entry, or the last chunk of a message.
+    pub ordinal: u64,
+    /// The low bits of the number of messages that the consumer has been given, up to and including
+    /// this entry.
+    pub number: u32,
+}
+
+impl DeliveryId {
+    /// Returns the settlement that applies `op` to this delivery.
+    #[must_use]
+    pub fn with(self, op: DeliveryOp) -> Settlement {
+        let DeliveryId { ordinal, number } = self;
+        Settlement::OfDelivery {
+            ordinal,
+            number,
+            op,
+        }
+    }
+}
+
+/// The action of a [`Settlement::OfDelivery`]. It applies to all chunks of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeliveryOp {
+    /// The application has received the entry, which starts its [timeout](crate::Delays::ack_timeout_ms).
+    Start,
+    /// Keeps the entry from timing out for this many milliseconds.
+    Extend(u32),
+    /// See [`Settlement::Nack`].
+    Nack,
+    /// See [`Settlement::NackLater`].
+    NackLater(u32),
+    /// A nack on a subscription that rewinds, which takes effect with the next [`Settlement::Rewind`].
+    NackForRewind,
+    /// See [`Settlement::Release`].
+    Release,
+    /// See [`Settlement::Reject`].
+    Reject,
 }
 
 /// See [`Settlement::AckPart`].
@@ -137,10 +193,22 @@ impl Settlement {
             | Self::NackAll
             | Self::Release(_)
             | Self::Reject(_)
-            | Self::NackForRewind(_)
             | Self::Rewind { .. }
-            | Self::RewindFrom(_) => None,
+            | Self::OfDelivery { .. }
+            | Self::RewindFrom(_)
+            | Self::AskIfDrained(_) => None,
         }
+    }
+
+    /// Returns whether it only starts or extends an ack timeout, and so leaves the entry where it is.
+    pub(crate) fn is_timing(&self) -> bool {
+        matches!(
+            self,
+            Self::OfDelivery {
+                op: DeliveryOp::Start | DeliveryOp::Extend(_),
+                ..
+            }
+        )
     }
 
     /// Returns the first entry that it acks, unless it may ack all that precede the last.

@@ -1,4 +1,4 @@
-//! What operators and clients have set on single subscriptions.
+//! The settings of single subscriptions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +19,40 @@ pub struct SubscriptionSettings {
     /// The subscriptions that an operator has paused.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused: BTreeSet<String>,
+    /// The limits of lossy subscriptions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub keep_newest: BTreeMap<String, KeepNewest>,
+}
+
+/// The limits of a lossy subscription, which drops the entries before the topic's newest ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepNewest {
+    /// The messages to keep, rounded up to whole entries.
+    pub messages: u64,
+    /// The payload bytes to keep, rounded up to whole entries.
+    pub bytes: u64,
+}
+
+impl KeepNewest {
+    /// The limits of a subscription that is not lossy.
+    pub const ALL: KeepNewest = KeepNewest {
+        messages: u64::MAX,
+        bytes: u64::MAX,
+    };
+
+    pub(crate) fn if_lossy(self) -> Option<KeepNewest> {
+        (self != Self::ALL).then_some(self)
+    }
 }
 
 impl SubscriptionSettings {
     /// Returns whether every subscription has the defaults.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.rates.is_empty() && self.properties.is_empty() && self.paused.is_empty()
+        self.rates.is_empty()
+            && self.properties.is_empty()
+            && self.paused.is_empty()
+            && self.keep_newest.is_empty()
     }
 
     /// Removes the settings that `other` lacks or has with another value.
@@ -34,6 +61,8 @@ impl SubscriptionSettings {
             .retain(|name, it| other.rates.get(name) == Some(&*it));
         self.properties
             .retain(|name, it| other.properties.get(name) == Some(&*it));
+        self.keep_newest
+            .retain(|name, it| other.keep_newest.get(name) == Some(&*it));
         self.paused.retain(|name| other.paused.contains(name));
     }
 

@@ -58,7 +58,7 @@ impl PendingSeek {
 /// The waiting requests in order of arrival, so the last of several seeks wins.
 #[derive(Debug, Default)]
 pub(super) struct CommitWaiters {
-    flushes: Vec<Waiter<()>>,
+    flushes: Vec<Waiter<Reply>>,
     /// Incoming migrations whose packs are being linked, with the topic's name.
     links: Vec<(RequestId, CopyId, String)>,
     /// Incoming migrations, fully copied and waiting for fsync.
@@ -86,11 +86,12 @@ impl CommitWaiters {
         id: RequestId,
         ticket: Ticket,
         durability: Durability,
+        reply: Reply,
         cx: &Ctx,
     ) -> Response {
-        let waiter = Waiter::new(id, ticket, durability, ());
+        let waiter = Waiter::new(id, ticket, durability, reply);
         if waiter.is_done(&cx.log) {
-            return Ok(Some(Reply::Done));
+            return Ok(Some(waiter.then));
         }
         cx.check_log()?;
         self.any = true;
@@ -179,8 +180,8 @@ impl CommitWaiters {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        for Waiter { id, .. } in self.flushes.extract_if(.., |it| it.is_done(&cx.log)) {
-            let reply = Ok(Reply::Done);
+        for Waiter { id, then, .. } in self.flushes.extract_if(.., |it| it.is_done(&cx.log)) {
+            let reply = Ok(then);
             cx.effects.push_back(Effect::Reply { id, reply });
         }
         for (id, copy, name) in std::mem::take(&mut self.links) {

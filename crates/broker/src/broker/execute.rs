@@ -71,6 +71,7 @@ impl Broker {
             TopicOp::ApplySettings { settings, revert } => {
                 self.apply_settings(id, topic, *settings, &revert)
             }
+            TopicOp::SetIdWindow(window) => self.set_id_window(id, topic, window),
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {
                 let topic = self.topics.find_mut(topic)?;
@@ -149,6 +150,7 @@ impl Broker {
                 self.subs.collect_all_acks(sub, &mut self.cx);
                 Ok(Some(self.subs[sub].count_backlog(from, &self.cx.log)))
             }
+            SubscriptionOp::Cancel(position) => self.cancel_entry(id, sub?, position),
             SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),
             SubscriptionOp::FlushAcks => self.flush_acks(id, sub?),
             SubscriptionOp::LastPosition => {

@@ -17,11 +17,12 @@ use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
 use crate::api::{
-    ConsumerId, Effect, Event, Handled, LimitMessage, Needs, Now, Options, RestoreError,
-    Settlement, earlier,
+    ConsumerId, DeliveryId, Effect, Event, Handled, LimitMessage, Needs, Now, Options,
+    RestoreError, Settlement, earlier,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::Port;
+use crate::isolation::Isolation;
 use crate::metadata::{Metadata, Restored};
 use crate::rate_limit::RateLimits;
 use crate::scan::Scans;
@@ -74,6 +75,11 @@ impl Broker {
             broker.set_engine_rate(rate);
         }
         broker
+    }
+
+    /// Shares the right to run a suspect entry with the engine's other shards.
+    pub fn share_isolation(&mut self, isolation: Isolation) {
+        self.cx.isolation = isolation;
     }
 
     /// Restores this shard's topics from the metadata and the cursors that its log recovered.
@@ -129,6 +135,7 @@ impl Broker {
             Event::Request { id, request } => self.on_request(id, request),
             Event::Disk(done) => {
                 cx.log.on_done(done);
+                subs.wake_after_commit(cx);
                 self.scans.wake();
                 self.drain_log();
             }
@@ -159,10 +166,15 @@ impl Broker {
                     subs.nack(consumer, position, Return::Nacked { delay_ns }, cx);
                 }
             }
+            Settlement::AskIfDrained(received) => subs.ask_if_drained(consumer, received, cx),
             Settlement::NackAll => subs.nack_all(consumer, cx),
             Settlement::Release(position) => subs.nack(consumer, position, Return::Released, cx),
             Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),
-            Settlement::NackForRewind(position) => subs.nack_for_rewind(consumer, position, cx),
+            Settlement::OfDelivery {
+                ordinal,
+                number,
+                op,
+            } => subs.apply_to_delivery(consumer, DeliveryId { ordinal, number }, op, cx),
             Settlement::Rewind { is_forced } => subs.rewind(consumer, is_forced, cx),
             Settlement::RewindFrom(position) => subs.rewind_from(consumer, position, cx),
         }

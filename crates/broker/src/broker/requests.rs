@@ -187,6 +187,14 @@ impl Broker {
                 };
                 let sub = self.create_subscription(request.topic, &new);
                 self.subs[sub].set_properties(std::mem::take(&mut request.properties));
+                return match request.keep_newest {
+                    Some(limit) => self.apply(id, Change::KeepNewest(sub, limit, request)),
+                    None => self.attach_consumer(sub, *request),
+                };
+            }
+            Change::KeepNewest(sub, limit, request) => {
+                subs[sub].set_keep_newest(limit, cx);
+                topics[request.topic].recheck_quota(subs, cx);
                 return self.attach_consumer(sub, *request);
             }
             Change::CreateSubscription {

@@ -146,7 +146,7 @@ impl Broker {
         if !topic.has_open_tail() || (!subs[id].is_leased() && last.is_some_and(is_known)) {
             return;
         }
-        if revokes || (how.is_some() && last.is_none()) {
+        if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {
             subs[id].revoke_leases(cx);
         }
         topic.settle_tail(subs, cx);

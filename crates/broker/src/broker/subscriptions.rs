@@ -1,12 +1,13 @@
 //! Requests for subscriptions and consumers.
 
 use pelton_flow::DispatchRate;
-use pelton_storage::{Durability, SubKey};
+use pelton_storage::{Durability, Position, SubKey};
 
 use super::Broker;
 use crate::api::{
-    Acks, Amendment, ConsumerId, InitialPosition, OnGap, Reply, RequestError, RequestId, Resource,
-    Response, SeekTo, Subscribe, SubscribeLimits, SubscriptionRecord, TopicId, check_name,
+    Acks, Amendment, ConsumerId, InitialPosition, KeepNewest, OnGap, Reply, RequestError,
+    RequestId, Resource, Response, SeekTo, Subscribe, SubscribeLimits, SubscriptionRecord, TopicId,
+    check_name,
 };
 use crate::ids::{Port, SubId};
 use crate::metadata::Change;
@@ -30,13 +31,24 @@ impl Broker {
         if let Some(sub) = topic.find_sub(&request.subscription, &self.subs) {
             self.subs[sub].check_subscribe(&request)?;
             topic.check_new_consumer(Some(&self.subs[sub]), request.limits)?;
+            if let Some(limit) = request
+                .keep_newest
+                .filter(|&it| it != self.subs[sub].keep_newest())
+            {
+                topic
+                    .info()
+                    .check_first_consumer(&request, topic.policy())?;
+                let change = Change::KeepNewest(sub, limit, request);
+                return self.change_sub(id, sub, change, |it| it.keep_newest = limit.if_lossy());
+            }
             return self.attach_consumer(sub, *request);
         }
         topic.check_new_sub(&request.subscription, request.limits)?;
         // Do not store a subscription whose first consumer would be refused.
         topic.check_new_consumer(None, request.limits)?;
-        let mut selector = topic.info().new_selector(&request, topic.policy());
-        selector.assign_keys(&request, &topic.info().name)?;
+        topic
+            .info()
+            .check_first_consumer(&request, topic.policy())?;
         let is_stored = topic.is_stored() && request.durable;
         if request.on_gap == OnGap::Stop && topic.info().durability == Durability::NonPersistent {
             let why = "is non-persistent, so its readers can miss entries: use a memory topic";
@@ -58,6 +70,7 @@ impl Broker {
         let (topic, key) = (request.topic, SubKey(self.metadata.new_key()));
         let stored = SubscriptionRecord {
             properties: request.properties.clone(),
+            keep_newest: request.keep_newest.and_then(KeepNewest::if_lossy),
             ..self.new_sub_record(topic, &request.subscription, key, request.initial)
         };
         let change = Change::NewSubscription(key, request);
@@ -278,23 +291,36 @@ impl Broker {
             return Ok(Some(Reply::Done));
         }
         self.subs[sub].apply_acks(acks, &mut self.cx)?;
-        self.flush_applied_acks(id, sub)
+        self.flush_applied_acks(id, sub, Reply::Done)
     }
 
     /// Replies once every ack so far is as durable as the topic.
     pub(super) fn flush_acks(&mut self, id: RequestId, sub: SubId) -> Response {
         self.subs.collect_all_acks(sub, &mut self.cx);
-        self.flush_applied_acks(id, sub)
+        self.flush_applied_acks(id, sub, Reply::Done)
     }
 
-    fn flush_applied_acks(&mut self, id: RequestId, sub: SubId) -> Response {
+    pub(super) fn cancel_entry(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        position: Position,
+    ) -> Response {
+        self.subs.collect_all_acks(sub, &mut self.cx);
+        let result = self.subs[sub].cancel(position, &mut self.cx)?;
+        self.flush_applied_acks(id, sub, Reply::Cancellation(result))
+    }
+
+    fn flush_applied_acks(&mut self, id: RequestId, sub: SubId, reply: Reply) -> Response {
         self.record_acks();
         let sub = &self.subs[sub];
         let Some(ticket) = sub.cursor().ticket() else {
-            return Ok(Some(Reply::Done));
+            return Ok(Some(reply));
         };
         let durability = sub.info().topic.durability;
-        let reply = self.commits.flush(id, ticket, durability, &self.cx)?;
+        let reply = self
+            .commits
+            .flush(id, ticket, durability, reply, &self.cx)?;
         if reply.is_none() {
             self.cx.log.commit_soon();
         }

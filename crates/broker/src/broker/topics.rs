@@ -8,9 +8,10 @@ use pelton_storage::{Durability, SubKey, TopicKey};
 use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
-    ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, InheritedPolicy, Letter, NamedOp,
-    OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource, Response,
-    Settings, SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord, check_name,
+    ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy, Letter,
+    NamedOp, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource,
+    Response, Settings, SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord,
+    check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -57,6 +58,7 @@ impl Broker {
             record.set_settings(&Settings {
                 policy: inherited.policy,
                 deduplication_limits: inherited.deduplication_limits,
+                id_window: inherited.id_window,
                 ..Settings::default()
             });
         }
@@ -65,6 +67,7 @@ impl Broker {
             let key = SubKey(self.metadata.new_key());
             record.subscriptions.push(SubscriptionRecord {
                 dispatch_rate: settings.rates.remove(&name),
+                keep_newest: settings.keep_newest.remove(&name),
                 paused: settings.paused.contains(&name),
                 properties: settings.properties.remove(&name).unwrap_or_default(),
                 ..SubscriptionRecord::new(&name, key)
@@ -157,6 +160,22 @@ impl Broker {
         self.change_settings(id, topic, current.is_stored(), settings, overridden)
     }
 
+    pub(super) fn set_id_window(
+        &mut self,
+        id: RequestId,
+        topic: TopicId,
+        id_window: IdWindow,
+    ) -> Response {
+        let current = self.topics.find(topic)?;
+        current.check_id_window(id_window, &self.cx)?;
+        let settings = Settings {
+            id_window,
+            ..current.settings().clone()
+        };
+        let overridden = current.overridden().clone();
+        self.change_settings(id, topic, current.is_stored(), settings, overridden)
+    }
+
     pub(super) fn apply_settings(
         &mut self,
         id: RequestId,
@@ -173,6 +192,7 @@ impl Broker {
         if overridden.contains(DEDUPLICATION_LIMITS) {
             settings.deduplication_limits = current.settings().deduplication_limits;
         }
+        settings.id_window = current.settings().id_window;
         // A setting that the record omits is applied at every start, which must not need a write.
         let keeps_record = overridden == *current.overridden()
             && settings.policy == *current.policy()
@@ -422,6 +442,7 @@ impl Broker {
     ) -> Response {
         let (topic, cx) = (&mut self.topics[topic], &mut self.cx);
         let ticket = topic.append_letter(letter, &mut self.subs, cx)?;
-        self.commits.flush(id, ticket, topic.info().durability, cx)
+        self.commits
+            .flush(id, ticket, topic.info().durability, Reply::Done, cx)
     }
 }

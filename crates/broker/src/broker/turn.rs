@@ -194,7 +194,10 @@ impl Broker {
         match timer {
             Timer::Subscription(id) => match subs[id].abandoned_at_ns() {
                 Some(at_ns) if at_ns <= cx.now.mono_ns => self.delete_subscription(id),
-                _ => subs[id].on_timer(cx),
+                _ => {
+                    self.nack_timed_out(id);
+                    self.subs[id].on_timer(&mut self.cx);
+                }
             },
             Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
@@ -219,6 +222,20 @@ impl Broker {
                     topic.on_entries_ready(subs, cx);
                 }
             }
+        }
+    }
+
+    fn nack_timed_out(&mut self, id: SubId) {
+        let (topic, now_ns) = (self.subs[id].info().topic.id, self.cx.now.mono_ns);
+        if self.subs[id].has_timed_out(now_ns) {
+            // The entry has usually been acked without notice, and the leases can go on.
+            self.settle_topic(topic);
+            self.subs.collect_all_acks(id, &mut self.cx);
+        }
+        if self.subs[id].has_timed_out(now_ns) {
+            self.subs[id].revoke_leases(&mut self.cx);
+            self.settle_topic(topic);
+            self.subs[id].nack_timed_out(&mut self.cx);
         }
     }
 
@@ -275,6 +292,7 @@ impl Broker {
             }
             LogEvent::DiskFull(true) => {
                 cx.effects.push_back(Effect::LogState(LogState::DiskFull));
+                subs.wake_after_commit(cx);
                 self.close_mapped_tails();
             }
             LogEvent::DiskFull(false) => cx.effects.push_back(Effect::LogState(LogState::Open)),

@@ -59,6 +59,10 @@ impl Consumer {
         self.activity.discarded_messages += u64::from(messages);
     }
 
+    pub(super) fn discarded_messages(&self) -> u64 {
+        self.activity.discarded_messages
+    }
+
     pub(crate) fn count_chunked(&mut self, messages: u64) {
         self.activity.chunked_messages += messages;
     }
@@ -110,7 +114,7 @@ impl Consumer {
 
     /// Returns what blocks this consumer, regardless of the others.
     pub(crate) fn blocked_by(&self) -> Option<Wait> {
-        if self.account.available() <= 0 {
+        if self.account.available() <= 0 || self.awaits_demand {
             Some(Wait::NoPermits)
         } else if self.blocked {
             Some(Wait::UnackedCap)
@@ -123,6 +127,7 @@ impl Consumer {
     pub(crate) fn explain(&self, cap: &Cap, now: Now) -> Option<Reason> {
         let consumer = self.name.clone();
         let (since_ns, why) = match self.blocked_by()? {
+            _ if self.awaits_demand => (self.sent_ns, Why::NotReceiving { consumer }),
             // The shard fills in the socket's figures.
             Wait::Unwritable => (
                 self.unwritable_ns?,

@@ -2,11 +2,13 @@
 
 mod activity;
 mod cap;
+mod demand;
 
 use pelton_flow::{Account, Average, Entries, Granter, Messages};
 use pelton_storage::ReadLease;
 
 use self::activity::Activity;
+use self::demand::Receives;
 use crate::api::{Backoff, ConsumerId, Effect, Subscribe};
 use crate::ids::{IdMap, Port, SubId};
 
@@ -53,8 +55,16 @@ pub(crate) struct Consumer {
     parked: bool,
     /// True while at the unacked cap.
     blocked: bool,
-    /// True while writable and not paused.
+    /// True while writable, not paused and not awaiting demand.
     open: bool,
+    /// Whether it gets nothing until its application receives again.
+    awaits_demand: bool,
+    /// The bytes that passes have given it since then, counted at least on a lossy subscription.
+    prefetched_bytes: u64,
+    /// Present if it has an ack timeout.
+    receives: Option<Box<Receives>>,
+    /// The sum of [`crate::Run::missed`] in this attachment.
+    missed: u64,
     unwritable_ns: Option<u64>,
     end_notified: bool,
     /// True from a nack until the rewind that it asks for.
@@ -94,6 +104,10 @@ impl Consumer {
             parked: false,
             blocked: false,
             open: true,
+            awaits_demand: false,
+            prefetched_bytes: 0,
+            receives: Receives::new(request.delays.ack_timeout_ms),
+            missed: 0,
             unwritable_ns: None,
             end_notified: false,
             wants_rewind: false,
@@ -173,6 +187,7 @@ impl Consumer {
         self.average = Average::default();
         (self.parked, self.blocked, self.end_notified) = (false, false, false);
         (self.unacked, self.wants_rewind) = (0, false);
+        self.reset_demand();
         self.sent_ns = now_ns;
         self.set_writable(true, paused, now_ns);
         let consumer = self.id;
@@ -207,7 +222,7 @@ impl Consumer {
     }
 
     pub(crate) fn set_paused(&mut self, paused: bool) {
-        self.open = self.unwritable_ns.is_none() && !paused;
+        self.open = self.unwritable_ns.is_none() && !paused && !self.awaits_demand;
     }
 
     pub(crate) fn set_writable(&mut self, writable: bool, paused: bool, now_ns: u64) {

@@ -32,6 +32,8 @@ pub(crate) struct Scheduler {
     pub(crate) ended_leases: Vec<(SubId, Spent)>,
     /// Subscriptions that wait for a read buffer.
     pub(crate) starved: Vec<SubId>,
+    /// Subscriptions that need a pass after the next disk operation, which may have stored their attempts.
+    pub(crate) awaiting_commit: BTreeSet<SubId>,
     /// Subscriptions with acks to write to the log.
     pub(crate) acked: WorkList<SubId>,
     /// In-memory topics that were published to in this turn.

@@ -37,6 +37,7 @@ pub(crate) enum WallTimer {
     Retention(TopicId),
     Quota(TopicId),
     IdleNames(TopicId),
+    Ids(TopicId),
 }
 
 /// The time for which a timer is set, stored by the timer's owner. `u64::MAX` means never.

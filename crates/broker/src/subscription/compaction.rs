@@ -109,6 +109,7 @@ impl View<'_> {
             first_ordinal: ordinal,
             count,
             redeliveries: 0,
+            missed: 0,
         })
     }
 }

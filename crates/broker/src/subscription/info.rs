@@ -43,6 +43,16 @@ impl TopicInfo {
         }
     }
 
+    /// Checks the key ranges of a subscription's first consumer.
+    pub(crate) fn check_first_consumer(
+        &self,
+        first: &Subscribe,
+        policy: &Policy,
+    ) -> Result<(), RequestError> {
+        self.new_selector(first, policy)
+            .assign_keys(first, &self.name)
+    }
+
     pub(crate) fn new_selector(&self, first: &Subscribe, policy: &Policy) -> Selector {
         let partition = self.partition().map(|(_, number)| number);
         Selector::new(first, &self.name, partition, policy)

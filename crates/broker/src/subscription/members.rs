@@ -93,7 +93,7 @@ impl Reorders {
         match request.kind.is_single() {
             true => Reorders {
                 delays: request.delays.delivery,
-                nacks: request.delays.redelivery.is_some(),
+                nacks: request.delays.redelivery.is_some() || request.delays.ack_timeout_ms > 0,
             },
             false => Reorders::SHARED,
         }

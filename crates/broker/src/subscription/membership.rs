@@ -8,6 +8,7 @@ use crate::api::{ConsumerId, Effect, RequestError, Subscribe, SubscriptionKind, 
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
+use crate::keys::Owners;
 use crate::selector::{Selector, Step};
 
 impl Subscription {
@@ -37,11 +38,19 @@ impl Subscription {
             })
         } else if consumers > 0 && Reorders::of(request) != self.members.reorders() {
             Err(self.info.not_possible(
-                "has consumers that differ in delayed_delivery or redelivery_backoff: use each on all of them or on none",
+                "has consumers that differ in delayed_delivery, or in having a redelivery_backoff or an ack_timeout: use each on all of them or on none",
             ))
         } else if consumers > 0 && request.read_compacted != self.reads_compacted() {
             Err(self.info.not_possible(
                 "has consumers that differ in read_compacted: use it on all of them or on none",
+            ))
+        } else if consumers > 0
+            && request
+                .keep_newest
+                .is_some_and(|it| it != self.keep_newest())
+        {
+            Err(self.info.not_possible(
+                "has consumers and another keep_newest limit: close them before you change it",
             ))
         } else {
             self.info.check_durable(request.durable)
@@ -71,9 +80,17 @@ impl Subscription {
             self.index_waiting_keys(&cx.log);
         }
         self.selector.assign_keys(&request, &self.info.topic.name)?;
+        if is_first && !(request.is_embedded && self.members.reorders().nacks) {
+            // A remote client does not crash with the engine, and dead-letter limits do not apply to rewinds.
+            self.probation = None;
+        }
         let rank = request.failover_rank;
         let mut consumer = Consumer::new(request, serial, self.info.id, cx.now.mono_ns);
         consumer.set_paused(self.backpressure.is_paused());
+        if self.probation.as_ref().is_some_and(|it| it.follows_crash()) {
+            // The application has no handle yet, so there is nobody to wake.
+            consumer.await_demand();
+        }
         cx.consumers.insert(port, consumer);
         self.members.add(port);
         self.seeks.end_grace();
@@ -93,6 +110,8 @@ impl Subscription {
 
     /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
+        self.resume_consumer(port, cx);
+        self.missed.add(cx.consumers[port].unreported_at_close());
         self.members.remove(port);
         let is_last = self.ports().is_empty();
         if is_last {
@@ -101,9 +120,7 @@ impl Subscription {
         }
         self.selector.remove(port, &mut cx.consumers[port]);
         self.chunks.unpark_all(port, &mut self.replay);
-        if cx.consumers[port].unacked() > 0 {
-            self.take_back_all(Some(port), Return::Ended, cx);
-        }
+        self.take_back_at_close(port, cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);
@@ -129,6 +146,60 @@ impl Subscription {
             }
             self.schedule(cx);
         }
+    }
+
+    /// Resumes deliveries to a consumer whose application has asked for more, if they waited for that.
+    #[inline(always)]
+    pub(super) fn check_demand(&mut self, port: Port, cx: &mut Ctx) {
+        if cx.consumers[port].take_demand(|| self.backpressure.is_paused()) {
+            self.resume_consumer(port, cx);
+            self.wake_consumer(port, cx);
+        }
+    }
+
+    /// Gives the keys or the active role of a consumer that holds nothing to the others, as if it had
+    /// closed. Nobody else can own fixed key ranges, and the other types need no change.
+    pub(super) fn suspend_consumer(&mut self, port: Port, cx: &mut Ctx) {
+        let consumer = &mut cx.consumers[port];
+        match &mut self.selector {
+            Selector::KeyShared(order) => {
+                if !matches!(order.owners(), Owners::Sticky(_)) && consumer.set_suspended(true) {
+                    self.selector.remove(port, consumer);
+                    self.drains.reconcile(&self.selector, cx);
+                }
+            }
+            Selector::Failover(election) => {
+                if consumer.set_suspended(true) {
+                    cx.effects.push_back(Effect::Active {
+                        consumer: consumer.id(),
+                        active: false,
+                    });
+                    let step = election.leave(port.0, cx.now.mono_ns);
+                    self.apply_election(step, cx);
+                }
+            }
+            Selector::Exclusive(_) | Selector::Shared(_) => {}
+        }
+    }
+
+    /// Undoes [`Subscription::suspend_consumer`], if that was called.
+    #[inline(never)]
+    pub(super) fn resume_consumer(&mut self, port: Port, cx: &mut Ctx) {
+        let consumer = &mut cx.consumers[port];
+        if !consumer.set_suspended(false) {
+            return;
+        }
+        if let Selector::KeyShared(order) = &mut self.selector
+            && order.join(port.0, consumer.name(), &[]).is_err()
+        {
+            // Other consumers have taken every hash meanwhile.
+            consumer.set_suspended(true);
+            return;
+        }
+        consumer.set_listed(false);
+        let step = self.selector.join(consumer, None, cx.now.mono_ns);
+        self.apply_election(step, cx);
+        self.drains.reconcile(&self.selector, cx);
     }
 
     pub(crate) fn wake_consumers(&mut self, cx: &mut Ctx) {
@@ -181,6 +252,7 @@ impl Subscription {
             self.collect_acks(port, cx);
             if port != active && cx.consumers[port].unacked() > 0 {
                 self.take_back_all(Some(port), Return::Rewound, cx);
+                cx.consumers[port].account().mark_stale();
             }
             // A handler drops the runs that wait for it.
             if port != active && !cx.consumers[port].accepts_leases() {

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `cursor` | the state of each entry, acks, skips and the size of the backlog |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
-//! | `redelivery` | nacks, the replay set, delays, expiry and dead letters |
+//! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
 //! | `observe` | counters, latency samples, wait times, explanations and warnings |
 //!
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
@@ -20,8 +20,10 @@ mod cursor;
 mod dispatch;
 mod gaps;
 mod info;
+mod lossy;
 mod members;
 mod membership;
+mod missed;
 mod observe;
 mod redelivery;
 mod seek;
@@ -37,6 +39,7 @@ use self::cursor::Cursor;
 use self::cursor::pages::Estimates;
 use self::dispatch::backpressure::Backpressure;
 use self::dispatch::chunks::Chunks;
+use self::dispatch::drained::Questions;
 use self::dispatch::key_shared::Drains;
 use self::dispatch::lease::Leasing;
 use self::dispatch::memory::MemoryWait;
@@ -45,16 +48,19 @@ use self::dispatch::throttle::RateState;
 use self::dispatch::tracking::Tracked;
 use self::gaps::Gaps;
 use self::members::Members;
+use self::missed::Missed;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
 use self::observe::warnings::Warnings;
 use self::redelivery::Redeliveries;
 use self::redelivery::delayed_index::DelayedIndex;
+use self::redelivery::probation::Probation;
 use self::redelivery::replay::Replay;
 use self::seek::Seeks;
 use self::wakeup::Wakeup;
 use crate::api::{
-    Policy, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings, Wait,
+    KeepNewest, Policy, Settings, SubscriptionProperties, SubscriptionRecord, SubscriptionSettings,
+    Wait,
 };
 use crate::context::{Ctx, Serials};
 use crate::ids::{Port, SubId};
@@ -85,6 +91,10 @@ pub(crate) struct Subscription {
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
+    probation: Option<Box<Probation>>,
+    keep_newest: Option<Box<KeepNewest>>,
+    missed: Missed,
+    questions: Questions,
     delayed: DelayedIndex,
     reads: Reads,
     memory: MemoryWait,
@@ -118,6 +128,10 @@ impl Subscription {
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),
+            probation: None,
+            keep_newest: None,
+            missed: Missed::default(),
+            questions: Questions::new(),
             delayed: DelayedIndex::default(),
             reads: Reads::default(),
             memory: MemoryWait::default(),
@@ -167,6 +181,7 @@ impl Subscription {
         }
         self.stats = Stats::new(self.floor(), cx.now.mono_ns);
         self.on_placed(appended, &mut cx.log);
+        self.restore_attempts(state, cx);
         self.restore_settings(record, cx);
     }
 
@@ -175,6 +190,9 @@ impl Subscription {
         self.rate.set_own(record.dispatch_rate);
         self.set_properties(record.properties.clone());
         self.set_paused(record.paused, cx);
+        if let Some(limit) = record.keep_newest {
+            self.set_keep_newest(limit, cx);
+        }
     }
 
     /// Adds the settings that differ from the defaults to `all`.
@@ -182,6 +200,9 @@ impl Subscription {
         let name = || self.info.name.to_string();
         if let Some(rate) = self.rate.own() {
             all.rates.insert(name(), rate);
+        }
+        if self.is_lossy() {
+            all.keep_newest.insert(name(), self.keep_newest());
         }
         if !self.properties.is_empty() {
             all.properties.insert(name(), self.properties.clone());
@@ -196,6 +217,7 @@ impl Subscription {
             dispatch_rate: self.rate.own(),
             paused: self.backpressure.is_paused_by_operator(),
             starts_after: self.cursor.starts_after(),
+            keep_newest: self.keep_newest().if_lossy(),
             properties: self.properties.clone(),
             ..SubscriptionRecord::new(&self.info.name, self.info.key)
         }
@@ -278,12 +300,12 @@ impl Subscription {
     }
 
     /// Returns the first ordinal that must not be trimmed. A non-durable subscription keeps entries
-    /// only for a scheduled pass.
+    /// only for a scheduled pass, unless it is lossy and so has a bounded backlog.
     #[inline]
     pub(crate) fn kept_from(&self) -> Option<u64> {
         let lowest = self.floor().min(self.seeks.lowest_target());
         let lowest = lowest.min(self.leasing.kept_from());
-        (self.info.durable || self.is_scheduled()).then_some(lowest)
+        (self.info.durable || self.is_scheduled() || self.is_lossy()).then_some(lowest)
     }
 
     /// Applies a new policy, also to pending entries.
@@ -322,6 +344,11 @@ impl Subscription {
         };
         let deadlines = [
             self.redeliveries.next_due_ns(),
+            // Timeouts that one turn has left are due in the next, not again in this one.
+            self.redeliveries
+                .next_timeout_ns()
+                .map(|it| it.max(cx.now.mono_ns + 1)),
+            self.probation.as_ref().and_then(|it| it.next_deadline_ns()),
             self.chunks.next_due_ns(),
             election,
             self.abandoned_at_ns(),
@@ -341,6 +368,7 @@ impl Subscription {
             self.apply_election(step, cx);
         }
         self.release_redeliveries(now_ns, &cx.log);
+        self.update_probation(cx);
         self.chunks
             .copy_abandoned(&self.info, self.cursor.window(), cx);
         self.arm_timer(cx);
@@ -368,6 +396,9 @@ impl Subscription {
         self.cursor.forget_backlog_bytes();
         // The timers for read retries stayed on the old shard.
         self.retry_unreadable(log);
+        if let Some(probation) = &mut self.probation {
+            probation.on_moved();
+        }
     }
 
     /// Restarts timers and dispatch after a migration.
@@ -376,6 +407,7 @@ impl Subscription {
             if cx.consumers[port].rebind(self.info.id) {
                 self.wake_consumer(port, cx);
             }
+            self.check_demand(port, cx);
         }
         self.arm_timer(cx);
         self.release_delayed(cx);

@@ -8,6 +8,7 @@ use pelton_storage::{Log, Position, Ticket, TopicSlot};
 
 use super::Subscription;
 use super::dispatch::chunks::Chunks;
+use super::missed::Missed;
 use super::redelivery::timing::{Lifetime, Timing};
 use super::redelivery::{Redeliveries, Return};
 use crate::api::{
@@ -197,9 +198,12 @@ impl Subscription {
         self.take_back_all(None, Return::Rewound, cx);
         self.wake_unblocked(cx);
         self.seeks.fence(*serials);
+        // The seek erases all attempts.
+        self.probation = None;
         let (paused, now_ns) = (self.backpressure.is_paused(), cx.now.mono_ns);
         let mut violations = 0;
         for port in self.ports().to_vec() {
+            self.resume_consumer(port, cx);
             let consumer = &mut cx.consumers[port];
             violations += u64::from(!self.stats.settle(consumer, false));
             cx.effects
@@ -242,6 +246,7 @@ impl Subscription {
         cx.dead_letters.cancel(self.info.id);
         self.chunks = Chunks::default();
         self.redeliveries = Redeliveries::default();
+        self.missed = Missed::default();
         self.stats.on_seek(ordinal);
         self.samples.remove(&(0..u64::MAX));
         self.on_placed(appended, &mut cx.log);

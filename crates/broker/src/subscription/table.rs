@@ -8,9 +8,9 @@ use pelton_storage::Position;
 use slab::Slab;
 
 use super::Subscription;
-use super::cursor::window::State;
+
 use super::redelivery::Return;
-use crate::api::{ConsumerId, Effect, TopicId, fnv1a};
+use crate::api::{ConsumerId, DeliveryId, DeliveryOp, Effect, TopicId, fnv1a};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 
@@ -230,25 +230,25 @@ impl Subscriptions {
         }
     }
 
+    pub(crate) fn apply_to_delivery(
+        &mut self,
+        id: ConsumerId,
+        delivery: DeliveryId,
+        op: DeliveryOp,
+        cx: &mut Ctx,
+    ) {
+        self.collect_earlier_acks(Port(id.slot), cx);
+        if let Some(sub) = self.of_consumer(id, false, cx) {
+            sub.apply_to_delivery(Port(id.slot), delivery, op, cx);
+        }
+    }
+
     pub(crate) fn nack_all(&mut self, id: ConsumerId, cx: &mut Ctx) {
         self.collect_earlier_acks(Port(id.slot), cx);
         // A standby consumer holds nothing, and must not rewind the active one.
         match cx.consumers.current(id).filter(|it| it.unacked() > 0) {
             Some(consumer) => self[consumer.sub()].nack_all(Port(id.slot), cx),
             None => cx.metrics.count(Counter::NacksNotHeld),
-        }
-    }
-
-    #[cold]
-    pub(crate) fn nack_for_rewind(&mut self, id: ConsumerId, position: Position, cx: &mut Ctx) {
-        let port = Port(id.slot);
-        self.collect_earlier_acks(port, cx);
-        match self.resolve(id, position, false, cx) {
-            Some((sub, ordinal)) if sub.cursor.state(ordinal) == State::Held(port) => {
-                cx.consumers[port].want_rewind();
-            }
-            Some(_) => cx.metrics.count(Counter::NacksNotHeld),
-            None => {}
         }
     }
 
@@ -286,6 +286,7 @@ impl Subscriptions {
         if consumer.unpark(cx.now.mono_ns) {
             sub.wake_consumer(Port(id.slot), cx);
         }
+        sub.check_demand(Port(id.slot), cx);
     }
 
     pub(crate) fn set_writable(&mut self, id: ConsumerId, writable: bool, cx: &mut Ctx) {
@@ -296,6 +297,18 @@ impl Subscriptions {
         consumer.set_writable(writable, sub.backpressure.is_paused(), cx.now.mono_ns);
         if writable {
             sub.wake_consumer(Port(id.slot), cx);
+        }
+    }
+
+    /// Wakes the subscriptions that were waiting for their attempts to be stored.
+    #[inline(always)]
+    pub(crate) fn wake_after_commit(&mut self, cx: &mut Ctx) {
+        while !cx.scheduler.awaiting_commit.is_empty()
+            && let Some(id) = cx.scheduler.awaiting_commit.pop_first()
+        {
+            if let Some(sub) = self.get_mut(id) {
+                sub.schedule(cx);
+            }
         }
     }
 

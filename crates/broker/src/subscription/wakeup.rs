@@ -49,6 +49,11 @@ impl Wakeup {
         scheduler.timers.set(timer, &mut self.deadline, at_ns);
     }
 
+    /// Like [`Wakeup::set_timer`], unless the timer fires sooner already.
+    pub(super) fn advance_timer(&mut self, id: SubId, at_ns: u64, scheduler: &mut Scheduler) {
+        self.set_timer(id, at_ns.min(self.deadline.at()), scheduler);
+    }
+
     pub(super) fn on_timer(&mut self) {
         self.deadline.clear();
     }

@@ -99,6 +99,7 @@ fn second_consumer_retries_failed_subscription_creation() {
 fn orphaned_cursor_id_is_not_reused() {
     let mut broker = durable();
     let orphan = CursorState {
+        attempts: Vec::new(),
         topic: TopicKey(1),
         sub: SubKey(7),
         mark_delete: None,

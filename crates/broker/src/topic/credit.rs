@@ -28,6 +28,8 @@ impl Topic {
             quota: _,
             // See `credit_sequences`.
             names: _,
+            // An entry with an id always goes through the shard.
+            ids: _,
             // Settling updates these as publishes would.
             entries: _,
             expiry: _,

@@ -10,6 +10,7 @@ mod expiry;
 mod export;
 mod fast_path;
 mod gaps;
+mod ids;
 mod limits;
 mod load;
 mod names;
@@ -35,6 +36,7 @@ use pelton_storage::{CursorState, Durability, Log, SubKey, TopicKey};
 use self::access::Access;
 use self::expiry::Expiry;
 use self::export::Export;
+use self::ids::Ids;
 use self::limits::Counts;
 use self::load::Load;
 use self::names::Names;
@@ -87,6 +89,7 @@ pub(crate) struct Topic {
     gate: Gate,
     access: Access,
     names: Names,
+    ids: Ids,
     /// Present once an entry or the policy has a time limit.
     expiry: Option<Box<Expiry>>,
     retained: Retained,
@@ -138,6 +141,7 @@ impl Topic {
             gate: Gate::default(),
             access: Access::default(),
             names: Names::default(),
+            ids: Ids::default(),
             expiry: None,
             retained: Retained::default(),
             quota: Quota::default(),
@@ -299,12 +303,13 @@ impl Topic {
         self.recheck_entries(subs, cx);
     }
 
-    /// Applies expiry, retention, the quota and the limits on producer names again.
+    /// Applies expiry, retention, the quota and the limits on producer names and ids again.
     fn recheck_entries(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.rebuild_expiry(subs, cx);
         self.schedule_trim(cx);
         self.recheck_quota(subs, cx);
         self.apply_name_limits(cx);
+        self.apply_id_window(cx);
     }
 
     fn insert_sub<'a>(

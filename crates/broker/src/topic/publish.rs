@@ -1,7 +1,7 @@
 //! The publish path: admission checks, deduplication, the append and its receipt.
 
 use pelton_metrics::ShardCounter;
-use pelton_storage::{Durability, Encoding, Log, NewEntry, Refused, Ticket};
+use pelton_storage::{Durability, Encoding, IdHash, Log, NewEntry, Refused, Ticket};
 
 use super::Topic;
 use super::dedup::Duplicates;
@@ -41,7 +41,7 @@ pub(super) struct Starved {
 enum Rejection {
     Held,
     HeldByQuota,
-    Duplicate,
+    Duplicate(Outcome),
     Refused(Refusal),
 }
 
@@ -117,7 +117,8 @@ impl Producers {
         };
         let topic = &mut topics[producer.topic()];
         let is_timed = entry.deliver_at_ms | entry.deadline_ms != 0;
-        let is_special = is_timed || entry.chunk.is_some() || entry.output.is_some();
+        let is_special =
+            is_timed || entry.chunk.is_some() || entry.output.is_some() || entry.id.is_some();
         if !has_valid_count(entry) || topic.gate.needs_checks || is_special {
             return self.publish_checked(id, entry, topics, subs, cx);
         }
@@ -125,7 +126,7 @@ impl Producers {
             return self.publish_shared(id, entry, topics, subs, cx);
         }
         let new = new_entry(entry, producer, cx);
-        match self.append(id, entry.sequence, &new, topic, subs, cx) {
+        match self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
         }
@@ -149,7 +150,7 @@ impl Producers {
         if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
             return Handled::Taken;
         }
-        if let Err(error) = self.append(id, entry.sequence, &new, topic, subs, cx) {
+        if let Err(error) = self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
             return self.on_append_failed(id, entry, error, topics, subs, cx);
         }
         topic.consider_opening_tail(&new, subs, cx);
@@ -179,7 +180,7 @@ impl Producers {
         true
     }
 
-    /// Publishes an entry that is invalid, timed, a chunk or a stage's output, or whose topic has
+    /// Publishes an entry that is invalid, timed, a chunk, idempotent or a stage's output, or whose topic has
     /// conditions to check.
     #[cold]
     #[inline(never)]
@@ -199,7 +200,7 @@ impl Producers {
             false => topic.bypass_tail(subs, cx),
         }
         let checked = topic.check_publish(producer, entry, subs, cx);
-        if !matches!(checked, Ok(_) | Err(Rejection::Duplicate)) {
+        if !matches!(checked, Ok(_) | Err(Rejection::Duplicate(_))) {
             // No later entry may overtake this one unchecked.
             topic.bypass_tail(subs, cx);
         }
@@ -208,11 +209,17 @@ impl Producers {
             Err(Rejection::Held) => return Handled::Held,
             Err(Rejection::HeldByQuota) => return Handled::HeldByQuota,
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
-            Err(Rejection::Duplicate) => {
+            Err(Rejection::Duplicate(outcome)) => {
                 cx.metrics.count(ShardCounter::Duplicates);
                 topic.set_compares_ids(true);
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
-                receipts.push_duplicate(topic.info.durability, id, entry.sequence, effects);
+                receipts.push_duplicate(
+                    topic.info.durability,
+                    id,
+                    entry.sequence,
+                    outcome,
+                    effects,
+                );
                 return Handled::Taken;
             }
         };
@@ -239,7 +246,7 @@ impl Producers {
                 topic.settle_appends(subs, cx);
             }
         } else {
-            let appended = self.append(id, entry.sequence, &new, topic, subs, cx);
+            let appended = self.append(id, entry.sequence, (&new, entry.id), topic, subs, cx);
             topic.add_backlog(new.payload_bytes() as u64, cx.now.wall_ms, cx);
             if let Err(error) = appended {
                 return self.on_append_failed(id, entry, error, topics, subs, cx);
@@ -261,12 +268,20 @@ impl Producers {
         &mut self,
         producer: ProducerId,
         sequence: u64,
-        new: &NewEntry<'_>,
+        (new, id): (&NewEntry<'_>, Option<&IdHash>),
         topic: &mut Topic,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) -> Result<(), Refused> {
-        let appended = cx.log.append(topic.info.slot, new, cx.now.mono_ns)?;
+        let (slot, now_ns) = (topic.info.slot, cx.now.mono_ns);
+        let appended = match id {
+            None => cx.log.append(slot, new, now_ns)?,
+            Some(&id) => {
+                let appended = cx.log.append_with_id(slot, new, id, now_ns)?;
+                topic.apply_id_window(cx);
+                appended
+            }
+        };
         topic.on_appended(appended.ordinal, new, subs, cx);
         let append = Append {
             producer,
@@ -316,6 +331,7 @@ impl Producers {
                 if !topic.is_stored() {
                     topic.record_starved(entry.body.len(), cx);
                     topics.close_tails(subs, cx);
+                    topics[self.by_port[id].topic()].shed_lossy_backlogs(subs, cx);
                 }
                 topics.reclaim_memory(subs, cx);
                 return Handled::Held;
@@ -378,7 +394,7 @@ impl Topic {
         producer: &mut Producer,
         entry: &Publish<'_>,
         subs: &Subscriptions,
-        cx: &Ctx,
+        cx: &mut Ctx,
     ) -> Result<Option<ChunkAction>, Rejection> {
         let refuse = |why| Err(Rejection::Refused(why));
         if !has_valid_count(entry) {
@@ -401,17 +417,23 @@ impl Topic {
         let last_sequence = |producer| cx.log.last_sequence(self.info.slot, producer);
         let chunk = (entry.numbered.and(entry.chunk))
             .map(|chunk| RecentChunks::load(name_hash, last_sequence).classify(chunk, entry.body));
-        let is_tracked = numbered.is_some() || chunk.is_some() || entry.output.is_some();
+        let is_tracked =
+            numbered.is_some() || chunk.is_some() || entry.output.is_some() || entry.id.is_some();
         if is_tracked && self.is_stored() && cx.is_poisoned() {
             return refuse(Refusal::Poisoned);
         }
         let is_stored = |id: OutputId| last_sequence(id.stream.get()) >= Some(id.sequence);
         if chunk == Some(ChunkAction::Duplicate) || entry.output.is_some_and(is_stored) {
-            return Err(Rejection::Duplicate);
+            return Err(Rejection::Duplicate(Outcome::Duplicate));
+        }
+        if let Some(&id) = entry.id
+            && let Some(position) = self.check_id(id, cx).map_err(Rejection::Refused)?
+        {
+            return Err(Rejection::Duplicate(Outcome::DuplicateOf(position)));
         }
         match numbered.map(|it| self.duplicates(producer.scope(), it, &cx.log)) {
             None | Some(Duplicates::None) => {}
-            Some(Duplicates::All) => return Err(Rejection::Duplicate),
+            Some(Duplicates::All) => return Err(Rejection::Duplicate(Outcome::Duplicate)),
             Some(Duplicates::Some(new)) => {
                 if let Some(new) = new {
                     self.gate.refused.insert(producer.scope().key(), new);
@@ -604,6 +626,7 @@ fn is_shareable(entry: &Publish<'_>) -> bool {
         && entry.deliver_at_ms == 0
         && entry.chunk.is_none()
         && entry.output.is_none()
+        && entry.id.is_none()
 }
 
 #[inline(always)]

@@ -74,7 +74,7 @@ impl Topic {
     }
 
     /// Invalidates the bounds after the limits changed, or the backlog grew without an append.
-    pub(super) fn recheck_quota(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn recheck_quota(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         if self.has_quota() {
             // Its credit rests on the bounds.
             self.close_tail(subs, cx);
@@ -257,9 +257,10 @@ impl Topic {
     }
 }
 
-/// The compacted view is never consumed, so it would exceed any quota for good.
+/// The compacted view is never consumed, so it would exceed any quota for good. A lossy subscription
+/// has its own limit, and must not hold up producers.
 fn has_backlog(sub: &Subscription) -> bool {
-    sub.info().durable && !sub.info().is_compaction()
+    sub.info().durable && !sub.is_lossy() && !sub.info().is_compaction()
 }
 
 /// Returns the size of the backlog as the cursor does, or 0 if `quota` does not limit the size.

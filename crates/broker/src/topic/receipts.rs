@@ -72,11 +72,12 @@ impl ReceiptQueue {
         durability: Durability,
         producer: ProducerId,
         sequence: u64,
+        outcome: Outcome,
         effects: &mut VecDeque<Effect>,
     ) {
         let queue = match durability {
             Durability::NonPersistent | Durability::Memory => {
-                return self.push_unstored(producer, sequence, Outcome::Duplicate, effects);
+                return self.push_unstored(producer, sequence, outcome, effects);
             }
             Durability::Written => &mut self.written,
             Durability::Synced => &mut self.synced,
@@ -87,7 +88,7 @@ impl ReceiptQueue {
                 producer,
                 first_sequence: sequence,
                 count: 1,
-                outcome: Outcome::Duplicate,
+                outcome,
             },
         });
     }

@@ -267,6 +267,7 @@ impl Topic {
                 // write of the next publish tries again.
                 _ => tail.plain = tail.backoff - 1,
             }
+            (tail.body_bytes, tail.has_deadlines) = (body_bytes, takes_deadlines);
             if is_wanted {
                 self.note_no_room(opening.room_bytes);
             }

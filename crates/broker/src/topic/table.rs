@@ -134,6 +134,7 @@ impl Topics {
         self.trimmer.remove(&mut topic, cx);
         topic.cancel_sweep(cx);
         topic.cancel_eviction(cx);
+        topic.refund_ids(cx);
         topic.set_name_timer(u64::MAX, cx);
         topic.load.leave_shard(id, cx);
         topic.entries.wake_queued = false;
@@ -187,6 +188,7 @@ impl Topics {
         topic.mark_active(cx);
         topic.schedule_trim(cx);
         topic.recheck_quota(subs, cx);
+        topic.apply_id_window(cx);
         topic.forget_names(cx);
         self.insert(topic)
     }
@@ -253,6 +255,7 @@ impl Topics {
                 }
                 WallTimer::Retention(id) => self[id].on_retention_timer(cx),
                 WallTimer::IdleNames(id) => self[id].forget_names(cx),
+                WallTimer::Ids(id) => self[id].on_id_timer(cx),
                 WallTimer::Quota(id) => self[id].on_quota_timer(cx),
             }
         }

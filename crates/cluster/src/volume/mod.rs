@@ -14,6 +14,7 @@ mod writer;
 use std::panic::RefUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -53,6 +54,7 @@ struct Inner {
     directories: Directories,
     /// `None` if no lease limits the volume.
     lease_end: watch::Sender<Option<Instant>>,
+    allows_log_format_5: Arc<AtomicBool>,
 }
 
 impl ReplicatedVolume {
@@ -77,6 +79,7 @@ impl ReplicatedVolume {
             writer: Writer::start(log, Arc::clone(&cache), &threads.commits),
             cache,
             lease_end: watch::Sender::new(None),
+            allows_log_format_5: Arc::default(),
         }));
         volume.in_background(async move |it| {
             let (packs, directories) = (&it.0.packs, &it.0.directories);
@@ -84,6 +87,11 @@ impl ReplicatedVolume {
             tokio::join!(packs.sweep(epoch, &names), directories.maintain(&names));
         });
         Ok(volume)
+    }
+
+    /// Returns the flag behind [`Volume::allows_log_format_5`], which is clear at first.
+    pub(crate) fn log_format_5_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.allows_log_format_5)
     }
 
     /// Makes the engine pause at `end`, unless this is called again.
@@ -393,6 +401,10 @@ impl Volume for ReplicatedVolume {
 
     fn is_closed(&self) -> bool {
         self.0.writer.is_closed()
+    }
+
+    fn allows_log_format_5(&self) -> bool {
+        self.0.allows_log_format_5.load(Ordering::Relaxed)
     }
 
     fn wait_for_lease(&self) {

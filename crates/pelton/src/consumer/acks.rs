@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
-    AckCoalescer, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data, EntryBuf,
-    Lender, Settlement,
+    AckCoalescer, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data, DeliveryId,
+    DeliveryOp, EntryBuf, Granter, Lender, Settlement,
 };
 use crate::shards::Shards;
 
@@ -41,6 +41,8 @@ pub(super) struct Acker {
     resets: u32,
     counter: AckSender,
     on_drop: OnDrop,
+    /// The ack timeout, or 0.
+    timeout_ms: u32,
     pub(super) rewinds: Rewinds,
     closed: AtomicBool,
 }
@@ -51,7 +53,12 @@ impl Acker {
         shards: &Shards,
         on_drop: OnDrop,
         rewinds: bool,
+        timeout_ms: u32,
     ) -> Lender<Acker, EntryBuf> {
+        if timeout_ms > 0 {
+            // Every receive has to start a timeout, so the flag stays set.
+            handle.notices().raise_attention();
+        }
         Lender::new(Acker {
             shards: shards.clone(),
             signal: Arc::clone(handle.signal()),
@@ -59,6 +66,7 @@ impl Acker {
             resets: handle.resets(),
             counter: handle.ack_sender(),
             on_drop,
+            timeout_ms,
             rewinds: Rewinds::new(rewinds),
             closed: AtomicBool::new(false),
         })
@@ -71,6 +79,7 @@ impl Acker {
             &self.shards,
             self.on_drop,
             self.rewinds.is_enabled(),
+            self.timeout_ms,
         )
     }
 
@@ -149,40 +158,66 @@ impl Acker {
         self.push_ack(Data::new(self.id, Settlement::AckMessage(position, index)));
     }
 
-    /// Nacks an entry, or the chunks of a message. `is_alone` means that the application holds no
-    /// other delivery.
-    pub(super) fn nack(&self, entries: &[Position], delay_ms: Option<u32>, is_alone: bool) {
-        let consumer = self.id;
-        if self.rewinds.is_enabled() {
-            let position = entries[0];
-            self.push_ack(Data::new(consumer, Settlement::NackForRewind(position)));
-            if is_alone && !self.rewinds.has_kept() {
-                return self.rewind(false);
-            }
-            self.rewinds.defer();
-            return self.signal.notify();
+    pub(super) fn apply(&self, delivery: DeliveryId, op: DeliveryOp) {
+        self.push(Data::new(self.id, delivery.with(op)));
+    }
+
+    /// Like [`Acker::apply`], for an idempotent action that later ones must not overtake.
+    pub(super) fn apply_again_if_moved(&self, delivery: DeliveryId, op: DeliveryOp) {
+        self.push_ack(Data::new(self.id, delivery.with(op)));
+    }
+
+    #[inline]
+    pub(super) fn has_timeout(&self) -> bool {
+        self.timeout_ms > 0
+    }
+
+    /// Keeps a delivery from timing out for `ms`, or else for another whole timeout.
+    #[inline(never)]
+    pub(super) fn extend(&self, delivery: DeliveryId, ms: Option<u32>) {
+        if self.has_timeout() {
+            self.apply(delivery, DeliveryOp::Extend(ms.unwrap_or(self.timeout_ms)));
         }
-        let delay_ns = delay_ms.map(|ms| u64::from(ms) * 1_000_000);
-        self.push(Data::new(consumer, Settlement::nack(entries, delay_ns)));
+    }
+
+    /// Nacks a delivery. `is_alone` means that the application holds no other.
+    pub(super) fn nack(&self, delivery: DeliveryId, delay_ms: Option<u32>, is_alone: bool) {
+        if !self.rewinds.is_enabled() {
+            return self.apply(
+                delivery,
+                delay_ms.map_or(DeliveryOp::Nack, DeliveryOp::NackLater),
+            );
+        }
+        self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
+        if is_alone && !self.rewinds.has_kept() {
+            return self.rewind(false);
+        }
+        self.rewinds.defer();
+        self.counter.notices().raise_attention();
+        self.signal.notify();
     }
 
     /// Asks for a rewind. The consumer receives nothing until the answer.
     pub(super) fn rewind(&self, is_forced: bool) {
-        let consumer = self.id;
         self.rewinds.count_request();
-        self.push(Data::new(consumer, Settlement::Rewind { is_forced }));
+        self.counter.notices().raise_attention();
+        self.push(Data::new(self.id, Settlement::Rewind { is_forced }));
     }
 
-    /// Releases an entry, or the chunks of a message. The broker returns all chunks with any one, so
-    /// a second item could return the message again after its redelivery.
-    pub(super) fn release(&self, entries: &[Position], is_alone: bool) {
-        // Prefetched entries must not overtake it, but other deliveries stay with the application.
-        if self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
-            return self.nack(entries, None, is_alone);
+    /// Asks for the rewind that was deferred, if any. Returns whether an answer is outstanding.
+    pub(super) fn awaits_rewind(&self, granter: &Granter) -> bool {
+        if self.rewinds.take_deferred() {
+            self.rewind(false);
         }
-        let consumer = self.id;
-        if let Some(&position) = entries.last() {
-            self.push(Data::new(consumer, Settlement::Release(position)));
+        let requests = self.rewinds.requests();
+        granter.answered_rewinds() < requests
+    }
+
+    pub(super) fn release(&self, delivery: DeliveryId, is_alone: bool) {
+        // Prefetched entries must not overtake it, but other deliveries stay with the application.
+        match self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
+            true => self.nack(delivery, None, is_alone),
+            false => self.apply(delivery, DeliveryOp::Release),
         }
     }
 
@@ -195,13 +230,13 @@ impl Acker {
     }
 
     /// Applies the [`OnDrop`] action, unless closing the consumer has already returned the entry.
-    pub(super) fn dropped(&self, entries: &[Position], is_alone: bool) {
+    pub(super) fn dropped(&self, delivery: DeliveryId, is_alone: bool) {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
         match self.on_drop {
-            OnDrop::Nack => self.nack(entries, None, is_alone),
-            OnDrop::Release => self.release(entries, is_alone),
+            OnDrop::Nack => self.nack(delivery, None, is_alone),
+            OnDrop::Release => self.release(delivery, is_alone),
             OnDrop::Keep => self.rewinds.record_kept(),
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Consumer;
 use super::acks::{Acker, OnDrop};
+use super::delivery::delay_ms;
 use super::handler::{HandlerDelivery, HandlerGuard, wrap};
 use super::numbering::Numbering;
 use super::outbox::Outbox;
@@ -15,8 +16,8 @@ use crate::coop::Coop;
 use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
-    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeyShared, OnGap, Ports, ShardCall,
-    Subscribe, UnattachedConsumer, nanos,
+    Account, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest, KeyShared, OnGap, Ports,
+    ShardCall, Subscribe, UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
 use crate::{Backoff, Durability, InitialPosition, KeyRange, SubscriptionKind, Verdict};
@@ -46,6 +47,9 @@ pub struct SubscribeBuilder {
     key_shared: KeyShared,
     delays: Delays,
     is_exactly_once: bool,
+    keep_newest: Option<KeepNewest>,
+    /// Whether an ack timeout was given. That in `delays` is 0 both without one and for an invalid one.
+    has_ack_timeout: bool,
 }
 
 impl SubscribeBuilder {
@@ -65,6 +69,8 @@ impl SubscribeBuilder {
             key_shared: KeyShared::default(),
             delays: Delays::default(),
             is_exactly_once: false,
+            keep_newest: None,
+            has_ack_timeout: false,
         }
     }
 
@@ -187,6 +193,61 @@ impl SubscribeBuilder {
         self
     }
 
+    /// Nacks a delivery that is not settled within `timeout` of its receive, so that the job of a worker
+    /// that hangs goes to another. Time in the window does not count. Use
+    /// [`Delivery::extend_ack_timeout`](crate::Delivery::extend_ack_timeout) for a job that takes longer.
+    ///
+    /// A timeout counts towards the [dead-letter](crate#dead-letters) limits. A late ack still completes
+    /// the entry, but a late nack or drop is ignored. If the consumer has stopped receiving, the others
+    /// also get what it has prefetched, and its keys or its active role, until it receives again.
+    ///
+    /// The timeout must not be zero. It is rounded up to milliseconds and capped at about 49 days. On an
+    /// Exclusive or Failover subscription, it gives up strict order as a
+    /// [backoff](SubscribeBuilder::redelivery_backoff) does. Handlers and stages cannot have one.
+    pub fn ack_timeout(mut self, timeout: Duration) -> SubscribeBuilder {
+        (self.has_ack_timeout, self.delays.ack_timeout_ms) = (true, delay_ms(timeout));
+        self
+    }
+
+    /// Makes the subscription lossy: it keeps the topic's newest `messages` and drops older ones, so it
+    /// never holds up a producer. Other subscriptions are not affected. The next message tells how many
+    /// were [missed](crate::Entry::missed).
+    ///
+    /// A batch is kept whole, and dropping can lag by up to 100 ms, so a consumer may get more. If the
+    /// shard runs out of memory first, it gets fewer. Backlog quotas do not apply.
+    ///
+    /// The limit must not be zero. It is stored with the subscription, and stays when a consumer attaches
+    /// without one. The first consumer to attach can change it, and `u64::MAX` removes it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("prices").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let mut consumer = topic.subscribe("screen").keep_newest(2).open()?;
+    /// for price in ["101", "102", "103", "104", "105"] {
+    ///     producer.send(price)?;
+    /// }
+    /// # producer.flush()?;
+    /// # engine.stats()?;
+    ///
+    /// // Some time later:
+    /// let message = consumer.recv_message()?;
+    /// assert_eq!((message.missed(), message.payload()), (3, &b"104"[..]));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn keep_newest(mut self, messages: u64) -> SubscribeBuilder {
+        self.keep_newest.get_or_insert(KeepNewest::ALL).messages = messages;
+        self
+    }
+
+    /// Like [`SubscribeBuilder::keep_newest`], for the [framed](crate::Message::framed_bytes) bytes of the
+    /// messages. With both, the smaller limit applies. A consumer that sets either replaces both.
+    pub fn keep_newest_bytes(mut self, bytes: u64) -> SubscribeBuilder {
+        self.keep_newest.get_or_insert(KeepNewest::ALL).bytes = bytes;
+        self
+    }
+
     /// Sets the consumer's priority level. Lower levels take precedence; the default is 0.
     ///
     /// A Shared subscription dispatches to a level only while no consumer of a lower level can
@@ -247,13 +308,20 @@ impl SubscribeBuilder {
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
                 pacer: Pacer::new(),
-                acker: Acker::new(&handle, shards, builder.on_drop, builder.rewinds()),
+                acker: Acker::new(
+                    &handle,
+                    shards,
+                    builder.on_drop,
+                    builder.rewinds(),
+                    builder.delays.ack_timeout_ms,
+                ),
                 handle,
                 window,
                 current: None,
                 taken: 0,
                 singles_end: 0,
                 converter: Default::default(),
+                screen: Default::default(),
                 batch: Default::default(),
                 key_check: super::KeyCheck::new(builder.kind),
                 waiter: Waiter::new(shards.wait_policy()),
@@ -319,6 +387,9 @@ impl SubscribeBuilder {
         if let Err(error) = self.check() {
             return Pending::ready(Err(error));
         }
+        if self.has_ack_timeout {
+            return Pending::ready(Err(self.invalid("a handler cannot have an ack_timeout, because its shard waits for it; use a consumer")));
+        }
         let signal = Arc::new(ConsumerSignal::new());
         let (mut granter, account) = Granter::pair();
         let _no_shard_to_notify = granter.grant(self.window);
@@ -340,6 +411,7 @@ impl SubscribeBuilder {
     fn rewinds(&self) -> bool {
         self.kind.is_single()
             && self.delays.redelivery.is_none()
+            && !self.has_ack_timeout
             && self.topic.durability != Durability::NonPersistent
     }
 
@@ -372,8 +444,40 @@ impl SubscribeBuilder {
                 redelivery: Some(_),
                 ..
             } => "redelivery_backoff lets later ones overtake; postpone the entry instead",
+            _ if self.has_ack_timeout => "ack_timeout lets later ones overtake; remove it",
             _ => return None,
         })
+    }
+
+    fn invalid_option(&self) -> Option<&'static str> {
+        let has_no_backlog = self.topic.durability == Durability::NonPersistent;
+        Some(match self.keep_newest {
+            Some(KeepNewest { messages: 0, .. }) => {
+                "keep_newest is zero; keep at least one message"
+            }
+            Some(KeepNewest { bytes: 0, .. }) => {
+                "keep_newest_bytes is zero; keep at least one byte"
+            }
+            Some(_) if has_no_backlog => {
+                "a non-persistent topic has no backlog for keep_newest; use a memory topic"
+            }
+            _ if !self.has_ack_timeout => return None,
+            _ if self.delays.ack_timeout_ms == 0 => {
+                "ack_timeout is zero; leave it out for no timeout"
+            }
+            _ if has_no_backlog => {
+                "a non-persistent topic redelivers nothing after an ack_timeout; use a memory topic"
+            }
+            _ => return None,
+        })
+    }
+
+    fn invalid(&self, why: &'static str) -> SubscribeError {
+        SubscribeError::InvalidOption {
+            topic: self.topic.name.clone(),
+            subscription: self.subscription.clone(),
+            why,
+        }
     }
 
     fn check(&self) -> Result<(), SubscribeError> {
@@ -383,6 +487,9 @@ impl SubscribeBuilder {
                 subscription: self.subscription.clone(),
                 why,
             });
+        }
+        if let Some(why) = self.invalid_option() {
+            return Err(self.invalid(why));
         }
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {
             return Ok(());
@@ -410,6 +517,8 @@ impl SubscribeBuilder {
             priority_level: self.priority_level,
             key_shared: self.key_shared.clone(),
             delays: self.delays,
+            keep_newest: self.keep_newest,
+            is_embedded: true,
             ..Subscribe::shared(self.topic.id, self.subscription.clone(), account)
         };
         let call = ShardCall::subscribe(request, ports);

@@ -39,6 +39,18 @@ impl Converter {
         self.ready.is_empty() && !self.decoder.is_waiting()
     }
 
+    /// Returns whether a converted entry or a failure precedes the rest of the current run.
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) fn next_ordinal(&self) -> Option<u64> {
+        match self.ready.front()? {
+            Ready::Entry(converted, ..) => Some(converted.ordinal),
+            Ready::Failure(..) => None,
+        }
+    }
+
     /// Returns the last entry that waits for other chunks.
     pub(super) fn last_waiting(&self) -> Option<Position> {
         self.decoder.waiting().max()
@@ -176,16 +188,20 @@ impl Consumer {
         else {
             return None;
         };
+        let messages = part
+            .as_ref()
+            .map_or(converted.entry.meta.messages, AckSet::left);
+        count_received(&mut self.handle, &mut self.window, messages);
         let held = Held {
+            number: self.handle.granter().received_total() as u32,
+            missed: 0,
             loan: self.acker.lend(None),
             slot: 0,
             ordinal: converted.ordinal,
             converted: Some(converted),
             redeliveries,
         };
-        let delivery = Delivery::new(held, part);
-        count_received(&mut self.handle, &mut self.window, delivery.message_count());
-        Some(delivery)
+        Some(Delivery::new(held, part))
     }
 
     /// Removes and returns what [`Next::Failure`] refers to, if that is next.

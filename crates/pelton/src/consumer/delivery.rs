@@ -92,7 +92,7 @@ impl Delivery {
     /// policy.
     ///
     /// The delay is rounded up to milliseconds and capped at about 49 days. A subscription that
-    /// rewinds ignores it.
+    /// rewinds ignores it. On a durable topic it is stored like an ack, and so survives a restart.
     pub fn nack_after(self, delay: Duration) {
         self.into_parts().0.nack(Some(delay_ms(delay)));
     }
@@ -120,6 +120,22 @@ impl Delivery {
     /// [`ack_position`](crate::Consumer::ack_position).
     pub fn keep(self) {
         self.into_parts().0.acker().rewinds.record_kept();
+    }
+
+    /// Keeps the delivery from [timing out](crate::SubscribeBuilder::ack_timeout) for `time` from now.
+    /// A long job can call this whenever it makes progress.
+    ///
+    /// It never shortens the timeout, and does nothing if that has passed or the consumer has none. The
+    /// time is rounded up to milliseconds and capped at about 49 days.
+    pub fn extend_ack_timeout(&self, time: Duration) {
+        self.acker().extend(self.held().id(), Some(delay_ms(time)));
+    }
+
+    /// See [`Entry::missed`].
+    #[must_use]
+    #[inline]
+    pub fn missed(&self) -> u64 {
+        self.held().missed.into()
     }
 
     /// Borrows the entry.

@@ -8,7 +8,7 @@ use super::window::Window;
 use super::{Consumer, Delivery, Entry, Next, PREFETCH_ENTRIES, count_received};
 use crate::Verdict;
 use crate::error::RecvError;
-use crate::port::{ConsumerHandle, Data, Encoding, EntryBuf, Lender, Settlement};
+use crate::port::{ConsumerHandle, DeliveryId, DeliveryOp, Encoding, EntryBuf, Lender};
 use crate::shards::Shards;
 
 impl Consumer {
@@ -81,7 +81,7 @@ impl Consumer {
         {
             count += match next {
                 Next::Run => self.drain_run(max - count, &mut handle),
-                Next::Converted => self.drain_converted(&mut handle),
+                Next::Converted | Next::Screened => self.drain_screened(&mut handle),
                 Next::Failure => break,
             };
             if IS_PACED && self.pacer.is_due() {
@@ -121,7 +121,7 @@ impl Consumer {
                 run.still.as_deref(),
             );
             verdicts.call(entry, handle);
-            if verdicts.handle.is_reset_pending() || verdicts.acker.rewinds.is_pending() {
+            if verdicts.handle.is_reset_pending() || verdicts.handle.notices().needs_attention() {
                 break;
             }
         }
@@ -131,7 +131,7 @@ impl Consumer {
     }
 
     #[inline]
-    fn drain_converted(&mut self, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
+    fn drain_screened(&mut self, handle: &mut impl FnMut(Entry<'_>) -> Verdict) -> usize {
         /// Applies the verdict even if `handle` panics.
         struct Settle(Option<Delivery>, Verdict);
         impl Drop for Settle {
@@ -144,7 +144,7 @@ impl Consumer {
                 }
             }
         }
-        let mut settle = Settle(self.take_converted(), Verdict::Nack);
+        let mut settle = Settle(self.take_screened(), Verdict::Nack);
         let Some(delivery) = &settle.0 else { return 0 };
         settle.1 = handle(delivery.entry());
         1
@@ -179,25 +179,22 @@ impl Verdicts<'_> {
     #[inline(always)]
     fn settle(&mut self, verdict: Verdict, messages: u32) {
         if verdict != Verdict::Ack {
-            self.give_back(verdict);
+            self.give_back(verdict, messages);
         }
         *self.taken += 1;
         count_received(self.handle, self.window, messages);
     }
 
     #[cold]
-    fn give_back(&mut self, verdict: Verdict) {
+    fn give_back(&mut self, verdict: Verdict, messages: u32) {
         self.flush();
-        let (consumer, position) = (
-            self.acker.id(),
-            self.block.position(self.first_slot + *self.taken),
-        );
-        let is_alone = self.acker.loans() == 0;
+        let delivery = DeliveryId {
+            ordinal: self.first_ordinal + u64::from(*self.taken),
+            number: (self.handle.granter().received_total() as u32).wrapping_add(messages),
+        };
         match verdict {
-            Verdict::Reject => self
-                .acker
-                .push(Data::new(consumer, Settlement::Reject(position))),
-            _ => self.acker.nack(&[position], None, is_alone),
+            Verdict::Reject => self.acker.apply(delivery, DeliveryOp::Reject),
+            _ => self.acker.nack(delivery, None, self.acker.loans() == 0),
         }
         self.unsent += 1;
     }

@@ -14,6 +14,7 @@ pub struct Entry<'a> {
     batch_messages: u32,
     redeliveries: u32,
     unacked: Option<&'a [u64]>,
+    missed: u64,
 }
 
 /// Where an entry's metadata and encoded properties are. Most programs never read them.
@@ -38,7 +39,13 @@ impl<'a> Entry<'a> {
             batch_messages,
             redeliveries,
             unacked,
+            missed: 0,
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn after_missing(self, missed: u64) -> Entry<'a> {
+        Entry { missed, ..self }
     }
 
     /// Returns the entry's position. Positions increase within a topic, but may have gaps.
@@ -151,8 +158,23 @@ impl<'a> Entry<'a> {
         self.meta().sequence
     }
 
-    /// Returns how often the entry was nacked since the engine started. Always 0 on a subscription
-    /// that [rewinds](crate::Delivery::nack).
+    /// Returns how many messages the subscription has missed just before this entry: those that were
+    /// [dropped](crate::SubscribeBuilder::keep_newest), evicted, expired, trimmed or damaged.
+    ///
+    /// Each is reported once, to the consumer that receives the next entry. A seek or a restart of the
+    /// engine discards a count that has not been reported. A count above `u32::MAX` may be spread over
+    /// consecutive entries.
+    #[must_use]
+    #[inline]
+    pub fn missed(&self) -> u64 {
+        self.missed
+    }
+
+    /// Returns how often the entry was nacked or has timed out. Always 0 on a subscription that
+    /// [rewinds](crate::Delivery::nack).
+    ///
+    /// On a durable topic, the count survives a restart if the topic has a dead-letter policy or the
+    /// entry has had a redelivery delay.
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
         self.redeliveries

@@ -156,6 +156,7 @@ pub(super) fn wrap(
         subscription: subscription.to_owned(),
         error: Arc::clone(&error),
         postponed: None,
+        missed: 0,
     };
     let adapter = Adapter {
         handler,
@@ -188,7 +189,7 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
         if block.encoding(slot) != Encoding::Native || self.converter.decoder.is_waiting() {
             return self.call_converted(delivery);
         }
-        self.call_native(delivery)
+        self.call_native(delivery, 0)
     }
 
     fn advance(&mut self, waker: &Waker, ack: &mut dyn FnMut(Position)) -> Forwarding {
@@ -212,12 +213,16 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
     #[inline(always)]
-    fn call_native(&mut self, delivery: &ShardDelivery<'_>) -> Called {
+    fn call_native(&mut self, delivery: &ShardDelivery<'_>, earlier_missed: u64) -> Called {
         let (block, slot) = delivery.place();
         let (redeliveries, unacked) = (delivery.redelivery_count(), delivery.still());
         let (meta, messages) = (Meta::InBlock(block, slot), block.messages(slot));
         let entry = Entry::new(block.body(slot), meta, messages, redeliveries, unacked);
-        self.run(entry, &[], delivery)
+        self.run(
+            entry.after_missing(delivery.missed().wrapping_add(earlier_missed)),
+            &[],
+            delivery,
+        )
     }
 
     /// Also tells the shard which entries the verdict is for: none, if there is no message yet.
@@ -231,9 +236,11 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         };
         if stored.is_native() {
             self.converter.expire(&stored);
-            return self.call_native(delivery);
+            let earlier_missed = std::mem::take(&mut self.converter.missed);
+            return self.call_native(delivery, earlier_missed);
         }
         let Some(decoded) = self.converter.decode(stored) else {
+            self.converter.missed += delivery.missed();
             delivery.settle_instead(Box::default());
             return Called::Settled(Verdict::Ack);
         };
@@ -243,7 +250,8 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             &decoded.body,
         );
         let entry = Entry::new(body, meta, decoded.meta.messages, redeliveries, unacked);
-        let called = self.run(entry, &decoded.chunks, delivery);
+        let missed = delivery.missed() + std::mem::take(&mut self.converter.missed);
+        let called = self.run(entry.after_missing(missed), &decoded.chunks, delivery);
         match called {
             Called::Postponed(_) => self.converter.postponed = Some(decoded),
             _ if decoded.chunks.is_empty() => {}
@@ -309,6 +317,8 @@ struct Converter {
     error: FirstError,
     /// The entry that comes again. Its earlier chunks do not.
     postponed: Option<Decoded>,
+    /// The missed messages that came with chunks, which the closure does not see.
+    missed: u64,
 }
 
 impl Converter {

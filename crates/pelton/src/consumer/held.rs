@@ -7,7 +7,7 @@ use super::acks::Acker;
 use super::converted::Converted;
 use super::entry::{Entry, Meta};
 use crate::Position;
-use crate::port::{EntryBuf, Loan};
+use crate::port::{DeliveryId, DeliveryOp, EntryBuf, Loan};
 
 /// The part that a delivery and a message have in common. Dropping it settles nothing.
 ///
@@ -18,10 +18,13 @@ pub(super) struct Held {
     /// The consumer's acker, and the entry's block unless it is converted.
     pub(super) loan: Loan<Acker, EntryBuf>,
     pub(super) converted: Option<Arc<Converted>>,
-    /// It has no meaning for a chunked message.
+    /// A chunked message has that of its last chunk.
     pub(super) ordinal: u64,
     pub(super) slot: u32,
     pub(super) redeliveries: u32,
+    /// See [`DeliveryId::number`].
+    pub(super) number: u32,
+    pub(super) missed: u32,
 }
 
 impl Held {
@@ -57,6 +60,14 @@ impl Held {
         };
         let messages = self.batch_messages();
         Entry::new(self.body(), meta, messages, self.redeliveries, unacked)
+            .after_missing(self.missed.into())
+    }
+
+    pub(super) fn id(&self) -> DeliveryId {
+        DeliveryId {
+            ordinal: self.ordinal,
+            number: self.number,
+        }
     }
 
     pub(super) fn position(&self) -> Position {
@@ -75,7 +86,7 @@ impl Held {
             converted,
             ordinal,
             slot,
-            redeliveries: _,
+            ..
         } = self;
         match converted {
             Some(converted) => ack_converted(loan.value(), converted),
@@ -92,20 +103,20 @@ impl Held {
     }
 
     pub(super) fn nack(self, delay_ms: Option<u32>) {
-        self.with_positions(|it| self.acker().nack(it, delay_ms, self.is_alone()));
+        self.acker().nack(self.id(), delay_ms, self.is_alone());
     }
 
     pub(super) fn release(self) {
-        self.with_positions(|it| self.acker().release(it, self.is_alone()));
+        self.acker().release(self.id(), self.is_alone());
     }
 
     pub(super) fn reject(self) {
-        self.with_positions(|it| self.acker().reject(it));
+        self.acker().apply(self.id(), DeliveryOp::Reject);
     }
 
     /// Applies the consumer's [`OnDrop`](crate::OnDrop) action.
     pub(super) fn abandon(self) {
-        self.with_positions(|it| self.acker().dropped(it, self.is_alone()));
+        self.acker().dropped(self.id(), self.is_alone());
     }
 
     #[inline(always)]

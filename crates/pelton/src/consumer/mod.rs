@@ -18,6 +18,7 @@ pub(crate) mod position;
 mod reader;
 mod received;
 mod rewind;
+mod screen;
 mod select;
 mod stage;
 mod stage_builder;
@@ -36,18 +37,17 @@ use self::convert::Converter;
 use self::key_check::KeyCheck;
 use self::pacer::Pacer;
 use self::position::Cursor;
+use self::screen::Screen;
 use self::take::{Next, PREFETCH_ENTRIES, count_received};
 use self::window::Window;
 use crate::context::TopicContext;
 use crate::coop::Coop;
 use crate::error::{AckError, Failure, GrantError, PositionError, RecvError};
 use crate::pending::Pending;
-use crate::port::{
-    AckSet, ConsumerHandle, ConsumerOp, Data, EntryBuf, Lender, Request, Run, Settlement,
-};
+use crate::port::{AckSet, ConsumerHandle, ConsumerOp, EntryBuf, Lender, Request, Run};
 use crate::shards::Shards;
 use crate::wait::Waiter;
-use crate::{Position, SeekTo};
+use crate::{Durability, Position, SeekTo};
 
 pub use acks::OnDrop;
 pub use builder::{SubscribeBuilder, WINDOW_MESSAGES_MAX};
@@ -101,6 +101,7 @@ pub struct Consumer {
     /// library's format, which nothing precedes.
     singles_end: u32,
     converter: Converter,
+    screen: Screen,
     batch: OpenBatch,
     key_check: KeyCheck,
     waiter: Waiter,
@@ -309,9 +310,9 @@ impl Consumer {
     /// which [`Consumer::recv_message`] has returned only a part is left out.
     ///
     /// # Errors
-    /// Fails unless the subscription is Exclusive or Failover, has neither
-    /// [delayed delivery](SubscribeBuilder::delayed_delivery) nor a
-    /// [backoff](SubscribeBuilder::redelivery_backoff), and `delivery` came from this consumer.
+    /// Fails unless the subscription is Exclusive or Failover, has no
+    /// [delayed delivery](SubscribeBuilder::delayed_delivery), [backoff](SubscribeBuilder::redelivery_backoff)
+    /// or [ack timeout](SubscribeBuilder::ack_timeout), and `delivery` came from this consumer.
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
             self.send_cumulative(delivery, &[]);
@@ -356,14 +357,15 @@ impl Consumer {
 
     /// Redelivers all of this consumer's unacknowledged entries, as if each were
     /// [nacked](Delivery::nack).
+    ///
+    /// The deliveries that you still hold become stale. Acknowledging one still completes its entry, but a
+    /// nack, a reject or a drop has no effect on the next attempt.
     pub fn redeliver_unacked(&mut self) {
-        if self.acker.rewinds.is_enabled() {
+        if self.topic.durability != Durability::NonPersistent {
+            self.acker.rewind(true);
             // The rest of a batch will come again.
             self.batch = OpenBatch::default();
-            return self.acker.rewind(true);
         }
-        let consumer = self.acker.id();
-        self.acker.push(Data::new(consumer, Settlement::NackAll));
     }
 
     /// Returns `true` if this is the active consumer of a Failover subscription.
@@ -485,6 +487,7 @@ impl Consumer {
     /// Fails if no entry is queued and none will follow.
     #[inline]
     fn check_end(&mut self) -> Result<(), RecvError> {
+        self.screen.on_empty_poll(self.window.size());
         self.take_failure()?;
         // Check for the end first, so that entries pushed before it are not missed.
         match self.end() {
@@ -550,6 +553,10 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.acker.close();
+        let counts = self
+            .screen
+            .final_counts(self.handle.granter().received_total());
+        self.handle.notices().set_final_counts(counts);
         let request = || self.handle.close_request();
         let shards = self.topic.shards();
         shards.detach(self.topic.id, || self.handle.shard(), request);

@@ -4,7 +4,7 @@ use crate::context::TopicContext;
 use crate::error::{Failure, PositionError};
 use crate::pending::Pending;
 use crate::port::{Request, ShardCall, SubscriptionOp};
-use crate::{Position, SeekTo};
+use crate::{Cancellation, Position, SeekTo};
 
 /// The end of a topic and a subscription's progress, returned by
 /// [`Topic::last_position`](crate::Topic::last_position).
@@ -46,6 +46,15 @@ impl<'a> Cursor<'a> {
             SubscriptionOp::Seek(to),
         );
         self.topic.command(request, self.to_error())
+    }
+
+    pub(crate) fn cancel(
+        &self,
+        position: Position,
+    ) -> Pending<Result<Cancellation, PositionError>> {
+        let call = ShardCall::cancel_entry(self.topic.id, self.subscription.to_owned(), position);
+        let to_error = self.to_error();
+        self.topic.request(call, |result| result.map_err(to_error))
     }
 
     pub(crate) fn last_position(&self, end: End) -> Pending<Result<LastPosition, PositionError>> {

@@ -161,6 +161,19 @@ impl ReceivedMessage {
         self.entry().redelivery_count()
     }
 
+    /// See [`Entry::missed`]. In a batch, only the first message that is received has the count.
+    #[must_use]
+    #[inline]
+    pub fn missed(&self) -> u64 {
+        self.unsettled().held.missed.into()
+    }
+
+    /// See [`Delivery::extend_ack_timeout`]. The messages of a batch share one timeout.
+    pub fn extend_ack_timeout(&self, time: Duration) {
+        let held = &self.unsettled().held;
+        held.acker().extend(held.id(), Some(delay_ms(time)));
+    }
+
     /// Borrows the entry that contains the message, for its times and sequence number.
     #[must_use]
     #[inline]
@@ -284,7 +297,7 @@ impl Iterator for IntoMessages {
 
     #[inline]
     fn next(&mut self) -> Option<ReceivedMessage> {
-        let held = self.held.as_ref()?;
+        let held = self.held.as_mut()?;
         let (mut index, mut offset) = (0, 0);
         if self.tally.is_some() {
             let body = held.body();
@@ -297,10 +310,18 @@ impl Iterator for IntoMessages {
                 }
             }
         }
+        if index > 0 && held.acker().has_timeout() {
+            // Each message of a batch gets the whole time.
+            held.acker().extend(held.id(), None);
+        }
         self.left -= 1;
         let (held, tally) = match self.left {
             0 => (self.held.take()?, self.tally.take()),
-            _ => (held.clone(), self.tally.clone()),
+            _ => {
+                let own = held.clone();
+                held.missed = 0;
+                (own, self.tally.clone())
+            }
         };
         Some(ReceivedMessage(Some(Unsettled {
             held,

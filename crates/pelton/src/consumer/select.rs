@@ -1,7 +1,8 @@
-//! A blocking wait on several consumers.
+//! A wait on several consumers.
 
 use std::borrow::BorrowMut;
-use std::task::Waker;
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use super::{Consumer, Delivery, ReceivedMessage};
@@ -14,7 +15,7 @@ pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, 
 /// Receives from whichever of several consumers has something. They may belong to different engines.
 ///
 /// Each call starts after the consumer that was served last, so keep the `Select` between calls and
-/// none is starved. In async code, use your executor's `select!` instead.
+/// none is starved. For priorities, use [`Select::biased`].
 ///
 /// # Examples
 /// ```
@@ -33,6 +34,7 @@ pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, 
 #[derive(Clone, Debug, Default)]
 pub struct Select {
     next: usize,
+    is_biased: bool,
 }
 
 impl Select {
@@ -40,6 +42,19 @@ impl Select {
     #[must_use]
     pub fn new() -> Select {
         Select::default()
+    }
+
+    /// Creates a `Select` that always prefers its earlier consumers. A later one is served only while all
+    /// before it have nothing ready, so it can starve.
+    ///
+    /// That includes a backlog beyond their windows. So when an earlier consumer runs empty, a call may wait
+    /// for its shard to confirm that. A call that cannot wait any longer takes what is prefetched.
+    #[must_use]
+    pub fn biased() -> Select {
+        Select {
+            next: 0,
+            is_biased: true,
+        }
     }
 
     /// Blocks until one of `consumers` has a message, and returns it with that consumer's index. The
@@ -92,6 +107,47 @@ impl Select {
         self.wait(consumers, Some(timeout), Consumer::take_or_end)
     }
 
+    /// Like [`Select::recv_message`], on any executor. It is cancel safe, and
+    /// [yields](crate#cooperative-yielding) without giving a turn to a later consumer.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub async fn recv_message_async(
+        &mut self,
+        consumers: &mut [impl BorrowMut<Consumer>],
+    ) -> Result<(usize, ReceivedMessage), SelectError> {
+        poll_fn(|context| self.poll_in_task(consumers, context, Consumer::take_message_or_end))
+            .await
+    }
+
+    /// Like [`Select::recv_message_async`], for a whole entry.
+    ///
+    /// # Errors
+    /// Same as [`Select::recv_message`].
+    pub async fn recv_async(
+        &mut self,
+        consumers: &mut [impl BorrowMut<Consumer>],
+    ) -> Result<(usize, Delivery), SelectError> {
+        poll_fn(|context| self.poll_in_task(consumers, context, Consumer::take_or_end)).await
+    }
+
+    fn poll_in_task<C: BorrowMut<Consumer>, T>(
+        &mut self,
+        consumers: &mut [C],
+        context: &mut Context<'_>,
+        take: Take<T>,
+    ) -> Poll<Result<(usize, T), SelectError>> {
+        let first = consumers.first_mut().ok_or(SelectError::Empty)?;
+        ready!(C::borrow_mut(first).coop.poll_proceed(context));
+        let found = self
+            .poll(consumers, None, take, true)
+            .or_else(|| self.poll(consumers, Some(context.waker()), take, true));
+        let polled = found.map_or(Poll::Pending, Poll::Ready);
+        C::borrow_mut(&mut consumers[0])
+            .coop
+            .record(context, polled)
+    }
+
     fn wait<C: BorrowMut<Consumer>, T>(
         &mut self,
         consumers: &mut [C],
@@ -101,40 +157,53 @@ impl Select {
         if consumers.is_empty() {
             return Err(SelectError::Empty);
         }
-        if let Some(found) = self.poll(consumers, None, take) {
+        if let Some(found) = self.poll(consumers, None, take, true) {
             return found.map(Some);
         }
-        for (index, consumer) in consumers.iter().map(C::borrow).enumerate() {
-            if !consumer.waiter.may_block() {
-                let error = consumer.would_block();
-                return Err(SelectError::Recv { index, error });
-            }
+        if let Some(index) = consumers
+            .iter()
+            .position(|it| !C::borrow(it).waiter.may_block())
+        {
+            let found = self.poll(consumers, None, take, false);
+            let would_block = || SelectError::Recv {
+                index,
+                error: C::borrow(&consumers[index]).would_block(),
+            };
+            return found.ok_or_else(would_block)?.map(Some);
         }
-        let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take);
+        let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take, true);
         Waiter::wait_in(
             consumers,
             |all| &mut C::borrow_mut(&mut all[0]).waiter,
             timeout,
             attempt,
         )
+        .or_else(|| self.poll(consumers, None, take, false))
         .transpose()
     }
 
-    /// Polls each consumer once.
+    /// Polls each consumer once. If the caller `can_wait`, stops at a preferred one that may get more.
     fn poll<C: BorrowMut<Consumer>, T>(
         &mut self,
         consumers: &mut [C],
         waker: Option<&Waker>,
         take: Take<T>,
+        can_wait: bool,
     ) -> Option<Result<(usize, T), SelectError>> {
-        let first = self.next % consumers.len();
-        (first..consumers.len()).chain(0..first).find_map(|index| {
-            let taken = take(C::borrow_mut(&mut consumers[index]), waker)?;
-            self.next = index + 1;
-            Some(match taken {
-                Ok(item) => Ok((index, item)),
-                Err(error) => Err(SelectError::Recv { index, error }),
-            })
-        })
+        let (first, count) = (self.next % consumers.len(), consumers.len());
+        for index in (first..count).chain(0..first) {
+            let consumer = C::borrow_mut(&mut consumers[index]);
+            if let Some(taken) = take(consumer, waker) {
+                self.next = if self.is_biased { 0 } else { index + 1 };
+                return Some(match taken {
+                    Ok(item) => Ok((index, item)),
+                    Err(error) => Err(SelectError::Recv { index, error }),
+                });
+            }
+            if self.is_biased && can_wait && index + 1 < count && !consumer.is_drained() {
+                break;
+            }
+        }
+        None
     }
 }

@@ -2,6 +2,7 @@
 
 use super::convert::Converter;
 use super::held::Held;
+use super::screen::Screen;
 use super::window::Window;
 use super::{Consumer, Delivery};
 use crate::port::{AckSet, ConsumerHandle, Encoding, Popped, Run};
@@ -15,6 +16,8 @@ pub(super) const PREFETCH_ENTRIES: u32 = 8;
 pub(super) enum Next {
     Run,
     Converted,
+    /// Either of those, and it has to be taken on the [slow path](super::screen).
+    Screened,
     /// There is an entry that cannot be decoded.
     Failure,
 }
@@ -31,16 +34,16 @@ impl Consumer {
     }
 
     #[inline(always)]
-    pub(super) fn take_next(&mut self, next: Next) -> Option<Delivery> {
+    fn take_next(&mut self, next: Next) -> Option<Delivery> {
         match next {
             Next::Run => Some(self.take_from_run()),
-            Next::Converted | Next::Failure => self.take_converted(),
+            Next::Converted | Next::Screened | Next::Failure => self.take_screened(),
         }
     }
 
     /// Removes what [`Next::Run`] refers to.
     #[inline(always)]
-    fn take_from_run(&mut self) -> Delivery {
+    pub(super) fn take_from_run(&mut self) -> Delivery {
         let run = self.current.as_ref().expect("a run is next");
         let batch_messages = run.block.messages(run.first_slot.wrapping_add(self.taken));
         // A partly acked entry is a run of its own.
@@ -67,6 +70,8 @@ impl Consumer {
         Held {
             loan,
             converted: None,
+            number: self.handle.granter().received_total() as u32,
+            missed: 0,
             ordinal,
             slot,
             redeliveries,
@@ -80,7 +85,7 @@ impl Consumer {
         debug_assert!(self.taken >= self.singles_end || self.converter.is_idle());
         self.taken < self.singles_end
             && !self.handle.is_reset_pending()
-            && !self.acker.rewinds.is_pending()
+            && !self.handle.notices().needs_attention()
     }
 
     /// Returns whether the next entry is one whole message, and notes how many like it follow.
@@ -130,14 +135,15 @@ impl Consumer {
 
     #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Next> {
-        match self.acker.rewinds.is_pending() {
-            true => self.next_after_rewind(),
-            false => self.next_queued(),
+        match self.handle.notices().needs_attention() {
+            true => self.next_screened(),
+            false => self.next_queued::<true>(),
         }
     }
 
+    /// With `MAY_SCREEN`, changes to the slow path if an item of the ring calls for that.
     #[inline(always)]
-    pub(super) fn next_queued(&mut self) -> Option<Next> {
+    pub(super) fn next_queued<const MAY_SCREEN: bool>(&mut self) -> Option<Next> {
         if !self.handle.is_reset_pending() && self.converter.is_idle() {
             if let Some(run) = self.current.as_ref().filter(|it| self.taken < it.count) {
                 let slot = run.first_slot.wrapping_add(self.taken);
@@ -152,7 +158,11 @@ impl Consumer {
                 return None;
             }
         }
-        self.pop_next()
+        let next = self.pop_next();
+        match MAY_SCREEN && self.handle.notices().needs_attention() {
+            true => self.next_screened(),
+            false => next,
+        }
     }
 
     /// Makes entries from the topic's shared tail the current run. They are in the library's format.
@@ -185,6 +195,10 @@ impl Consumer {
             match popped {
                 Some(Popped::Run(run)) => {
                     self.key_check.check_run(&run, &self.topic);
+                    if run.missed > 0 {
+                        self.screen.count_missed(run.missed);
+                        self.handle.notices().raise_attention();
+                    }
                     (self.current, self.taken) = (Some(run), 0);
                 }
                 Some(Popped::Lease) => {}
@@ -213,6 +227,7 @@ impl Consumer {
     fn restart(&mut self) {
         self.acker = self.acker.after_reset(&self.handle);
         self.converter = Converter::default();
+        self.screen = Screen::default();
         let permits = self.window.reset(self.handle.resets());
         self.handle.grant(permits);
     }

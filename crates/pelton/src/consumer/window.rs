@@ -32,6 +32,10 @@ impl Window {
         (self.received >= refill_at).then(|| std::mem::take(&mut self.received))
     }
 
+    pub(super) fn size(&self) -> u32 {
+        self.size
+    }
+
     pub(super) fn is_manual(&self) -> bool {
         self.refill_at.is_none()
     }

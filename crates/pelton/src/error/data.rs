@@ -11,6 +11,26 @@ use crate::port::RequestError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError {
+    /// The [id](crate::Message::id) is empty or too long.
+    #[error("sending to {topic:?} failed: the id has {bytes} bytes; use 1 to {max}")]
+    #[non_exhaustive]
+    InvalidId {
+        /// The topic.
+        topic: String,
+        /// The id's length.
+        bytes: usize,
+        /// The maximum length.
+        max: usize,
+    },
+    /// A message of a batch has an [id](crate::Message::id).
+    #[error(
+        "sending to {topic:?} failed: a batch is stored whole, so its messages cannot have ids; send them one by one"
+    )]
+    #[non_exhaustive]
+    IdInBatch {
+        /// The topic.
+        topic: String,
+    },
     /// The entry exceeds the size limit.
     #[error(
         "sending {bytes} bytes to {topic:?} failed: an entry may have at most {max}; send less \
@@ -303,6 +323,16 @@ pub enum ReceiptError {
          sequence; send only those that are not stored yet"
     )]
     PartlyDuplicate,
+    /// The [ids](crate::Message::id) that the shard's topics remember fill their memory.
+    #[error(
+        "the entry was not stored: the shard has no memory for another id; shorten the topics' id windows, or raise memory_limit"
+    )]
+    IdMemoryFull,
+    /// The pair was created by an earlier release, and cannot store [ids](crate::Message::id) yet.
+    #[error(
+        "the entry was not stored: ids need cluster format 4; upgrade every member, then call upgrade_format"
+    )]
+    IdUnsupported,
 }
 
 /// An error receiving an entry.

@@ -21,6 +21,17 @@ request_error! {
             /// The rule that the name violates.
             why: &'static str,
         },
+        /// An option has an invalid value, or does not apply to this topic or consumer.
+        #[error("subscribing {subscription:?} to {topic:?} failed: {why}")]
+        #[non_exhaustive]
+        InvalidOption {
+            /// The topic.
+            topic: String,
+            /// The subscription.
+            subscription: String,
+            /// The option, and the remedy.
+            why: &'static str,
+        },
         /// The window is out of range.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: invalid window {window}; use 1 to \

@@ -86,7 +86,7 @@ impl Producer {
         let topic = || self.topic.name.clone();
         let mut attributes = EntryAttributes::default();
         for message in messages {
-            self.check_message(&message)?;
+            self.check_batched(&message)?;
             attributes.messages += 1;
             attributes.add(&message, &self.clock);
             if attributes.messages > MESSAGES_PER_ENTRY_MAX {

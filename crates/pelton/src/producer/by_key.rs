@@ -109,7 +109,7 @@ impl Producer {
         }
         let mut bytes = 0;
         for message in batch {
-            self.check_message(message)?;
+            self.check_batched(message)?;
             bytes += message.framed_bytes();
             if bytes > self.topic.entry_limit.bytes {
                 return Err(self.size_error(bytes, 0));

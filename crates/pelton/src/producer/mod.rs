@@ -24,7 +24,7 @@ use self::receipt::{ReceiptTracker, blame_fork};
 use crate::context::{EntryLimit, TopicContext};
 use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
-use crate::message::{KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes};
+use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes};
 use crate::ownership::Loss;
 use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerState};
 use crate::reply::Mailbox;
@@ -165,7 +165,7 @@ impl Producer {
     /// Sends a checked message that the tail has not taken.
     #[inline(always)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
-        while !message.is_delayed() && self.drain_queue(message.sequence.is_some()) {
+        while !message.needs_shard() && self.drain_queue(message.sequence.is_some()) {
             if let Some(receipt) = self.append_again(*message) {
                 return Ok(receipt);
             }
@@ -364,6 +364,12 @@ impl Producer {
         if message.sequence.is_some() && self.is_shared {
             return Err(self.sequence_error());
         }
+        if let Some(id) = message
+            .id
+            .filter(|it| !(1..=ID_BYTES_MAX).contains(&it.len()))
+        {
+            return Err(self.id_error(id.len()));
+        }
         self.check(message.key, message.frame().content_bytes())
     }
 
@@ -379,6 +385,22 @@ impl Producer {
     #[inline(always)]
     fn fits(&self, bytes: usize, key_bytes: usize) -> bool {
         bytes <= self.topic.entry_limit.bytes && key_bytes <= KEY_BYTES_MAX
+    }
+
+    /// Like [`Producer::check_message`], for a part of a batch.
+    #[inline(always)]
+    fn check_batched(&self, message: &Message<'_>) -> Result<(), SendError> {
+        if message.id.is_some() {
+            let topic = self.topic.name.clone();
+            return Err(SendError::IdInBatch { topic });
+        }
+        self.check_message(message)
+    }
+
+    #[cold]
+    fn id_error(&self, bytes: usize) -> SendError {
+        let (topic, max) = (self.topic.name.clone(), ID_BYTES_MAX);
+        SendError::InvalidId { topic, bytes, max }
     }
 
     #[cold]

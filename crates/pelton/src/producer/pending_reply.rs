@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::Receipt;
-use crate::Position;
+
 use crate::error::ReplyError;
 use crate::port::nanos;
 use crate::reply::{Mailbox, Origin, Reply, ReplyTo, Ticket};
@@ -28,7 +28,7 @@ pub struct PendingReply {
     ticket: Option<Ticket>,
     /// `None` until the request is queued.
     receipt: Option<Receipt>,
-    may_be_duplicate: bool,
+
     /// On the engine's clock.
     deadline_ns: u64,
     origin: Arc<Origin>,
@@ -41,15 +41,15 @@ impl PendingReply {
         let pending = PendingReply {
             ticket: Some(ticket),
             receipt: None,
-            may_be_duplicate: false,
+
             deadline_ns: origin.shard.now_ns().saturating_add(nanos(timeout)),
             origin,
         };
         (pending, to)
     }
 
-    pub(super) fn record_sent(&mut self, receipt: Receipt, may_be_duplicate: bool) {
-        (self.receipt, self.may_be_duplicate) = (Some(receipt), may_be_duplicate);
+    pub(super) fn record_sent(&mut self, receipt: Receipt) {
+        self.receipt = Some(receipt);
     }
 
     /// Returns the outcome if it is known, without blocking.
@@ -125,7 +125,7 @@ impl PendingReply {
         let topic = || self.topic();
         match stored {
             Some(Err(error)) => Some(error.into()),
-            Some(Ok(position)) if self.may_be_duplicate && position == Position::NOWHERE => {
+            Some(Ok(_)) if self.receipt.as_ref().is_some_and(Receipt::is_duplicate) => {
                 Some(ReplyError::Duplicate { topic: topic() })
             }
             _ if self.origin.topic.wait_policy().is_forked() => {

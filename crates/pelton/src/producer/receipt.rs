@@ -56,7 +56,8 @@ impl Receipt {
 
     /// Blocks until the entry has reached the topic's durability, and returns its position.
     ///
-    /// The position is [`Position::NOWHERE`] for a duplicate or a non-persistent topic.
+    /// For a duplicate [id](crate::Message::id), it is that of the original. It is [`Position::NOWHERE`] for a
+    /// duplicate [sequence](crate::Message::sequence) or a non-persistent topic.
     ///
     /// # Errors
     /// Every error except [`ReceiptError::Unknown`] and [`ReceiptError::WouldBlock`] means that the
@@ -72,6 +73,15 @@ impl Receipt {
     /// Same as [`Receipt::wait`].
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<Position>, ReceiptError> {
         self.wait_at_most(Some(timeout))
+    }
+
+    /// Returns whether the topic already had the message's [id](crate::Message::id) or
+    /// [sequence](crate::Message::sequence), and so has stored nothing.
+    ///
+    /// It is `false` until the outcome is known. Call [`Receipt::wait`] first, or `(&mut receipt).await`.
+    #[must_use]
+    pub fn is_duplicate(&self) -> bool {
+        matches!(&self.0, Outcome::Paged { page, index, .. } if page.is_duplicate(*index))
     }
 
     fn wait_at_most(&self, timeout: Option<Duration>) -> Result<Option<Position>, ReceiptError> {
@@ -148,6 +158,8 @@ fn outcome(
         ReceiptState::Refused(Refusal::Fenced) => Err(ReceiptError::Fenced),
         ReceiptState::Refused(Refusal::DelayTooLong) => Err(ReceiptError::DelayTooLong),
         ReceiptState::Refused(Refusal::BacklogQuota) => Err(ReceiptError::BacklogQuota),
+        ReceiptState::Refused(Refusal::IdMemoryFull) => Err(ReceiptError::IdMemoryFull),
+        ReceiptState::Refused(Refusal::IdUnsupported) => Err(ReceiptError::IdUnsupported),
         ReceiptState::Refused(Refusal::PartlyDuplicate) => Err(ReceiptError::PartlyDuplicate),
     })
 }

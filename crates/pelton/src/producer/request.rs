@@ -4,7 +4,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use super::{PendingReply, Producer};
-use crate::Durability;
+
 use crate::error::{ReplyError, SendError, TrySendError};
 use crate::message::Message;
 use crate::port::BODY_KEPT_MAX;
@@ -183,9 +183,7 @@ impl Producer {
         }
         match sent {
             Ok(receipt) => {
-                // No entry of a non-persistent topic has a position, which otherwise marks a duplicate.
-                let has_positions = self.topic.durability != Durability::NonPersistent;
-                pending.record_sent(receipt, message.sequence.is_some() && has_positions);
+                pending.record_sent(receipt);
                 Ok(true)
             }
             Err(TrySendError::Full(())) => Ok(false),

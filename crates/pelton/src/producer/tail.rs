@@ -37,7 +37,7 @@ impl Producer {
 
     #[inline(never)]
     fn append_with_options(&mut self, message: &Message<'_>) -> Option<Receipt> {
-        if message.is_delayed() {
+        if message.needs_shard() {
             return None;
         }
         let now_ns = self.clock.now_ns();

@@ -1,6 +1,7 @@
 //! Topic handles, and operations on topics and subscriptions.
 
 mod builder;
+mod cancel;
 mod follower;
 mod partitioned;
 mod partitioned_consumer;

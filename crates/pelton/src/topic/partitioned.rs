@@ -1,6 +1,7 @@
 //! The handle for all partitions of a topic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Topic;
 use crate::context::TopicContext;
@@ -125,6 +126,25 @@ impl PartitionedTopic {
         limits: Option<DeduplicationLimits>,
     ) -> Pending<Result<(), PolicyError>> {
         self.begin_each(move |topic| topic.begin_set_deduplication_limits(limits))
+    }
+
+    /// Calls [`Topic::set_id_window`] on every partition.
+    ///
+    /// # Errors
+    /// Returns the first error. Other partitions may have the new window.
+    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), PolicyError> {
+        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
+        self.wait_policy()
+            .call(would_block, || self.begin_set_id_window(time, ids))
+    }
+
+    /// The non-blocking form of [`PartitionedTopic::set_id_window`].
+    pub fn begin_set_id_window(
+        &self,
+        time: Duration,
+        ids: u32,
+    ) -> Pending<Result<(), PolicyError>> {
+        self.begin_each(move |topic| topic.begin_set_id_window(time, ids))
     }
 
     /// Calls [`Topic::create_subscription`] on every partition.

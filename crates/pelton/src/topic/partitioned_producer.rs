@@ -60,7 +60,7 @@ impl PartitionedProducer {
     /// # Errors
     /// Same as [`Producer::send_message`].
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        self.route(message.key).send_message(message)
+        self.route(message.key.or(message.id)).send_message(message)
     }
 
     /// Like [`PartitionedProducer::send_message`], but waits asynchronously while the partition's
@@ -69,7 +69,9 @@ impl PartitionedProducer {
     /// # Errors
     /// Same as [`Producer::send_message`].
     pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        self.route(message.key).send_message_async(message).await
+        self.route(message.key.or(message.id))
+            .send_message_async(message)
+            .await
     }
 
     /// Returns the producer for the next entry with `key`, for batches and other kinds of send.

@@ -1,11 +1,12 @@
 //! Reading and changing a topic's policy.
 
 use std::convert::identity;
+use std::time::Duration;
 
 use super::Topic;
 use crate::error::{LookupError, PolicyError};
 use crate::pending::Pending;
-use crate::port::{Request, ShardCall, TopicOp, block_on};
+use crate::port::{IdWindow, Request, ShardCall, TopicOp, block_on, nanos};
 use crate::{DeduplicationLimits, Policy};
 
 impl Topic {
@@ -140,6 +141,39 @@ impl Topic {
     ) -> Pending<Result<(), PolicyError>> {
         let topic = self.inner.name.clone();
         let request = Request::Topic(self.inner.id, TopicOp::SetDeduplicationLimits(limits));
+        self.inner
+            .command(request, |failure| PolicyError::new(topic, failure))
+    }
+
+    /// Sets how long the topic remembers the [ids](crate::Message::id) of messages: for `time` after
+    /// their first send, and only the newest `ids` of them. The default is 10 minutes and 10,000 ids.
+    /// Blocks until the setting is durable.
+    ///
+    /// Each id takes 128 bytes. With the default [memory limit](crate::Builder::memory_limit), the topics of
+    /// a shard can remember 262,144 together.
+    ///
+    /// # Errors
+    /// Fails if either limit is zero, or the shard has no memory for that many ids.
+    pub fn set_id_window(&self, time: Duration, ids: u32) -> Result<(), PolicyError> {
+        let would_block = PolicyError::WouldBlock {
+            topic: self.inner.name.clone(),
+        };
+        self.inner
+            .wait_policy()
+            .call(would_block, || self.begin_set_id_window(time, ids))
+    }
+
+    /// The non-blocking form of [`Topic::set_id_window`].
+    pub fn begin_set_id_window(
+        &self,
+        time: Duration,
+        ids: u32,
+    ) -> Pending<Result<(), PolicyError>> {
+        let (topic, millis) = (self.inner.name.clone(), nanos(time).div_ceil(1_000_000));
+        let request = Request::Topic(
+            self.inner.id,
+            TopicOp::SetIdWindow(IdWindow { millis, ids }),
+        );
         self.inner
             .command(request, |failure| PolicyError::new(topic, failure))
     }

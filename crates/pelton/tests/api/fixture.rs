@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use pelton::{
-    Consumer, Delivery, Driver, Durability, Engine, Message, OnDrop, Policy, Position, Producer,
-    SeekTo, Simulation, SubscribeBuilder, SubscribeError, SubscriptionKind, SubscriptionStats,
-    Topic, Why,
+    Consumer, DeadLetter, Delivery, Driver, Durability, Engine, InitialPosition, Message, OnDrop,
+    Policy, Position, Producer, SeekTo, Simulation, SubscribeBuilder, SubscribeError,
+    SubscriptionKind, SubscriptionStats, Topic, Why,
 };
 
 /// Longer than any operation that does not wait for a timer.
@@ -42,6 +42,60 @@ impl Fixture {
     pub(crate) fn after_power_cut(self) -> Fixture {
         self.world.cut_power(self.driver);
         Fixture::open(self.world, self.topic.durability())
+    }
+
+    pub(crate) fn after_kill(self) -> Fixture {
+        self.world.kill(self.driver);
+        Fixture::open(self.world, self.topic.durability())
+    }
+
+    pub(crate) fn after_shutdown(mut self) -> Fixture {
+        assert!(self.driver.shutdown(Duration::from_secs(60)).unwrap().clean);
+        self.after_kill()
+    }
+
+    pub(crate) fn limit_attempts(&mut self, max_deliveries: u32, max_redeliver_count: u32) {
+        let dead_letter = Some(DeadLetter {
+            max_deliveries,
+            max_redeliver_count,
+            ..DeadLetter::default()
+        });
+        self.set_policy(&Policy {
+            dead_letter,
+            ..Policy::default()
+        });
+    }
+
+    /// Receives one entry, if one arrives without a timer.
+    pub(crate) fn next(&mut self, consumer: &mut Consumer) -> Option<Delivery> {
+        (0..4).find_map(|_| {
+            consumer.try_recv().unwrap().or_else(|| {
+                self.settle();
+                None
+            })
+        })
+    }
+
+    /// Returns the letters in the dead-letter topic.
+    pub(crate) fn dead_letters(&mut self) -> String {
+        self.settle();
+        let topic = self
+            .engine
+            .topic("t-s-DLQ")
+            .durability(self.topic.durability())
+            .begin();
+        let reader = self
+            .driver
+            .run_until(topic)
+            .unwrap()
+            .subscribe("look")
+            .non_durable();
+        let reader = reader
+            .initial(InitialPosition::Earliest)
+            .on_drop(OnDrop::Keep)
+            .begin();
+        let mut reader = self.driver.run_until(reader).unwrap();
+        self.read(&mut reader)
     }
 
     /// A consumer of subscription "s" that keeps the deliveries that are dropped.

@@ -4,12 +4,17 @@
     reason = "tests start threads of their own"
 )]
 
+mod ack_timeouts;
+mod attempts;
 #[path = "../../../../tests/block_segments.rs"]
 mod block_segments;
+mod cancel;
 mod common;
 mod fixture;
+mod lossy;
 #[path = "../../../../tests/mappable.rs"]
 mod mappable;
+mod message_ids;
 #[path = "../../../../tests/skip.rs"]
 mod skip;
 

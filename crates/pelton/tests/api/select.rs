@@ -81,3 +81,33 @@ fn errors_name_their_consumer_and_leave_the_others_usable() {
     topic.producer().open().unwrap().send("x").unwrap();
     assert_eq!(select.recv(&mut [open]).unwrap().1.payload(), b"x");
 }
+
+#[test]
+fn a_biased_select_drains_a_backlog_beyond_the_window_first() {
+    let dir = tempfile::tempdir().unwrap();
+    for engine in [
+        crate::common::memory(),
+        crate::common::small(dir.path()).open().unwrap(),
+    ] {
+        for (window, is_async) in [(1, false), (1_000, false), (7, true)] {
+            let mut consumers = ["high", "middle", "low"].map(|name| {
+                let topic = engine.topic(format!("{name}{window}")).open().unwrap();
+                let consumer = topic.subscribe("s").window(window).open().unwrap();
+                let mut producer = topic.producer().open().unwrap();
+                (0..2_500).for_each(|_| _ = producer.send("job").unwrap());
+                producer.close().unwrap();
+                consumer
+            });
+            let mut select = Select::biased();
+            for n in 0..7_500 {
+                let (index, job) = match is_async {
+                    true => crate::common::block_on(select.recv_message_async(&mut consumers)),
+                    false => select.recv_message(&mut consumers),
+                }
+                .unwrap();
+                assert_eq!(index, n / 2_500);
+                job.ack();
+            }
+        }
+    }
+}

@@ -16,10 +16,8 @@ pub(crate) const META_FILE: &str = "meta.redb";
 /// Holds [`FORMAT`] in decimal. Releases before format 4 refuse a directory with this file, as they
 /// do for any that they do not know.
 pub(crate) const FORMAT_FILE: &str = "FORMAT";
-/// The newest format of anything in the directory.
-const FORMAT: u32 = 5;
-/// Format 5 adds only the [`TAIL_FILE`]. A directory without one stays readable by earlier releases.
-const FORMAT_WITHOUT_TAILS: u32 = 4;
+/// The newest format of anything in the directory. Format 5 adds the [`TAIL_FILE`], and 6 adds log format 5.
+const FORMAT: u32 = 6;
 
 /// The file in a shard's folder that holds the mapped tails of its `Written` topics.
 pub(crate) const TAIL_FILE: &str = "tail";
@@ -62,13 +60,8 @@ pub(crate) fn open_dir(path: &Path) -> Result<AnchoredPath, OpenError> {
     })
 }
 
-/// Opens, locks and validates a data directory, creating it if needed. `maps_tails` says whether its
-/// shards will create tail files.
-pub(crate) fn lock_dir(
-    path: &Path,
-    shards: usize,
-    maps_tails: bool,
-) -> Result<(AnchoredPath, DirLock), OpenError> {
+/// Opens, locks and validates a data directory, creating it if needed.
+pub(crate) fn lock_dir(path: &Path, shards: usize) -> Result<(AnchoredPath, DirLock), OpenError> {
     if !path.exists() {
         create_private_dir(path).map_err(|source| OpenError::Directory {
             path: path.to_owned(),
@@ -86,7 +79,7 @@ pub(crate) fn lock_dir(
         });
     }
     disable_copy_on_write(dir);
-    mark_format(dir, maps_tails || has_tail_file(dir, found))?;
+    mark_format(dir)?;
     dir.sync_dir().map_err(failed(dir))?;
     Ok((dir.clone(), lock))
 }
@@ -120,32 +113,14 @@ fn read_format(dir: &AnchoredPath) -> Option<u32> {
 ///
 /// The name alone keeps older releases out, and every segment states its own format. So a crash or a
 /// full disk may leave the file empty until the next open.
-fn mark_format(dir: &AnchoredPath, has_tails: bool) -> Result<(), OpenError> {
-    let format = if has_tails {
-        FORMAT
-    } else {
-        FORMAT_WITHOUT_TAILS
-    };
-    if read_format(dir) == Some(format) {
+fn mark_format(dir: &AnchoredPath) -> Result<(), OpenError> {
+    if read_format(dir) == Some(FORMAT) {
         return Ok(());
     }
     let path = dir.join(FORMAT_FILE);
     let mut file = path.create_file(0o600).map_err(failed(&path))?;
-    let _ = writeln!(file, "{format}").and_then(|()| file.sync_all());
+    let _ = writeln!(file, "{FORMAT}").and_then(|()| file.sync_all());
     Ok(())
-}
-
-fn has_tail_file(dir: &AnchoredPath, shards: usize) -> bool {
-    let exists = |shard| shard_dir(dir, shard).join(TAIL_FILE).try_exists();
-    (0..shards as u32).any(|shard| !matches!(exists(shard), Ok(false)))
-}
-
-/// Lets earlier releases open a directory again, if its shards have removed their tail files.
-pub(crate) fn lower_format(dir: &AnchoredPath, shards: usize) {
-    if read_format(dir) == Some(FORMAT) && !has_tail_file(dir, shards) {
-        // The higher mark only refuses more than it has to.
-        let _ = mark_format(dir, false);
-    }
 }
 
 /// Returns the number of shards in a directory. Fails if it has a newer format or a foreign file.
@@ -259,14 +234,14 @@ mod tests {
         let mark = dir.path().join(FORMAT_FILE);
         for earlier in [None, Some(""), Some("\0\0"), Some("3\n"), Some("5\n")] {
             earlier.inspect(|text| fs::write(&mark, text).unwrap());
-            drop(lock_dir(dir.path(), 1, false).unwrap());
-            assert_eq!(fs::read_to_string(&mark).unwrap(), "4\n");
+            drop(lock_dir(dir.path(), 1).unwrap());
+            assert_eq!(fs::read_to_string(&mark).unwrap(), "6\n");
         }
-        fs::write(&mark, "6\n").unwrap();
-        fs::write(dir.path().join("new-in-format-6"), []).unwrap();
-        let error = lock_dir(dir.path(), 1, false).unwrap_err().to_string();
-        assert!(error.contains("format 6"), "{error}");
-        assert_eq!(fs::read_to_string(&mark).unwrap(), "6\n");
+        fs::write(&mark, "7\n").unwrap();
+        fs::write(dir.path().join("new-in-format-7"), []).unwrap();
+        let error = lock_dir(dir.path(), 1).unwrap_err().to_string();
+        assert!(error.contains("format 7"), "{error}");
+        assert_eq!(fs::read_to_string(&mark).unwrap(), "7\n");
     }
 
     #[test]

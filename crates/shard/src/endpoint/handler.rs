@@ -36,6 +36,8 @@ pub(crate) struct HandlerPort {
     rewinds: bool,
     /// The first may be partly handled, but still has the messages of all its entries.
     runs: VecDeque<Run>,
+    /// The missed messages of runs that were stale, which the next run reports instead.
+    missed: u64,
     forwarding: Forwarding,
     postponed_until_ns: Option<u64>,
     closing: Option<Closing>,
@@ -82,6 +84,7 @@ impl HandlerPort {
             granter,
             rewinds,
             runs: VecDeque::new(),
+            missed: 0,
             forwarding: Forwarding::default(),
             postponed_until_ns: None,
             closing: None,
@@ -107,6 +110,7 @@ impl HandlerPort {
     /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
         self.runs.clear();
+        self.missed = 0;
         self.postponed_until_ns = None;
         self.handler.with(|it| it.reset());
         granter.ask_always();
@@ -225,6 +229,9 @@ impl HandlerPort {
         // A rewind leaves no run partly stale.
         if self.granter.is_next_stale() {
             run.count = 0;
+            self.missed += run.missed;
+        } else if self.missed > 0 {
+            run.missed += mem::take(&mut self.missed);
         }
         // The run was sized by an earlier measurement, and they vary.
         let is_short = run.count / 2 < self.entries_per_turn;
@@ -233,6 +240,9 @@ impl HandlerPort {
             let called = self.handler.with(|it| it.call_while_acked(&mut delivery));
             let (slot, settled) = (delivery.place().1, delivery.into_settled());
             verdicts.ack_slots(&run.block, run.first_slot..slot);
+            if slot > run.first_slot {
+                run.missed = 0;
+            }
             (run.first_slot, run.count) = (slot, run.count - (slot - run.first_slot));
             let Some(called) = called else {
                 verdicts.panicked = true;
@@ -258,6 +268,7 @@ impl HandlerPort {
                 }
             }
             (run.first_slot, run.count) = (run.first_slot.wrapping_add(1), run.count - 1);
+            run.missed = 0;
             verdicts.entries = verdicts.entries.wrapping_add(1);
         }
         if let Some(run) = self.runs.pop_front_if(|run| run.count == 0) {

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 use std::mem;
 use std::sync::Arc;
 
-use pelton_broker::{TOPIC_PREFIX, TopicRecord, join_amendments};
+use pelton_broker::{Isolation, TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_sys::{
     Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
     raise_open_files, spin_verdict, system_time_us,
@@ -148,6 +148,7 @@ impl Plan {
         let producer_slots = SlotAllocator::default();
         let consumer_slots = SlotAllocator::default();
         let mesh = connect(&self.shards).into_iter().zip(lanes);
+        let isolation = Isolation::default();
         let mut configs = Vec::new();
         for (index, ((outbox, peers), lanes)) in mesh.enumerate() {
             let mut options = options.clone();
@@ -162,6 +163,7 @@ impl Plan {
                 consumer_slots: consumer_slots.clone(),
             };
             configs.push(ShardConfig {
+                isolation: isolation.clone(),
                 links,
                 options,
                 records: mem::take(&mut self.records[index]),

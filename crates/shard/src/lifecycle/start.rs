@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 
 use pelton_broker::storage::{Log, Options as LogOptions, RecoverError, RecoverReport, Recovered};
 use pelton_broker::{
-    Broker, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord, join_amendments,
+    Broker, Isolation, Now, Options as BrokerOptions, TOPIC_PREFIX, TopicRecord, join_amendments,
 };
 use pelton_sys::{
     AnchoredPath, CpuClaim, DirLock, Disk, DiskPlan, IoPool, Kv, Poller, SpinVerdict, log, pin,
@@ -16,8 +16,7 @@ use pelton_sys::{
 };
 
 use crate::backend::layout::{
-    META_FILE, Records, create_shard_dirs, failed, lacks_metadata, lock_dir, lower_format,
-    shard_dir,
+    META_FILE, Records, create_shard_dirs, failed, lacks_metadata, lock_dir, shard_dir,
 };
 use crate::backend::local::LocalDisk;
 use crate::backend::recovery::{open_segments, recover, report_recovery, report_replay};
@@ -47,6 +46,7 @@ pub(crate) struct ShardConfig {
     pub(super) cpu: Option<usize>,
     pub(super) notes: Vec<String>,
     pub(super) alarm: Option<StallAlarm>,
+    pub(super) isolation: Isolation,
 }
 
 /// Resources shared by all shards and released when the last one exits.
@@ -68,19 +68,13 @@ struct DataDir {
     _lock: DirLock,
 }
 
-impl Drop for DataDir {
-    fn drop(&mut self) {
-        lower_format(&self.path, self.folders.len());
-    }
-}
-
 impl Resources {
     /// Locks a data directory and loads its metadata.
     pub(super) fn open(
         dir: &Path,
         options: &EngineOptions,
     ) -> Result<(Resources, Records), OpenError> {
-        let (dir, lock) = lock_dir(dir, options.shards, options.mapped_tail)?;
+        let (dir, lock) = lock_dir(dir, options.shards)?;
         let dir = &dir;
         discard_removed(dir);
         let plan = DiskPlan::decide(options.disk, options.shards)?;
@@ -329,7 +323,13 @@ impl ShardConfig {
             acked_tail_entries: engine.acked_tail_entries,
             format: engine.format,
         };
-        Broker::new(log, options)
+        if let Some(replica) = &engine.replica {
+            let volume = Arc::clone(&replica.volume);
+            log.gate_format_5(move || volume.allows_log_format_5());
+        }
+        let mut broker = Broker::new(log, options);
+        broker.share_isolation(self.isolation.clone());
+        broker
     }
 
     fn restore_broker(&self, recovered: Recovered) -> Result<Broker, OpenError> {

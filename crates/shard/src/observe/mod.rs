@@ -197,7 +197,10 @@ impl Observer {
     #[inline(always)]
     pub(crate) fn record_receipts(&mut self, receipts: &Receipts) {
         let counter = match receipts.outcome {
-            Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => Counter::ReceiptsSent,
+            Outcome::Stored(_)
+            | Outcome::Unstored
+            | Outcome::Duplicate
+            | Outcome::DuplicateOf(_) => Counter::ReceiptsSent,
             Outcome::Refused(Refusal::DiskFull | Refusal::NoSegment) => Counter::RefusedDiskFull,
             Outcome::Refused(Refusal::Poisoned) => Counter::RefusedPoisoned,
             Outcome::Refused(Refusal::Invalid) => Counter::RefusedTooLarge,
@@ -206,7 +209,13 @@ impl Observer {
             Outcome::Refused(Refusal::Fenced) => Counter::RefusedFenced,
             Outcome::Refused(Refusal::DelayTooLong) => Counter::RefusedDelay,
             Outcome::Refused(Refusal::BacklogQuota) => Counter::RefusedBacklog,
-            Outcome::Refused(Refusal::Malformed | Refusal::PartlyDuplicate) | Outcome::Unknown => {
+            Outcome::Refused(
+                Refusal::Malformed
+                | Refusal::PartlyDuplicate
+                | Refusal::IdMemoryFull
+                | Refusal::IdUnsupported,
+            )
+            | Outcome::Unknown => {
                 return;
             }
         };

@@ -6,10 +6,10 @@ use std::task::{Context, Poll, Waker};
 
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
-    BacklogCount, BrokerStats, ConsumerId, Entries, Explanation, FoundTopic, InitialPosition,
-    LastPosition, NamedOp, OpenProducer, OpenedProducer, Paged, Policy, Reply, Request,
-    RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe, SubscriptionOp, TopicId,
-    TopicOp, TopicStats, TopicSummary, TopicTotals,
+    BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
+    InitialPosition, LastPosition, NamedOp, OpenProducer, OpenedProducer, Paged, Policy, Reply,
+    Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe, SubscriptionOp,
+    TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals,
 };
 
 use super::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
@@ -215,6 +215,16 @@ impl ShardCall<()> {
     pub fn last_position(topic: TopicId, name: String) -> ShardCall<LastPosition> {
         let request = Request::Subscription(topic, name, SubscriptionOp::LastPosition);
         call!(request, Reply::LastPosition(last) => last)
+    }
+
+    /// See [`SubscriptionOp::Cancel`].
+    pub fn cancel_entry(
+        topic: TopicId,
+        name: String,
+        position: Position,
+    ) -> ShardCall<Cancellation> {
+        let request = Request::Subscription(topic, name, SubscriptionOp::Cancel(position));
+        call!(request, Reply::Cancellation(result) => result)
     }
 
     /// Sends [`ShardOp::StatsPage`].

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use pelton_broker::flow::{Account, AckSender, Grant, Granter};
+use pelton_broker::flow::{Account, AckSender, Grant, Granter, Notices};
 use pelton_broker::storage::{Position, Taken};
 use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
 use pelton_rings::{INITIAL_SLOTS, Receiver, growing_spsc};
@@ -225,6 +225,19 @@ impl<R: Route> ConsumerHandle<R> {
     #[inline(always)]
     pub fn ask(&self) {
         self.granter.ask();
+    }
+
+    /// Returns what the shard has to tell the consumer ahead of its deliveries.
+    #[inline(always)]
+    pub fn notices(&self) -> &Notices {
+        self.granter.notices()
+    }
+
+    /// Like [`ConsumerHandle::ask`], and notifies the shard if it [waits](Notices::await_demand) for that.
+    pub fn report_demand(&self) {
+        if self.notices().report_demand(self.granter.received_total()) {
+            self.notify();
+        }
     }
 
     /// Records that the application has received `messages`.

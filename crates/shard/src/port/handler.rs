@@ -185,6 +185,17 @@ impl<'a> HandlerDelivery<'a> {
         self.run.redeliveries
     }
 
+    /// Returns the messages that were missed before this entry.
+    #[inline(always)]
+    #[must_use]
+    pub fn missed(&self) -> u64 {
+        if self.slot == self.run.first_slot {
+            self.run.missed
+        } else {
+            0
+        }
+    }
+
     /// Returns the bitmap of unacknowledged messages, if the entry is partly acknowledged.
     #[inline(always)]
     #[must_use]

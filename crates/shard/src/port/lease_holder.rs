@@ -116,6 +116,7 @@ impl LeaseHolder {
                     count: taken.count,
                     messages: taken.messages,
                     redeliveries: 0,
+                    missed: 0,
                     still: None,
                 });
             }

@@ -186,6 +186,7 @@ impl FromIterator<Box<FoundTopic>> for Inherited {
                     policy: found.settings.policy.clone(),
                     deduplication_limits: (found.settings.deduplication_limits)
                         .filter(|_| found.overridden.contains(DEDUPLICATION_LIMITS)),
+                    id_window: found.settings.id_window,
                     overridden: found.overridden.clone(),
                 };
                 inherited.first = Some(found);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pelton_broker::storage::IdHash;
 use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
@@ -109,6 +110,7 @@ impl Publish {
             deadline_ms: extras.deadline_ms,
             chunk: extras.chunk,
             output: extras.output,
+            id: self.rare.as_ref().and_then(|it| it.extras.id.as_ref()),
         }
     }
 }
@@ -328,6 +330,8 @@ pub struct PublishExtras {
     pub chunk: Option<Chunk>,
     /// Identifies the entry as an output of an exactly-once stage.
     pub output: Option<OutputId>,
+    /// The id of an idempotent send.
+    pub id: Option<IdHash>,
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ pub const RECEIPTS_PER_PAGE: usize = 256;
 pub enum ReceiptState {
     /// Not known yet.
     Pending,
-    /// Stored with the topic's durability. The position is [`Position::NOWHERE`] for a duplicate or
-    /// a non-persistent topic.
+    /// Stored with the topic's durability. The position is [`Position::NOWHERE`] for a duplicate sequence
+    /// or a non-persistent topic.
     Stored(Position),
     /// Definitely not stored.
     Refused(Refusal),
@@ -88,9 +88,11 @@ const STORED: u64 = 1;
 const STORED_FAR: u64 = 2;
 const STORED_NOWHERE: u64 = 3;
 const UNKNOWN: u64 = 4;
-const REFUSED: u64 = 5;
+const DUPLICATE_NOWHERE: u64 = 5;
+const DUPLICATE_FAR: u64 = 6;
+const REFUSED: u64 = 7;
 const REFUSED_LAST: u64 = REFUSED + REFUSALS.len() as u64 - 1;
-const REFUSALS: [Refusal; 11] = [
+const REFUSALS: [Refusal; 13] = [
     Refusal::DiskFull,
     Refusal::NoSegment,
     Refusal::Poisoned,
@@ -102,6 +104,8 @@ const REFUSALS: [Refusal; 11] = [
     Refusal::DelayTooLong,
     Refusal::BacklogQuota,
     Refusal::PartlyDuplicate,
+    Refusal::IdMemoryFull,
+    Refusal::IdUnsupported,
 ];
 
 impl ReceiptPage {
@@ -161,6 +165,16 @@ impl ReceiptPage {
             }
             state => state,
         }
+    }
+
+    /// Returns whether the receipt at `index` is that of an entry which was stored before.
+    #[must_use]
+    pub fn is_duplicate(&self, index: u8) -> bool {
+        let word = self.slots[usize::from(index)].load(Ordering::Acquire);
+        matches!(
+            (word ^ self.generation) >> CODE_SHIFT,
+            DUPLICATE_NOWHERE | DUPLICATE_FAR
+        )
     }
 
     /// Like [`ReceiptPage::get`], but registers `waker` if the receipt is pending, replacing any
@@ -243,7 +257,7 @@ impl ReceiptPage {
     pub(crate) fn complete(&self, first: usize, count: usize, outcome: Outcome) {
         let slots = &self.slots[first..][..count];
         let Outcome::Stored(Position { ledger, entry }) = outcome else {
-            return self.complete_unstored(slots, outcome);
+            return self.complete_unstored(first..first + count, outcome);
         };
         let mut base = self.ledger.load(Ordering::Relaxed);
         if base == 0 {
@@ -252,7 +266,7 @@ impl ReceiptPage {
         }
         let distance = ledger.wrapping_sub(base);
         if distance >= DISTANCE_LIMIT || entry >= ENTRY_LIMIT {
-            return self.complete_far(first..first + count, Position { ledger, entry });
+            return self.complete_far(first..first + count, Position { ledger, entry }, STORED_FAR);
         }
         let mut word = self.tag(STORED) | distance << LEDGER_SHIFT | entry;
         for slot in slots {
@@ -267,29 +281,34 @@ impl ReceiptPage {
     }
 
     #[cold]
-    fn complete_far(&self, indices: Range<usize>, first: Position) {
+    fn complete_far(&self, indices: Range<usize>, first: Position, code: u64) {
         let far = self
             .far
             .get_or_init(|| Box::new(std::array::from_fn(|_| Default::default())));
         for (index, nth) in indices.zip(0..) {
             far[index][0].store(first.ledger, Ordering::Relaxed);
             far[index][1].store(first.entry.wrapping_add(nth), Ordering::Relaxed);
-            self.slots[index].store(self.tag(STORED_FAR), Ordering::Release);
+            self.slots[index].store(self.tag(code), Ordering::Release);
         }
     }
 
     #[inline(never)]
-    fn complete_unstored(&self, slots: &[AtomicU64], outcome: Outcome) {
+    fn complete_unstored(&self, indices: Range<usize>, outcome: Outcome) {
         self.failed.store(true, Ordering::Release);
         let code = match outcome {
-            Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => STORED_NOWHERE,
+            Outcome::Stored(_) | Outcome::Unstored => STORED_NOWHERE,
+            Outcome::Duplicate => DUPLICATE_NOWHERE,
+            Outcome::DuplicateOf(original) => {
+                return indices
+                    .for_each(|it| self.complete_far(it..it + 1, original, DUPLICATE_FAR));
+            }
             Outcome::Unknown => UNKNOWN,
             Outcome::Refused(refusal) => {
                 let code = REFUSALS.iter().position(|&known| known == refusal);
                 REFUSED + code.unwrap_or(0) as u64
             }
         };
-        for slot in slots {
+        for slot in &self.slots[indices] {
             slot.store(self.tag(code), Ordering::Release);
         }
     }
@@ -305,12 +324,12 @@ impl ReceiptPage {
                     .wrapping_add((word >> LEDGER_SHIFT) % DISTANCE_LIMIT),
                 entry: word % (1 << LEDGER_SHIFT),
             }),
-            STORED_FAR => {
+            STORED_FAR | DUPLICATE_FAR => {
                 let far = &self.far.get().expect("it was set before the slot")[usize::from(index)];
                 let [ledger, entry] = far.each_ref().map(|it| it.load(Ordering::Relaxed));
                 ReceiptState::Stored(Position { ledger, entry })
             }
-            STORED_NOWHERE => ReceiptState::Stored(Position::NOWHERE),
+            STORED_NOWHERE | DUPLICATE_NOWHERE => ReceiptState::Stored(Position::NOWHERE),
             UNKNOWN => ReceiptState::Unknown,
             refused @ REFUSED..=REFUSED_LAST => {
                 ReceiptState::Refused(REFUSALS[(refused - REFUSED) as usize])

@@ -68,6 +68,9 @@ pub trait Volume: Debug + Send + Sync + RefUnwindSafe {
 
     /// Blocks while another owner may have taken the volume, until that is settled.
     fn wait_for_lease(&self);
+
+    /// Returns whether every node that may take the volume over reads log format 5.
+    fn allows_log_format_5(&self) -> bool;
 }
 
 /// Carries dead letters to the topics of other engines.

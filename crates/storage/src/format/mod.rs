@@ -3,6 +3,11 @@
 //! Format 4 adds packs (`pack.rs`), the sections from 14 on and the encoding of entries. Segments and
 //! blocks of format 3 are read as they are, and a log may hold both.
 //!
+//! Format 5 adds the sections 17 and 18, and changes no layout. The version fields stay 4, because a
+//! cluster's log must be readable by earlier releases until all nodes are upgraded. Those would take a
+//! block with a new section for an incomplete write, so the format of the directory or of the cluster
+//! keeps them out.
+//!
 //! A segment file is a sequence of 4 KiB pages; all numbers are little endian.
 //!
 //! ```text
@@ -66,6 +71,10 @@
 //! 16 description  u64 topic, u32 crc and u32 length of the whole text, u32 offset, a part of the
 //!                 text: the topic's metadata record, or nothing once it is deleted. Parts that
 //!                 start at the end of the previous text extend it.
+//! 17 attempts     u64 topic, u64 subscription, u64 ledger, u64 entry, u32 nacks, u32 deliveries,
+//!                 u64 Unix ms of the redelivery or 0, u16 crashes, u16 of those alone, u32 1 if it
+//!                 may be running, 2 if alone. The last record of an entry applies.
+//! 18 ids          u64 topic, n x (u128 hash of the id, u64 ledger, u64 entry, u64 publish time)
 //! ```
 //!
 //! Trailer (last page of a sealed segment, 64 bytes used):
@@ -76,10 +85,12 @@
 //! ```
 
 pub(crate) mod ack_set;
+pub(crate) mod attempts;
 pub(crate) mod builder;
 pub(crate) mod description;
 pub(crate) mod entry;
 pub(crate) mod footer;
+pub(crate) mod ids;
 pub(crate) mod pack;
 pub(crate) mod tail;
 
@@ -119,6 +130,8 @@ pub(crate) mod section {
     pub(crate) const PACKS: u32 = 14;
     pub(crate) const TRIMMED: u32 = 15;
     pub(crate) const DESCRIPTION: u32 = 16;
+    pub(crate) const ATTEMPTS: u32 = 17;
+    pub(crate) const IDS: u32 = 18;
 }
 
 /// Returns the number of pages needed for `bytes`.

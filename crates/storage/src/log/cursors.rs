@@ -27,6 +27,24 @@ impl Log {
         }
     }
 
+    /// Returns whether an [`AckDelta::Attempts`] may be recorded now.
+    pub fn can_record_attempts(&mut self) -> bool {
+        self.can_record() && self.writes_format_5()
+    }
+
+    /// Returns whether the previous run has ended without a clean shutdown.
+    #[must_use]
+    pub fn has_crashed(&self) -> bool {
+        self.has_crashed
+    }
+
+    /// Writes an empty record. A run that writes nothing leaves the end of the previous run in place,
+    /// so its crash would pass for a clean shutdown.
+    pub fn mark_in_use(&mut self, slot: TopicSlot) -> Ticket {
+        let (key, store) = (self.topics.key(slot), self.store.as_mut());
+        store.map_or(Ticket(0), |it| it.writer_mut().record_sequences(key, &[]))
+    }
+
     /// Removes a subscription's cursor.
     pub fn drop_sub(&mut self, slot: TopicSlot, sub: SubKey) {
         if let Some(topic) = self.topics.get_mut(slot) {

@@ -7,6 +7,7 @@
 use crate::cache::buffer::EntryBuf;
 use crate::entry::{Durability, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Refused};
+use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::op::DiskError;
 use crate::segment::packs::PackFile;
@@ -66,6 +67,7 @@ pub struct CopyState {
     cursors: Vec<CursorState>,
     /// The highest sequence of each producer.
     sequences: Vec<(u64, u64)>,
+    ids: Vec<SentId>,
     /// The source's publish totals, so that copied entries are not counted twice.
     totals: Totals,
     /// The first packed entry that is still live, or the end of them.
@@ -177,6 +179,7 @@ impl Log {
             extents: extents.map(|(_, extent)| extent.clone()).collect(),
             cursors: subs.filter_map(|sub| self.cursor(slot, sub)).collect(),
             sequences: topic.sequences().all().collect(),
+            ids: topic.ids().into_iter().flat_map(|it| it.iter()).collect(),
             totals: topic.totals(),
         }
     }
@@ -253,10 +256,15 @@ impl Log {
             let sets = cursor.partial.iter();
             let sets: Vec<_> = sets.map(|(at, words)| (*at, &words[..])).collect();
             self.ack_record(slot, sub, AckDelta::Batch(&sets));
+            for (at, attempts) in &cursor.attempts {
+                self.ack_record(slot, sub, AckDelta::Attempts(*at, attempts));
+            }
         }
+        self.restore_ids(slot, state.ids.iter().copied());
         let Some(writer) = self.store.as_deref_mut().map(Store::writer_mut) else {
             return Ticket(0);
         };
+        writer.record_ids(self.topics.key(slot), &state.ids);
         let ticket = writer.record_sequences(self.topics.key(slot), &state.sequences);
         writer.commit_soon();
         ticket

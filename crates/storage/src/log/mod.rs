@@ -1,6 +1,8 @@
 //! The public interface of a shard's log.
 
 mod cursors;
+mod format_gate;
+mod ids;
 mod lookup;
 mod mapped_tail;
 mod memory;
@@ -17,6 +19,7 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events, LogEvent, Refused};
 use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
+use crate::log::format_gate::FormatGate;
 use crate::op::{DiskDone, DiskError, DiskOp};
 use crate::options::Options;
 use crate::recovery::rebuild::rebuild;
@@ -45,6 +48,9 @@ pub struct Log {
     last_mapped: Ticket,
     /// It was opened without its last blocks; see [`Options::accept_loss`].
     is_cut: bool,
+    /// Whether the previous run has ended without a clean shutdown.
+    has_crashed: bool,
+    format_gate: Option<FormatGate>,
 }
 
 /// The result of [`Log::recover`].
@@ -96,6 +102,7 @@ impl Log {
             topics: with_state(found).collect(),
             log: Log {
                 is_cut: parts.report.reached.is_some(),
+                has_crashed: !parts.report.clean,
                 ..Log::new(options, parts.topics, Some(Box::new(parts.store)))
             },
             repairs: parts.repairs,
@@ -113,6 +120,8 @@ impl Log {
             last_erasure: Ticket(0),
             last_mapped: Ticket(0),
             is_cut: false,
+            has_crashed: false,
+            format_gate: None,
         }
     }
 
@@ -194,13 +203,7 @@ impl Log {
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        let bytes_max = self.options.entry_bytes_max as usize;
-        // Properties are the engine's own, so they must not make an accepted body too large.
-        if entry.payload_bytes() > bytes_max
-            && (entry.body.len() > bytes_max || entry.payload_bytes() > PAYLOAD_BYTES_MAX)
-        {
-            return Err(Refused::TooLarge);
-        }
+        self.check_size(entry)?;
         if self.topics.durability(slot).is_stored() {
             // Copying the argument and the result lets the memory path keep both in registers.
             let stored = self.append_stored(slot, &{ *entry }, now_ns)?;
@@ -214,6 +217,18 @@ impl Log {
             position,
             ticket: Ticket(0),
         })
+    }
+
+    #[inline(always)]
+    fn check_size(&self, entry: &NewEntry<'_>) -> Result<(), Refused> {
+        let bytes_max = self.options.entry_bytes_max as usize;
+        // Properties are the engine's own, so they must not make an accepted body too large.
+        if entry.payload_bytes() > bytes_max
+            && (entry.body.len() > bytes_max || entry.payload_bytes() > PAYLOAD_BYTES_MAX)
+        {
+            return Err(Refused::TooLarge);
+        }
+        Ok(())
     }
 
     fn append_stored(

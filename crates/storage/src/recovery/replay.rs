@@ -2,7 +2,9 @@
 
 use crate::entry::{SubKey, TopicKey};
 use crate::format::ack_set::decode_fragment;
+use crate::format::attempts::Attempts;
 use crate::format::description::DescriptionPart;
+use crate::format::ids::SentId;
 use crate::format::{Reader, section};
 use crate::position::Position;
 use crate::recovery::scan::{Record, SegmentScan};
@@ -80,6 +82,16 @@ pub(crate) fn apply(record: &Record, topics: &mut RecoveredTopics) -> Option<()>
             let topic = topics.entry(TopicKey(r.u64()?)).or_default();
             while !r.rest.is_empty() {
                 topic.restore_sequence(r.u64()?, r.u64()?);
+            }
+        }
+        section::ATTEMPTS => {
+            let recovered = cursor(topics, r.u64()?, r.u64()?);
+            recovered.set_attempts(r.position()?, Attempts::decode(&mut r)?);
+        }
+        section::IDS => {
+            let topic = topics.entry(TopicKey(r.u64()?)).or_default();
+            while !r.rest.is_empty() {
+                topic.restore_id(SentId::decode(&mut r)?);
             }
         }
         section::TRIMMED => {

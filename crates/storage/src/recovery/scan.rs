@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::format::ack_set::decode_fragment;
+use crate::format::attempts::Attempts;
 use crate::format::description::DescriptionPart;
 use crate::format::entry::{ENTRY_HEADER_BYTES, decode_entry, times_bytes};
 use crate::format::footer::{FooterBuilder, GroupEntry, GroupHead, Summary, decode_summary};
+use crate::format::ids::SentId;
 use crate::format::pack::PackRef;
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Reader, SegmentHeader, Trailer, section,
@@ -479,6 +481,8 @@ fn check_record(kind: u32, payload: &[u8]) -> Option<()> {
         section::FREED | section::LIVE_SEGMENTS => words(1),
         section::RESET => (payload.len() == 40).then_some(()),
         section::PACKS => words(PackRef::PAYLOAD_BYTES / 8),
+        section::ATTEMPTS => (payload.len() == Attempts::PAYLOAD_BYTES).then_some(()),
+        section::IDS => (payload.len() % SentId::BYTES == 8).then_some(()),
         section::TRIMMED => (payload.len() == 24).then_some(()),
         section::DESCRIPTION => DescriptionPart::decode(payload).map(drop),
         section::PARTIAL => decode_fragment(payload).map(|_| ()),

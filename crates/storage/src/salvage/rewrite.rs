@@ -9,6 +9,7 @@ use crate::event::Refused;
 use crate::log::Log;
 use crate::op::{DiskError, Execute};
 use crate::options::Options;
+use crate::position::Position;
 use crate::salvage::{KeptTopic, unreadable};
 use crate::topic::cursor::AckDelta;
 use crate::topic::recovered::RecoveredTopic;
@@ -103,7 +104,7 @@ impl<'a, 'b> Rewriter<'a, 'b> {
         }
     }
 
-    /// Copies the other acks, after all entries.
+    /// Copies the other acks, the attempts and the ids, after all entries.
     pub(super) fn complete(&mut self, slot: TopicSlot, state: &RecoveredTopic) {
         for (&sub, cursor) in state.cursors() {
             if let Some(mark) = cursor.mark_position() {
@@ -111,7 +112,21 @@ impl<'a, 'b> Rewriter<'a, 'b> {
             }
             let acked = Vec::from_iter(cursor.acked());
             self.log.ack_record(slot, sub, AckDelta::Ranges(&acked));
+            for (at, attempts) in cursor.attempts_from(Position::default()) {
+                self.log
+                    .ack_record(slot, sub, AckDelta::Attempts(at, &attempts));
+            }
         }
+        // The id of an entry that was lost before it was processed must not hide its resend.
+        let cursors = state.cursors();
+        let is_kept = |at| {
+            Some(at) <= state.trimmed()
+                || self.log.ordinal(slot, at).is_some()
+                || (!cursors.is_empty() && cursors.values().all(|it| it.is_acked(at)))
+        };
+        let ids = state.ids().into_iter().flat_map(|it| it.iter());
+        let kept = Vec::from_iter(ids.filter(|it| is_kept(it.position)));
+        self.log.restore_ids(slot, kept);
     }
 
     /// Closes the log, and returns the sequence number of its last block.

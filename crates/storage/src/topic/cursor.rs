@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use crate::entry::{SubKey, Ticket, TopicKey};
 use crate::format::ack_set::{Fragment, RecoveredSet, merged};
+use crate::format::attempts::Attempts;
 use crate::position::Position;
 use crate::topic::BatchSlot;
 use crate::topic::bitmap::Bitmap;
@@ -27,6 +28,8 @@ pub enum AckDelta<'a> {
     /// Seek: the state becomes "everything up to this position is acked, nothing above"; `None`
     /// means nothing at all is acked.
     Reset(Option<Position>),
+    /// Replaces the attempts at an entry. It is ignored if the entry is unknown or acked.
+    Attempts(Position, &'a Attempts),
 }
 
 /// Ack state of a subscription as recovered from the log.
@@ -42,6 +45,8 @@ pub struct CursorState {
     pub acked: Positions,
     /// Partly acked entries above it, with ack sets as in [`AckDelta::Batch`].
     pub partial: Vec<(Position, Vec<u64>)>,
+    /// The attempts at unacked entries.
+    pub attempts: Vec<(Position, Attempts)>,
 }
 
 impl CursorState {
@@ -72,6 +77,7 @@ pub(crate) struct Cursor {
     acked: Bitmap,
     /// Ack sets of partly acked entries, by ordinal.
     partial: BTreeMap<u64, Box<[u64]>>,
+    attempts: BTreeMap<u64, Attempts>,
     /// Its mark-delete record in the open batch.
     batch_slot: BatchSlot,
     /// The commit with its latest change.
@@ -175,6 +181,7 @@ impl Cursor {
             mark,
             acked: Bitmap::default(),
             partial: BTreeMap::new(),
+            attempts: BTreeMap::new(),
             batch_slot: BatchSlot::default(),
             ticket: Ticket(0),
             opened: false,
@@ -220,6 +227,10 @@ impl Cursor {
             topic,
             sub: self.key,
             mark_delete: self.mark_at,
+            attempts: self
+                .attempts_from(0)
+                .filter_map(|(at, it)| Some((ledgers.position(at)?, it)))
+                .collect(),
             acked,
             partial: self
                 .partial_from(0)
@@ -246,6 +257,7 @@ impl Cursor {
         self.mark = mark;
         self.acked = Bitmap::default();
         self.partial.clear();
+        self.attempts.clear();
     }
 
     /// Acks part of an entry and returns its new ack set, or `None` if nothing changes. If the set
@@ -256,7 +268,7 @@ impl Cursor {
         given: &[u64],
         messages: u32,
     ) -> Option<&[u64]> {
-        if ordinal < self.mark || self.bits_at(ordinal) & 1 == 1 {
+        if self.is_acked(ordinal) {
             return None;
         }
         let kept = self.partial.get(&ordinal).map(|kept| &**kept);
@@ -266,6 +278,23 @@ impl Cursor {
         }
         let words = words.into_boxed_slice();
         Some(self.partial.entry(ordinal).insert_entry(words).into_mut())
+    }
+
+    fn is_acked(&self, ordinal: u64) -> bool {
+        ordinal < self.mark || self.bits_at(ordinal) & 1 == 1
+    }
+
+    /// Replaces the attempts at an entry. Returns false if it is acked.
+    pub(crate) fn set_attempts(&mut self, ordinal: u64, attempts: Attempts) -> bool {
+        if self.is_acked(ordinal) {
+            return false;
+        }
+        self.attempts.insert(ordinal, attempts);
+        true
+    }
+
+    pub(crate) fn attempts_from(&self, from: u64) -> impl Iterator<Item = (u64, Attempts)> {
+        self.attempts.range(from..).map(|(&at, &it)| (at, it))
     }
 
     /// Returns the partly acked entries from `from` on.
@@ -281,6 +310,7 @@ impl Cursor {
             return;
         }
         remove_range(&mut self.partial, from, to);
+        remove_range(&mut self.attempts, from, to);
         self.acked.insert(from..to);
         let mark = self.acked.next_clear(self.mark);
         if mark > self.mark {
@@ -292,6 +322,7 @@ impl Cursor {
 
     fn drop_below_mark(&mut self) {
         remove_range(&mut self.partial, 0, self.mark);
+        remove_range(&mut self.attempts, 0, self.mark);
         if !self.acked.is_empty() {
             self.acked.forget_below(self.mark);
         }
@@ -325,7 +356,9 @@ impl Cursor {
 
 /// Removes the keys `from..to` of a map that is mostly empty.
 fn remove_range<K: Ord + Copy, V>(map: &mut BTreeMap<K, V>, from: K, to: K) {
-    while let Some((&key, _)) = map.range(from..to).next() {
+    while !map.is_empty()
+        && let Some((&key, _)) = map.range(from..to).next()
+    {
         map.remove(&key);
     }
 }
@@ -337,6 +370,7 @@ pub(crate) struct RecoveredCursor {
     acked: Positions,
     /// Ack sets by `(ledger, entry)`.
     partial: BTreeMap<(u64, u64), RecoveredSet>,
+    attempts: BTreeMap<(u64, u64), Attempts>,
 }
 
 impl RecoveredCursor {
@@ -348,12 +382,13 @@ impl RecoveredCursor {
         self.mark = mark;
         self.acked = Positions::default();
         self.partial.clear();
+        self.attempts.clear();
     }
 
     /// Merges a fragment of an ack set.
     pub(crate) fn ack_part(&mut self, fragment: &Fragment<'_>) {
         let Position { ledger, entry } = fragment.at;
-        if self.acked.contains(fragment.at) || self.mark >= Some(fragment.at) {
+        if self.is_acked(fragment.at) {
             return;
         }
         let set = self.partial.entry((ledger, entry));
@@ -362,6 +397,24 @@ impl RecoveredCursor {
         if set.is_acked() {
             self.ack(fragment.at, 1);
         }
+    }
+
+    pub(crate) fn is_acked(&self, at: Position) -> bool {
+        self.acked.contains(at) || self.mark >= Some(at)
+    }
+
+    pub(crate) fn set_attempts(&mut self, at: Position, attempts: Attempts) {
+        if !self.is_acked(at) {
+            self.attempts.insert((at.ledger, at.entry), attempts);
+        }
+    }
+
+    pub(crate) fn attempts_from(
+        &self,
+        from: Position,
+    ) -> impl Iterator<Item = (Position, Attempts)> {
+        let all = self.attempts.range((from.ledger, from.entry)..);
+        all.map(|(&(ledger, entry), &it)| (Position { ledger, entry }, it))
     }
 
     pub(crate) fn partly_acked(&self) -> impl Iterator<Item = Position> {
@@ -391,6 +444,7 @@ impl RecoveredCursor {
         self.mark = Some(at);
         let key = (at.ledger, at.entry.saturating_add(1));
         remove_range(&mut self.partial, (0, 0), key);
+        remove_range(&mut self.attempts, (0, 0), key);
         self.acked.remove_through(at);
     }
 
@@ -409,6 +463,7 @@ impl RecoveredCursor {
             return;
         }
         remove_range(&mut self.partial, (ledger, entry), (ledger, end));
+        remove_range(&mut self.attempts, (ledger, entry), (ledger, end));
         self.acked.insert(Position { ledger, entry }, end - entry);
     }
 

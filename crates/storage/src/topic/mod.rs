@@ -4,6 +4,7 @@ pub(crate) mod bitmap;
 mod buffers;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
+pub(crate) mod ids;
 pub(crate) mod index;
 pub(crate) mod ledgers;
 mod mapped;
@@ -22,6 +23,7 @@ use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::buffers::Buffers;
 use crate::topic::cursor::{Cursor, Cursors};
 use crate::topic::dedup::Sequences;
+use crate::topic::ids::SentIds;
 use crate::topic::index::{Index, Totals};
 use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::mapped::MappedTail;
@@ -73,6 +75,7 @@ pub(crate) struct TopicState {
     index: Index,
     cursors: Cursors,
     sequences: Sequences,
+    ids: Option<Box<SentIds>>,
     reads: ReadState,
     /// The highest trim requested, which is applied as entries are written.
     trim_target: u64,
@@ -313,6 +316,9 @@ impl TopicState {
                 for meta in metas.iter().filter(|meta| meta.is_numbered) {
                     self.sequences.stored(meta.producer, meta.sequence);
                 }
+            }
+            if let (Some(ids), Some(last)) = (&mut self.ids, metas.last()) {
+                ids.on_stored(last.position);
             }
             ordinals.start = stop;
         }

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use crate::entry::{SubKey, TopicKey};
 use crate::format::description::{Description, DescriptionPart, PartialText};
+use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, CursorState, Cursors, RecoveredCursor};
 use crate::topic::dedup::Sequences;
+use crate::topic::ids::SentIds;
 use crate::topic::index::Index;
 use crate::topic::ledgers::LedgerList;
 
@@ -23,6 +25,7 @@ pub(crate) struct RecoveredTopic {
     index: Index,
     cursors: BTreeMap<SubKey, RecoveredCursor>,
     sequences: Sequences,
+    ids: Option<Box<SentIds>>,
     trimmed: Option<Position>,
     description: Option<Description>,
     /// Descriptions of which only a part has been replayed.
@@ -36,7 +39,10 @@ impl RecoveredTopic {
 
     /// Returns whether there is more to the topic than its description.
     pub(crate) fn has_state(&self) -> bool {
-        self.index.end() > 0 || !self.cursors.is_empty() || !self.sequences.is_empty()
+        self.index.end() > 0
+            || !self.cursors.is_empty()
+            || !self.sequences.is_empty()
+            || self.ids.is_some()
     }
 
     pub(crate) fn last_position(&self) -> Option<Position> {
@@ -80,6 +86,14 @@ impl RecoveredTopic {
         self.sequences.restore(producer, sequence);
     }
 
+    pub(crate) fn ids(&self) -> Option<&SentIds> {
+        self.ids.as_deref()
+    }
+
+    pub(crate) fn restore_id(&mut self, sent: SentId) {
+        self.ids.get_or_insert_default().restore(sent);
+    }
+
     /// Returns the number of messages in an entry, if it exists.
     pub(crate) fn messages(&self, at: Position) -> Option<u32> {
         let ordinal = self.ledgers.ordinal(at, self.index.end())?;
@@ -92,6 +106,7 @@ impl RecoveredTopic {
             sub,
             mark_delete: cursor.mark_position(),
             acked: cursor.acked_set().clone(),
+            attempts: cursor.attempts_from(Position::default()).collect(),
             partial: cursor
                 .partial_from((0, 0), |at| self.messages(at))
                 .collect(),
@@ -112,6 +127,7 @@ impl RecoveredTopic {
         }
         Some(TopicState {
             sequences: self.sequences,
+            ids: self.ids,
             cursors,
             ..TopicState::stored(self.first, self.ledgers, self.index)
         })
@@ -128,6 +144,11 @@ impl RecoveredTopic {
             let from = ledgers.ordinal_at_or_after(at, first, end);
             let to = ledgers.ordinal_after(at.last_of(count), first, end);
             cursor.ack(from, to, ledgers);
+        }
+        for (at, attempts) in recovered.attempts_from(Position::default()) {
+            if let Some(ordinal) = ledgers.ordinal(at, end) {
+                cursor.set_attempts(ordinal, attempts);
+            }
         }
         let messages = |at| self.messages(at);
         for (at, words) in recovered.partial_from((0, 0), messages) {

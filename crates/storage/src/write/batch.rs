@@ -2,9 +2,11 @@
 
 use crate::entry::{Durability, Ticket, TopicKey};
 use crate::format::ack_set::push_fragment;
+use crate::format::attempts::Attempts;
 use crate::format::builder::{
     BlockBuilder, CursorKey, push_acked_section, push_cursor_section, push_sequences_section,
 };
+use crate::format::ids::SentId;
 use crate::format::{
     BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES, put_u32, section,
 };
@@ -46,7 +48,10 @@ struct Mark {
 pub(super) struct Batch {
     ticket: Ticket,
     groups: Vec<Group>,
-    /// Encoded size of the groups.
+    /// Encoded sections that must be in the same block as the entries, and so are never hoisted.
+    bound: Vec<u8>,
+    bound_sections: u32,
+    /// Encoded size of the groups and of `bound`.
     entry_bytes: usize,
     /// Encoded sections other than marks and freed files, in order of arrival.
     records: Vec<u8>,
@@ -146,6 +151,8 @@ impl Batch {
 
     pub(super) fn clear(&mut self) {
         self.groups.clear();
+        self.bound.clear();
+        self.bound_sections = 0;
         self.entry_bytes = 0;
         self.clear_records();
         self.has_written = false;
@@ -206,6 +213,17 @@ impl Batch {
             _ => self.has_written = true,
         }
         bytes
+    }
+
+    /// Adds the id of one of its entries.
+    pub(super) fn push_id(&mut self, topic: TopicKey, sent: SentId) {
+        SentId::push_section(&mut self.bound, topic, &[sent]);
+        self.bound_sections += 1;
+        self.entry_bytes += SentId::LONE_BYTES;
+    }
+
+    pub(super) fn push_attempts(&mut self, cursor: CursorKey, at: Position, attempts: &Attempts) {
+        attempts.push_section(self.begin_ack(), cursor, at);
     }
 
     pub(super) fn push_freed(&mut self, segment: SegmentSlot) {
@@ -296,6 +314,9 @@ impl Batch {
     }
 
     pub(super) fn encode_records(&self, out: &mut BlockBuilder<'_>, segments: &Segments) {
+        if self.bound_sections > 0 {
+            out.put_sections(&self.bound, self.bound_sections);
+        }
         out.put_sections(&self.records, self.record_sections);
         if self.marks.iter().any(|mark| mark.at.is_some()) {
             out.section(section::MARKS, |out| {

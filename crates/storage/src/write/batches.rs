@@ -6,7 +6,9 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::Appended;
 use crate::format::SECTION_HEADER_BYTES;
 use crate::format::ack_set::PARTIAL_HEAD_BYTES;
+use crate::format::attempts::Attempts;
 use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey};
+use crate::format::ids::{IdHash, SentId};
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
@@ -14,6 +16,8 @@ use crate::write::batch::{Batch, GROUP_OVERHEAD_BYTES};
 
 /// Producers per `sequences` section.
 const SEQUENCES_MAX: usize = 1_000;
+/// Ids per `ids` section, which then fits the smallest block.
+const IDS_MAX: usize = 64;
 
 /// The open batch and the closed ones that wait to be encoded.
 ///
@@ -131,6 +135,34 @@ impl Batches {
         }
     }
 
+    /// Like [`Batches::append`], and records the entry's id in the same batch.
+    pub(super) fn append_with_id(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        (entry, id): (&NewEntry<'_>, IdHash),
+        now_ns: u64,
+    ) -> Appended {
+        self.reserve(entry.stored_bytes() + GROUP_OVERHEAD_BYTES + SentId::LONE_BYTES);
+        let appended = self.append(topics, slot, entry, now_ns);
+        let sent = SentId {
+            id,
+            position: appended.position,
+            publish_ms: entry.publish_ms,
+        };
+        self.open.push_id(topics.key(slot), sent);
+        self.unsynced_bytes += SentId::LONE_BYTES as u64;
+        appended
+    }
+
+    /// Records the ids of a topic that is being copied.
+    pub(super) fn push_ids(&mut self, topic: TopicKey, all: &[SentId]) {
+        for chunk in all.chunks(IDS_MAX) {
+            let batch = self.reserve(SentId::HEAD_BYTES + SentId::BYTES * chunk.len());
+            SentId::push_section(batch.begin_record(), topic, chunk);
+        }
+    }
+
     /// Applies an ack to its cursor and records it. Returns `None` if there is no such cursor.
     pub(super) fn ack(
         &mut self,
@@ -175,6 +207,15 @@ impl Batches {
                             batch.push_partial(key, at, words);
                         }
                     }
+                }
+            }
+            AckDelta::Attempts(at, attempts) => {
+                changed = ledgers
+                    .ordinal(at, end)
+                    .is_some_and(|it| cursor.set_attempts(it, *attempts));
+                if changed {
+                    self.reserve(Attempts::SECTION_BYTES)
+                        .push_attempts(key, at, attempts);
                 }
             }
             AckDelta::Reset(to) => {

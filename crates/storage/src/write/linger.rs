@@ -10,6 +10,7 @@
 //!   second would take a page for every two or three. The disk then stalls on the padding. After a
 //!   streak of such blocks, the next ones keep a short distance.
 
+use crate::entry::Ticket;
 use crate::page::PAGE_BYTES;
 
 /// A batch waits for a backlog while each turn adds this many bytes. A lone entry among the traffic
@@ -35,6 +36,8 @@ pub(super) struct Linger {
     /// Whether a stream may wait. With a manual clock, a wait might never end.
     is_enabled: bool,
     expects_more: bool,
+    /// The open batch, as of the last turn.
+    ticket: Ticket,
     /// The entry bytes of the open batch when it was last seen, and when they last grew.
     bytes: usize,
     grown_ns: u64,
@@ -57,6 +60,14 @@ impl Linger {
         self.expects_more = expects_more;
     }
 
+    /// Names the open batch. The previous one may have been closed by its size or by a checkpoint, and its
+    /// bytes and its wait say nothing about this one.
+    pub(super) fn follow(&mut self, ticket: Ticket) {
+        if std::mem::replace(&mut self.ticket, ticket) != ticket {
+            (self.bytes, self.waiting_since_ns) = (0, None);
+        }
+    }
+
     /// Returns when the open batch stops waiting for a stream, or 0 if it does not.
     pub(super) fn due_ns(&self) -> u64 {
         (self.waiting_since_ns).map_or(0, |_| self.released_ns + INTERVAL_NS)
@@ -65,9 +76,7 @@ impl Linger {
     /// Returns whether a batch with `bytes` of entries, which is due otherwise, stays open in this turn.
     /// `may_wait` is false if anything in it needs a sync.
     pub(super) fn holds(&mut self, bytes: usize, may_wait: bool, now_ns: u64) -> bool {
-        // A batch that is smaller than the last one seen has replaced a full one.
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        let added = bytes.checked_sub(before).unwrap_or(bytes);
+        let added = bytes.saturating_sub(std::mem::replace(&mut self.bytes, bytes));
         if added > 0 {
             self.grown_ns = now_ns;
         }
@@ -102,6 +111,8 @@ impl Linger {
         match self.waiting_since_ns.take() {
             // Entries were still arriving in the second half of the wait.
             Some(since_ns) if self.grown_ns >= since_ns.midpoint(now_ns) => self.failures = 0,
+            // Something urgent has ended the wait early.
+            Some(_) if now_ns < self.released_ns + INTERVAL_NS => {}
             Some(_) => (self.streak, self.failures) = (0, FAILURES_MAX.min(self.failures + 1)),
             None => {}
         }

@@ -24,6 +24,7 @@ use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events};
 use crate::format::builder::CursorKey;
 use crate::format::description::{self, Description};
+use crate::format::ids::{IdHash, SentId};
 use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, pages};
 use crate::op::{DiskDone, DiskError};
@@ -256,6 +257,20 @@ impl Writer {
 
     pub(crate) fn record_sequences(&mut self, topic: TopicKey, all: &[(u64, u64)]) -> Ticket {
         self.batches.push_sequences(topic, all)
+    }
+
+    pub(crate) fn record_ids(&mut self, topic: TopicKey, all: &[SentId]) {
+        self.batches.push_ids(topic, all);
+    }
+
+    pub(crate) fn append_with_id(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        entry: (&NewEntry<'_>, IdHash),
+        now_ns: u64,
+    ) -> Appended {
+        self.batches.append_with_id(topics, slot, entry, now_ns)
     }
 
     /// Records that a pack exists. Recovery sees this before any file that it replaces is freed.
@@ -499,6 +514,7 @@ impl Writer {
         if self.batches.has_closed() || !self.buffered.is_idle() {
             return;
         }
+        self.linger.follow(self.batches.open().ticket());
         if self.is_batch_due() && !self.lingers(io.now_ns)
             || self.batches.open().has_records() && self.schedule.ack_delay_elapsed(io.now_ns)
         {

@@ -1,14 +1,16 @@
 //! Encodes the contents of a checkpoint incrementally: live segments and packs, cursors, producer
-//! sequences, and each topic's description and trimmed position.
+//! sequences, ids, and each topic's description and trimmed position.
 
 use crate::entry::{SubKey, TopicKey, TopicSlot};
 use crate::format::ack_set::{PARTIAL_HEAD_BYTES, push_fragment};
+use crate::format::attempts::Attempts;
 use crate::format::builder::{
     ACKED_SECTION_BYTES, BlockBuilder, CURSOR_SECTION_BYTES, CursorKey, TRIMMED_SECTION_BYTES,
     push_acked_section, push_cursor_section, push_sequences_section, push_trimmed_section,
 };
 use crate::format::description::{self, Description};
 use crate::format::footer::FooterBuilder;
+use crate::format::ids::SentId;
 use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, push_section, put_u32, section};
 use crate::position::Position;
@@ -16,6 +18,7 @@ use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, RecoveredCursor};
 use crate::topic::dedup::Sequences;
+use crate::topic::ids::SentIds;
 use crate::topic::recovered::RecoveredTopic;
 use crate::topic::table::Topics;
 
@@ -86,6 +89,24 @@ impl Part {
             let count = self.room().saturating_sub(SECTION_HEADER_BYTES + 8) / 16;
             let out = self.section(SECTION_HEADER_BYTES + 8 + 16)?;
             push_sequences_section(out, topic, stored.by_ref().take(count));
+        }
+        Ok(())
+    }
+
+    /// Writes the ids from the position `from` on. If suspended, sets it to where to resume.
+    fn put_ids(
+        &mut self,
+        topic: TopicKey,
+        ids: Option<&SentIds>,
+        from: &mut Position,
+    ) -> Result<(), Suspended> {
+        let Some(ids) = ids else { return Ok(()) };
+        let mut stored = ids.stored_from(*from).peekable();
+        while let Some(next) = stored.peek() {
+            *from = next.position;
+            let count = self.room().saturating_sub(SentId::HEAD_BYTES) / SentId::BYTES;
+            let out = self.section(SentId::HEAD_BYTES + SentId::BYTES)?;
+            SentId::push_section(out, topic, &Vec::from_iter(stored.by_ref().take(count)));
         }
         Ok(())
     }
@@ -196,6 +217,7 @@ enum Resume {
     Acked(EntryKey),
     /// At this word of the entry's ack set.
     Partial(EntryKey, usize),
+    Attempts(EntryKey),
 }
 
 /// The stages of a checkpoint, each with the last cursor written or the next producer to write.
@@ -206,8 +228,10 @@ enum Phase {
     UnopenedTopics(TopicKey),
     UnopenedCursors(Option<CursorKey>),
     UnopenedSequences(TopicKey, u64),
+    UnopenedIds(TopicKey, Position),
     OpenCursors(TopicSlot, Option<SubKey>),
     OpenTopics(TopicSlot),
+    OpenIds(TopicSlot, Position),
     OpenSequences(TopicSlot, u64),
 }
 
@@ -295,6 +319,15 @@ impl Snapshot {
                         }
                         part.put_sequences(key, topic.sequences(), producer)?;
                     }
+                    Phase::UnopenedIds(TopicKey(0), Position::default())
+                }
+                Phase::UnopenedIds(from, position) => {
+                    for (&key, topic) in topics.unopened().range(*from..) {
+                        if key != *from {
+                            (*from, *position) = (key, Position::default());
+                        }
+                        part.put_ids(key, topic.ids(), position)?;
+                    }
                     Phase::OpenCursors(TopicSlot(0), None)
                 }
                 Phase::OpenCursors(from, last) => {
@@ -318,6 +351,15 @@ impl Snapshot {
                         *from = slot;
                         let topic = (key, topics.trimmed(slot), topics.description(slot));
                         part.put_topic(topic, &mut self.description)?;
+                    }
+                    Phase::OpenIds(TopicSlot(0), Position::default())
+                }
+                Phase::OpenIds(from, position) => {
+                    for (slot, key, topic) in topics.iter_from(*from) {
+                        if slot != *from {
+                            (*from, *position) = (slot, Position::default());
+                        }
+                        part.put_ids(key, topic.ids(), position)?;
                     }
                     Phase::OpenSequences(TopicSlot(0), 0)
                 }
@@ -357,12 +399,17 @@ impl CursorEncoder {
         cursor: &RecoveredCursor,
         topic: &RecoveredTopic,
     ) -> Result<(), Suspended> {
+        let attempts = |(ledger, entry)| {
+            let all = cursor.attempts_from(Position { ledger, entry });
+            all.map(|(at, it)| ((at.ledger, at.entry), at, it))
+        };
         let resume = self.resume_of(key);
         if resume.is_none() {
             let out = part.section(CURSOR_SECTION_BYTES)?;
             push_cursor_section(out, section::CURSOR, key, cursor.mark_position());
         }
         let (from, word) = match resume.unwrap_or(Resume::Acked((0, 0))) {
+            Resume::Attempts(from) => return self.put_attempts(part, key, attempts(from)),
             Resume::Partial(from, word) => (from, word),
             Resume::Acked(from) => {
                 for (first, count) in cursor.acked_from(from) {
@@ -375,7 +422,8 @@ impl CursorEncoder {
         };
         let sets = cursor.partial_from(from, |at| topic.messages(at));
         let sets = sets.map(|(at, words)| ((at.ledger, at.entry), at, words));
-        self.put_sets(part, key, sets, (from, word))
+        self.put_sets(part, key, sets, (from, word))?;
+        self.put_attempts(part, key, attempts((0, 0)))
     }
 
     fn put_open(
@@ -385,7 +433,12 @@ impl CursorEncoder {
         cursor: &Cursor,
         topic: &TopicState,
     ) -> Result<(), Suspended> {
+        let attempts = |from| {
+            let all = cursor.attempts_from(from);
+            all.filter_map(|(at, it)| Some(((0, at), topic.ledgers().position(at)?, it)))
+        };
         let (from, word) = match self.resume_of(key).unwrap_or(Resume::Acked((0, 0))) {
+            Resume::Attempts((_, from)) => return self.put_attempts(part, key, attempts(from)),
             Resume::Partial((_, from), word) => (from, word),
             Resume::Acked((_, from)) => {
                 if let Some(rest) = part.put_bitmaps(key, cursor, topic, from) {
@@ -398,7 +451,23 @@ impl CursorEncoder {
         let sets = cursor.partial_from(from).filter_map(|(ordinal, words)| {
             Some(((0, ordinal), topic.ledgers().position(ordinal)?, words))
         });
-        self.put_sets(part, key, sets, ((0, from), word))
+        self.put_sets(part, key, sets, ((0, from), word))?;
+        self.put_attempts(part, key, attempts(0))
+    }
+
+    /// Writes the attempts, which are the last part of a cursor.
+    fn put_attempts(
+        &mut self,
+        part: &mut Part,
+        key: CursorKey,
+        all: impl Iterator<Item = (EntryKey, Position, Attempts)>,
+    ) -> Result<(), Suspended> {
+        for (entry, at, attempts) in all {
+            self.resume = Some((key, Resume::Attempts(entry)));
+            attempts.push_section(part.section(Attempts::SECTION_BYTES)?, key, at);
+        }
+        self.resume = None;
+        Ok(())
     }
 
     /// Writes ack sets, continuing that of `resumed` unless it was fully acked meanwhile.
@@ -418,7 +487,6 @@ impl CursorEncoder {
                 word += push_fragment(out, (topic.0, sub.0), at, words.as_ref(), word, room);
             }
         }
-        self.resume = None;
         Ok(())
     }
 }

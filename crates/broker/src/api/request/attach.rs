@@ -4,7 +4,9 @@ use pelton_flow::Account;
 use pelton_storage::Encoding;
 
 use super::{InitialPosition, RequestError, SubscriptionProperties};
-use crate::api::{ADMIN_READER_PREFIX, Backoff, COMPACTION_SUBSCRIPTION, Resource, TopicId};
+use crate::api::{
+    ADMIN_READER_PREFIX, Backoff, COMPACTION_SUBSCRIPTION, KeepNewest, Resource, TopicId,
+};
 use crate::keys::KeyRange;
 
 /// A producer to attach.
@@ -107,6 +109,10 @@ pub struct Subscribe {
     pub key_shared: KeyShared,
     /// How it delays entries.
     pub delays: Delays,
+    /// Replaces the subscription's limit. Must match it if consumers are attached.
+    pub keep_newest: Option<KeepNewest>,
+    /// Whether the consumer runs in the engine's process, so that an entry can crash both.
+    pub is_embedded: bool,
     /// Whether the subscription skips what compaction has removed, when its first consumer attaches
     /// and after each seek. Must match the attached consumers.
     pub read_compacted: bool,
@@ -139,6 +145,8 @@ impl Subscribe {
             failover_rank: None,
             key_shared: KeyShared::default(),
             delays: Delays::default(),
+            keep_newest: None,
+            is_embedded: false,
             read_compacted: false,
             properties: SubscriptionProperties::new(),
             limits: SubscribeLimits::default(),
@@ -221,7 +229,7 @@ pub(crate) fn is_internal_subscription(name: &str) -> bool {
     name == COMPACTION_SUBSCRIPTION || name.starts_with(ADMIN_READER_PREFIX)
 }
 
-/// The delays that a consumer asks for. With either, later entries overtake earlier ones even on an
+/// The delays that a consumer asks for. With any, later entries overtake earlier ones even on an
 /// Exclusive or Failover subscription, which then ignores cumulative acks.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Delays {
@@ -229,6 +237,9 @@ pub struct Delays {
     pub delivery: bool,
     /// Replaces the policy's backoff for this consumer's nacks, which then never rewind.
     pub redelivery: Option<Backoff>,
+    /// The time from a [`crate::DeliveryOp::Start`] after which an unsettled entry is nacked, or 0.
+    /// With a timeout, nacks never rewind.
+    pub ack_timeout_ms: u32,
 }
 
 /// The key assignment of a KeyShared subscription. The first consumer determines the mode.

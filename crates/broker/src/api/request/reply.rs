@@ -45,6 +45,8 @@ pub enum Reply {
     ProducerClosed(ProducerId),
     /// A cancellation has detached the consumer.
     ConsumerClosed(ConsumerId),
+    /// The result of cancelling an entry.
+    Cancellation(Cancellation),
     /// The request completed.
     Done,
     /// The end of a topic and a subscription's position. Unknown values are `None`.
@@ -130,6 +132,20 @@ pub struct LastPosition {
     pub last_deliverable: Option<(Position, u32)>,
     /// The subscription has acked everything up to this entry.
     pub mark_delete: Option<Position>,
+}
+
+/// The result of cancelling a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cancellation {
+    /// It was waiting, and is not delivered.
+    Cancelled,
+    /// It had been dispatched to a consumer, which may have received it. If it is only prefetched, a
+    /// consumer of the library skips it. It is not redelivered in either case.
+    MayHaveStarted,
+    /// It is not in the backlog: it was acknowledged, cancelled or removed, is becoming a dead letter,
+    /// or never existed.
+    NotFound,
 }
 
 /// A producer that was attached.

@@ -37,6 +37,9 @@ pub enum SubscriptionOp {
     Skip(SkipTo),
     /// Like [`SubscriptionOp::Skip`], but counts the messages as expired.
     Expire(SkipTo),
+    /// Acks one entry, and keeps a consumer of the library from receiving it if it is prefetched.
+    /// Replies once that is as durable as the topic.
+    Cancel(Position),
     /// Finds the last entry that a skip would ack, without changing anything.
     PlanSkip {
         /// The end of the skip.
@@ -91,6 +94,7 @@ impl SubscriptionOp {
             Self::Ack(acks) => Handling::immediate(Needs::NoLeases)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Acks(&acks.entries)),
+            Self::Cancel(_) => Handling::ordered(Needs::NoLeases).behind(Fence::Data),
             Self::FlushAcks => reads,
             Self::LastPosition => reads
                 .behind(Fence::Data)

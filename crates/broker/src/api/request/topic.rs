@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pelton_storage::Position;
 
 use super::{Handling, Lookup, Needs, SeekTo};
-use crate::api::{DeduplicationLimits, Policy, Settings};
+use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -24,6 +24,8 @@ pub enum TopicOp {
     },
     /// Sets and overrides [`Settings::deduplication_limits`].
     SetDeduplicationLimits(Option<DeduplicationLimits>),
+    /// Sets [`Settings::id_window`].
+    SetIdWindow(IdWindow),
     /// Replaces the settings, except for the [overridden](crate::FoundTopic::overridden) fields of the policy.
     ApplySettings {
         /// The new values.
@@ -70,6 +72,7 @@ impl TopicOp {
             Self::SetPolicy(_)
             | Self::ReplacePolicy { .. }
             | Self::SetDeduplicationLimits(_)
+            | Self::SetIdWindow(_)
             | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
             Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),

@@ -304,6 +304,10 @@ impl Subscription {
         if self.info.is_stored() && !self.is_seeking() {
             self.cursor
                 .write_journal(self.info.topic.slot, self.info.key, &mut cx.log);
+            if self.probation.is_some() {
+                // The ack may end the trial of a suspect.
+                self.schedule(cx);
+            }
         }
         self.cursor.clear_journal();
         self.update_charged_tracking(cx);
@@ -322,22 +326,30 @@ impl Subscription {
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
         self.stop_before(ordinals.clone(), cx);
-        self.exclude_from_stats(ordinals.clone(), cx);
-        self.ack(ordinals, cx);
+        let held = self.exclude_from_stats(ordinals.clone(), cx);
+        self.ack(ordinals.clone(), cx);
+        if !matches!(cause, Removal::DeadLettered | Removal::Rejected) {
+            let undelivered = self.stats.acked() - before - held;
+            self.missed.add_at(ordinals, undelivered, self.floor());
+        }
         self.stats.reclassify_acks(before, cause, cx.now.wall_ms);
         self.schedule(cx);
     }
 
     /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
-    /// counts.
-    fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+    /// counts. Returns the messages that consumers hold of them.
+    fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) -> u64 {
+        let mut held = 0;
         self.samples.remove(&ordinals);
         while let Some(ordinal) = self.cursor.first_active(ordinals.clone()) {
             if let State::Held(port) = self.cursor.state(ordinal) {
-                cx.consumers[port].count_discarded(self.cursor.window().messages(ordinal));
+                let messages = self.cursor.window().messages(ordinal);
+                cx.consumers[port].count_discarded(messages);
+                held += u64::from(messages);
             }
             ordinals.start = ordinal + 1;
         }
+        held
     }
 
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
@@ -370,7 +382,8 @@ impl Subscription {
             rest.start = end;
         }
         self.warn_overtaken(missed, cx);
-        self.cursor.forget(ordinals);
+        self.cursor.forget(ordinals.clone());
+        self.missed.add_at(ordinals, missed, self.floor());
         self.update_charged_tracking(cx);
         self.wake_unblocked(cx);
         self.arm_timer(cx);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use pelton_flow::{Bytes, Messages};
-use pelton_storage::{AckDelta, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
+use pelton_storage::{AckDelta, Attempts, CursorState, Log, Position, SubKey, Ticket, TopicSlot};
 
 use self::backlog::Backlog;
 use self::window::{State, Window};
@@ -386,6 +386,21 @@ impl Cursor {
         self.journal.starts_after = Start::durable_predecessor(log, slot, start);
         if let Some(state) = log.cursor(slot, key) {
             self.restore(&state, slot, log);
+        }
+    }
+
+    /// Writes the attempts at an entry to the log, so that a flush of the acks covers them.
+    pub(crate) fn write_attempts(
+        &mut self,
+        ordinal: u64,
+        attempts: &Attempts,
+        slot: TopicSlot,
+        key: SubKey,
+        log: &mut Log,
+    ) {
+        if let Some(position) = log.position(slot, ordinal) {
+            self.journal.ticket =
+                Some(log.ack_record(slot, key, AckDelta::Attempts(position, attempts)));
         }
     }
 

@@ -1,10 +1,11 @@
-//! Requests that ack or count the oldest entries of a backlog.
+//! Requests that ack or count entries of a backlog without a consumer.
 
+use pelton_flow::Cancelled;
 use pelton_storage::{Durability, Log, Position, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
-use crate::api::{BacklogCount, Reply, RequestError, SkipPlan, SkipTo};
+use crate::api::{BacklogCount, Cancellation, Reply, RequestError, SkipPlan, SkipTo};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::observe::stats::Removal;
@@ -96,6 +97,36 @@ impl Subscription {
         }
         count.has_more = at < end;
         Reply::BacklogCount(Box::new(count))
+    }
+
+    /// Acks one entry, with the other chunks of its message if those are known.
+    pub(crate) fn cancel(
+        &mut self,
+        position: Position,
+        cx: &mut Ctx,
+    ) -> Result<Cancellation, RequestError> {
+        self.check_skippable(cx)?;
+        let Some(ordinal) = cx.log.ordinal(self.slot(), position) else {
+            return Ok(Cancellation::NotFound);
+        };
+        let result = match self.cursor.state(ordinal) {
+            State::Acked | State::DeadLettering => return Ok(Cancellation::NotFound),
+            State::Held(port) => {
+                let account = cx.consumers[port].account();
+                if account.accepts_leases() {
+                    let delivered = account.delivered();
+                    account.notices().cancel(Cancelled { ordinal, delivered });
+                }
+                Cancellation::MayHaveStarted
+            }
+            _ => Cancellation::Cancelled,
+        };
+        let chunks = self.chunks.entries_with(ordinal);
+        for &entry in chunks.as_deref().unwrap_or(&[ordinal]) {
+            self.ack(entry..entry + 1, cx);
+        }
+        self.schedule(cx);
+        Ok(result)
     }
 
     /// Acks or expires the oldest entries, whether or not a consumer holds them.

@@ -6,6 +6,7 @@
 
 pub(super) mod backpressure;
 pub(super) mod chunks;
+pub(super) mod drained;
 pub(super) mod fetch;
 pub(super) mod key_shared;
 pub(super) mod lease;
@@ -28,6 +29,7 @@ use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::Cursor;
 use crate::subscription::cursor::window::State;
+use crate::subscription::redelivery::probation::Clearance;
 use crate::subscription::redelivery::timing::{Timing, Undeliverable};
 
 /// The most undeliverable entries that one pass examines. The next turn continues.
@@ -176,6 +178,10 @@ impl Subscription {
         if self.info.topic.durability == Durability::NonPersistent {
             return self.dispatch_non_persistent(pass, cx);
         }
+        if self.is_lossy() || self.probation.is_some() {
+            self.prepare_lossy_pass(pass, cx);
+            self.update_probation(cx);
+        }
         let entries_max = pass.entries_left;
         match self.selector {
             Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
@@ -186,6 +192,9 @@ impl Subscription {
             self.release_delayed(cx);
         }
         self.check_tracking(cx);
+        if !self.questions.is_empty() {
+            self.answer_if_drained(cx);
+        }
     }
 
     /// Charges a delivery to the consumer's permits, and `capped` of its messages to the unacked
@@ -351,11 +360,23 @@ impl Subscription {
             wanted = self.due_run(ordinal, wanted.min(permits.max(1).cast_unsigned()), cx);
         }
         let most = u32::try_from(wanted).unwrap_or(u32::MAX);
-        let Some((block, first_slot, found)) = cx.log.run(self.slot(), ordinal, most) else {
+        let Some((block, first_slot, mut found)) = cx.log.run(self.slot(), ordinal, most) else {
             return self.on_cache_miss(candidate, &mut cx.log, cx.now.mono_ns);
         };
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
+        }
+        let is_special = !self.redeliveries.is_empty()
+            || !self.missed.is_empty()
+            || self.is_lossy()
+            || self.probation.is_some();
+        let mut is_on_probation = false;
+        if is_special {
+            match self.check_history(ordinal, Chunk::at(&block, first_slot), pass, cx) {
+                Ok(Some(most)) => (found, is_on_probation) = (found.min(most), true),
+                Ok(None) => {}
+                Err(outcome) => return outcome,
+            }
         }
         let mut chunk = None;
         if !block.properties(first_slot).is_empty() {
@@ -397,7 +418,18 @@ impl Subscription {
         pass.entries_left -= entries;
         pass.bytes_left = pass.bytes_left.saturating_sub(taken.bytes);
 
+        let (consumer, mut missed) = (consumer.id(), 0);
+        if is_special {
+            missed = self.after_special_run(
+                ordinal..ordinal + entries,
+                (taken.messages, taken.bytes),
+                port,
+                is_on_probation,
+                cx,
+            );
+        }
         let run = Run {
+            missed,
             block,
             first_slot,
             first_ordinal: ordinal,
@@ -406,7 +438,7 @@ impl Subscription {
             redeliveries: taken.redeliveries,
             still: taken.still,
         };
-        let consumer = consumer.id();
+
         cx.effects.push_back(Effect::HandOver { consumer, run });
         if self.is_timed {
             let delivered = ordinal..ordinal + entries;
@@ -414,6 +446,56 @@ impl Subscription {
                 .check_delays(delivered, &self.info, &self.members, &self.policy, cx);
         }
         OfferOutcome::Delivered(entries)
+    }
+
+    /// Applies what earlier runs of the engine have stored about an entry. Returns the length of its run
+    /// if probation limits that, and an error if it cannot be delivered now.
+    #[inline(never)]
+    fn check_history(
+        &mut self,
+        ordinal: u64,
+        chunk: Option<Chunk>,
+        pass: &mut Pass,
+        cx: &mut Ctx,
+    ) -> Result<Option<u32>, OfferOutcome> {
+        if self.resume_delay(ordinal, cx) {
+            pass.examine();
+            return Err(OfferOutcome::Parked);
+        }
+        // The application sees nothing of a message before its last chunk.
+        if chunk.is_some_and(|it| it.id + 1 < it.count.get()) {
+            return Ok(self.probation.is_some().then_some(1));
+        }
+        match self.clear_for_delivery(ordinal, cx) {
+            Clearance::Free => Ok(None),
+            Clearance::Recorded(entries) => Ok(Some(entries)),
+            Clearance::Wait => Err(OfferOutcome::Pending),
+            Clearance::Dead(reason) => {
+                self.dead_letter(ordinal, reason, cx);
+                Err(OfferOutcome::Parked)
+            }
+        }
+    }
+
+    /// Follows the delivery of a run. Returns the missed messages that it has to report.
+    #[inline(never)]
+    fn after_special_run(
+        &mut self,
+        run: Range<u64>,
+        (messages, bytes): (u32, u64),
+        port: Port,
+        is_on_probation: bool,
+        cx: &mut Ctx,
+    ) -> u64 {
+        let prefetch_max = self.prefetch_bytes_max(&cx.log);
+        let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));
+        self.redeliveries
+            .on_delivered(run, consumer.account().delivered() - u64::from(messages));
+        consumer.count_missed(missed);
+        if consumer.count_prefetched(bytes) >= prefetch_max || is_on_probation {
+            cx.effects.extend(consumer.await_demand());
+        }
+        missed
     }
 
     /// Admits whole entries while the budget lasts, and marks them held. The entries of a run share
@@ -485,6 +567,7 @@ impl Subscription {
         run.still.is_none()
             && self.cursor.partial(ordinal).is_none()
             && self.reported_count(ordinal) == run.redeliveries
+            && !self.redeliveries.has_restored_delay(ordinal)
     }
 
     #[inline]

@@ -109,8 +109,10 @@ impl Subscription {
                 count,
                 messages,
                 redeliveries: 0,
+                missed: self.missed.take_before(u64::MAX),
                 still: None,
             };
+            consumer.count_missed(run.missed);
             let consumer = consumer.id();
             cx.effects.push_back(Effect::HandOver { consumer, run });
         }
@@ -121,6 +123,7 @@ impl Subscription {
 
     pub(crate) fn count_dropped(&mut self, messages: u32) {
         self.stats.count_removed(Removal::Dropped, messages.into());
+        self.missed.add(messages.into());
     }
 
     fn drop_next(&mut self, messages: Option<u32>) {

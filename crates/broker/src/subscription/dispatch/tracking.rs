@@ -144,7 +144,8 @@ impl Subscription {
             }
             _ => 0,
         };
-        self.cursor.partial_entries() + self.redeliveries.len() + keyed
+        // The history of an entry is larger than the other details, and the log may have a copy.
+        self.cursor.partial_entries() + 2 * self.redeliveries.len() + keyed
     }
 
     /// Estimates the memory of all state for single entries: the charge, and what is outside the limit.

@@ -99,6 +99,7 @@ impl Subscription {
         );
         reasons.extend(rate_limits);
         reasons.extend(self.failover_wait(cx));
+        reasons.extend(self.probation_reason(cx));
         let unreadable = self.reads.unreadable().first();
         reasons.extend(unreadable.and_then(|&ordinal| read_failed(ordinal, self.slot(), cx)));
         reasons.extend(self.next_entry_reason(cx));

@@ -73,7 +73,10 @@ impl Samples {
     fn reserve(&mut self) {
         let all = &mut self.0;
         if all.len() < SAMPLES_MAX {
-            return all.reserve_exact(SAMPLES_MAX - all.len());
+            // With many topics, most subscriptions never get a second sample. Any other takes all the room
+            // at once, so that a later burst allocates nothing.
+            let capacity = if all.capacity() == 0 { 1 } else { SAMPLES_MAX };
+            return all.reserve_exact(capacity - all.len());
         }
         let pairs = all.windows(2).zip(0..);
         let sums = pairs.map(|(pair, at)| (pair[0].samples.saturating_add(pair[1].samples), at));

@@ -73,6 +73,14 @@ impl Subscription {
             waiting => self.unlist(&cx.log, ordinal, waiting),
         }
         self.cursor.set_state(ordinal, State::DeadLettering);
+        if reason == DeadReason::Deadline {
+            let messages = self
+                .cursor
+                .unacked_in(ordinal, self.slot(), &cx.log)
+                .unwrap_or(1);
+            self.missed
+                .add_at(ordinal..ordinal + 1, messages.into(), self.floor());
+        }
         let entry = DeadEntry {
             sub: self.info.id,
             ordinal,

@@ -4,160 +4,28 @@ pub(super) mod dead_letter;
 pub(super) mod delayed;
 pub(super) mod delayed_index;
 pub(super) mod expiry;
+pub(super) mod history;
+pub(super) mod probation;
 pub(super) mod replay;
+mod stored;
+mod timeout;
 pub(super) mod timing;
-
-use std::collections::BTreeMap;
 
 use pelton_metrics::Counter;
 use pelton_storage::Log;
 
 use self::timing::Timing;
-use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
+
 use crate::context::Ctx;
 use crate::dead_letter::DeadReason;
 use crate::ids::Port;
 use crate::keys::KeyOrder;
-use crate::scheduler::DueQueue;
+
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 
-/// Why an entry returns from its consumer unacked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Return {
-    /// Redelivered after `delay_ns`, or else the policy's backoff. Raises the redelivery count.
-    Nacked { delay_ns: Option<u64> },
-    /// Returned as if it had not been delivered.
-    Released,
-    /// Dead-lettered immediately.
-    Rejected,
-    /// The consumer closed.
-    Ended,
-    /// The subscription was rewound. Never causes a dead letter.
-    Rewound,
-}
-
-/// The history of entries that were returned. An entry with a timer always has a history.
-#[derive(Debug, Default)]
-pub(crate) struct Redeliveries {
-    entries: BTreeMap<u64, Redelivery>,
-    /// Entries in [`State::RedeliveryDelay`].
-    timers: DueQueue,
-    /// When `timers` last became non-empty.
-    since_ns: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Redelivery {
-    /// Nacks so far: the count that consumers see.
-    count: u32,
-    /// Returns for any reason, counted only while the policy limits them.
-    deliveries: u32,
-    due_ns: u64,
-}
-
-impl Redeliveries {
-    #[inline]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
-    /// Returns the number of entries that have a history.
-    pub(crate) fn len(&self) -> u64 {
-        self.entries.len() as u64
-    }
-
-    pub(crate) fn next_due_ns(&self) -> Option<u64> {
-        self.timers.next_due()
-    }
-
-    pub(crate) fn delayed_entries(&self) -> u64 {
-        self.timers.len()
-    }
-
-    fn count(&self, ordinal: u64) -> u32 {
-        self.entries.get(&ordinal).map_or(0, |it| it.count)
-    }
-
-    #[inline(always)]
-    pub(crate) fn forget(&mut self, ordinal: u64) {
-        if !self.is_empty() {
-            self.entries.remove(&ordinal);
-        }
-    }
-
-    /// Gives a chunk without a timer the history of the first chunk of its message.
-    pub(crate) fn inherit(&mut self, ordinal: u64, first: u64) {
-        if let Some(&history) = self.entries.get(&first) {
-            self.entries.insert(ordinal, history);
-        }
-    }
-
-    /// Counts a nack and starts its delay. Returns false if there is no delay.
-    fn nack(
-        &mut self,
-        ordinal: u64,
-        delay_ns: Option<u64>,
-        backoff: &Backoff,
-        now_ns: u64,
-    ) -> bool {
-        let redelivery = self.entries.entry(ordinal).or_default();
-        redelivery.count = redelivery.count.saturating_add(1);
-        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(redelivery.count));
-        if delay_ns == 0 {
-            return false;
-        }
-        if self.timers.len() == 0 {
-            self.since_ns = now_ns;
-        }
-        redelivery.due_ns = now_ns.saturating_add(delay_ns);
-        self.timers.arm(redelivery.due_ns, ordinal);
-        true
-    }
-
-    /// Counts a finished delivery and returns the dead-letter limit that it reached, if any.
-    fn check_limits(
-        &mut self,
-        ordinal: u64,
-        why: Return,
-        policy: &DeadLetter,
-    ) -> Option<DeadReason> {
-        let max = policy.max_redeliver_count;
-        if matches!(why, Return::Nacked { .. }) && max > 0 && self.count(ordinal) >= max {
-            return Some(DeadReason::MaxRedeliveries);
-        }
-        if policy.max_deliveries == 0 || why == Return::Rewound {
-            return None;
-        }
-        let redelivery = self.entries.entry(ordinal).or_default();
-        redelivery.deliveries = redelivery.deliveries.saturating_add(1);
-        (redelivery.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
-    }
-
-    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
-        let why = Why::RedeliveryDelay {
-            entries: self.timers.len(),
-            next_due_unix_ms: now.wall_ms_at(self.next_due_ns()?),
-        };
-        Some(now.reason(sent_ns.max(self.since_ns), why))
-    }
-
-    /// Starts the timer of a chunk for the delay that it has inherited.
-    fn arm_inherited(&mut self, ordinal: u64) {
-        self.timers.arm(self.entries[&ordinal].due_ns, ordinal);
-    }
-
-    fn disarm(&mut self, ordinal: u64) {
-        if let Some(redelivery) = self.entries.get(&ordinal) {
-            self.timers.disarm(redelivery.due_ns, ordinal);
-        }
-    }
-
-    fn pop_due(&mut self, until_ns: u64) -> Option<u64> {
-        self.timers.pop_due(until_ns)
-    }
-}
+pub(crate) use history::{Redeliveries, Return};
 
 impl Subscription {
     /// A subscription that rewinds always reports 0.
@@ -166,7 +34,7 @@ impl Subscription {
         if self.redeliveries.is_empty() || !self.members.reorders().nacks {
             return 0;
         }
-        self.redeliveries.count(ordinal)
+        self.redeliveries.attempts(ordinal).nacks
     }
 
     /// Takes an entry back, with the other chunks of its message. Ignored unless the consumer at `port` holds it.
@@ -222,6 +90,42 @@ impl Subscription {
         self.take_back_from(0, port, why, cx);
     }
 
+    /// Takes back the entries of a closing consumer. Those that it had only prefetched were not attempted,
+    /// so a few restarts must not turn them into dead letters.
+    pub(in crate::subscription) fn take_back_at_close(&mut self, port: Port, cx: &mut Ctx) {
+        let consumer = &cx.consumers[port];
+        let received = consumer.received_at_close();
+        let mut in_hand = consumer
+            .unacked()
+            .saturating_sub(consumer.account().delivered() - received);
+        let mut next = 0;
+        while let Some(ordinal) = self.next_held(port, next, cx) {
+            next = ordinal + 1;
+            // Entries without a history arrive in order, so the application has the oldest of them.
+            let why = if self
+                .redeliveries
+                .delivery(ordinal)
+                .map_or(in_hand > 0, |it| it <= received)
+            {
+                in_hand = in_hand.saturating_sub(self.cursor.window().messages(ordinal).into());
+                Return::Ended
+            } else {
+                Return::Unreceived
+            };
+            self.take_back(port, ordinal, why, cx);
+        }
+    }
+
+    /// Returns the first entry from the ordinal `from` on that the consumer at `port` holds.
+    fn next_held(&self, port: Port, from: u64, cx: &Ctx) -> Option<u64> {
+        let find = || {
+            self.cursor
+                .window()
+                .find(from..u64::MAX, |it| it == State::Held(port))
+        };
+        (cx.consumers[port].unacked() > 0).then(find)?
+    }
+
     fn take_back_from(&mut self, mut next: u64, port: Option<Port>, why: Return, cx: &mut Ctx) {
         while port.is_none_or(|port| cx.consumers[port].unacked() > 0)
             && let Some(ordinal) = self.cursor.first_active(next..u64::MAX)
@@ -246,6 +150,7 @@ impl Subscription {
         let messages = self.cursor.window().messages(ordinal);
         self.release_held(port, ordinal, messages.into(), cx);
         self.leasing.on_returned(ordinal);
+        self.redeliveries.on_returned(ordinal);
         self.stats.count_returned(messages);
         cx.consumers[port].count_returned(messages);
         if self.chunks.message_of(ordinal).is_some() {
@@ -264,19 +169,20 @@ impl Subscription {
             _ => None,
         };
         if let Some(reason) = dead {
+            self.store_attempts(ordinal, cx);
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }
         cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
             Return::Released => Counter::AgainReleased,
-            Return::Ended => Counter::AgainEnded,
+            Return::Ended | Return::Unreceived => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        let (own, now_ns) = (cx.consumers[port].backoff(), cx.now.mono_ns);
+        let own = cx.consumers[port].backoff();
         let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
         if let Return::Nacked { delay_ns } = why
-            && self.redeliveries.nack(ordinal, delay_ns, backoff, now_ns)
+            && self.redeliveries.nack(ordinal, delay_ns, backoff, cx.now)
         {
             self.cursor.set_state(ordinal, State::RedeliveryDelay);
             self.update_key(&cx.log, ordinal, KeyOrder::insert_delayed);
@@ -286,15 +192,16 @@ impl Subscription {
             self.warnings
                 .watch_redelivery(ordinal, messages, &self.info, cx);
         }
+        self.store_attempts(ordinal, cx);
         if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);
         }
     }
 
-    /// Makes a chunk wait for the redelivery delay that it has inherited.
+    /// Makes an entry wait for the delay in its history, which it has from another chunk or from the log.
     pub(in crate::subscription) fn join_redelivery_delay(&mut self, ordinal: u64, log: &Log) {
         self.unlist(log, ordinal, self.cursor.state(ordinal));
-        self.redeliveries.arm_inherited(ordinal);
+        self.redeliveries.arm(ordinal);
         self.cursor.set_state(ordinal, State::RedeliveryDelay);
         self.update_key(log, ordinal, KeyOrder::insert_delayed);
     }
@@ -345,22 +252,5 @@ impl Subscription {
     /// Counts the entries in [`State::Replay`], including parked ones.
     pub(in crate::subscription) fn replay_entries(&self) -> u64 {
         self.replay.entries() + self.chunks.parked() + self.reads.unreadable().len() as u64
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_explicit_delay_overrides_the_backoff_and_still_counts() {
-        let mut state = Redeliveries::default();
-        let backoff = Backoff {
-            initial_ms: 1,
-            ..Backoff::default()
-        };
-        assert!(!state.nack(7, Some(0), &backoff, 0));
-        assert!(state.nack(7, None, &backoff, 5));
-        assert_eq!((state.count(7), state.next_due_ns()), (2, Some(2_000_005)));
     }
 }

@@ -141,6 +141,8 @@ impl Opening {
 
     pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> broker::Subscribe {
         broker::Subscribe {
+            keep_newest: None,
+            is_embedded: false,
             topic,
             subscription: self.claim.name().to_owned(),
             kind: self.kind,

@@ -121,6 +121,7 @@ fn of_entry<'a>(
             invalid: None,
         },
         extras: PublishExtras {
+            id: None,
             deliver_at_ms: metadata.deliver_at_time.unwrap_or(0).max(0).cast_unsigned(),
             chunk,
             numbered: Some(Numbered::new(send.sequence_id, last.max(send.sequence_id))),

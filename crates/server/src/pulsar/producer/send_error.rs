@@ -109,6 +109,10 @@ pub(super) fn describe(state: ReceiptState) -> Option<(ServerError, &'static str
                 "the message is too large, or the batch has over 100,000 messages",
             ),
             Refusal::Malformed => (NotAllowed, "the message is malformed"),
+            Refusal::IdMemoryFull | Refusal::IdUnsupported => (
+                NotAllowed,
+                "the topic cannot remember the id of the message",
+            ),
             Refusal::PartlyDuplicate => (NotAllowed, "a part of the batch is a duplicate"),
             Refusal::DelayTooLong => (
                 NotAllowed,

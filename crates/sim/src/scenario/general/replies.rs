@@ -83,7 +83,10 @@ impl World {
                     why == Some(BacklogPolicy::ProducerException)
                 }
                 Outcome::Refused(_) => false,
-                Outcome::Stored(_) | Outcome::Unstored | Outcome::Duplicate => true,
+                Outcome::Stored(_)
+                | Outcome::Unstored
+                | Outcome::Duplicate
+                | Outcome::DuplicateOf(_) => true,
             };
             ensure("receipts", refused, || {
                 format!("{receipts:?} without a reason")
@@ -108,9 +111,11 @@ impl World {
                     ensure("receipts", !stored, || format!("{receipts:?} is stored"))?;
                     life.entries[index].fate = PublishState::Unstored;
                 }
-                Outcome::Duplicate => ensure("deduplication", false, || {
-                    format!("{receipts:?} of {:?}", life.entries[index])
-                })?,
+                Outcome::Duplicate | Outcome::DuplicateOf(_) => {
+                    ensure("deduplication", false, || {
+                        format!("{receipts:?} of {:?}", life.entries[index])
+                    })?
+                }
                 Outcome::Unknown => life.entries[index].fate = PublishState::Unknown,
                 Outcome::Refused(_) => {
                     // Only the most recent publish can be rejected.

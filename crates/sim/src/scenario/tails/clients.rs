@@ -90,6 +90,7 @@ impl Consumer {
                     entries: entries.collect(),
                     messages: run.messages,
                     redeliveries: 0,
+
                     still: None,
                 });
             }

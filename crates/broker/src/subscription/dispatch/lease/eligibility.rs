@@ -62,6 +62,11 @@ impl Subscription {
             drains,
             chunks,
             leasing,
+            probation,
+            missed,
+            questions,
+            // See `lags`.
+            keep_newest: _,
             // These become the starting points and the terms of the leases.
             policy: _,
             cursor: _,
@@ -85,14 +90,19 @@ impl Subscription {
             properties: _,
         } = self;
         let ports = members.ports();
-        let mut is_in_order = !self.is_seeking()
+        let mut is_in_order = !self.is_seeking() && probation.is_none()
+// Only a pass can report or answer these.
+&& missed.is_empty() && questions.is_empty()
             && compacted.is_none()
             // Otherwise the delayed entries are delivered first.
             && (delayed.entries() == 0 || self.honors_delays());
-        let mut has_room = !backpressure.blocked() && !rate.waits_for_tokens();
+        let mut has_room =
+            !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
         let mut has_replay = replay.first().is_some();
         let lessees = match selector {
-            _ if !info.durable || ports.is_empty() => return Err(ReceiveFallback::Consumer),
+            _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {
+                return Err(ReceiveFallback::Consumer);
+            }
             Selector::Exclusive(_) => Lessees::collect(ports.iter().copied())?,
             Selector::Failover(election) => {
                 is_in_order &= election.may_start().is_some()
@@ -118,7 +128,7 @@ impl Subscription {
             }
         };
         let consumers = || lessees.ports().iter().map(|&port| &cx.consumers[port]);
-        if !consumers().all(|it| it.accepts_leases()) {
+        if lessees.len == 0 || !consumers().all(|it| it.accepts_leases()) {
             Err(ReceiveFallback::Consumer)
         } else if !is_in_order || has_replay {
             Err(ReceiveFallback::Order)

@@ -142,7 +142,8 @@ impl Subscription {
         matches!(self.selector, Selector::Shared(_)) && ports.len().max(self.ports().len()) > 1
     }
 
-    fn first_waiting(&self) -> u64 {
+    /// Returns the first ordinal that is unread or due for redelivery.
+    pub(in crate::subscription) fn first_waiting(&self) -> u64 {
         let first_replay = self.replay.first().map_or(u64::MAX, |(first, _)| first);
         self.cursor.first_unread().min(first_replay)
     }

@@ -1,0 +1,132 @@
+//! The progress of a consumer's application, as opposed to what the consumer has prefetched.
+
+use super::Consumer;
+use crate::api::Effect;
+
+/// The receives of a consumer with an ack timeout, which reports each of them.
+#[derive(Debug, Default)]
+pub(super) struct Receives {
+    timeout_ns: u64,
+    /// The number and the time of the last delivery that the application has received.
+    last: u64,
+    last_ns: u64,
+    /// Whether the consumer has lost its keys or its place in an election because it hangs.
+    is_suspended: bool,
+}
+
+impl Receives {
+    pub(super) fn new(timeout_ms: u32) -> Option<Box<Receives>> {
+        let timeout_ns = u64::from(timeout_ms) * 1_000_000;
+        (timeout_ms > 0).then(|| {
+            Box::new(Receives {
+                timeout_ns,
+                ..Receives::default()
+            })
+        })
+    }
+}
+
+impl Consumer {
+    /// Starts the counts again, after a seek.
+    pub(super) fn reset_demand(&mut self) {
+        (self.awaits_demand, self.missed) = (false, 0);
+        if let Some(receives) = &mut self.receives {
+            receives.last = 0;
+        }
+    }
+
+    /// Stops deliveries until the application has received the earlier ones and wants another. Only the
+    /// library's handles can report that, so other consumers go on.
+    pub(crate) fn await_demand(&mut self) -> Option<Effect> {
+        (self.accepts_leases() && !self.awaits_demand).then(|| {
+            (self.awaits_demand, self.open) = (true, false);
+            self.account
+                .notices()
+                .await_demand(self.account.delivered());
+            Effect::Wake { consumer: self.id }
+        })
+    }
+
+    /// Ends [`Consumer::await_demand`] if the application has asked. Returns whether it did.
+    #[inline(always)]
+    pub(crate) fn take_demand(&mut self, is_paused: impl FnOnce() -> bool) -> bool {
+        let has_asked = self.awaits_demand && !self.account.notices().awaits_demand();
+        if has_asked {
+            (self.awaits_demand, self.prefetched_bytes) = (false, 0);
+            self.set_paused(is_paused());
+        }
+        has_asked
+    }
+
+    /// Adds to the bytes that were delivered since the application last asked, and returns them.
+    pub(crate) fn count_prefetched(&mut self, bytes: u64) -> u64 {
+        self.prefetched_bytes += bytes;
+        self.prefetched_bytes
+    }
+
+    /// Restores the high bits of a [`crate::DeliveryId::number`].
+    pub(crate) fn delivery_number(&self, low: u32) -> u64 {
+        let delivered = self.account.delivered();
+        delivered.saturating_sub((delivered as u32).wrapping_sub(low).into())
+    }
+
+    pub(crate) fn has_ack_timeout(&self) -> bool {
+        self.receives.is_some()
+    }
+
+    /// Records that the application has received a delivery. Returns when that times out, unless it is
+    /// stale or was reported before, as it can be during a move.
+    pub(crate) fn on_received(&mut self, number: u64, now_ns: u64) -> Option<u64> {
+        let stale = self.account.stale();
+        let receives = self
+            .receives
+            .as_mut()
+            .filter(|it| number > it.last.max(stale))?;
+        (receives.last, receives.last_ns) = (number, now_ns);
+        Some(now_ns + receives.timeout_ns)
+    }
+
+    /// Returns whether the application has stopped receiving, given that a delivery has timed out. One
+    /// that runs many jobs at once goes on receiving when a single job hangs.
+    pub(crate) fn seems_hung(&self, timed_out: u64, now_ns: u64) -> bool {
+        let is_idle =
+            |it: &Receives| it.last == timed_out || it.last_ns + it.timeout_ns / 2 <= now_ns;
+        self.receives.as_deref().is_some_and(is_idle)
+    }
+
+    /// Returns whether this changes anything.
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool) -> bool {
+        let receives = self.receives.as_mut();
+        receives
+            .is_some_and(|it| std::mem::replace(&mut it.is_suspended, is_suspended) != is_suspended)
+    }
+
+    pub(crate) fn count_missed(&mut self, messages: u64) {
+        self.missed += messages;
+    }
+
+    /// Returns how many messages a closing consumer has taken from its queue. Unless it is a handle of
+    /// the library, that is not known, and all count as received.
+    pub(crate) fn received_at_close(&self) -> u64 {
+        let (counts, delivered) = (
+            self.account.notices().final_counts(),
+            self.account.delivered(),
+        );
+        counts.map_or(delivered, |it| {
+            it.received.max(self.account.stale()).min(delivered)
+        })
+    }
+
+    /// Returns the missed messages that a closing consumer has not reported to its application. They
+    /// include those that were removed while they waited in its queue.
+    pub(crate) fn unreported_at_close(&self) -> u64 {
+        let Some(counts) = self.account.notices().final_counts() else {
+            return 0;
+        };
+        let queued = self.account.delivered() - self.received_at_close();
+        let removed = queued
+            .saturating_sub(self.unacked())
+            .min(self.discarded_messages());
+        self.missed.saturating_sub(counts.missed) + counts.unreported + removed
+    }
+}

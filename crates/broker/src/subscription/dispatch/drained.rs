@@ -1,0 +1,55 @@
+//! Tells a consumer with an empty queue whether more is on its way.
+//!
+//! A program that prefers one consumer to another needs this. The preferred queue also runs empty in
+//! the middle of a backlog, whenever the application is quicker than the next pass or read.
+
+use crate::api::{ConsumerId, Effect};
+use crate::context::Ctx;
+use crate::ids::Port;
+use crate::subscription::Subscription;
+use crate::subscription::table::Subscriptions;
+
+/// The consumers that wait for an answer, each with the messages that it had received.
+pub(crate) type Questions = Vec<(ConsumerId, u64)>;
+
+impl Subscriptions {
+    #[cold]
+    pub(crate) fn ask_if_drained(&mut self, id: ConsumerId, received: u64, cx: &mut Ctx) {
+        if let Some(consumer) = cx.consumers.current(id) {
+            let sub = &mut self[consumer.sub()];
+            sub.questions.push((id, received));
+            // The question may have overtaken the notice of a grant.
+            sub.check_demand(Port(id.slot), cx);
+            sub.wake_consumer(Port(id.slot), cx);
+        }
+    }
+}
+
+impl Subscription {
+    /// Follows a pass.
+    #[cold]
+    pub(super) fn answer_if_drained(&mut self, cx: &mut Ctx) {
+        let has_next_pass = self.is_scheduled()
+            || (self.reads.is_waiting()
+                && cx.log.reads(self.slot()).0 > 0
+                && !cx.log.has_read_failure(self.slot()))
+            || cx.scheduler.awaiting_commit.contains(&self.info.id);
+        self.questions.retain(|&(id, received)| {
+            let Some(consumer) = cx
+                .consumers
+                .current(id)
+                .filter(|it| it.account().delivered() == received)
+            else {
+                return false;
+            };
+            let may_get_more = has_next_pass
+                && consumer.is_eligible()
+                && self.selector.active().is_none_or(|it| it.0 == id.slot);
+            if !may_get_more {
+                consumer.account().notices().confirm_drained(received);
+                cx.effects.push_back(Effect::Wake { consumer: id });
+            }
+            may_get_more
+        });
+    }
+}

@@ -1,0 +1,308 @@
+//! The attempts at unacked entries, with their redelivery delays and ack timeouts.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use pelton_storage::{Attempts, Running};
+
+use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
+use crate::dead_letter::DeadReason;
+use crate::scheduler::DueQueue;
+
+/// Why an entry returns from its consumer unacked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Return {
+    /// Redelivered after `delay_ns`, or else the policy's backoff. Raises the redelivery count.
+    Nacked { delay_ns: Option<u64> },
+    /// Returned as if it had not been delivered.
+    Released,
+    /// Dead-lettered immediately.
+    Rejected,
+    /// The consumer closed.
+    Ended,
+    /// The consumer closed or hangs, and had only prefetched the entry. Never causes a dead letter.
+    Unreceived,
+    /// The subscription was rewound. Never causes a dead letter.
+    Rewound,
+}
+
+/// The history of entries that were returned. An entry with a timer always has a history.
+#[derive(Debug, Default)]
+pub(crate) struct Redeliveries {
+    entries: BTreeMap<u64, Redelivery>,
+    /// Entries that wait for their redelivery delay.
+    timers: DueQueue,
+    /// When `timers` last became non-empty.
+    since_ns: u64,
+    /// Held entries that have an ack timeout.
+    timeouts: DueQueue,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Redelivery {
+    attempts: Attempts,
+    /// The time of its entry in `timers` or `timeouts`.
+    due_ns: u64,
+    /// Its number among its consumer's deliveries. Until a timeout starts, this is a lower bound.
+    delivery: u64,
+    has_timeout: bool,
+    /// Whether the log has a record of its attempts, which must then be kept up to date.
+    is_stored: bool,
+    /// Whether its delay is from before a restart, and dispatch has not reached the entry since.
+    has_restored_delay: bool,
+}
+
+impl Redeliveries {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the number of entries that have a history.
+    pub(crate) fn len(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    pub(crate) fn next_due_ns(&self) -> Option<u64> {
+        self.timers.next_due()
+    }
+
+    pub(crate) fn delayed_entries(&self) -> u64 {
+        self.timers.len()
+    }
+
+    pub(super) fn attempts(&self, ordinal: u64) -> Attempts {
+        self.entries
+            .get(&ordinal)
+            .map(|it| it.attempts)
+            .unwrap_or_default()
+    }
+
+    #[inline(always)]
+    pub(crate) fn forget(&mut self, ordinal: u64) {
+        if !self.is_empty() {
+            self.remove(ordinal);
+        }
+    }
+
+    #[inline(never)]
+    fn remove(&mut self, ordinal: u64) {
+        if let Some(removed) = self.entries.remove(&ordinal).filter(|it| it.has_timeout) {
+            self.timeouts.disarm(removed.due_ns, ordinal);
+        }
+    }
+
+    /// Gives a chunk without a timer the counts and the delay of the first chunk of its message.
+    pub(crate) fn inherit(&mut self, ordinal: u64, first: u64) {
+        if let Some(&first) = self.entries.get(&first) {
+            let own = self.entries.entry(ordinal).or_default();
+            // Crashes count against the last chunk only, so that can be ahead.
+            own.attempts.nacks = own.attempts.nacks.max(first.attempts.nacks);
+            own.attempts.deliveries = own.attempts.deliveries.max(first.attempts.deliveries);
+            own.due_ns = first.due_ns;
+        }
+    }
+
+    /// Counts a nack and starts its delay. Returns false if there is no delay.
+    pub(super) fn nack(
+        &mut self,
+        ordinal: u64,
+        delay_ns: Option<u64>,
+        backoff: &Backoff,
+        now: Now,
+    ) -> bool {
+        let redelivery = self.entries.entry(ordinal).or_default();
+        let nacks = redelivery.attempts.nacks.saturating_add(1);
+        // The process has survived this attempt, so earlier crashes had another cause.
+        redelivery.attempts = Attempts {
+            nacks,
+            deliveries: redelivery.attempts.deliveries,
+            ..Attempts::default()
+        };
+        let delay_ns = delay_ns.unwrap_or_else(|| backoff.delay_ns(nacks));
+        if delay_ns == 0 {
+            return false;
+        }
+        redelivery.due_ns = now.mono_ns.saturating_add(delay_ns);
+        redelivery.attempts.due_ms = now.wall_ms_at(redelivery.due_ns);
+        if self.timers.len() == 0 {
+            self.since_ns = now.mono_ns;
+        }
+        self.arm(ordinal);
+        true
+    }
+
+    /// Counts a finished delivery and returns the dead-letter limit that it reached, if any.
+    pub(super) fn check_limits(
+        &mut self,
+        ordinal: u64,
+        why: Return,
+        policy: &DeadLetter,
+    ) -> Option<DeadReason> {
+        let max = policy.max_redeliver_count;
+        if matches!(why, Return::Nacked { .. }) && max > 0 && self.attempts(ordinal).nacks >= max {
+            return Some(DeadReason::MaxRedeliveries);
+        }
+        if policy.max_deliveries == 0 || matches!(why, Return::Rewound | Return::Unreceived) {
+            return None;
+        }
+        let attempts = &mut self.entries.entry(ordinal).or_default().attempts;
+        attempts.deliveries = attempts.deliveries.saturating_add(1);
+        (attempts.deliveries >= policy.max_deliveries).then_some(DeadReason::MaxDeliveries)
+    }
+
+    pub(crate) fn reason(&self, sent_ns: u64, now: Now) -> Option<Reason> {
+        let why = Why::RedeliveryDelay {
+            entries: self.timers.len(),
+            next_due_unix_ms: now.wall_ms_at(self.next_due_ns()?),
+        };
+        Some(now.reason(sent_ns.max(self.since_ns), why))
+    }
+
+    /// Starts the timer for the delay in an entry's history.
+    pub(super) fn arm(&mut self, ordinal: u64) {
+        self.timers.arm(self.entries[&ordinal].due_ns, ordinal);
+    }
+
+    pub(super) fn disarm(&mut self, ordinal: u64) {
+        if let Some(redelivery) = self.entries.get(&ordinal) {
+            self.timers.disarm(redelivery.due_ns, ordinal);
+        }
+    }
+
+    pub(super) fn pop_due(&mut self, until_ns: u64) -> Option<u64> {
+        self.timers.pop_due(until_ns)
+    }
+
+    /// Records that a run is given to a consumer after `delivered` other messages.
+    pub(crate) fn on_delivered(&mut self, run: Range<u64>, delivered: u64) {
+        for (ordinal, redelivery) in self.entries.range_mut(run.clone()) {
+            redelivery.delivery = delivered + 1 + (ordinal - run.start);
+        }
+    }
+
+    /// Returns the number of a held entry among its consumer's deliveries, if it has a history.
+    pub(super) fn delivery(&self, ordinal: u64) -> Option<u64> {
+        Some(self.entries.get(&ordinal)?.delivery)
+    }
+
+    /// Ends the attempt at an entry that its consumer no longer holds.
+    pub(super) fn on_returned(&mut self, ordinal: u64) {
+        if let Some(redelivery) = self.entries.get_mut(&ordinal) {
+            redelivery.attempts.running = Running::Unrecorded;
+            if std::mem::take(&mut redelivery.has_timeout) {
+                self.timeouts.disarm(redelivery.due_ns, ordinal);
+            }
+        }
+    }
+}
+
+/// Ack timeouts.
+impl Redeliveries {
+    pub(crate) fn next_timeout_ns(&self) -> Option<u64> {
+        self.timeouts.next_due()
+    }
+
+    /// Returns the number of the delivery whose timeout is running.
+    pub(super) fn timed_delivery(&self, ordinal: u64) -> Option<u64> {
+        Some(
+            self.entries
+                .get(&ordinal)
+                .filter(|it| it.has_timeout)?
+                .delivery,
+        )
+    }
+
+    /// Starts the timeout of a held entry, or moves it to a later time.
+    pub(super) fn set_timeout(&mut self, ordinal: u64, delivery: u64, mut due_ns: u64) {
+        let redelivery = self.entries.entry(ordinal).or_default();
+        if std::mem::replace(&mut redelivery.has_timeout, true) {
+            self.timeouts.disarm(redelivery.due_ns, ordinal);
+            due_ns = due_ns.max(redelivery.due_ns);
+        }
+        (redelivery.delivery, redelivery.due_ns) = (delivery, due_ns);
+        self.timeouts.arm(due_ns, ordinal);
+    }
+
+    pub(super) fn pop_timed_out(&mut self, now_ns: u64) -> Option<u64> {
+        self.timeouts.pop_due(now_ns)
+    }
+}
+
+/// The part of a history that survives a restart.
+impl Redeliveries {
+    pub(super) fn restore(&mut self, ordinal: u64, attempts: Attempts, now: Now) {
+        let left_ms = attempts.due_ms.saturating_sub(now.wall_ms);
+        let restored = Redelivery {
+            attempts,
+            due_ns: now
+                .mono_ns
+                .saturating_add(left_ms.saturating_mul(1_000_000)),
+            is_stored: true,
+            has_restored_delay: left_ms > 0,
+            ..Redelivery::default()
+        };
+        self.entries.insert(ordinal, restored);
+    }
+
+    pub(crate) fn has_restored_delay(&self, ordinal: u64) -> bool {
+        self.entries
+            .get(&ordinal)
+            .is_some_and(|it| it.has_restored_delay)
+    }
+
+    /// Returns once whether an entry still has to wait for a delay from before the restart.
+    pub(super) fn take_restored_delay(&mut self, ordinal: u64, now_ns: u64) -> bool {
+        let redelivery = self.entries.get_mut(&ordinal);
+        redelivery
+            .is_some_and(|it| std::mem::take(&mut it.has_restored_delay) && it.due_ns > now_ns)
+    }
+
+    pub(super) fn set_running(&mut self, ordinal: u64, running: Running) {
+        self.entries.entry(ordinal).or_default().attempts.running = running;
+    }
+
+    /// Returns the attempts at an entry if the log needs them: for a dead-letter policy, for a delay,
+    /// or to replace an earlier record.
+    pub(super) fn attempts_to_store(&mut self, ordinal: u64, has_policy: bool) -> Option<Attempts> {
+        let redelivery = self.entries.get_mut(&ordinal)?;
+        redelivery.is_stored |= has_policy || redelivery.attempts.due_ms != 0;
+        redelivery.is_stored.then_some(redelivery.attempts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_explicit_delay_overrides_the_backoff_and_still_counts() {
+        let mut state = Redeliveries::default();
+        let backoff = Backoff {
+            initial_ms: 1,
+            ..Backoff::default()
+        };
+        assert!(!state.nack(
+            7,
+            Some(0),
+            &backoff,
+            Now {
+                mono_ns: 0,
+                wall_ms: 0
+            }
+        ));
+        assert!(state.nack(
+            7,
+            None,
+            &backoff,
+            Now {
+                mono_ns: 5,
+                wall_ms: 0
+            }
+        ));
+        assert_eq!(
+            (state.attempts(7).nacks, state.next_due_ns()),
+            (2, Some(2_000_005))
+        );
+    }
+}

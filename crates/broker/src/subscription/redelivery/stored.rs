@@ -1,0 +1,74 @@
+//! Writes attempts to the log, and applies them after a restart.
+
+use pelton_storage::{CursorState, Running};
+
+use crate::context::Ctx;
+use crate::subscription::Subscription;
+use crate::subscription::cursor::window::State;
+
+impl Subscription {
+    /// Records the attempts at an entry if they matter after a restart. Like an ack, the record waits
+    /// for the next commit.
+    pub(super) fn store_attempts(&mut self, ordinal: u64, cx: &mut Ctx) {
+        let has_policy = self.policy.dead_letter.is_some();
+        if self.info.is_stored()
+            && !self.is_seeking()
+            && let Some(attempts) = self.redeliveries.attempts_to_store(ordinal, has_policy)
+            && cx.log.can_record_attempts()
+        {
+            self.cursor.write_attempts(
+                ordinal,
+                &attempts,
+                self.info.topic.slot,
+                self.info.key,
+                &mut cx.log,
+            );
+        }
+    }
+
+    /// Restores the attempts of the previous run, and counts its crash against those that were running.
+    pub(in crate::subscription) fn restore_attempts(
+        &mut self,
+        state: Option<&CursorState>,
+        cx: &mut Ctx,
+    ) {
+        let mut suspects = Vec::new();
+        for &(position, mut attempts) in state.into_iter().flat_map(|it| &it.attempts) {
+            let ordinal = cx.log.ordinal(self.slot(), position);
+            let Some(ordinal) = ordinal.filter(|&it| self.cursor.state(it) != State::Acked) else {
+                continue;
+            };
+            let running = std::mem::take(&mut attempts.running);
+            if cx.log.has_crashed() && running != Running::Unrecorded {
+                attempts.crashes = attempts.crashes.saturating_add(1);
+            }
+            if cx.log.has_crashed() && running == Running::Alone {
+                attempts.lone_crashes = attempts.lone_crashes.saturating_add(1);
+                attempts.nacks = attempts.nacks.saturating_add(1);
+                attempts.deliveries = attempts.deliveries.saturating_add(1);
+            }
+            self.redeliveries.restore(ordinal, attempts, cx.now);
+            if running != Running::Unrecorded {
+                self.store_attempts(ordinal, cx);
+            }
+            suspects.extend((attempts.crashes > 0).then_some(ordinal));
+        }
+        self.begin_probation(suspects, cx);
+    }
+
+    /// Makes an entry wait for the rest of a delay from before the restart. Returns whether it does.
+    ///
+    /// This is left until a pass reaches the entry, because a waiting entry needs its index record,
+    /// which may be on disk until then.
+    pub(in crate::subscription) fn resume_delay(&mut self, ordinal: u64, cx: &mut Ctx) -> bool {
+        let waits = self
+            .redeliveries
+            .take_restored_delay(ordinal, cx.now.mono_ns)
+            && self.members.reorders().nacks;
+        if waits {
+            self.join_redelivery_delay(ordinal, &cx.log);
+            self.arm_timer(cx);
+        }
+        waits
+    }
+}

@@ -1,0 +1,118 @@
+//! Ack timeouts.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::{Durability, SubscribeBuilder, Verdict};
+
+use crate::fixture::{Fixture, letters};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+fn timed(builder: SubscribeBuilder) -> SubscribeBuilder {
+    builder.ack_timeout(TIMEOUT)
+}
+
+#[test]
+fn the_work_of_a_hung_worker_goes_to_another_until_it_returns() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        for kind in [Shared, KeyShared, Failover] {
+            let mut f = Fixture::new(durability);
+            let mut hung = f.join(kind, |it| timed(it).name("hung"));
+            f.send("abc");
+            f.driver.run_for(3 * TIMEOUT);
+            let stale = f.next(&mut hung).unwrap();
+            assert_eq!(
+                stale.redelivery_count(),
+                0,
+                "time in the window does not count"
+            );
+            let mut other = f.join(kind, |it| timed(it).name("other"));
+            assert_eq!(f.read(&mut other), "");
+            f.driver.run_for(TIMEOUT);
+            f.send("defg");
+            let jobs = f.take(&mut other);
+            assert_eq!(letters(&jobs), "abcdefg", "{kind:?}");
+            assert_eq!([0, 1].map(|it| jobs[it].redelivery_count()), [1, 0]);
+            f.why();
+
+            stale.nack();
+            jobs.into_iter().for_each(|it| it.ack());
+            assert!(
+                f.next(&mut hung).is_none(),
+                "it skips what it had prefetched"
+            );
+            drop(other);
+            f.send("h");
+            assert_eq!(f.read(&mut hung), "h");
+        }
+    }
+}
+
+#[test]
+fn timeouts_make_a_dead_letter_and_a_late_ack_completes_a_job() {
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        let mut f = Fixture::new(Durability::Memory);
+        f.limit_attempts(2, 0);
+        let mut consumer = f.join(kind, timed);
+        f.send("ab");
+        let mut first = f.take(&mut consumer);
+        f.driver.run_for(TIMEOUT);
+        first.remove(1).ack();
+        f.settle();
+        assert_eq!(f.next(&mut consumer).unwrap().payload(), b"a");
+        first.remove(0).reject();
+        assert_eq!(f.dead_letters(), "");
+        f.driver.run_for(TIMEOUT);
+        assert_eq!(f.dead_letters(), "a");
+        f.seek(pelton::InitialPosition::Latest);
+        f.send("c");
+        assert_eq!(f.next(&mut consumer).unwrap().payload(), b"c");
+        f.driver.run_for(2 * TIMEOUT);
+        assert_eq!(f.next(&mut consumer).unwrap().redelivery_count(), 1);
+    }
+}
+
+#[test]
+fn an_extension_applies_to_one_delivery() {
+    let mut f = Fixture::new(Durability::Memory);
+    let mut consumer = f.join(Shared, timed);
+    f.send("ab");
+    let jobs = f.take(&mut consumer);
+    jobs[0].extend_ack_timeout(3 * TIMEOUT);
+    jobs[0].extend_ack_timeout(Duration::ZERO);
+    for expected in [b"b", b"a"] {
+        f.driver.run_for(2 * TIMEOUT);
+        let again = f.next(&mut consumer).unwrap();
+        assert_eq!(again.payload(), expected);
+        again.ack();
+    }
+}
+
+#[test]
+fn each_message_of_a_batch_gets_the_whole_time() {
+    let mut f = Fixture::new(Durability::Synced);
+    let mut consumer = f.join(Shared, timed);
+    f.send_batch("abcd");
+    for _ in 0..4 {
+        f.driver.run_for(TIMEOUT / 2);
+        consumer.try_recv_message().unwrap().unwrap().ack();
+        assert_eq!(f.stats().unacked_messages, f.stats().backlog_messages);
+    }
+    assert!(f.next(&mut consumer).is_none());
+}
+
+#[test]
+fn bad_timeouts_are_refused_with_the_cause() {
+    let mut f = Fixture::new(Durability::Memory);
+    let zero = f
+        .try_join(Shared, |it| it.ack_timeout(Duration::ZERO))
+        .unwrap_err();
+    assert!(zero.to_string().contains("ack_timeout is zero"), "{zero}");
+    let handler = timed(f.topic.subscribe("s")).begin_handler(|_| Verdict::Ack);
+    let handler = f.driver.run_until(handler).unwrap_err();
+    assert!(
+        handler.to_string().contains("a handler cannot"),
+        "{handler}"
+    );
+}

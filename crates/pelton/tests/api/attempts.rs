@@ -1,0 +1,200 @@
+//! Attempts across restarts, and jobs that crash the process.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::{Durability, OnDrop, Why};
+
+use crate::common::{eventually, small};
+use crate::fixture::{Fixture, letters};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+#[test]
+fn a_delay_and_its_count_survive_a_restart() {
+    for restart in [Fixture::after_shutdown, Fixture::after_power_cut] {
+        for (kind, others) in [(Shared, "ba"), (KeyShared, "b")] {
+            let mut f = Fixture::new(Durability::Synced);
+            let mut consumer = f.join(kind, |it| it);
+            f.send("aba");
+            f.next(&mut consumer).unwrap().nack_after(HOUR);
+            f.driver.run_until(consumer.begin_flush_acks()).unwrap();
+            let mut f = restart(restart(f));
+            let mut consumer = f.join(kind, |it| it);
+            f.driver.run_for(HOUR - Duration::from_secs(60));
+            assert_eq!(f.read(&mut consumer), others);
+            f.driver.run_for(Duration::from_secs(60));
+            let again = f.next(&mut consumer).unwrap();
+            assert_eq!((again.payload(), again.redelivery_count()), (&b"a"[..], 1));
+        }
+    }
+}
+
+#[test]
+fn delays_survive_checkpoints_packs_a_move_and_a_backup() {
+    let (dir, copy) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let engine = small(dir.path())
+        .shards(2)
+        .log_bytes(1 << 20)
+        .open()
+        .unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").kind(Shared).open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    for _ in 0..3_000 {
+        producer.send([0; 1_000]).unwrap();
+    }
+    (0..3_000).for_each(|_| consumer.recv().unwrap().nack_after(HOUR));
+    consumer.flush_acks().unwrap();
+    engine
+        .move_topic("t", 1 - topic.shard() as u32, "test")
+        .unwrap();
+    for _ in 0..200 {
+        producer.send([0; 20_000]).unwrap();
+        consumer.recv().unwrap().ack();
+    }
+    consumer.flush_acks().unwrap();
+    producer.send("new").unwrap().wait().unwrap();
+    engine.backup(copy.path().join("b")).unwrap();
+
+    let engine = small(&copy.path().join("b")).open().unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").kind(Shared).open().unwrap();
+    let first = consumer.recv().unwrap();
+    assert_eq!(first.payload(), b"new");
+    eventually(&engine, ("t", "s"), |it| it.backlog_messages == 3_001);
+}
+
+#[test]
+fn nacks_add_up_across_restarts_and_a_seek_erases_them() {
+    let mut f = Fixture::new(Durability::Synced);
+    f.limit_attempts(0, 2);
+    drop(f.join(Shared, |it| it));
+    f.send("a");
+    for (run, count) in [0, 1, 0, 1, 2].into_iter().enumerate() {
+        let mut consumer = f.join(Shared, |it| it);
+        let job = f.next(&mut consumer).unwrap();
+        assert_eq!(job.redelivery_count(), count);
+        job.nack();
+        f.settle();
+        if run == 1 {
+            f.seek(pelton::InitialPosition::Earliest);
+        }
+        f = f.after_shutdown();
+    }
+    assert_eq!(f.dead_letters(), "a");
+}
+
+/// Works on the jobs with two consumers, each taking `time`. Returns true at the job "x".
+fn crashes(
+    f: &mut Fixture,
+    kind: pelton::SubscriptionKind,
+    time: Duration,
+    done: &mut String,
+) -> bool {
+    let mut workers = [
+        f.join(kind, |it| it.name("1")),
+        f.join(kind, |it| it.name("2")),
+    ];
+    loop {
+        let jobs = Vec::from_iter(workers.iter_mut().filter_map(|it| f.next(it)));
+        f.driver.run_for(time);
+        if letters(&jobs).contains('x') {
+            return true;
+        }
+        if jobs.is_empty() && f.stats().backlog_messages == 0 {
+            return false;
+        }
+        *done += &letters(&jobs);
+        jobs.into_iter().for_each(|it| it.ack());
+    }
+}
+
+#[test]
+fn only_the_job_that_crashes_the_process_becomes_a_dead_letter() {
+    for (durability, kind, limits, seconds, expected) in [
+        (Durability::Synced, Shared, (2, 0), 0, 4),
+        (Durability::Written, KeyShared, (2, 0), 0, 4),
+        (Durability::Synced, Shared, (0, 2), 0, 5),
+        // The first time alone is too short for this job.
+        (Durability::Synced, Shared, (2, 0), 5, 5),
+    ] {
+        let mut f = Fixture::new(durability);
+        f.limit_attempts(limits.0, limits.1);
+        drop(f.join(kind, |it| it));
+        f.send("abcxdefghi");
+        let (mut f, mut done, mut count) = (f.after_shutdown(), String::new(), 0);
+        while crashes(&mut f, kind, Duration::from_secs(seconds), &mut done) {
+            (f, count) = (f.after_kill(), count + 1);
+            assert!(count <= expected);
+        }
+        assert_eq!((f.dead_letters().as_str(), count), ("x", expected));
+        assert!("abcdefghi".chars().all(|it| done.contains(it)), "{done}");
+    }
+}
+
+#[test]
+fn prefetched_jobs_use_no_attempts() {
+    for restart in [Fixture::after_shutdown, Fixture::after_kill] {
+        let mut f = Fixture::new(Durability::Synced);
+        f.limit_attempts(1, 0);
+        for _ in 0..6 {
+            let consumer = f.join(Shared, |it| it);
+            f.send("a");
+            f.settle();
+            drop(consumer);
+            f = restart(f);
+        }
+        let mut consumer = f.join(Shared, |it| it);
+        f.next(&mut consumer).unwrap().keep();
+        drop(consumer);
+        assert_eq!(f.dead_letters(), "a");
+    }
+}
+
+#[test]
+fn a_suspect_that_is_kept_delays_the_others_only_briefly() {
+    let mut f = Fixture::new(Durability::Synced);
+    f.limit_attempts(2, 0);
+    drop(f.join(Shared, |it| it));
+    let first = f.send("ab")[0];
+    let mut f = f.after_kill();
+    let mut consumer = f.join(Shared, |it| it);
+    f.next(&mut consumer).unwrap().keep();
+    let mut f = f.after_kill();
+    let mut consumer = f.join(Shared, |it| it);
+    f.next(&mut consumer).unwrap().keep();
+    assert!(f.next(&mut consumer).is_none());
+    assert!(matches!(f.why(), Why::CrashRecovery { suspect, .. } if suspect == Some(first)));
+    f.driver.run_for(Duration::from_secs(1));
+    assert_eq!(f.read(&mut consumer), "b");
+}
+
+#[test]
+fn a_stale_delivery_does_not_touch_the_next_attempt() {
+    let endings = [
+        drop,
+        pelton::Delivery::nack,
+        pelton::Delivery::release,
+        pelton::Delivery::reject,
+    ];
+    for durability in [Durability::Memory, Durability::Synced] {
+        for (kind, end) in [Shared, KeyShared, Exclusive]
+            .into_iter()
+            .flat_map(|it| endings.map(|end| (it, end)))
+        {
+            let mut f = Fixture::new(durability);
+            f.limit_attempts(0, 1);
+            let mut consumer = f.join(kind, |it| it.on_drop(OnDrop::Nack));
+            f.send("a");
+            let stale = f.next(&mut consumer).unwrap();
+            consumer.redeliver_unacked();
+            let current = f.next(&mut consumer).unwrap();
+            end(stale);
+            assert!(f.next(&mut consumer).is_none());
+            assert_eq!(f.stats().backlog_messages, 1);
+            current.ack();
+            assert_eq!(f.dead_letters(), "");
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Lossy subscriptions, and the counts of missed messages.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+use pelton::{
+    BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, InitialPosition, Message, Policy,
+    Verdict,
+};
+
+use crate::common::{LONG, memory, receive, until};
+use crate::fixture::{Fixture, letters};
+
+/// Receives and acks everything. Each count of missed messages precedes its entry's letters.
+fn drain(f: &mut Fixture, consumer: &mut Consumer) -> String {
+    let mut text = String::new();
+    f.stats();
+    while let Some(delivery) = f.next(consumer) {
+        text.extend((delivery.missed() > 0).then(|| delivery.missed().to_string()));
+        text += &letters(std::slice::from_ref(&delivery));
+        delivery.ack();
+    }
+    text
+}
+
+#[test]
+fn a_stalled_consumer_gets_the_newest_and_others_get_all() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        for kind in [Exclusive, Failover, Shared, KeyShared] {
+            let mut f = Fixture::new(durability);
+            let mut lossy = f.join(kind, |it| it.keep_newest(3));
+            let mut other = f.driver.run_until(f.topic.subscribe("z").begin()).unwrap();
+            f.send("abcdefg");
+            assert_eq!(drain(&mut f, &mut lossy), "4efg");
+            f.send_batch("hi");
+            f.send_batch("jk");
+            f.send("lm");
+            assert_eq!(drain(&mut f, &mut lossy), "2jklm");
+            assert_eq!(drain(&mut f, &mut other), "abcdefghijklm");
+        }
+    }
+}
+
+#[test]
+fn the_limit_belongs_to_the_subscription_and_evades_quotas() {
+    let mut f = Fixture::new(Durability::Synced);
+    let backlog_quota = BacklogQuota {
+        limit_size: 1,
+        limit_time: -1,
+        policy: BacklogPolicy::ProducerException,
+    };
+    f.set_policy(&Policy {
+        backlog_quota,
+        ..Policy::default()
+    });
+    drop(f.join(Shared, |it| it));
+    let bytes = Message::new(b"a").key(b"a").framed_bytes() as u64;
+    drop(f.join(Shared, |it| it.keep_newest_bytes(2 * bytes)));
+    let mut f = f.after_power_cut();
+    f.send("abc");
+    let stalled = f.join(Shared, |it| it);
+    for (limit, cause) in [(0, "is zero"), (5, "another keep_newest")] {
+        let error = f.try_join(Shared, |it| it.keep_newest(limit)).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+    f.send("def");
+    f.settle();
+    drop(stalled);
+    let mut next = f.join(Shared, |it| it.keep_newest(u64::MAX));
+    assert_eq!(drain(&mut f, &mut next), "4ef");
+}
+
+#[test]
+fn a_consumer_that_polls_rarely_is_not_starved() {
+    let mut f = Fixture::new(Durability::Synced);
+    let mut consumer = f.join(Exclusive, |it| it.keep_newest(2));
+    for _ in 0..5 {
+        let tick = |_| {
+            f.send("abcde");
+            f.settle();
+            std::iter::from_fn(|| consumer.try_recv().unwrap())
+                .map(|it| it.ack())
+                .count()
+        };
+        assert!((0..2).map(tick).sum::<usize>() >= 2);
+    }
+}
+
+#[test]
+fn a_limit_above_the_memory_holds_up_no_producer() {
+    for (bytes, count) in [(1_000, 40_000), (100_000, 400)] {
+        let engine = Engine::in_memory()
+            .memory_backlog_bytes(4 << 20)
+            .open()
+            .unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let mut stalled = topic.subscribe("s").keep_newest(1 << 30).open().unwrap();
+        let (mut producer, payload) = (topic.producer().open().unwrap(), vec![0; bytes]);
+        for _ in 0..count {
+            let receipt = producer.send_timeout(&payload, LONG);
+            assert!(receipt.is_ok());
+        }
+        assert!(
+            producer
+                .send("end")
+                .unwrap()
+                .wait_timeout(LONG)
+                .unwrap()
+                .is_some()
+        );
+        let mut seen = 0;
+        while seen <= count {
+            let message = stalled.recv_message().unwrap();
+            seen += 1 + message.missed();
+            assert_eq!(message.payload() == b"end", seen == count + 1);
+            message.ack();
+        }
+    }
+}
+
+#[test]
+fn received_plus_missed_equals_sent_while_the_topic_moves() {
+    const SENT: u64 = 60_000;
+    let engine = Engine::in_memory().shards(2).open().unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    std::thread::scope(|scope| {
+        for limit in [1, 50, 3_000] {
+            let mut consumer = topic
+                .subscribe(limit.to_string())
+                .keep_newest(limit)
+                .open()
+                .unwrap();
+            scope.spawn(move || {
+                let mut next = 0;
+                while next < SENT {
+                    let message = consumer.recv_message().unwrap();
+                    next += message.missed();
+                    assert_eq!(message.payload(), next.to_le_bytes());
+                    message.ack();
+                    next += 1;
+                }
+            });
+        }
+        let mut producer = topic.producer().open().unwrap();
+        for n in (0..SENT).step_by(3) {
+            producer.send(n.to_le_bytes()).unwrap();
+            producer
+                .send_batch(
+                    [n + 1, n + 2]
+                        .map(u64::to_le_bytes)
+                        .iter()
+                        .map(|it| Message::new(it)),
+                )
+                .unwrap();
+            if n % 9_000 == 0 {
+                engine
+                    .move_topic("t", 1 - topic.shard() as u32, "test")
+                    .unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+fn a_consumer_that_catches_up_returns_to_the_fast_path() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let mut consumer = topic.subscribe("s").keep_newest(10).open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    (0..5_000).for_each(|_| _ = producer.send("old").unwrap());
+    until("both ends bypass the shard", || {
+        producer.send("new").unwrap();
+        while receive(&mut consumer, 1) == [b"old"] {}
+        let path = engine.explain_fast_path().unwrap().remove(0);
+        path.send_fallback.is_none() && path.subscriptions[0].receive_fallback.is_none()
+    });
+}
+
+#[test]
+fn expired_messages_are_reported_in_their_place() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        let mut f = Fixture::new(durability);
+        drop(f.join(Exclusive, |it| it));
+        f.driver
+            .run_until(
+                f.topic
+                    .begin_create_subscription("z", InitialPosition::Earliest),
+            )
+            .unwrap();
+        for letter in b"xaxxbcxd".chunks(1) {
+            let seconds = if letter == b"x" { 1 } else { 1_000 };
+            f.producer
+                .send_message(Message::new(letter).deadline_after(Duration::from_secs(seconds)))
+                .unwrap();
+        }
+        f.driver.run_for(Duration::from_secs(3));
+        let mut consumer = f.join(Exclusive, |it| it);
+        assert_eq!(drain(&mut f, &mut consumer), "1a2bc1d");
+
+        let (to, counts) = std::sync::mpsc::channel();
+        let handler = f.topic.subscribe("z").begin_handler(move |entry| {
+            to.send(entry.missed()).unwrap();
+            Verdict::Ack
+        });
+        let _guard = f.driver.run_until(handler).unwrap();
+        f.settle();
+        assert_eq!(Vec::from_iter(counts.try_iter()), [1, 2, 0, 1]);
+    }
+}
+
+#[test]
+fn trimmed_and_undeliverable_messages_are_reported() {
+    for durability in [
+        Durability::NonPersistent,
+        Durability::Memory,
+        Durability::Synced,
+    ] {
+        let mut f = Fixture::new(durability);
+        let mut consumer = f.join(Exclusive, |it| it.non_durable().window(2));
+        f.send("abcde");
+        assert_eq!(drain(&mut f, &mut consumer), "ab");
+        f.send("f");
+        assert_eq!(drain(&mut f, &mut consumer), "3f");
+    }
+}

@@ -1,0 +1,146 @@
+//! Idempotent sends.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::Shared;
+use pelton::{Durability, Engine, ID_BYTES_MAX, Message, Position, ReceiptError, SendError};
+
+use crate::common::{LONG, memory, small};
+use crate::fixture::Fixture;
+
+fn send(f: &mut Fixture, id: &str) -> (Position, bool) {
+    let message = Message::new(id.as_bytes()).id(id.as_bytes());
+    let mut receipt = f.producer.send_message(message).unwrap();
+    (
+        f.driver.run_until(&mut receipt).unwrap(),
+        receipt.is_duplicate(),
+    )
+}
+
+#[test]
+fn an_id_is_remembered_within_its_window() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        let mut f = Fixture::new(durability);
+        let mut consumer = f.join(Shared, |it| it);
+        f.driver
+            .run_until(f.topic.begin_set_id_window(LONG, 2))
+            .unwrap();
+        f.send("pp");
+        let (first, _) = send(&mut f, "9");
+        assert!(!send(&mut f, "1").1);
+        assert_eq!(send(&mut f, "9"), (first, true));
+        send(&mut f, "5");
+        let (second, _) = send(&mut f, "9");
+        assert_eq!(f.read(&mut consumer), "pp9159");
+        if durability == Durability::Synced {
+            f = f.after_power_cut();
+        }
+        assert_eq!(send(&mut f, "9"), (second, true));
+        assert!(!send(&mut f, "1").1);
+        f.driver.run_for(LONG);
+        assert!(!send(&mut f, "1").1);
+    }
+}
+
+#[test]
+fn an_id_survives_a_power_cut_exactly_if_its_message_does() {
+    for turns in 0..12 {
+        let mut f = Fixture::new(Durability::Synced);
+        drop(f.join(Shared, |it| it));
+        f.producer
+            .send_message(Message::new(b"a").id(b"a"))
+            .unwrap();
+        (0..turns).for_each(|_| _ = f.driver.run_once());
+        let mut f = f.after_power_cut();
+        send(&mut f, "a");
+        assert_eq!(f.stats().backlog_messages, 1);
+    }
+}
+
+#[test]
+fn ids_outlive_their_segments_and_follow_moves() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = None;
+    for run in 0..3 {
+        let engine = small(dir.path()).shards(2).open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let send = |id: u32| {
+            producer
+                .send_message(Message::new(&[0; 500]).id(&id.to_le_bytes()))
+                .unwrap()
+        };
+        let receipts = Vec::from_iter((0..5_000).rev().map(send));
+        let positions = Vec::from_iter(receipts.iter().map(|it| it.wait().unwrap()));
+        assert!(receipts.iter().all(|it| it.is_duplicate() == (run > 0)));
+        assert_eq!(*first.get_or_insert(positions.clone()), positions);
+        if run == 1 {
+            engine
+                .move_topic("t", 1 - topic.shard() as u32, "test")
+                .unwrap();
+        }
+        assert!(engine.shutdown(LONG).clean);
+    }
+}
+
+#[test]
+fn a_resend_without_a_key_reaches_the_same_partition() {
+    let engine = memory();
+    let topic = engine.topic("t").open_partitioned(3).unwrap();
+    let mut producer = topic.producer(|it| it).unwrap();
+    let receipts = [0; 3].map(|_| producer.send_message(Message::new(b"").id(b"a")).unwrap());
+    producer.flush().unwrap();
+    assert_eq!(receipts.map(|it| it.is_duplicate()), [false, true, true]);
+}
+
+#[test]
+fn bad_ids_and_windows_are_refused() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    for id in [&[][..], &[0; ID_BYTES_MAX + 1]] {
+        let sent = producer.send_message(Message::new(b"").id(id));
+        assert!(matches!(sent, Err(SendError::InvalidId { bytes, .. }) if bytes == id.len()));
+    }
+    let sent = producer.send_batch([Message::new(b""), Message::new(b"").id(b"a")]);
+    assert!(matches!(sent, Err(SendError::IdInBatch { .. })));
+    assert_eq!(producer.sent(), 0);
+    for (time, ids, cause) in [
+        (Duration::ZERO, 1, "zero"),
+        (LONG, 0, "zero"),
+        (LONG, 262_145, "memory"),
+    ] {
+        let error = topic.set_id_window(time, ids).unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+    }
+    topic.set_id_window(LONG, 262_144).unwrap();
+}
+
+#[test]
+fn a_shard_without_memory_refuses_new_ids_and_keeps_the_old() {
+    let engine = Engine::in_memory().memory_limit(64 << 20).open().unwrap();
+    let fill = |name: u32| {
+        let mut producer = engine
+            .topic(name.to_string())
+            .open()
+            .unwrap()
+            .producer()
+            .open()
+            .unwrap();
+        let send = |id: u32| {
+            producer
+                .send_message(Message::new(b"").id(&id.to_le_bytes()))
+                .unwrap()
+        };
+        let receipts = Vec::from_iter((0..5_000).map(send));
+        producer
+            .flush()
+            .map(|()| receipts.iter().all(|it| it.is_duplicate()))
+    };
+    let full = (0..100)
+        .find(|&it| fill(it) == Err(ReceiptError::IdMemoryFull))
+        .unwrap();
+    assert_eq!(fill(0), Ok(true));
+    engine.delete_topic("0").unwrap();
+    assert_eq!(fill(full), Ok(false));
+}

@@ -1,0 +1,81 @@
+//! Appends entries with ids, and finds the entry of an id.
+
+use crate::entry::{NewEntry, TopicSlot};
+use crate::event::{Appended, Refused};
+use crate::format::ids::{IdHash, SentId};
+use crate::log::Log;
+use crate::position::Position;
+use crate::topic::ids::SentIds;
+
+impl Log {
+    /// Like [`Log::append`], and remembers the entry's id as durably as the entry. A durable topic
+    /// needs [`Log::writes_format_5`].
+    ///
+    /// # Errors
+    /// Returns why the entry was refused. Its id is then not remembered.
+    pub fn append_with_id(
+        &mut self,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        id: IdHash,
+        now_ns: u64,
+    ) -> Result<Appended, Refused> {
+        self.check_size(entry)?;
+        let appended = match &mut self.store {
+            Some(store) if self.topics.durability(slot).is_stored() => {
+                store.admit(
+                    entry.stored_bytes() + SentId::LONE_BYTES,
+                    now_ns,
+                    &mut self.events,
+                )?;
+                store
+                    .writer_mut()
+                    .append_with_id(&mut self.topics, slot, (entry, id), now_ns)
+            }
+            _ => self.append(slot, entry, now_ns)?,
+        };
+        let sent = SentId {
+            id,
+            position: appended.position,
+            publish_ms: entry.publish_ms,
+        };
+        self.topics.get_or_default(slot).ids_mut().insert(sent);
+        Ok(appended)
+    }
+
+    fn ids(&self, slot: TopicSlot) -> Option<&SentIds> {
+        self.topics.get(slot)?.ids()
+    }
+
+    /// Returns the position and the publish time of the entry that was appended with an id, even if
+    /// it has been trimmed.
+    #[must_use]
+    pub fn find_id(&self, slot: TopicSlot, id: IdHash) -> Option<(Position, u64)> {
+        let ids = self.ids(slot)?;
+        let sent = ids.iter_from(ids.position_of(id)?).next()?;
+        Some((sent.position, sent.publish_ms))
+    }
+
+    /// Returns the number of ids that a topic remembers.
+    #[must_use]
+    pub fn id_count(&self, slot: TopicSlot) -> u64 {
+        self.ids(slot).map_or(0, SentIds::len)
+    }
+
+    /// Returns the publish time of the oldest id.
+    #[must_use]
+    pub fn oldest_id_ms(&self, slot: TopicSlot) -> Option<u64> {
+        Some(self.ids(slot)?.iter().next()?.publish_ms)
+    }
+
+    /// Forgets the oldest id. A restart may bring it back.
+    pub fn forget_oldest_id(&mut self, slot: TopicSlot) {
+        self.topics.get_or_default(slot).ids_mut().forget_oldest();
+    }
+
+    /// Adds ids of another log, which the next checkpoint stores.
+    pub(crate) fn restore_ids(&mut self, slot: TopicSlot, ids: impl IntoIterator<Item = SentId>) {
+        let topic = self.topics.get_or_default(slot);
+        ids.into_iter().for_each(|it| topic.ids_mut().restore(it));
+    }
+}

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::{Effect, Now, Reason, RequestError, RequestId, Response, Why};
+use crate::api::{Effect, Now, ReadKeysFn, Reason, RequestError, RequestId, Response, Why};
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::isolation::Isolation;
@@ -31,12 +31,13 @@ pub(crate) struct Ctx {
     pub(crate) sampler: Sampler,
     /// Memory for the ranges of an ack counter. It is empty between calls.
     pub(crate) ack_ranges: Vec<Range<u64>>,
+    pub(crate) read_keys: Option<ReadKeysFn>,
     /// The error that poisoned the log, and its monotonic time.
     log_failure: Option<(String, u64)>,
 }
 
 impl Ctx {
-    pub(crate) fn new(log: Log) -> Self {
+    pub(crate) fn new(log: Log, read_keys: Option<ReadKeysFn>) -> Self {
         Self {
             tracking: Tracking::new(log.tracking_limit()),
             log,
@@ -49,6 +50,7 @@ impl Ctx {
             metrics: Metrics::default(),
             sampler: Sampler::default(),
             ack_ranges: Vec::new(),
+            read_keys,
             log_failure: None,
         }
     }

@@ -34,6 +34,7 @@ pub(crate) enum Change {
     NewSubscription(SubKey, Box<Subscribe>),
     /// Creates a durable subscription without a consumer.
     CreateSubscription {
+        properties: SubscriptionProperties,
         topic: TopicId,
         name: String,
         key: SubKey,

@@ -37,6 +37,8 @@ struct Scan {
     goal: Goal,
     /// The ordinal to look at next.
     next: u64,
+    /// The scan starts once continuous compaction has reached this ordinal.
+    view_end: Option<u64>,
     /// Later seeks of the same subscription, in order.
     followers: Vec<(RequestId, Request)>,
 }
@@ -110,8 +112,12 @@ impl Scans {
             return Some(request);
         };
         let found = topics.find(topic).ok();
-        let Some((goal, next)) = found.and_then(|it| self.goal_of(&mut request, it, subs, log))
-        else {
+        let reads_view = matches!(&request, Request::Subscribe(it) if it.read_compacted);
+        let view_end = found.filter(|_| reads_view).and_then(|it| {
+            Some(log.ready_end(it.info().slot)).filter(|&end| it.is_view_behind(end, subs, log))
+        });
+        let goal = found.and_then(|it| self.goal_of(&mut request, it, subs, log));
+        let Some((goal, next)) = goal.or(view_end.map(|_| (Goal::LoadPages, 0))) else {
             return Some(request);
         };
         self.runnable.push_back(Scan {
@@ -120,6 +126,7 @@ impl Scans {
             topic,
             goal,
             next,
+            view_end,
             followers: Vec::new(),
         });
         None
@@ -218,6 +225,9 @@ impl Scan {
         log: &mut Log,
     ) -> Result<Progress, RequestError> {
         let slot = topic.info().slot;
+        if (self.view_end).is_some_and(|end| topic.is_view_behind(end, subs, log)) {
+            return Ok(Progress::Blocked);
+        }
         let since_ms = match self.goal {
             Goal::PublishedSince(since_ms) => since_ms,
             Goal::LoadEntry => return load_entry(topic, self.next, log),
@@ -263,7 +273,7 @@ impl Scan {
         let (slot, index) = (topic.info().slot, topic.time_index());
         let ordinal = self.next.max(log.first(slot));
         // Packs have their own bounds.
-        let indexed_from = log.first(slot).max(log.unpacked_start(slot));
+        let indexed_from = log.first(slot).max(log.holes_end(slot));
         index.trim(indexed_from);
         self.next = match ordinal < indexed_from {
             true => log.skip_produced_before(slot, ordinal, since_ms),

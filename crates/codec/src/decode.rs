@@ -175,7 +175,7 @@ fn push_frame(
 }
 
 /// Invalid base64 is used as it is, as in routing.
-fn key_of<'a>(metadata: &SingleMessageMetadata<'a>) -> Option<Cow<'a, [u8]>> {
+pub(crate) fn key_of<'a>(metadata: &SingleMessageMetadata<'a>) -> Option<Cow<'a, [u8]>> {
     match metadata.partition_key {
         Some(key) if metadata.partition_key_b64_encoded() => {
             Some(STANDARD.decode(key).map_or(key.into(), Cow::from))

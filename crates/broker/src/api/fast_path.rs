@@ -125,7 +125,7 @@ fallbacks! {
              Pulsar client, or 32 others of the topic are on the fast path",
         Order = "order"
             "something else comes first: a backlog, a redelivery, a seek, a change of the active \
-             consumer, a key that drains or has no owner, or the compacted view",
+             consumer, or a key that drains or has no owner",
         Limit = "limit"
             "the subscription is paused, is near a limit, has several Shared consumers with few \
              permits, or has a rate that is relative, is shared by shards or partitions, or exempts \

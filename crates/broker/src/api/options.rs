@@ -1,6 +1,7 @@
 //! Configuration of the core.
 
 use pelton_flow::DispatchRate;
+use pelton_storage::EntryBuf;
 
 use super::{Letter, Retention};
 
@@ -47,6 +48,21 @@ impl Default for Options {
 /// Reads the producer's publish time from a body, in Unix milliseconds.
 pub type PublishTimeFn = fn(&[u8]) -> Option<u64>;
 
+/// A message that sets or deletes a key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyUpdate<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The message's place in its entry.
+    pub index: u32,
+    /// Whether it deletes the key.
+    pub is_tombstone: bool,
+}
+
+/// Visits the messages with a key of the entry in a slot, in order. Returns the bytes that it has
+/// read or decompressed, or `None` if the entry may have other keys too.
+pub type ReadKeysFn = fn(&EntryBuf, u32, &mut dyn FnMut(KeyUpdate<'_>)) -> Option<usize>;
+
 /// Functions that read and edit entry bodies. By default they are opaque.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntryFormat {
@@ -54,4 +70,6 @@ pub struct EntryFormat {
     pub publish_time: Option<PublishTimeFn>,
     /// Removes the acked messages from the batch of a dead letter, if it can.
     pub remove_acked: Option<fn(&mut Letter)>,
+    /// Without it, continuous compaction removes nothing.
+    pub read_keys: Option<ReadKeysFn>,
 }

@@ -79,6 +79,7 @@ impl Broker {
                 Ok(Some(Reply::Done))
             }
             TopicOp::CancelOpen(token) => self.cancel_open(topic, token),
+            TopicOp::SetCompaction(is_on) => self.set_compaction(id, topic, is_on),
             TopicOp::ReadCompacted { from } => {
                 let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
                 let view = self.subs[view].as_view();
@@ -164,8 +165,11 @@ impl Broker {
                     &self.cx,
                 )))
             }
-            SubscriptionOp::SetProperties(properties) => {
+            SubscriptionOp::SetProperties(mut properties) => {
                 let sub = sub?;
+                if self.subs[sub].is_continuous() {
+                    properties.extend([super::compaction::marker()]);
+                }
                 let change = Change::Properties(sub, properties.clone());
                 self.change_sub(id, sub, change, |it| it.properties = properties)
             }

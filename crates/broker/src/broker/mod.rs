@@ -1,6 +1,7 @@
 //! Routes events to the parts of the core, and sequences the operations that involve several.
 
 mod commits;
+mod compaction;
 mod execute;
 mod memory;
 mod migration;
@@ -58,7 +59,7 @@ impl Broker {
     pub fn new(log: Log, options: Options) -> Self {
         let mut broker = Self {
             options,
-            cx: Ctx::new(log),
+            cx: Ctx::new(log, options.format.read_keys),
             topics: Topics::new(&options),
             subs: Subscriptions::default(),
             producers: Producers::default(),

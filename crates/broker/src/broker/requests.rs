@@ -20,6 +20,7 @@ impl Broker {
         // A scan reads the topic before the request is executed.
         if let Address::Topic(topic) = request.address() {
             self.settle_topic(topic);
+            self.prepare_view(&request);
         }
         let (topics, subs, log) = (&self.topics, &self.subs, &self.cx.log);
         if let Some(request) = self.scans.defer(id, request, topics, subs, log) {
@@ -186,11 +187,17 @@ impl Broker {
                     durable: request.durable,
                 };
                 let sub = self.create_subscription(request.topic, &new);
-                self.subs[sub].set_properties(std::mem::take(&mut request.properties));
-                return match request.keep_newest {
+                self.subs[sub]
+                    .set_properties(std::mem::take(&mut request.properties), &mut self.cx);
+                let (topic, wants_view) = (request.topic, request.wants_whole_view());
+                let reply = match request.keep_newest {
                     Some(limit) => self.apply(id, Change::KeepNewest(sub, limit, request)),
                     None => self.attach_consumer(sub, *request),
-                };
+                }?;
+                if wants_view {
+                    self.topics[topic].skip_tombstones(sub, &mut self.subs, &mut self.cx);
+                }
+                return Ok(reply);
             }
             Change::KeepNewest(sub, limit, request) => {
                 subs[sub].set_keep_newest(limit, cx);
@@ -198,6 +205,7 @@ impl Broker {
                 return self.attach_consumer(sub, *request);
             }
             Change::CreateSubscription {
+                properties,
                 topic,
                 name,
                 key,
@@ -207,7 +215,8 @@ impl Broker {
                     initial,
                     ..NewSub::earliest(&name, key)
                 };
-                self.create_subscription(topic, &new);
+                let sub = self.create_subscription(topic, &new);
+                self.subs[sub].set_properties(properties, &mut self.cx);
             }
             Change::Unsubscribe(sub) => self.delete_subscription(sub),
             Change::Settings(topic, settings, overridden) => {
@@ -225,7 +234,7 @@ impl Broker {
                 }
             }
             Change::Paused(sub, paused) => subs[sub].set_paused(paused, cx),
-            Change::Properties(sub, properties) => subs[sub].set_properties(properties),
+            Change::Properties(sub, properties) => subs[sub].set_properties(properties, cx),
             Change::DispatchRate(rate) => {
                 self.set_engine_rate(rate);
                 for to in (1..self.options.shards).filter(|&to| to != self.options.shard) {

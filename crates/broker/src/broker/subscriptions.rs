@@ -57,7 +57,7 @@ impl Broker {
         }
         if matches!(request.on_gap, OnGap::RefuseStart | OnGap::Stop) {
             let (start, log) = (request.initial.into(), &self.cx.log);
-            if topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
+            if !request.wants_whole_view() && topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
                 return Err(topic.info().gap_error());
             }
             if is_stored {
@@ -102,6 +102,7 @@ impl Broker {
         let key = SubKey(self.metadata.new_key());
         let stored = self.new_sub_record(topic, &name, key, initial);
         let change = Change::CreateSubscription {
+            properties: Default::default(),
             topic,
             name,
             key,
@@ -111,7 +112,7 @@ impl Broker {
         self.store_sub(id, topic, is_stored, change, stored)
     }
 
-    fn new_sub_record(
+    pub(super) fn new_sub_record(
         &self,
         topic: TopicId,
         name: &str,
@@ -200,6 +201,10 @@ impl Broker {
     pub(super) fn delete_subscription(&mut self, id: SubId) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         self.rate_limits.remove_sub(id, subs, cx);
+        if subs[id].is_continuous() {
+            // Subscribes may be waiting for it.
+            self.scans.wake();
+        }
         self.topics[subs[id].info().topic.id].delete_sub(id, subs, cx);
     }
 
@@ -218,7 +223,7 @@ impl Broker {
         self.store_sub(id, topic, is_stored, change, stored)
     }
 
-    fn store_sub(
+    pub(super) fn store_sub(
         &mut self,
         id: RequestId,
         topic: TopicId,

@@ -194,6 +194,7 @@ impl Broker {
         match timer {
             Timer::Subscription(id) => match subs[id].abandoned_at_ns() {
                 Some(at_ns) if at_ns <= cx.now.mono_ns => self.delete_subscription(id),
+                _ if subs[id].is_continuous() => self.on_view_timer(id),
                 _ => {
                     self.nack_timed_out(id);
                     self.subs[id].on_timer(&mut self.cx);

@@ -24,6 +24,8 @@ pub(super) struct Compacted {
     /// The number of ack ranges copied from the view. The limit on ack ranges is raised by this
     /// many, so that gaps in the view do not pause dispatch.
     ranges: u64,
+    /// Whether the shard keeps the view up to date.
+    is_continuous: bool,
 }
 
 impl Compacted {
@@ -202,10 +204,35 @@ impl Subscription {
             }
         }
         let ranges = view.cursor.ack_ranges();
-        self.compacted = Some(Compacted { ranges });
+        self.compacted = Some(Compacted {
+            ranges,
+            is_continuous: view.is_continuous(),
+        });
         self.on_placed(appended, &mut cx.log);
         self.check_ack_ranges(cx);
         self.after_acks(cx);
+    }
+
+    /// Acks the unread entries among `ordinals`, which are about to be removed from under a reader of
+    /// a continuous view. It gets newer values in their place, so it has not missed them.
+    pub(crate) fn skip_superseded(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        if self.gaps.stops() || !self.compacted.as_ref().is_some_and(|it| it.is_continuous) {
+            return;
+        }
+        let window = self.cursor.window();
+        let mut unread = Vec::from_iter(window.runs(ordinals.clone(), |it| it == State::Unread));
+        unread.push(window.end().max(ordinals.start)..ordinals.end);
+        for run in unread.into_iter().filter(|it| !it.is_empty()) {
+            self.samples.remove(&run);
+            self.ack(run, cx);
+        }
+    }
+
+    /// Makes a reader count removed entries as missed again, because the view is gone.
+    pub(crate) fn forget_view(&mut self) {
+        if let Some(compacted) = &mut self.compacted {
+            compacted.is_continuous = false;
+        }
     }
 
     fn forget_unheld(&mut self, ordinals: Range<u64>, log: &Log) {

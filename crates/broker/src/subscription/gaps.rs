@@ -45,7 +45,7 @@ impl Gaps {
         self.mode = mode;
     }
 
-    fn stops(&self) -> bool {
+    pub(super) fn stops(&self) -> bool {
         self.mode == OnGap::Stop
     }
 

@@ -52,6 +52,10 @@ impl Subscription {
             Err(self.info.not_possible(
                 "has consumers and another keep_newest limit: close them before you change it",
             ))
+        } else if self.is_continuous() {
+            Err(self
+                .info
+                .not_possible("holds the compacted view: use another name, with read_compacted"))
         } else {
             self.info.check_durable(request.durable)
         }

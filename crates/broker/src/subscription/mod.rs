@@ -8,6 +8,7 @@
 //!
 //! | folder | parts |
 //! |---|---|
+//! | `continuous` | the key table and the pace of a compacted view that the shard keeps up to date |
 //! | `cursor` | the state of each entry, acks, skips and the size of the backlog |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
 //! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
@@ -16,6 +17,7 @@
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
 
 mod compaction;
+mod continuous;
 mod cursor;
 mod dispatch;
 mod gaps;
@@ -35,6 +37,7 @@ use std::sync::Arc;
 use pelton_storage::{CursorState, Log, Position, TopicSlot};
 
 use self::compaction::Compacted;
+use self::continuous::Compactor;
 use self::cursor::Cursor;
 use self::cursor::pages::Estimates;
 use self::dispatch::backpressure::Backpressure;
@@ -110,6 +113,8 @@ pub(crate) struct Subscription {
     warnings: Warnings,
     /// Present if its consumers read the compacted view, or the last one did.
     compacted: Option<Compacted>,
+    /// Present if it holds the compacted view, and the shard keeps that up to date.
+    compactor: Option<Box<Compactor>>,
     properties: SubscriptionProperties,
 }
 
@@ -146,6 +151,7 @@ impl Subscription {
             drains: Drains::default(),
             warnings: Warnings::default(),
             compacted: None,
+            compactor: None,
             properties: SubscriptionProperties::new(),
         }
     }
@@ -188,7 +194,7 @@ impl Subscription {
     /// The caller must configure the topic's rate limits afterwards.
     pub(crate) fn restore_settings(&mut self, record: &SubscriptionRecord, cx: &mut Ctx) {
         self.rate.set_own(record.dispatch_rate);
-        self.set_properties(record.properties.clone());
+        self.set_properties(record.properties.clone(), cx);
         self.set_paused(record.paused, cx);
         if let Some(limit) = record.keep_newest {
             self.set_keep_newest(limit, cx);
@@ -265,8 +271,9 @@ impl Subscription {
         &mut self.samples
     }
 
-    pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties) {
+    pub(crate) fn set_properties(&mut self, properties: SubscriptionProperties, cx: &mut Ctx) {
         self.properties = properties;
+        self.start_compactor(cx);
     }
 
     pub(crate) fn policy(&self) -> &Policy {
@@ -353,6 +360,7 @@ impl Subscription {
             election,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
+            self.compactor.as_ref().and_then(|it| it.due_ns()),
         ];
         let next_ns = deadlines.into_iter().flatten().min().unwrap_or(u64::MAX);
         self.wakeup
@@ -394,6 +402,9 @@ impl Subscription {
         (self.info.id, self.info.topic) = (id, topic);
         // The new log has its own count of appended bytes.
         self.cursor.forget_backlog_bytes();
+        if let Some(compactor) = &mut self.compactor {
+            compactor.forget_ticket();
+        }
         // The timers for read retries stayed on the old shard.
         self.retry_unreadable(log);
         if let Some(probation) = &mut self.probation {

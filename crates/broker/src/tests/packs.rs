@@ -168,7 +168,7 @@ fn seeks_are_exact() {
 fn a_seek_by_the_producers_time_reads_only_the_extent_that_has_it() {
     let format = EntryFormat {
         publish_time: Some(|body| body.try_into().ok().map(u64::from_le_bytes)),
-        remove_acked: None,
+        ..EntryFormat::default()
     };
     let options = Options {
         format,

@@ -14,7 +14,7 @@ use crate::{
 fn open(disk: FakeDisk) -> World {
     let format = EntryFormat {
         publish_time: Some(|body| body.try_into().ok().map(u64::from_le_bytes)),
-        remove_acked: None,
+        ..EntryFormat::default()
     };
     let options = Options {
         format,

@@ -27,7 +27,9 @@ impl Topic {
         if !subs[id].ports().is_empty()
             && let Some(view) = self.view_of(id, subs)
         {
-            subs.skip_compacted(id, view.info().id, self.messages(), cx);
+            let view = view.info().id;
+            self.refresh_view(subs, cx);
+            subs.skip_compacted(id, view, self.messages(), cx);
         }
     }
 

@@ -67,7 +67,12 @@ impl Expiry {
 
     /// Adds the deadline of a new entry, and prunes those of removed ones.
     fn add(&mut self, ordinal: u64, due_ms: u64, slot: TopicSlot, log: &Log) {
-        if self.deadlines.len() > 2 * log.entries(slot) + DEADLINES_SPARE {
+        // Counting the holes of a memory topic takes time, so they count as entries here.
+        let entries = match log.holes_end(slot) > log.unpacked_start(slot) {
+            true => log.end(slot) - log.first(slot),
+            false => log.entries(slot),
+        };
+        if self.deadlines.len() > 2 * entries + DEADLINES_SPARE {
             self.deadlines.retain(|at| has_live(at..at + 1, slot, log));
         }
         if self.deadlines.len() < DEADLINES_MAX {

@@ -4,6 +4,7 @@
 
 mod access;
 mod compaction;
+mod continuous;
 mod credit;
 mod dedup;
 mod expiry;
@@ -369,6 +370,9 @@ impl Topic {
         self.load.keep_deliveries(&subs[id]);
         self.subs.retain(|&other| other != id);
         self.count_sub(subs[id].info(), -1);
+        if subs[id].is_continuous() {
+            self.subs.iter().for_each(|&it| subs[it].forget_view());
+        }
         subs.delete(id, cx);
         self.account_for_messages();
         self.on_released(subs, cx);

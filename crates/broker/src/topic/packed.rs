@@ -73,10 +73,10 @@ impl Topic {
         for &id in &self.subs {
             let sub = &mut subs[id];
             if !sub.info().durable {
-                removal
-                    .ordinals
-                    .iter()
-                    .for_each(|it| sub.jump(it.clone(), cx));
+                for ordinals in &removal.ordinals {
+                    sub.skip_superseded(ordinals.clone(), cx);
+                    sub.jump(ordinals.clone(), cx);
+                }
                 self.notify_if_ended(sub, cx);
             }
         }

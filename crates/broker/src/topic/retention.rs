@@ -40,6 +40,10 @@ pub(super) struct Retained {
 }
 
 impl Retained {
+    pub(super) fn pinned(&self) -> Option<u64> {
+        self.pinned
+    }
+
     pub(super) fn recently_acked_end(&self) -> u64 {
         self.recently_acked_end
     }
@@ -301,6 +305,7 @@ impl Topic {
         for &id in &self.subs {
             let sub = &mut subs[id];
             if sub.floor() < to {
+                sub.skip_superseded(0..to, cx);
                 sub.jump(0..to, cx);
                 self.notify_if_ended(sub, cx);
             }

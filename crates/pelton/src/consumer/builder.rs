@@ -36,7 +36,8 @@ pub struct SubscribeBuilder {
     topic: Arc<TopicContext>,
     subscription: String,
     kind: SubscriptionKind,
-    initial: InitialPosition,
+    initial: Option<InitialPosition>,
+    read_compacted: bool,
     on_gap: OnGap,
     durable: bool,
     name: String,
@@ -58,7 +59,8 @@ impl SubscribeBuilder {
             topic,
             subscription,
             kind: SubscriptionKind::Exclusive,
-            initial: InitialPosition::Latest,
+            initial: None,
+            read_compacted: false,
             on_gap: OnGap::Warn,
             durable: true,
             name: String::new(),
@@ -94,7 +96,21 @@ impl SubscribeBuilder {
     /// An existing subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to
     /// move it.
     pub fn initial(mut self, initial: InitialPosition) -> SubscribeBuilder {
-        self.initial = initial;
+        self.initial = Some(initial);
+        self
+    }
+
+    /// Starts with the latest value of each key, and continues with the messages that are sent later.
+    /// The topic needs [compaction](crate::Topic::set_compaction); without it, nothing is skipped.
+    ///
+    /// The subscription skips superseded messages when its first consumer attaches, and after a seek.
+    /// That counts as acking them. A new one starts at [`InitialPosition::Earliest`], unless
+    /// [`initial`](SubscribeBuilder::initial) is set.
+    ///
+    /// Opening fails on a non-persistent topic, and unless the subscription is Exclusive or Failover.
+    /// Either all of its consumers set this or none.
+    pub fn read_compacted(mut self) -> SubscribeBuilder {
+        self.read_compacted = true;
         self
     }
 
@@ -491,6 +507,20 @@ impl SubscribeBuilder {
         if let Some(why) = self.invalid_option() {
             return Err(self.invalid(why));
         }
+        let keeps_nothing = self.topic.durability == Durability::NonPersistent;
+        if self.read_compacted && (keeps_nothing || !self.kind.is_single()) {
+            let why = match keeps_nothing {
+                true => {
+                    "read_compacted needs a memory or durable topic, but this is non-persistent"
+                }
+                false => "read_compacted needs an Exclusive or Failover subscription",
+            };
+            return Err(SubscribeError::Refused {
+                topic: self.topic.name.clone(),
+                subscription: self.subscription.clone(),
+                why: why.to_owned(),
+            });
+        }
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {
             return Ok(());
         }
@@ -510,7 +540,11 @@ impl SubscribeBuilder {
     ) -> Pending<Result<T, SubscribeError>> {
         let request = Subscribe {
             kind: self.kind,
-            initial: self.initial,
+            initial: self.initial.unwrap_or(match self.read_compacted {
+                true => InitialPosition::Earliest,
+                false => InitialPosition::Latest,
+            }),
+            read_compacted: self.read_compacted,
             on_gap: self.on_gap,
             durable: self.durable,
             consumer: self.name.clone(),

@@ -45,6 +45,17 @@ impl ReaderBuilder {
         self
     }
 
+    /// Skips the messages that are superseded when the reader opens or seeks. From
+    /// [`InitialPosition::Earliest`], it gets the latest value of each key and then the later messages.
+    /// See [`SubscribeBuilder::read_compacted`].
+    ///
+    /// A reader that falls behind can skip further superseded values, but gets the latest of each key.
+    /// That counts as a loss only with [`fail_on_gap`](ReaderBuilder::fail_on_gap).
+    pub fn read_compacted(mut self) -> ReaderBuilder {
+        self.subscribe = self.subscribe.read_compacted();
+        self
+    }
+
     /// Makes the reader fail where it would skip entries, as a replay that rebuilds state needs.
     ///
     /// - Opening fails with [`SubscribeError::Gap`], and a seek with [`PositionError::Gap`], if entries

@@ -37,6 +37,7 @@ impl Builder {
                 dir,
                 format: EntryFormat {
                     remove_acked: Some(pelton_codec::remove_acked),
+                    read_keys: Some(pelton_codec::read_keys),
                     ..EntryFormat::default()
                 },
                 ..EngineOptions::default()

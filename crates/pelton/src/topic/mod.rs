@@ -2,6 +2,7 @@
 
 mod builder;
 mod cancel;
+mod compaction;
 mod follower;
 mod partitioned;
 mod partitioned_consumer;

@@ -173,7 +173,7 @@ impl PartitionedTopic {
 
     /// Sends a request to every partition, even if the result is dropped. Those of the handle get
     /// theirs before this returns, so that they precede later sends.
-    fn begin_each<E: Send + 'static>(
+    pub(super) fn begin_each<E: Send + 'static>(
         &self,
         begin: impl Fn(&Topic) -> Pending<Result<(), E>> + Send + 'static,
     ) -> Pending<Result<(), E>> {

@@ -25,6 +25,7 @@ mod balance;
 mod batches;
 mod bursts;
 mod claims;
+mod compaction;
 mod cpus;
 mod credit;
 mod dead_letters;

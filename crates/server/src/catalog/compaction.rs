@@ -1,7 +1,8 @@
 //! The policy that has a topic compacted whenever it has grown by a number of bytes.
 
 use pelton_shard::broker::{
-    COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, Request, SubscriptionOp, TopicId,
+    COMPACTION_SUBSCRIPTION, CONTINUOUS_PROPERTY, FoundTopic, InitialPosition, Request,
+    SubscriptionOp, TopicId,
 };
 use serde_json::Value;
 
@@ -40,7 +41,11 @@ impl<'a> ViewChanges<'a> {
             .get(COMPACTION_SUBSCRIPTION);
         if has_threshold && !has_view {
             self.create.push((path, topic.id));
-        } else if !has_threshold && properties.is_some_and(|it| it.contains_key(AWAITS_JOB)) {
+        } else if !has_threshold
+            && properties.is_some_and(|it| {
+                it.contains_key(AWAITS_JOB) && !it.contains_key(CONTINUOUS_PROPERTY)
+            })
+        {
             self.delete.push((path, topic.id));
         }
     }

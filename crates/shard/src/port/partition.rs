@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::Durability;
 use pelton_broker::{
-    COMPACTION_SUBSCRIPTION, DEDUPLICATION_LIMITS, FoundTopic, InheritedPolicy, InitialPosition,
-    NamedOp, Policy, Request, RequestError, Resource, SubscriptionOp, SubscriptionSettings,
-    TopicId, TopicOp, check_name,
+    COMPACTION_SUBSCRIPTION, CONTINUOUS_PROPERTY, DEDUPLICATION_LIMITS, FoundTopic,
+    InheritedPolicy, InitialPosition, NamedOp, Policy, Request, RequestError, Resource,
+    SubscriptionOp, SubscriptionSettings, TopicId, TopicOp, check_name,
 };
 pub use pelton_wire::split_partition as parse;
 
@@ -85,14 +85,16 @@ impl Inherited {
 
     /// Keeps only the subscription settings that further partitions have too.
     pub fn narrow_settings(&mut self, others: impl IntoIterator<Item = SubscriptionSettings>) {
-        for other in others {
+        for mut other in others {
+            // The view's other properties are the status of one partition's last job.
+            if let Some(mut view) = other.properties.remove(COMPACTION_SUBSCRIPTION)
+                && let Some(marker) = view.remove_entry(CONTINUOUS_PROPERTY)
+            {
+                (other.properties).insert(COMPACTION_SUBSCRIPTION.to_owned(), [marker].into());
+            }
             match &mut self.subscription_settings {
                 Some(common) => common.keep_shared_with(&other),
-                None => {
-                    let common = self.subscription_settings.insert(other);
-                    // Its properties are the status of one partition's last job.
-                    common.properties.remove(COMPACTION_SUBSCRIPTION);
-                }
+                None => self.subscription_settings = Some(other),
             }
         }
     }

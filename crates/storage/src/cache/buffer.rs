@@ -18,7 +18,7 @@ pub(super) const SLOTS_MAX: usize = 512;
 
 /// The most bytes that align an entry. A buffer has this many more than its capacity, so that an
 /// entry of that size fits.
-pub(super) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
+pub(crate) const PADDING_MAX: usize = PAYLOAD_ALIGN - 1;
 
 /// Consecutive entries of one topic in memory, shared through an `Arc` once frozen. A block of
 /// a [shared tail](crate::SharedTail) is shared from the start, and grows.

@@ -2,6 +2,7 @@
 
 mod cursors;
 mod format_gate;
+mod holes;
 mod ids;
 mod lookup;
 mod mapped_tail;

@@ -30,6 +30,11 @@ impl Log {
 
     /// Turns entries into holes.
     pub fn remove(&mut self, removal: &Removal) {
+        if !self.topics.durability(removal.slot).is_stored() {
+            let (topic, cache) = self.topics.with_cache(removal.slot);
+            topic.make_holes(&removal.ordinals, removal.slot, cache);
+            return cache.settle(&mut self.events);
+        }
         if let (Some(topic), Some(store)) = (self.topics.get_mut(removal.slot), &mut self.store) {
             let (index, _) = topic.index_mut();
             index.remove(&removal.ordinals, store.segments_mut());
@@ -40,7 +45,7 @@ impl Log {
         self.topics.get(slot).map(TopicState::index)
     }
 
-    /// Returns the ordinal from which there are no holes and every record is in memory.
+    /// Returns the ordinal from which the index has no holes and every record is in memory.
     #[inline(always)]
     #[must_use]
     pub fn unpacked_start(&self, slot: TopicSlot) -> u64 {
@@ -96,15 +101,20 @@ impl Log {
         let holes = self
             .index(slot)
             .map_or(0, |it| it.count_holes(self.first(slot)));
-        self.end(slot) - self.first(slot) - holes
+        let in_memory = self.memory_holes(slot, 0).map(|it| it.end - it.start);
+        self.end(slot) - self.first(slot) - holes - in_memory.sum::<u64>()
     }
 
     /// Returns the last live entry before `ordinal`, which must not be beyond the end.
     #[must_use]
     pub fn live_before(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {
-        match ordinal > self.unpacked_start(slot).max(self.first(slot)) {
+        match ordinal > self.holes_end(slot).max(self.first(slot)) {
             true => Some(ordinal - 1),
-            false => self.index(slot)?.last_before(ordinal),
+            false if self.topics.durability(slot).is_stored() => {
+                self.index(slot)?.last_before(ordinal)
+            }
+            false => (self.topics.get(slot)?.buffers().last_before(ordinal))
+                .filter(|&it| it >= self.first(slot)),
         }
     }
 
@@ -114,6 +124,9 @@ impl Log {
     pub fn live_from(&self, slot: TopicSlot, ordinal: u64) -> Range<u64> {
         match self.index(slot).filter(|it| ordinal < it.tail().first()) {
             Some(index) => index.run_from(ordinal),
+            None if ordinal < self.holes_end(slot) => {
+                (self.buffer_from(slot, ordinal)).unwrap_or(self.first(slot)..self.end(slot))
+            }
             None => ordinal..self.end(slot).max(ordinal),
         }
     }
@@ -123,7 +136,8 @@ impl Log {
         let index = self
             .index(slot)
             .filter(|it| it.count_holes(self.first(slot)) > 0);
-        index.into_iter().flat_map(move |it| it.holes(ordinal))
+        let packed = index.into_iter().flat_map(move |it| it.holes(ordinal));
+        packed.chain(self.memory_holes(slot, ordinal))
     }
 
     /// Returns the extents that have entries with a delivery time or deadline, each as its ordinals

@@ -1,5 +1,6 @@
 //! The entries of one topic that are in memory.
 
+mod holes;
 mod shared;
 
 use std::collections::VecDeque;
@@ -30,8 +31,8 @@ struct Frozen {
 
 /// One open buffer that takes appends, preceded by frozen buffers that deliveries share.
 ///
-/// Buffers are sorted by ordinal and do not overlap. Only durable topics have gaps. `open` is empty
-/// unless there is a `shell`. There is none while a shared tail is open, whose blocks may be empty.
+/// Buffers are sorted by ordinal and do not overlap. A gap in a memory topic is a hole. `open` is
+/// empty unless there is a `shell`. There is none while a shared tail is open, whose blocks may be empty.
 #[derive(Debug, Default)]
 pub(crate) struct Buffers {
     /// Held by value, so that an append touches no atomic.
@@ -48,6 +49,8 @@ pub(crate) struct Buffers {
     /// open one. A sum of only the live ones would have to be updated with each trim.
     charged: u64,
     tail: Option<Box<OpenTail>>,
+    /// No hole of a memory topic, and no copy that replaces a buffer, lies after this ordinal.
+    holes_end: u64,
 }
 
 impl Buffers {
@@ -282,8 +285,10 @@ impl Buffers {
         }
     }
 
-    /// Sums a memory topic's entries from the live `ordinal` on, given the totals of `all` entries.
+    /// Sums a memory topic's entries from `ordinal` on, given the totals of `all` entries.
     pub(super) fn totals_from(&self, ordinal: u64, all: Totals) -> Totals {
+        let next = (ordinal < self.holes_end).then(|| self.run_from(ordinal));
+        let ordinal = next.flatten().map_or(ordinal, |it| it.start);
         let (first, entries, end, through) = match self.find(ordinal) {
             Some((index, buf)) => {
                 let through = match self.frozen.get(index + 1) {

@@ -17,7 +17,7 @@ pub(crate) mod table;
 use std::ops::Range;
 
 use crate::cache::{Cache, FrozenBuf};
-use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket};
+use crate::entry::{EntryMeta, NewEntry, SubKey, Ticket, TopicSlot};
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::buffers::Buffers;
@@ -53,7 +53,7 @@ impl BatchSlot {
 
 /// The state of a topic that has been used.
 ///
-/// The live entries are the ordinals `first..end`, except for holes in the index. In a durable topic
+/// The live entries are the ordinals `first..end`, except for holes. In a durable topic
 /// `first <= written <= ready <= end`, the index covers the live entries, and those from `written` on
 /// stay in memory. A memory topic has no index or cursors and keeps all live entries in `buffers`.
 #[derive(Debug, Default)]
@@ -127,7 +127,24 @@ impl TopicState {
     }
 
     pub(crate) fn is_hole(&self, ordinal: u64) -> bool {
+        if ordinal < self.buffers.holes_end() {
+            return self.buffers.get(ordinal).is_none();
+        }
         ordinal < self.index.tail().first() && self.index.run_from(ordinal).start > ordinal
+    }
+
+    pub(crate) fn buffers(&self) -> &Buffers {
+        &self.buffers
+    }
+
+    /// Turns entries of a memory topic into holes.
+    pub(crate) fn make_holes(
+        &mut self,
+        removed: &[Range<u64>],
+        slot: TopicSlot,
+        cache: &mut Cache,
+    ) {
+        self.buffers.make_holes(removed, slot, self.first, cache);
     }
 
     pub(crate) fn totals(&self) -> Totals {

@@ -129,6 +129,11 @@ pub struct Subscribe {
 }
 
 impl Subscribe {
+    /// Returns whether a new subscription would read the compacted view from its start.
+    pub(crate) fn wants_whole_view(&self) -> bool {
+        self.read_compacted && self.initial == InitialPosition::Earliest
+    }
+
     /// Creates a request for an unnamed consumer of a durable Shared subscription, which starts at
     /// the earliest position. The shard assigns the port later.
     #[must_use]

@@ -12,6 +12,10 @@ use crate::api::ConsumerId;
 /// consumers, and backlog quotas ignore it.
 pub const COMPACTION_SUBSCRIPTION: &str = "__compaction";
 
+/// The property of a [`COMPACTION_SUBSCRIPTION`] that its shard keeps up to date.
+/// [`SubscriptionOp::SetProperties`] does not remove it.
+pub const CONTINUOUS_PROPERTY: &str = "compactsContinuously";
+
 /// The start of the names of the subscriptions through which the admin API reads a topic.
 pub const ADMIN_READER_PREFIX: &str = "pelton-admin-reader-";
 

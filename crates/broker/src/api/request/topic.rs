@@ -40,6 +40,8 @@ pub enum TopicOp {
     CancelProducer(String),
     /// Undoes the earlier [`crate::OpenProducer`] with this token, whether it waits or has attached.
     CancelOpen(u64),
+    /// Makes the shard keep the compacted view up to date, or deletes the view.
+    SetCompaction(bool),
     /// Returns the next few entries of the compacted view, without delivering them.
     ReadCompacted {
         /// From [`crate::Reply::Entries`]; `None` for the start.
@@ -75,6 +77,7 @@ impl TopicOp {
             | Self::SetIdWindow(_)
             | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
+            Self::SetCompaction(_) => Handling::changes(Needs::NoLeases),
             Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {

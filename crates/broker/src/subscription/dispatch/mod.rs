@@ -190,6 +190,9 @@ impl Subscription {
         cx.metrics.plan(entries_max.wrapping_sub(pass.entries_left));
         if self.is_timed {
             self.release_delayed(cx);
+            if self.is_continuous() {
+                self.plan_compaction(cx);
+            }
         }
         self.check_tracking(cx);
         if !self.questions.is_empty() {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use pelton_codec::{Content, Stored, decompress, to_pulsar};
+use pelton_codec::{Content, Stored, decompress, has_empty_value, to_pulsar};
 use pelton_shard::broker::AckSet;
 use pelton_shard::broker::storage::Position;
-use pelton_wire::{Batch, Chunk, Compression, Entry, MessageMetadata, SingleMessageMetadata};
+use pelton_wire::{Batch, Chunk, Entry, MessageMetadata, SingleMessageMetadata};
 use ring::digest::{SHA256, digest};
 
 /// The most chunks of incomplete messages that are remembered.
@@ -102,7 +102,11 @@ impl Parser {
                 parsed.updates.extend(update);
             }
         } else {
-            let update = update(&metadata.as_single(), 0, is_empty(&metadata, payload));
+            let update = update(
+                &metadata.as_single(),
+                0,
+                has_empty_value(&metadata, payload),
+            );
             parsed.updates.extend(update);
         }
         Some(parsed)
@@ -143,14 +147,6 @@ fn update(metadata: &SingleMessageMetadata<'_>, index: u32, is_empty: bool) -> O
         index,
         is_tombstone: is_empty || metadata.null_value(),
     })
-}
-
-/// Compression and encryption turn an empty payload into a few bytes. Without them, a client need not
-/// declare the true size.
-fn is_empty(metadata: &MessageMetadata<'_>, payload: &[u8]) -> bool {
-    let is_encoded = metadata.payload_compression() != Some(Compression::None)
-        || metadata.encryption_keys.into_iter().next().is_some();
-    payload.is_empty() || is_encoded && metadata.uncompressed_size == Some(0)
 }
 
 fn digest_of(bytes: &[u8]) -> Digest {

@@ -369,7 +369,7 @@ impl Buffers {
         Some(TailView {
             opening: tail.opening,
             credit: tail.credit,
-            first: tail.opened_at.max(self.frozen[0].buf.first()),
+            first: (tail.opened_at.max(self.holes_end)).max(self.frozen[0].buf.first()),
             block_first: current.buf.first(),
         })
     }

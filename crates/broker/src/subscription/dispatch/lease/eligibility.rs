@@ -56,7 +56,6 @@ impl Subscription {
             backpressure,
             rate,
             seeks: _, // See `is_seeking`.
-            compacted,
             replay,
             delayed,
             drains,
@@ -70,6 +69,9 @@ impl Subscription {
             // These become the starting points and the terms of the leases.
             policy: _,
             cursor: _,
+            // The view is applied to the cursor, and has no consumers of its own.
+            compacted: _,
+            compactor: _,
             // The tail's credit and the policy say which times the entries in the tail can have.
             is_timed: _,
             // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
@@ -90,10 +92,11 @@ impl Subscription {
             properties: _,
         } = self;
         let ports = members.ports();
-        let mut is_in_order = !self.is_seeking() && probation.is_none()
-// Only a pass can report or answer these.
-&& missed.is_empty() && questions.is_empty()
-            && compacted.is_none()
+        let mut is_in_order = !self.is_seeking()
+            && probation.is_none()
+            // Only a pass can report or answer these.
+            && missed.is_empty()
+            && questions.is_empty()
             // Otherwise the delayed entries are delivered first.
             && (delayed.entries() == 0 || self.honors_delays());
         let mut has_room =

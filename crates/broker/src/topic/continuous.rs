@@ -1,0 +1,122 @@
+//! Tells continuous compaction what the topic's other subscriptions and its retention still need.
+
+use std::ops::Range;
+
+use pelton_storage::{AckedExtent, Log, Removal};
+
+use super::Topic;
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::subscription::{Subscription, Subscriptions};
+
+/// The most steps that a subscribe or a seek takes in its own turn.
+const REFRESH_STEPS_MAX: usize = 8;
+
+/// One step examines buffers with this much work, counted in entries.
+const SWEEP_WORK_MAX: u64 = 8_192;
+const BUFFER_WORK: u64 = 16;
+
+/// With less room than this in the backlog, retention gives way to new entries.
+const ROOM_BYTES_MIN: u64 = 128 << 10;
+
+impl Topic {
+    /// Returns the view if the shard keeps it up to date, and can change it now. A topic that is
+    /// frozen for a move has had its cursors copied.
+    fn continuous_view(&self, subs: &Subscriptions, log: &Log) -> Option<SubId> {
+        let is_fixed = self.is_frozen() || (self.is_stored() && log.poisoned().is_some());
+        let view = self.view(subs).filter(|it| it.is_continuous() && !is_fixed);
+        view.map(|it| it.info().id)
+    }
+
+    /// Returns whether continuous compaction is on its way to `end`.
+    pub(crate) fn is_view_behind(&self, end: u64, subs: &Subscriptions, log: &Log) -> bool {
+        let view = self.continuous_view(subs, log);
+        view.is_some_and(|it| subs[it].compacted_end() < end)
+            && !log.has_read_failure(self.info.slot)
+    }
+
+    /// Applies the newest entries to the view, as far as one turn allows.
+    pub(crate) fn refresh_view(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if let Some(view) = self.continuous_view(subs, &cx.log) {
+            let _is_behind = (0..REFRESH_STEPS_MAX).all(|_| subs[view].remove_superseded(cx));
+            // Even if nothing is left: the timer's step wakes the subscribes that wait for the view.
+            subs[view].request_step(cx);
+        }
+    }
+
+    /// Spares a new subscription the tombstones that stay for others. It has no values to delete.
+    pub(crate) fn skip_tombstones(&self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if let Some(view) = self.continuous_view(subs, &cx.log) {
+            for tombstone in subs[view].tombstones() {
+                subs[id].remove_message(tombstone, cx);
+            }
+        }
+    }
+
+    /// Takes one bounded step of each kind.
+    pub(crate) fn compact(&self, view: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.continuous_view(subs, &cx.log).is_none() {
+            return;
+        }
+        subs[view].remove_superseded(cx);
+        let others = || self.subs_in(subs).filter(|it| it.info().id != view);
+        // After a restart, it is unknown which durable subscriptions read the view.
+        let readers = others().filter(|it| it.info().durable || it.reads_compacted());
+        let consumed_end = readers
+            .map(Subscription::first_needed)
+            .fold(u64::MAX, u64::min);
+        let kept = others()
+            .filter_map(Subscription::kept_from)
+            .chain(self.retained.pinned());
+        let released_end = kept.fold(self.exported_to(), u64::min);
+        subs[view].remove_tombstones(consumed_end, cx);
+        // Collection does this for a durable topic.
+        if !self.is_stored() {
+            self.free_superseded(view, released_end, subs, cx);
+        }
+    }
+
+    /// Frees the entries before `end` that the view lacks, from the next few buffers of a memory topic.
+    fn free_superseded(&self, view: SubId, end: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let (slot, now_ns) = (self.info.slot, cx.now.mono_ns);
+        let bytes = cx.log.memory_bytes_of(slot);
+        let Some(mut next) = subs[view].sweeps_mut().resume(bytes, now_ns) else {
+            return;
+        };
+        let (mut ordinals, mut work, mut is_held) = (Vec::new(), 0, false);
+        let window = subs[view].cursor().window();
+        while work < SWEEP_WORK_MAX
+            && let Some(buffer) = cx.log.buffer_from(slot, next)
+            && buffer.end <= window.end()
+        {
+            // A lease at the end of a block still needs its link to the next.
+            if buffer.end >= end || self.retains(&buffer, subs, cx) {
+                is_held = buffer.end < cx.log.end(slot);
+                break;
+            }
+            let kept = Vec::from_iter(window.runs(buffer.clone(), |_| true));
+            ordinals.extend(cx.log.plan_holes(slot, buffer.start, &kept));
+            work += BUFFER_WORK + (buffer.end - buffer.start);
+            next = buffer.end;
+        }
+        if !ordinals.is_empty() {
+            self.remove(&Removal { slot, ordinals }, subs, cx);
+        }
+        match subs[view].sweeps_mut() {
+            sweeps if work >= SWEEP_WORK_MAX => sweeps.pause_at(next),
+            sweeps => sweeps.finish(is_held, cx.log.memory_bytes_of(slot), now_ns),
+        }
+    }
+
+    fn retains(&self, buffer: &Range<u64>, subs: &Subscriptions, cx: &Ctx) -> bool {
+        let (slot, log) = (self.info.slot, &cx.log);
+        let extent = || AckedExtent {
+            slot,
+            max_ms: log.publish_ms(slot, buffer.end - 1).unwrap_or(0),
+            later_bytes: log.bytes_from(slot, buffer.end),
+        };
+        self.policy.retention.keeps()
+            && log.has_room_for(ROOM_BYTES_MIN)
+            && !self.releases(&extent(), subs, cx.now.wall_ms)
+    }
+}

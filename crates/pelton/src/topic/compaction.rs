@@ -1,0 +1,68 @@
+//! Turning compaction on and off.
+
+use super::{PartitionedTopic, Topic};
+use crate::error::{Failure, PolicyError};
+use crate::pending::Pending;
+use crate::port::{Request, TopicOp};
+
+impl Topic {
+    /// Makes the topic keep the latest message of each key for consumers and readers with
+    /// [`read_compacted`](crate::SubscribeBuilder::read_compacted), or ends that. Blocks until the
+    /// change is durable.
+    ///
+    /// A message with an empty payload deletes its key. Messages without a key stay until they expire.
+    /// Other subscriptions still get every message.
+    ///
+    /// The values are the backlog of the subscription `__compaction`, which the shard keeps up to date.
+    /// It starts with the entries that the topic still has. Turning compaction off deletes it.
+    ///
+    /// # Errors
+    /// Fails if the topic is non-persistent or the change cannot be stored.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// use pelton::Message;
+    ///
+    /// let prices = engine.topic("prices").open()?;
+    /// prices.set_compaction(true)?;
+    /// let mut producer = prices.producer().open()?;
+    /// producer.send_message(Message::from("10").key(b"ACME"))?;
+    /// producer.send_message(Message::from("11").key(b"ACME"))?.wait()?;
+    ///
+    /// let mut late = prices.subscribe("screen").read_compacted().open()?;
+    /// assert_eq!(late.recv()?.payload(), b"11");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn set_compaction(&self, is_on: bool) -> Result<(), PolicyError> {
+        let topic = self.inner.name.clone();
+        let begin = || self.begin_set_compaction(is_on);
+        (self.inner.wait_policy()).call(PolicyError::WouldBlock { topic }, begin)
+    }
+
+    /// The non-blocking form of [`Topic::set_compaction`].
+    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), PolicyError>> {
+        let topic = self.inner.name.clone();
+        let request = Request::Topic(self.inner.id, TopicOp::SetCompaction(is_on));
+        (self.inner).command(request, |failure| PolicyError::new(topic, failure))
+    }
+}
+
+impl PartitionedTopic {
+    /// Calls [`Topic::set_compaction`] on every partition. Partitions that are added later inherit it.
+    ///
+    /// Each partition is compacted on its own, so a key that moves to a new partition leaves its last
+    /// value in the old one.
+    ///
+    /// # Errors
+    /// Returns the error of the first partition that fails. The others keep the change.
+    pub fn set_compaction(&self, is_on: bool) -> Result<(), PolicyError> {
+        let would_block = PolicyError::new(self.first_name(), Failure::WouldBlock);
+        (self.wait_policy()).call(would_block, || self.begin_set_compaction(is_on))
+    }
+
+    /// The non-blocking form of [`PartitionedTopic::set_compaction`].
+    pub fn begin_set_compaction(&self, is_on: bool) -> Pending<Result<(), PolicyError>> {
+        self.begin_each(move |topic| topic.begin_set_compaction(is_on))
+    }
+}

@@ -145,8 +145,10 @@ impl Scans {
         {
             return Some((Goal::PublishedSince(ms), 0));
         }
-        if let Some(Lookup::Compacted(from)) = request.handling().lookup {
-            let next = topic.view(subs)?.as_view().next_kept(from, log);
+        if let Some(Lookup::Unacked { subscription, from }) = request.handling().lookup {
+            let next = subs[topic.find_sub(subscription, subs)?]
+                .as_view()
+                .next_kept(from, log);
             return Some((Goal::LoadEntry, next));
         }
         Some((Goal::LoadPages, missing_page(request, topic, subs, log)?))
@@ -387,7 +389,7 @@ fn missing_page(request: &Request, topic: &Topic, subs: &Subscriptions, log: &Lo
             .iter()
             .filter(|(_, unacked)| unacked.iter().any(|&it| it != 0))
             .find_map(|(position, _)| missing(log.ordinal(slot, *position)?)),
-        Lookup::Compacted(_) => None,
+        Lookup::Unacked { .. } => None,
     }
 }
 

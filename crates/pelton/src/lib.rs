@@ -247,8 +247,8 @@ pub use engine::{
 pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, LookupError, PauseError,
     PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, ReplyError,
-    SelectError, SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError,
-    TrySendError,
+    ReturnError, SelectError, SendError, StageError, StatsError, SubscribeError, TerminateError,
+    TopicError, TrySendError,
 };
 pub use message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;
@@ -257,7 +257,9 @@ pub use producer::{
     SharedProducer,
 };
 pub use reply::{Reply, ReplyTo};
-pub use topic::{PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder};
+pub use topic::{
+    Letters, PartitionedConsumer, PartitionedProducer, PartitionedTopic, Topic, TopicBuilder,
+};
 
 pub use pelton_codec::{DECODED_BYTES_MAX, DecodeError, MessageProperties};
 /// Load-balancing strategies and their parameters.

@@ -152,6 +152,9 @@ impl Broker {
                 Ok(Some(self.subs[sub].count_backlog(from, &self.cx.log)))
             }
             SubscriptionOp::Cancel(position) => self.cancel_entry(id, sub?, position),
+            SubscriptionOp::ReadBacklog { from } => self.read_backlog(sub?, from),
+            SubscriptionOp::TakeBack(letters) => self.take_back(id, sub?, letters),
+            SubscriptionOp::AckReturned(positions) => self.ack_returned(id, sub?, &positions),
             SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),
             SubscriptionOp::FlushAcks => self.flush_acks(id, sub?),
             SubscriptionOp::LastPosition => {

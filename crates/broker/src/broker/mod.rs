@@ -7,6 +7,7 @@ mod memory;
 mod migration;
 mod observe;
 mod requests;
+mod returns;
 mod shared_tails;
 mod subscriptions;
 mod topics;

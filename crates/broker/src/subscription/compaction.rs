@@ -223,8 +223,7 @@ impl Subscription {
         let mut unread = Vec::from_iter(window.runs(ordinals.clone(), |it| it == State::Unread));
         unread.push(window.end().max(ordinals.start)..ordinals.end);
         for run in unread.into_iter().filter(|it| !it.is_empty()) {
-            self.samples.remove(&run);
-            self.ack(run, cx);
+            self.pass_by(run, cx);
         }
     }
 

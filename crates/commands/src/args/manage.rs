@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use jiff::Timestamp;
+use pelton::Position;
 use pelton_load::parse;
 
 use super::connection::AdminArgs;
@@ -48,6 +49,8 @@ pub(crate) enum TopicsCommand {
         #[command(flatten)]
         on: OnTopic,
     },
+    /// Moves dead letters back to the subscriptions that gave them up
+    ReturnDeadLetters(ReturnDeadLetters),
     /// Deletes a topic with its messages and subscriptions
     Delete {
         /// Disconnects its producers and consumers first
@@ -56,6 +59,38 @@ pub(crate) enum TopicsCommand {
         #[command(flatten)]
         on: OnTopic,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReturnDeadLetters {
+    /// The dead-letter topic, such as jobs-workers-DLQ
+    pub(crate) topic: String,
+
+    /// Message ids in that topic, such as 3:17
+    #[arg(value_name = "ID", value_parser = position, required_unless_present = "all")]
+    pub(crate) ids: Vec<Position>,
+
+    /// Returns every dead letter
+    #[arg(long, conflicts_with = "ids")]
+    pub(crate) all: bool,
+
+    /// The subscription of the dead-letter topic that holds the letters
+    #[arg(long, value_name = "NAME", default_value = "dlq", value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) subscription: String,
+
+    /// Opens the data directory of a stopped program instead of asking a server
+    #[arg(long, value_name = "DIR")]
+    pub(crate) dir: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) common: Common,
+}
+
+fn position(text: &str) -> Result<Position, String> {
+    match SeekTarget::parse(text) {
+        Ok(SeekTarget::Id(ledger, entry, None)) => Ok(Position { ledger, entry }),
+        _ => Err("expected LEDGER:ENTRY; a batch is returned whole".into()),
+    }
 }
 
 #[derive(Debug, clap::Args)]

@@ -13,6 +13,7 @@ pub(crate) mod messages;
 #[cfg(feature = "server")]
 mod placement;
 pub(crate) mod repair;
+mod returns;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;

@@ -15,6 +15,7 @@ use crate::outcome::{CliError, json_line, print};
 pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
     match command {
         TopicsCommand::List { namespace, common } => list(namespace, common),
+        TopicsCommand::ReturnDeadLetters(args) => super::returns::run(args),
         TopicsCommand::Stats(on) => stats(on),
         TopicsCommand::Create { partitions, on } => {
             let admin = on.common.admin.client()?;

@@ -8,6 +8,7 @@ mod partitioned;
 mod partitioned_consumer;
 mod partitioned_producer;
 mod policy;
+mod returns;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -27,6 +28,7 @@ pub use builder::TopicBuilder;
 pub use partitioned::PartitionedTopic;
 pub use partitioned_consumer::PartitionedConsumer;
 pub use partitioned_producer::PartitionedProducer;
+pub use returns::Letters;
 
 /// A handle to a topic: an ordered log of entries, and its subscriptions.
 ///

@@ -68,6 +68,7 @@ mod redelivery;
 mod reopening;
 mod requests;
 mod retention;
+mod returns;
 mod rewinds;
 mod select;
 mod shared_producers;

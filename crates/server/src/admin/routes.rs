@@ -11,7 +11,8 @@ use super::handlers::policies::Scope;
 use super::handlers::{
     backlog, backup, cluster, compaction, delete, explain, health, messages, metrics, namespaces,
     overview, ownership, partitions, permissions, placement, policies, properties, rates, reports,
-    schemas, stats, subscription_properties, subscriptions, tenants, topics, trace, unsupported,
+    returns, schemas, stats, subscription_properties, subscriptions, tenants, topics, trace,
+    unsupported,
 };
 use super::response::HttpError;
 use super::route::{Handler, Owner, Route, Unsupported, on};
@@ -311,6 +312,7 @@ fn subscription<'a>(
             .put(on(sub, subscription_properties::replace)),
         ["pause"] => route.post(on(sub, |it| subscriptions::set_paused(it, true))),
         ["resume"] => route.post(on(sub, |it| subscriptions::set_paused(it, false))),
+        ["returnDeadLetters"] => route.post(on(single, returns::dead_letters)).untimed(),
         ["skip_all"] => route.post(on(sub, subscriptions::skip_all)),
         ["skip", count] => route.post(on(sub, move |it| subscriptions::skip(it, count))),
         ["expireMessages", age] => route.post(on(sub, move |it| subscriptions::expire(it, age))),

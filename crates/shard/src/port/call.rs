@@ -7,9 +7,9 @@ use std::task::{Context, Poll, Waker};
 use pelton_broker::storage::{Durability, Position};
 use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
-    InitialPosition, LastPosition, NamedOp, OpenProducer, OpenedProducer, Paged, Policy, Reply,
-    Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe, SubscriptionOp,
-    TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals,
+    InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
+    Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
+    SubscriptionOp, TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals,
 };
 
 use super::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
@@ -185,6 +185,22 @@ impl ShardCall<()> {
     pub fn read_compacted(topic: TopicId, from: Option<Position>) -> ShardCall<Entries> {
         let request = Request::Topic(topic, TopicOp::ReadCompacted { from });
         call!(request, Reply::Entries(entries) => entries)
+    }
+
+    /// Sends [`SubscriptionOp::ReadBacklog`].
+    pub(super) fn read_backlog(
+        topic: TopicId,
+        name: &str,
+        from: Option<Position>,
+    ) -> ShardCall<Entries> {
+        let op = SubscriptionOp::ReadBacklog { from };
+        call!(Request::Subscription(topic, name.to_owned(), op), Reply::Entries(it) => it)
+    }
+
+    /// Sends [`SubscriptionOp::TakeBack`].
+    pub(super) fn take_back(topic: TopicId, name: &str, letters: Vec<Letter>) -> ShardCall<usize> {
+        let op = SubscriptionOp::TakeBack(letters);
+        call!(Request::Subscription(topic, name.to_owned(), op), Reply::Returned(it) => it)
     }
 
     /// Sends [`SubscriptionOp::PlanSkip`].

@@ -44,6 +44,7 @@ mod publish;
 mod ready;
 mod receipt;
 mod reply;
+pub mod returns;
 mod route;
 mod signal;
 mod sleepers;

@@ -81,8 +81,11 @@ pub(crate) enum Lookup<'a> {
     Last(&'a str),
     /// Entries, each with its unacked messages.
     Acks(&'a [(Position, Box<[u64]>)]),
-    /// The body of the next entry of the compacted view.
-    Compacted(Option<Position>),
+    /// The body of the first unacked entry from a position on.
+    Unacked {
+        subscription: &'a str,
+        from: Option<Position>,
+    },
 }
 
 impl<'a> Handling<'a> {

@@ -29,8 +29,10 @@ pub enum Reply {
     SkipPlan(SkipPlan),
     /// The size of a part of a backlog.
     BacklogCount(Box<BacklogCount>),
-    /// Some entries of the compacted view, in order. Damaged ones are left out.
+    /// Some entries of a backlog or of a backlog or of the compacted view, in order. Damaged ones are left out.
     Entries(Entries),
+    /// The number of dead letters that were taken back.
+    Returned(usize),
     /// A size.
     Bytes(u64),
     /// A number of entries, and their bytes.

@@ -6,7 +6,7 @@ use pelton_flow::DispatchRate;
 use pelton_storage::Position;
 
 use super::{Fence, Handling, InitialPosition, Lookup, Needs, SeekTo, SkipTo, SubscribeLimits};
-use crate::api::ConsumerId;
+use crate::api::{ConsumerId, Letter};
 
 /// The durable subscription whose unacked messages are a topic's compacted view. It has no
 /// consumers, and backlog quotas ignore it.
@@ -56,6 +56,16 @@ pub enum SubscriptionOp {
         /// The first entry to consider; `None` for the start.
         from: Option<Position>,
     },
+    /// Returns the next few unacked entries, without delivering them.
+    ReadBacklog {
+        /// From [`crate::Reply::Entries`]; `None` for the start.
+        from: Option<Position>,
+    },
+    /// Appends dead letters for this subscription alone, up to the first that the topic refuses. Replies
+    /// with [`crate::Reply::Returned`] once they are as durable as the topic, or fails if it took none.
+    TakeBack(Vec<Letter>),
+    /// Acks dead letters that their source has taken back. Replies once that is as durable as the topic.
+    AckReturned(Vec<Position>),
     /// Applies and flushes acks from a consumer that may have closed. Fails if any is invalid.
     Ack(Acks),
     /// Like [`crate::ConsumerOp::FlushAcks`], for a subscription that need not have a consumer.
@@ -95,6 +105,11 @@ impl SubscriptionOp {
             &Self::CountBacklog { from } => Handling::immediate(Needs::Deliveries)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Backlog { subscription, from }),
+            &Self::ReadBacklog { from } => Handling::immediate(Needs::Deliveries)
+                .behind(Fence::Data)
+                .looks_up(Lookup::Unacked { subscription, from }),
+            Self::TakeBack(_) => Handling::ordered(Needs::Closed),
+            Self::AckReturned(_) => Handling::ordered(Needs::NoLeases),
             Self::Ack(acks) => Handling::immediate(Needs::NoLeases)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Acks(&acks.entries)),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pelton_storage::Position;
 
-use super::{Handling, Lookup, Needs, SeekTo};
+use super::{COMPACTION_SUBSCRIPTION, Handling, Lookup, Needs, SeekTo};
 use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings};
 
 /// The operation of a [`crate::Request::Topic`].
@@ -81,7 +81,10 @@ impl TopicOp {
             Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {
-                Handling::immediate(Needs::Closed).looks_up(Lookup::Compacted(*from))
+                Handling::immediate(Needs::Closed).looks_up(Lookup::Unacked {
+                    subscription: COMPACTION_SUBSCRIPTION,
+                    from: *from,
+                })
             }
             Self::Compact { entries, .. } => {
                 Handling::immediate(Needs::Closed).looks_up(Lookup::Acks(entries))

@@ -1,5 +1,7 @@
 //! Requests that ack or count entries of a backlog without a consumer.
 
+use std::ops::Range;
+
 use pelton_flow::Cancelled;
 use pelton_storage::{Durability, Log, Position, TopicSlot};
 
@@ -58,6 +60,12 @@ impl Subscription {
             cx.check_log()?;
         }
         Ok(())
+    }
+
+    /// Acks entries that this subscription was not given, and has no use for.
+    pub(crate) fn pass_by(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        self.samples.remove(&ordinals);
+        self.ack(ordinals, cx);
     }
 
     pub(crate) fn plan_skip(

@@ -22,6 +22,7 @@ mod position;
 pub(super) mod properties;
 pub(super) mod rates;
 pub(super) mod reports;
+pub(super) mod returns;
 pub(super) mod schemas;
 pub(super) mod stats;
 pub(super) mod subscription_properties;

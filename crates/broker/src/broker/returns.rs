@@ -1,0 +1,64 @@
+//! The three steps that return dead letters: read them, append them to their source, and ack them.
+
+use pelton_storage::{Durability, Position, Ticket};
+
+use super::Broker;
+use crate::api::{Letter, Reply, RequestError, RequestId, Response};
+use crate::ids::SubId;
+
+impl Broker {
+    pub(super) fn read_backlog(&mut self, sub: SubId, from: Option<Position>) -> Response {
+        self.subs.collect_all_acks(sub, &mut self.cx);
+        Ok(Some(
+            self.subs[sub].as_view().read_kept(from, &mut self.cx.log),
+        ))
+    }
+
+    pub(super) fn take_back(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        letters: Vec<Letter>,
+    ) -> Response {
+        let (subs, cx) = (&mut self.subs, &mut self.cx);
+        let info = subs[sub].info();
+        let (topic, durability) = (&mut self.topics[info.topic.id], info.topic.durability);
+        if self.producers.is_closed() {
+            return Err(RequestError::ShuttingDown);
+        }
+        if !info.durable || durability == Durability::NonPersistent {
+            return Err(info.not_possible("keeps no backlog, so it could lose a returned letter"));
+        }
+        let (slot, mut ticket) = (topic.info().slot, Ticket::default());
+        let (first, mut count) = (cx.log.end(slot), 0);
+        for mut letter in letters {
+            if let Some(remove_acked) = self.options.format.remove_acked {
+                remove_acked(&mut letter);
+            }
+            match topic.append_letter(&letter, subs, cx) {
+                Ok(appended) => (ticket, count) = (appended, count + 1),
+                Err(error) if count == 0 => return Err(error),
+                Err(_) => break,
+            }
+        }
+        // The others have had the originals. No pass runs before these acks.
+        for &other in topic.subs().iter().filter(|&&it| it != sub) {
+            subs[other].pass_by(first..first + count as u64, cx);
+        }
+        (self.commits).flush(id, ticket, durability, Reply::Returned(count), cx)
+    }
+
+    pub(super) fn ack_returned(
+        &mut self,
+        id: RequestId,
+        sub: SubId,
+        positions: &[Position],
+    ) -> Response {
+        if self.producers.is_closed() {
+            return Err(RequestError::ShuttingDown);
+        }
+        let whole = Vec::from_iter(positions.iter().map(|&it| (it, Box::default())));
+        self.subs[sub].compact(&whole, u64::MAX, &mut self.cx)?;
+        self.flush_acks(id, sub)
+    }
+}

@@ -1,0 +1,104 @@
+//! Returning dead letters to their source.
+
+use std::convert::identity;
+
+use pelton_shard::port::returns::{Caller, return_letters};
+
+use super::Topic;
+use crate::Position;
+use crate::error::{Failure, ReturnError};
+use crate::pending::Pending;
+use crate::port::ShardCall;
+use crate::shards::Shards;
+
+/// The entries that [`Topic::return_dead_letters`] returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Letters<'a> {
+    /// All that are in the backlog when the call starts.
+    All,
+    /// Those at these positions of the dead-letter topic.
+    At(&'a [Position]),
+}
+
+impl Topic {
+    /// Moves [dead letters](crate#dead-letters) from this dead-letter topic back to their source, and
+    /// returns the number of entries. Blocks until that is durable.
+    ///
+    /// The letters are the backlog of `subscription`, which is `"dlq"` unless the policy names
+    /// [another](crate::DeadLetter::initial_subscription). Each becomes a new entry of its source, without
+    /// attempts, a delay or a deadline. Only the subscription that gave it up receives it: it counts as
+    /// acked for the others, which see it only in a replay.
+    ///
+    /// A letter is acked here once its copy is as durable as the source. So a crash loses none, but it
+    /// can leave one in both topics. Concurrent calls can return a letter twice.
+    ///
+    /// # Errors
+    /// Fails with [`ReturnError::Incomplete`], after returning the others, if a position is not in the
+    /// backlog or a source is gone, terminated or full. So it does for an entry that is no dead letter,
+    /// and for a Pulsar message with chunks or a schema.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// let dead = engine.topic("jobs-workers-DLQ").open()?;
+    /// let count = dead.return_dead_letters("dlq", pelton::Letters::All)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn return_dead_letters(
+        &self,
+        subscription: &str,
+        letters: Letters<'_>,
+    ) -> Result<u64, ReturnError> {
+        let topic = self.inner.name.clone();
+        let begin = || self.begin_return_dead_letters(subscription, letters);
+        (self.inner.wait_policy()).call(ReturnError::WouldBlock { topic }, begin)
+    }
+
+    /// The non-blocking form of [`Topic::return_dead_letters`]. It advances while it is polled, and
+    /// completes by itself if it is dropped.
+    pub fn begin_return_dead_letters(
+        &self,
+        subscription: &str,
+        letters: Letters<'_>,
+    ) -> Pending<Result<u64, ReturnError>> {
+        let only = match letters {
+            Letters::All => None,
+            Letters::At(positions) => Some(positions.iter().copied().collect()),
+        };
+        let (topic, subscription) = (self.inner.name.clone(), subscription.to_owned());
+        let shards = self.inner.shards().clone();
+        let work = async move {
+            let outcome = return_letters(&shards, &topic, &subscription, only).await;
+            let outcome = outcome.map_err(|it| ReturnError::new(topic.clone(), it))?;
+            let (returned, failed) = (outcome.returned, outcome.failed);
+            match outcome.failure {
+                None => Ok(returned),
+                Some((position, why)) => Err(ReturnError::Incomplete {
+                    topic,
+                    returned,
+                    failed,
+                    position,
+                    why,
+                }),
+            }
+        };
+        Pending::of_future(self.inner.wait_policy(), work).complete_on_drop()
+    }
+}
+
+impl Caller for Shards {
+    type Error = Failure;
+
+    fn call<T: Send + 'static>(
+        &self,
+        topic: &str,
+        call: ShardCall<T>,
+    ) -> impl Future<Output = Result<T, Failure>> {
+        self.request(self.owner_of(topic), call, identity)
+    }
+
+    fn describe(error: Failure) -> String {
+        error.describe()
+    }
+}

@@ -177,6 +177,20 @@ impl Subscription {
         self.cursor.first_unread().min(replay)
     }
 
+    /// Like [`Self::kept_from`], before the turn's passes. New entries have then scheduled even a stalled
+    /// reader, so a reader keeps entries only if its pass can deliver some.
+    pub(crate) fn superseded_kept_from(&self, cx: &Ctx) -> Option<u64> {
+        if self.info.durable {
+            return self.kept_from();
+        }
+        let is_held = self.backpressure.blocked() || self.rate.waits_for_tokens();
+        let has_room = self
+            .ports()
+            .iter()
+            .any(|&it| cx.consumers[it].is_eligible());
+        (self.is_scheduled() && has_room && !is_held).then(|| self.first_needed())
+    }
+
     /// Skips the messages that `view` lacks, on a topic that has had `appended` messages. No consumer
     /// may hold any. It takes time for each gap in the view, but not for the entries in a gap.
     ///

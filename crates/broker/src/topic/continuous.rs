@@ -66,7 +66,7 @@ impl Topic {
             .map(Subscription::first_needed)
             .fold(u64::MAX, u64::min);
         let kept = others()
-            .filter_map(Subscription::kept_from)
+            .filter_map(|it| it.superseded_kept_from(cx))
             .chain(self.retained.pinned());
         let released_end = kept.fold(self.exported_to(), u64::min);
         subs[view].remove_tombstones(consumed_end, cx);

@@ -143,6 +143,12 @@ fn a_feed_with_a_key_that_never_changes_fits_in_a_small_backlog() {
         delivery.ack();
         number
     };
+    let _stalled = topic
+        .reader(Earliest)
+        .read_compacted()
+        .window(1)
+        .open()
+        .unwrap();
     let mut healthy = topic.subscribe("healthy").open().unwrap();
     let feed = std::thread::spawn(move || {
         for number in 0..SENT {

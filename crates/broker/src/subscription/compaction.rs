@@ -26,9 +26,15 @@ pub(super) struct Compacted {
     ranges: u64,
     /// Whether the shard keeps the view up to date.
     is_continuous: bool,
+    /// The end of the topic when the view was applied.
+    end: u64,
 }
 
 impl Compacted {
+    pub(super) fn end(&self) -> u64 {
+        self.end
+    }
+
     pub(super) fn ranges(&self) -> u64 {
         self.ranges
     }
@@ -180,7 +186,7 @@ impl Subscription {
     /// Like [`Self::kept_from`], before the turn's passes. New entries have then scheduled even a stalled
     /// reader, so a reader keeps entries only if its pass can deliver some.
     pub(crate) fn superseded_kept_from(&self, cx: &Ctx) -> Option<u64> {
-        if self.info.durable {
+        if self.info.durable || self.is_lossy() {
             return self.kept_from();
         }
         let is_held = self.backpressure.blocked() || self.rate.waits_for_tokens();
@@ -221,6 +227,7 @@ impl Subscription {
         self.compacted = Some(Compacted {
             ranges,
             is_continuous: view.is_continuous(),
+            end,
         });
         self.on_placed(appended, &mut cx.log);
         self.check_ack_ranges(cx);

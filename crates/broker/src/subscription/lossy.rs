@@ -39,12 +39,15 @@ impl Subscription {
     /// Returns whether the entries after `ordinal` fill the limit, so that it is not among the newest.
     fn is_displaced(&self, ordinal: u64, log: &Log) -> bool {
         let (slot, limit, end) = (self.slot(), self.keep_newest(), log.ready_end(self.slot()));
+        // The log still has superseded entries among the values of a compacted view. They must not
+        // displace those values, so only the entries after the view count.
+        let next = (ordinal + 1).max(self.compacted.as_ref().map_or(0, |it| it.end()));
         let bytes = || {
-            log.bytes_from(slot, ordinal + 1)
+            log.bytes_from(slot, next)
                 .saturating_sub(log.bytes_from(slot, end))
         };
-        ordinal + 1 < end
-            && (log.messages_in(slot, ordinal + 1..end) >= limit.messages
+        next < end
+            && (log.messages_in(slot, next..end) >= limit.messages
                 || (limit.bytes < u64::MAX && bytes() >= limit.bytes))
     }
 

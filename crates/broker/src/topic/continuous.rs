@@ -80,7 +80,8 @@ impl Topic {
     fn free_superseded(&self, view: SubId, end: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
         let (slot, now_ns) = (self.info.slot, cx.now.mono_ns);
         let bytes = cx.log.memory_bytes_of(slot);
-        let Some(mut next) = subs[view].sweeps_mut().resume(bytes, now_ns) else {
+        let is_short = !cx.log.has_room_for(ROOM_BYTES_MIN);
+        let Some(mut next) = subs[view].sweeps_mut().resume(bytes, is_short, now_ns) else {
             return;
         };
         let (mut ordinals, mut work, mut is_held) = (Vec::new(), 0, false);

@@ -477,6 +477,12 @@ impl SubscribeBuilder {
             Some(_) if has_no_backlog => {
                 "a non-persistent topic has no backlog for keep_newest; use a memory topic"
             }
+            _ if self.read_compacted && has_no_backlog => {
+                "a non-persistent topic keeps no values for read_compacted; use a memory topic"
+            }
+            _ if self.read_compacted && !self.kind.is_single() => {
+                "read_compacted needs an Exclusive or Failover subscription"
+            }
             _ if !self.has_ack_timeout => return None,
             _ if self.delays.ack_timeout_ms == 0 => {
                 "ack_timeout is zero; leave it out for no timeout"
@@ -506,20 +512,6 @@ impl SubscribeBuilder {
         }
         if let Some(why) = self.invalid_option() {
             return Err(self.invalid(why));
-        }
-        let keeps_nothing = self.topic.durability == Durability::NonPersistent;
-        if self.read_compacted && (keeps_nothing || !self.kind.is_single()) {
-            let why = match keeps_nothing {
-                true => {
-                    "read_compacted needs a memory or durable topic, but this is non-persistent"
-                }
-                false => "read_compacted needs an Exclusive or Failover subscription",
-            };
-            return Err(SubscribeError::Refused {
-                topic: self.topic.name.clone(),
-                subscription: self.subscription.clone(),
-                why: why.to_owned(),
-            });
         }
         if (1..=WINDOW_MESSAGES_MAX).contains(&self.window) {
             return Ok(());

@@ -201,6 +201,26 @@ fn a_slow_reader_misses_nothing_but_superseded_values() {
 }
 
 #[test]
+fn keep_newest_counts_only_what_follows_the_latest_values() {
+    let mut fixture = compacted(Memory);
+    send(&mut fixture, "a=1 b=1 c=1");
+    churn(&mut fixture, 2_000);
+    let mut late = fixture.join(Exclusive, |it| {
+        it.non_durable().read_compacted().keep_newest(2)
+    });
+    send(&mut fixture, "c=2");
+    assert_eq!(drain(&mut fixture, &mut late), "a=1 b=1 c=1 hot=last c=2");
+    churn(&mut fixture, 8_000);
+    assert!(backlog_bytes(&mut fixture) < 400 << 10);
+    let taken = fixture.take(&mut late);
+    assert_eq!(
+        taken.iter().map(|it| 1 + it.entry().missed()).sum::<u64>(),
+        8_001
+    );
+    assert_eq!(snapshot(&mut fixture), "a=1 b=1 c=2 hot=last");
+}
+
+#[test]
 fn a_tombstone_waits_for_an_absent_consumer_across_a_power_cut() {
     let mut fixture = compacted(Synced);
     send(&mut fixture, "a=1 b=1");

@@ -150,6 +150,8 @@ impl Subscription {
             stop => stop,
         };
         it.appended = cx.log.appended(slot);
+        // No delivery ever reports what has expired from the view.
+        self.missed.take_before(u64::MAX);
         it.keys.prune(|at| !self.has_message(at));
         if it.read_end > start {
             self.note_progress(&mut it);

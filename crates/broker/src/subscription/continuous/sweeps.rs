@@ -31,8 +31,10 @@ impl Sweeps {
     }
 
     /// Returns the ordinal to sweep from, if a sweep is running or is due for a topic of `bytes`.
-    pub(crate) fn resume(&mut self, bytes: u64, now_ns: u64) -> Option<u64> {
-        let is_due = bytes >= self.bytes + GROWTH_BYTES_MIN.max(self.bytes / 8)
+    /// While memory `is_short`, producers may be waiting for one.
+    pub(crate) fn resume(&mut self, bytes: u64, is_short: bool, now_ns: u64) -> Option<u64> {
+        let is_due = is_short
+            || bytes >= self.bytes + GROWTH_BYTES_MIN.max(self.bytes / 8)
             || now_ns >= self.ended_ns + bytes * PAUSE_NS_PER_BYTE;
         let start = || (is_due && std::mem::take(&mut self.is_wanted)).then_some(0);
         self.next.take().or_else(start)

@@ -27,6 +27,8 @@ pub(crate) struct Ctx {
     pub(crate) scheduler: Scheduler,
     pub(crate) tracking: Tracking,
     pub(crate) isolation: Isolation,
+    /// Whether any entry waits for its atomic write, so that a cumulative ack has to pass over it.
+    pub(crate) has_committing_inputs: bool,
     pub(crate) metrics: Metrics,
     pub(crate) sampler: Sampler,
     /// Memory for the ranges of an ack counter. It is empty between calls.
@@ -43,6 +45,7 @@ impl Ctx {
             log,
             now: Now::default(),
             isolation: Isolation::default(),
+            has_committing_inputs: false,
             effects: VecDeque::new(),
             consumers: Consumers::default(),
             dead_letters: DeadLetters::default(),

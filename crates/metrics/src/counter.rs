@@ -153,6 +153,8 @@ counters! {
     @later
     Duplicates = "pelton_duplicate_entries_total", Count, None, "Entries that were receipted and not stored again: resends, and repeated outputs of exactly-once stages.";
     AckTimeouts = "pelton_ack_timeouts_total", Count, None, "Deliveries that were nacked because their ack timeout had passed.";
+    Writes = "pelton_atomic_writes_total", Count, None, "Atomic writes that were stored.";
+    WriteConflicts = "pelton_atomic_write_conflicts_total", Count, None, "Atomic writes that failed because an input was stale or gone.";
 }
 
 impl From<Counter> for ShardCounter {

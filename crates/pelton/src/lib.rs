@@ -212,6 +212,7 @@
 //! - `usdt`: probes for bpftrace and perf.
 #![forbid(unsafe_code)]
 
+mod atomic;
 mod consumer;
 mod context;
 mod coop;
@@ -235,6 +236,10 @@ pub mod cluster;
 #[cfg(feature = "server")]
 pub mod server;
 
+pub use atomic::{
+    AtomicWriter, AtomicWriterBuilder, InvalidInput, StoredWrite, WRITE_OPERATIONS_MAX, Write,
+    WriteReceipt,
+};
 pub use consumer::{
     Consumer, Delivery, Entry, HandlerDelivery, HandlerGuard, IntoMessages, LastPosition, OnDrop,
     Reader, ReaderBuilder, ReceivedMessage, Recv, Select, Stage, StageBuilder, StageDelivery,
@@ -248,7 +253,7 @@ pub use error::{
     AckError, BalanceError, DeleteError, ForwardError, GrantError, LookupError, PauseError,
     PolicyError, PositionError, ProducerError, RateError, ReceiptError, RecvError, ReplyError,
     ReturnError, SelectError, SendError, StageError, StatsError, SubscribeError, TerminateError,
-    TopicError, TrySendError,
+    TopicError, TrySendError, WriteError, WriterError,
 };
 pub use message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, Message, Messages, key_hash};
 pub use pending::Pending;

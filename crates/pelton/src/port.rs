@@ -7,10 +7,11 @@ pub(crate) use pelton_shard::broker::storage::{
     payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, ConsumerId, ConsumerOp, Delays, DeliveryId, DeliveryOp, IdWindow, KeepNewest,
-    KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered, OnGap, OpenProducer, OpenedProducer,
-    OutputId, Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn,
-    Subscribe, SubscriptionOp, TopicId, TopicOp, producer_number,
+    AckSet, Address, AtomicWrite, ConsumerId, ConsumerOp, Delays, DeliveryId, DeliveryOp, IdWindow,
+    KeepNewest, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp, Numbered, OnGap, OpenProducer,
+    OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run,
+    ShardOp, StopOn, SubmittedWrite, Subscribe, SubscriptionOp, TopicId, TopicOp, WriteOutcome,
+    WriteSend, WriterState, producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason, ConsumerHandle,

@@ -59,6 +59,10 @@ impl Shards {
         self.wait
     }
 
+    pub(crate) fn is_same_engine(&self, other: &Shards) -> bool {
+        Arc::ptr_eq(&self.ownership, &other.ownership)
+    }
+
     /// Returns `None` in a forked child, where the table may be locked for good.
     pub(crate) fn precedences(&self) -> Option<&Precedences> {
         (!self.wait.is_forked()).then_some(&self.precedences)

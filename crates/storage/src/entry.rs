@@ -235,3 +235,29 @@ impl EntryMeta {
         }
     }
 }
+
+/// The 128-bit hash of an id that a program has given to a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IdHash(pub [u64; 2]);
+
+/// An entry for [`crate::Log::append_all`].
+#[derive(Clone, Copy, Debug)]
+pub struct AtomicEntry<'a> {
+    /// A durable topic.
+    pub slot: TopicSlot,
+    /// The entry.
+    pub entry: NewEntry<'a>,
+    /// The id that the topic remembers with it.
+    pub id: Option<IdHash>,
+}
+
+/// An ack for [`crate::Log::append_all`].
+#[derive(Clone, Copy, Debug)]
+pub struct AtomicAck {
+    /// A durable topic.
+    pub slot: TopicSlot,
+    /// One of its cursors.
+    pub sub: SubKey,
+    /// An entry that exists.
+    pub ordinal: u64,
+}

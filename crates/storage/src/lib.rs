@@ -50,12 +50,12 @@ pub use cache::record::{Credit, Ids, PlainEntry};
 pub use collect::Readers;
 pub use collect::sweep::{AckedExtent, Removal};
 pub use entry::{
-    Durability, Encoding, EntryMeta, Hints, NewEntry, SubKey, Ticket, TopicKey, TopicSlot,
-    payload_offset,
+    AtomicAck, AtomicEntry, Durability, Encoding, EntryMeta, Hints, IdHash, NewEntry, SubKey,
+    Ticket, TopicKey, TopicSlot, payload_offset,
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::attempts::{Attempts, Running};
-pub use format::ids::IdHash;
+
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};

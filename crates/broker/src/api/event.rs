@@ -54,6 +54,14 @@ pub struct ConsumerId {
     pub serial: u32,
 }
 
+impl ConsumerId {
+    /// An id that no consumer has.
+    pub const NOBODY: ConsumerId = ConsumerId {
+        slot: u32::MAX,
+        serial: 0,
+    };
+}
+
 /// Matches a request with its [`Effect::Reply`]. Assigned by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);

@@ -23,6 +23,7 @@ mod stats;
 mod subscription_settings;
 mod totals;
 mod waits;
+mod write;
 
 pub use ack_set::*;
 pub use chunk::CHUNK_PROPERTY;
@@ -46,3 +47,4 @@ pub use stats::*;
 pub use subscription_settings::*;
 pub use totals::*;
 pub use waits::*;
+pub use write::*;

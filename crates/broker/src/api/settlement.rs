@@ -4,6 +4,8 @@ use std::slice;
 
 use pelton_storage::Position;
 
+use super::SubmittedWrite;
+
 const NS_PER_MS: u64 = 1_000_000;
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
@@ -49,6 +51,8 @@ pub enum Settlement {
     /// Settles nothing, but asks whether anything is ready for a consumer that has received this many
     /// messages. The answer is a delivery, or else a [confirmation](pelton_flow::Notices::confirm_drained).
     AskIfDrained(u64),
+    /// Acks deliveries of any consumers together with sends. Its sender is [`crate::ConsumerId::NOBODY`].
+    Write(SubmittedWrite),
     /// An action on one delivery of an entry. It is ignored if the entry has been taken back since, even
     /// if the same consumer holds it again.
     ///
@@ -196,7 +200,8 @@ impl Settlement {
             | Self::Rewind { .. }
             | Self::OfDelivery { .. }
             | Self::RewindFrom(_)
-            | Self::AskIfDrained(_) => None,
+            | Self::AskIfDrained(_)
+            | Self::Write(_) => None,
         }
     }
 

@@ -72,6 +72,10 @@ impl Broker {
                 self.apply_settings(id, topic, *settings, &revert)
             }
             TopicOp::SetIdWindow(window) => self.set_id_window(id, topic, window),
+            TopicOp::AddWriter(writer) => {
+                self.topics.find_mut(topic)?.add_writer(writer);
+                Ok(Some(Reply::Shard(self.options.shard)))
+            }
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {
                 let topic = self.topics.find_mut(topic)?;
@@ -140,6 +144,13 @@ impl Broker {
             }
             SubscriptionOp::CancelSubscribe(token) => self.cancel_subscribe(sub?, token),
             SubscriptionOp::Delete => self.unsubscribe(id, sub?),
+            SubscriptionOp::Seek(_)
+                if sub.as_ref().is_ok_and(|&it| self.writes.delays_seek(it)) =>
+            {
+                self.writes
+                    .defer_seek(sub?, id, Request::Subscription(topic, name, op));
+                Ok(None)
+            }
             SubscriptionOp::Seek(to) => self.seek(id, sub?, &to),
             SubscriptionOp::Skip(to) => self.subs[sub?].skip(to, false, &mut self.cx).map(Some),
             SubscriptionOp::Expire(to) => self.subs[sub?].skip(to, true, &mut self.cx).map(Some),

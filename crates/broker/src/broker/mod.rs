@@ -13,11 +13,13 @@ mod subscriptions;
 mod topics;
 mod turn;
 mod upkeep;
+mod writes;
 
 use pelton_flow::DispatchRate;
 use pelton_storage::{CursorState, Log, TopicKey};
 
 use self::commits::CommitWaiters;
+use self::writes::Writes;
 use crate::api::{
     ConsumerId, DeliveryId, Effect, Event, Handled, LimitMessage, Needs, Now, Options,
     RestoreError, Settlement, earlier,
@@ -49,6 +51,7 @@ pub struct Broker {
     unacked_limit: UnackedLimit,
     metadata: Metadata,
     commits: CommitWaiters,
+    writes: Writes,
     scans: Scans,
     watchdog: Watchdog,
     shrinker: Shrinker,
@@ -69,6 +72,7 @@ impl Broker {
             unacked_limit: UnackedLimit::new(&options),
             metadata: Metadata::new(options.shard),
             commits: CommitWaiters::default(),
+            writes: Writes::default(),
             scans: Scans::new(options.format),
             watchdog: Watchdog::default(),
             shrinker: Shrinker::default(),
@@ -169,6 +173,7 @@ impl Broker {
                 }
             }
             Settlement::AskIfDrained(received) => subs.ask_if_drained(consumer, received, cx),
+            Settlement::Write(ref write) => self.on_write(write),
             Settlement::NackAll => subs.nack_all(consumer, cx),
             Settlement::Release(position) => subs.nack(consumer, position, Return::Released, cx),
             Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),
@@ -254,6 +259,7 @@ impl Broker {
     pub fn is_quiescent(&self) -> bool {
         self.producers.receipts().is_empty()
             && !self.commits.has_imports()
+            && self.writes.is_empty()
             && self.metadata.is_idle()
             && self.cx.log.idle()
     }

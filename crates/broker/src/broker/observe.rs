@@ -173,7 +173,9 @@ impl Broker {
             let sub = topic.and_then(|it| it.find_sub(&explanation.subscription, &self.subs));
             for &port in sub.map_or(&[][..], |sub| self.subs[sub].ports()) {
                 let consumer = &self.cx.consumers[port];
-                if let Some(stall) = stall_of(consumer.id()) {
+                if let Some(stall) = stall_of(consumer.id())
+                    .or_else(|| self.write_stall(consumer.id(), &explanation.topic))
+                {
                     consumer.explain_stall(stall, &mut explanation.reasons, self.cx.now);
                 }
             }

@@ -86,6 +86,9 @@ impl Broker {
         if self.rate_limits.needs_renewal() {
             self.rate_limits.renew_leases(&mut self.subs, &mut self.cx);
         }
+        if !self.writes.is_empty() {
+            self.retry_writes();
+        }
         if !self.cx.dead_letters.is_empty() {
             self.subs.send_dead_letters(&mut self.cx);
         }
@@ -203,6 +206,7 @@ impl Broker {
             Timer::SharedLimit(id) => self.rate_limits.on_timer(id),
             Timer::CountUnacked => self.unacked_limit.on_timer(subs, cx),
             Timer::Reply(id) => cx.respond(id, Ok(Some(Reply::Done))),
+            Timer::RetryWrites => self.writes.on_timer(),
             Timer::SweepTails => self.sweep_tails(),
             Timer::ShrinkTail(id) => {
                 if let Some(topic) = self.topics.get_mut(id) {
@@ -247,6 +251,9 @@ impl Broker {
             self.on_log_event(event);
         }
         self.settle_receipts();
+        if !self.writes.is_empty() {
+            self.complete_writes();
+        }
         self.topics.refresh_tails(&mut self.cx);
         if !self.commits.is_empty() {
             let (subs, cx) = (&mut self.subs, &mut self.cx);

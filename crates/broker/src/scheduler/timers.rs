@@ -20,6 +20,8 @@ pub(crate) enum Timer {
     CountUnacked,
     /// The periodic settling of shared tails.
     SweepTails,
+    /// Another attempt at the atomic writes that wait for room.
+    RetryWrites,
     /// The check whether a dormant shared tail still needs its spare blocks.
     ShrinkTail(TopicId),
     /// The watchdog's second check of a subscription that had delivered this many messages.

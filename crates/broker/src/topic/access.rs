@@ -1,6 +1,7 @@
 //! Producer access modes: shared, exclusive, waiting and fencing.
 
 use std::collections::VecDeque;
+use std::sync::Weak;
 
 use pelton_storage::Log;
 
@@ -9,7 +10,7 @@ use super::producer::Producer;
 use super::publish::Producers;
 use crate::api::{
     Effect, OpenProducer, OpenedProducer, ProducerAccess, ProducerId, RecentChunks, RequestError,
-    RequestId, Resource,
+    RequestId, Resource, WriterState,
 };
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -26,6 +27,8 @@ pub(super) struct Access {
     epoch: Option<u64>,
     /// Requests for exclusive access, in order of arrival.
     waiting: VecDeque<(RequestId, OpenProducer)>,
+    /// The atomic writers that have it as a source or a destination, including some that are gone.
+    writers: Vec<Weak<WriterState>>,
 }
 
 /// How a new producer is admitted.
@@ -85,6 +88,20 @@ impl Access {
 }
 
 impl Topic {
+    pub(crate) fn add_writer(&mut self, writer: Weak<WriterState>) {
+        self.access.writers.retain(|it| it.strong_count() > 0);
+        self.access.writers.push(writer);
+    }
+
+    /// Counts the atomic writers that keep the topic on this shard.
+    pub(crate) fn writers(&self) -> usize {
+        self.access
+            .writers
+            .iter()
+            .filter(|it| it.strong_count() > 0)
+            .count()
+    }
+
     pub(crate) fn admit_producer(
         &mut self,
         request: &OpenProducer,

@@ -15,6 +15,7 @@ mod ids;
 mod limits;
 mod load;
 mod names;
+mod outputs;
 mod packed;
 mod producer;
 mod publish;
@@ -58,6 +59,7 @@ use crate::subscription::{Start, SubInfo, Subscription, Subscriptions, TopicInfo
 
 pub(crate) use access::Admit;
 pub use load::{HotTopic, TopicLoad};
+pub(crate) use outputs::Unaccepted;
 pub(crate) use producer::Producer;
 pub(crate) use publish::Producers;
 pub(crate) use shrink::Shrinker;

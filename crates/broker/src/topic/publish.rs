@@ -38,7 +38,7 @@ pub(super) struct Starved {
 }
 
 /// Why a publish is not appended.
-enum Rejection {
+pub(super) enum Rejection {
     Held,
     HeldByQuota,
     Duplicate(Outcome),
@@ -76,10 +76,14 @@ impl Producers {
     }
 
     #[inline(always)]
-    fn get(&self, id: ProducerId) -> Option<&Producer> {
+    pub(super) fn get(&self, id: ProducerId) -> Option<&Producer> {
         self.by_port
             .get(id)
             .filter(|it| it.id().serial == id.serial)
+    }
+
+    pub(super) fn get_mut(&mut self, id: ProducerId) -> Option<&mut Producer> {
+        self.by_port.get_mut(id).filter(|it| it.id() == id)
     }
 
     /// Returns the topic of the producer in a port slot.
@@ -125,7 +129,7 @@ impl Producers {
         if topic.tail.is_some() {
             return self.publish_shared(id, entry, topics, subs, cx);
         }
-        let new = new_entry(entry, producer, cx);
+        let new = new_entry(entry, producer, cx.now.wall_ms);
         match self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
             Ok(()) => Handled::Taken,
             Err(error) => self.on_append_failed(id, entry, error, topics, subs, cx),
@@ -145,7 +149,7 @@ impl Producers {
         let producer = &self.by_port[id];
         let (topic, new) = (
             &mut topics[producer.topic()],
-            new_entry(entry, producer, cx),
+            new_entry(entry, producer, cx.now.wall_ms),
         );
         if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
             return Handled::Taken;
@@ -228,7 +232,7 @@ impl Producers {
             properties: &properties,
             deliver_at_ms: entry.deliver_at_ms,
             deadline_ms: entry.deadline_ms,
-            ..new_entry(entry, producer, cx)
+            ..new_entry(entry, producer, cx.now.wall_ms)
         };
         // The chunks of a message share one sequence, which is stored with the last.
         let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
@@ -389,7 +393,7 @@ impl Topic {
     }
 
     /// Runs the admission checks. Returns how to store the entry if it is a chunk.
-    fn check_publish(
+    pub(super) fn check_publish(
         &mut self,
         producer: &mut Producer,
         entry: &Publish<'_>,
@@ -510,7 +514,7 @@ impl Topic {
     }
 
     #[inline(always)]
-    fn on_appended(
+    pub(super) fn on_appended(
         &mut self,
         ordinal: u64,
         new: &NewEntry<'_>,
@@ -630,7 +634,7 @@ fn is_shareable(entry: &Publish<'_>) -> bool {
 }
 
 #[inline(always)]
-fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, cx: &Ctx) -> NewEntry<'a> {
+pub(super) fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, now_ms: u64) -> NewEntry<'a> {
     NewEntry {
         body: entry.body,
         encoding: producer.encoding(),
@@ -638,7 +642,7 @@ fn new_entry<'a>(entry: &Publish<'a>, producer: &Producer, cx: &Ctx) -> NewEntry
         key_hash: entry.key_hash,
         producer: producer.name_hash(),
         sequence: entry.sequence.wrapping_add(entry.appended),
-        publish_ms: cx.now.wall_ms,
+        publish_ms: now_ms,
         arrived_ns: entry.arrived_ns,
         ..NewEntry::default()
     }

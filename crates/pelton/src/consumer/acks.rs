@@ -7,7 +7,7 @@ use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
     AckCoalescer, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data, DeliveryId,
-    DeliveryOp, EntryBuf, Granter, Lender, Settlement,
+    DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
 };
 use crate::shards::Shards;
 
@@ -28,6 +28,18 @@ pub enum OnDrop {
     Keep,
 }
 
+/// The options of a consumer that decide how its deliveries are settled.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AckOptions {
+    pub(super) on_drop: OnDrop,
+    /// Whether a nack redelivers every unacknowledged entry.
+    pub(super) rewinds: bool,
+    /// The ack timeout, or 0.
+    pub(super) timeout_ms: u32,
+    /// The topic, if the subscription is of a kind whose entries atomic writes can ack.
+    pub(super) source: Option<TopicId>,
+}
+
 /// Shared by a consumer and its deliveries.
 ///
 /// A seek gives the consumer a new `Acker`. Older deliveries keep the old one, whose id the broker
@@ -40,9 +52,7 @@ pub(super) struct Acker {
     /// The number of seeks before `id` was issued.
     resets: u32,
     counter: AckSender,
-    on_drop: OnDrop,
-    /// The ack timeout, or 0.
-    timeout_ms: u32,
+    options: AckOptions,
     pub(super) rewinds: Rewinds,
     closed: AtomicBool,
 }
@@ -51,11 +61,9 @@ impl Acker {
     pub(super) fn new(
         handle: &ConsumerHandle<Shards>,
         shards: &Shards,
-        on_drop: OnDrop,
-        rewinds: bool,
-        timeout_ms: u32,
+        options: AckOptions,
     ) -> Lender<Acker, EntryBuf> {
-        if timeout_ms > 0 {
+        if options.timeout_ms > 0 {
             // Every receive has to start a timeout, so the flag stays set.
             handle.notices().raise_attention();
         }
@@ -65,22 +73,15 @@ impl Acker {
             id: handle.id(),
             resets: handle.resets(),
             counter: handle.ack_sender(),
-            on_drop,
-            timeout_ms,
-            rewinds: Rewinds::new(rewinds),
+            options,
+            rewinds: Rewinds::new(options.rewinds),
             closed: AtomicBool::new(false),
         })
     }
 
     /// Returns the replacement for this `Acker` after a seek.
     pub(super) fn after_reset(&self, handle: &ConsumerHandle<Shards>) -> Lender<Acker, EntryBuf> {
-        Acker::new(
-            handle,
-            &self.shards,
-            self.on_drop,
-            self.rewinds.is_enabled(),
-            self.timeout_ms,
-        )
+        Acker::new(handle, &self.shards, self.options)
     }
 
     /// Returns `true` if both belong to one consumer, even across a seek.
@@ -91,6 +92,10 @@ impl Acker {
     #[inline]
     pub(super) fn id(&self) -> ConsumerId {
         self.id
+    }
+
+    pub(super) fn source(&self) -> Option<(&Shards, TopicId)> {
+        Some((&self.shards, self.options.source?))
     }
 
     pub(super) fn push(&self, data: Data) {
@@ -169,14 +174,17 @@ impl Acker {
 
     #[inline]
     pub(super) fn has_timeout(&self) -> bool {
-        self.timeout_ms > 0
+        self.options.timeout_ms > 0
     }
 
     /// Keeps a delivery from timing out for `ms`, or else for another whole timeout.
     #[inline(never)]
     pub(super) fn extend(&self, delivery: DeliveryId, ms: Option<u32>) {
         if self.has_timeout() {
-            self.apply(delivery, DeliveryOp::Extend(ms.unwrap_or(self.timeout_ms)));
+            self.apply(
+                delivery,
+                DeliveryOp::Extend(ms.unwrap_or(self.options.timeout_ms)),
+            );
         }
     }
 
@@ -234,7 +242,7 @@ impl Acker {
         if self.closed.load(Ordering::Acquire) {
             return;
         }
-        match self.on_drop {
+        match self.options.on_drop {
             OnDrop::Nack => self.nack(delivery, None, is_alone),
             OnDrop::Release => self.release(delivery, is_alone),
             OnDrop::Keep => self.rewinds.record_kept(),

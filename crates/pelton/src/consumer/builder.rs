@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Consumer;
-use super::acks::{Acker, OnDrop};
+use super::acks::{AckOptions, Acker, OnDrop};
 use super::delivery::delay_ms;
 use super::handler::{HandlerDelivery, HandlerGuard, wrap};
 use super::numbering::Numbering;
@@ -324,13 +324,7 @@ impl SubscribeBuilder {
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
                 pacer: Pacer::new(),
-                acker: Acker::new(
-                    &handle,
-                    shards,
-                    builder.on_drop,
-                    builder.rewinds(),
-                    builder.delays.ack_timeout_ms,
-                ),
+                acker: Acker::new(&handle, shards, builder.ack_options()),
                 handle,
                 window,
                 current: None,
@@ -421,6 +415,15 @@ impl SubscribeBuilder {
         self.subscribe(account, ports, |builder, id| {
             HandlerGuard::new(builder.topic, builder.subscription, id, signal, error)
         })
+    }
+
+    fn ack_options(&self) -> AckOptions {
+        AckOptions {
+            on_drop: self.on_drop,
+            rewinds: self.rewinds(),
+            timeout_ms: self.delays.ack_timeout_ms,
+            source: (self.durable && !self.kind.is_single()).then_some(self.topic.id),
+        }
     }
 
     /// Returns whether a nack redelivers every unacknowledged entry.

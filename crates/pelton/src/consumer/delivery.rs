@@ -8,7 +8,8 @@ use super::entry::Entry;
 use super::held::Held;
 use crate::Position;
 use crate::message::Messages;
-use crate::port::AckSet;
+use crate::port::{AckSet, ConsumerId, DeliveryId, TopicId};
+use crate::shards::Shards;
 
 /// An entry received by a consumer: one message, or a whole batch.
 ///
@@ -229,6 +230,22 @@ impl Delivery {
     #[must_use]
     pub fn redelivery_count(&self) -> u32 {
         self.held().redeliveries
+    }
+
+    /// Returns its engine and its topic, if an atomic write can ack it.
+    pub(crate) fn source(&self) -> Option<(&Shards, TopicId)> {
+        self.acker().source()
+    }
+
+    /// Returns the number of its chunks, or 1.
+    pub(crate) fn stored_entries(&self) -> usize {
+        self.held().with_positions(<[_]>::len)
+    }
+
+    /// Leaves its settling to an atomic write.
+    pub(crate) fn into_input(self) -> (ConsumerId, DeliveryId) {
+        let (held, _) = self.into_parts();
+        (held.acker().id(), held.id())
     }
 
     #[inline(always)]

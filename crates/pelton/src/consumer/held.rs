@@ -131,7 +131,7 @@ impl Held {
     }
 
     /// Calls `f` with the entries of the log that it stands for: several for a chunked message.
-    fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
+    pub(super) fn with_positions<T>(&self, f: impl FnOnce(&[Position]) -> T) -> T {
         match &self.converted {
             Some(it) if !it.entry.chunks.is_empty() => f(&it.entry.chunks),
             _ => f(&[self.position()]),

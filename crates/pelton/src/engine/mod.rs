@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use pelton_shard::Runtime;
 
+use crate::atomic::AtomicWriterBuilder;
 use crate::context::EngineContext;
 use crate::error::{RateError, StatsError};
 use crate::link::Link;
@@ -135,6 +136,12 @@ impl Engine {
             Durability::Memory
         };
         TopicBuilder::new(name, durability, self.context.clone())
+    }
+
+    /// Returns a builder for an [`AtomicWriter`](crate::AtomicWriter), which stores several sends and acks
+    /// together or not at all.
+    pub fn atomic_writer(&self) -> AtomicWriterBuilder {
+        AtomicWriterBuilder::new(self.context.clone())
     }
 
     /// Changes the engine-wide [dispatch rate limit](Builder::dispatch_rate). Blocks until the

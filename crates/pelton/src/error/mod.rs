@@ -10,6 +10,7 @@ mod returns;
 mod stage;
 mod subscription;
 mod topic;
+mod write;
 
 pub use data::{
     AckError, ForwardError, GrantError, ReceiptError, RecvError, SelectError, SendError,
@@ -23,3 +24,4 @@ pub use returns::ReturnError;
 pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};
+pub use write::{WriteError, WriterError};

@@ -126,7 +126,7 @@ impl ProducerBuilder {
     }
 
     /// Returns the options for a forwarder.
-    pub(super) fn for_forwarder(mut self) -> ProducerBuilder {
+    pub(crate) fn for_forwarder(mut self) -> ProducerBuilder {
         self.stop_on = StopOn::Permanent;
         self.over_quota()
     }

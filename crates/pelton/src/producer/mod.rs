@@ -26,7 +26,7 @@ use crate::coop::Coop;
 use crate::error::{ReceiptError, SendError, TrySendError};
 use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, Message, frame, frame_in_place, framed_bytes};
 use crate::ownership::Loss;
-use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerState};
+use crate::port::{Body, OpenedProducer, ProducerHandle, ProducerId, ProducerState};
 use crate::reply::Mailbox;
 use crate::shards::Shards;
 use crate::wait::Waiter;
@@ -38,6 +38,7 @@ pub use forwarder::Forwarder;
 pub(crate) use forwarder::{Destination, Offered, Output, Sender};
 pub use pending_reply::PendingReply;
 pub use receipt::Receipt;
+pub(crate) use receipt::refusal_error;
 pub use shared::SharedProducer;
 
 /// Entries after which a long burst lets the shard start on them.
@@ -360,7 +361,7 @@ impl Producer {
     }
 
     #[inline(always)]
-    fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
+    pub(crate) fn check_message(&self, message: &Message<'_>) -> Result<(), SendError> {
         if message.sequence.is_some() && self.is_shared {
             return Err(self.sequence_error());
         }
@@ -395,6 +396,10 @@ impl Producer {
             return Err(SendError::IdInBatch { topic });
         }
         self.check_message(message)
+    }
+
+    pub(crate) fn id(&self) -> ProducerId {
+        self.opened.id
     }
 
     #[cold]

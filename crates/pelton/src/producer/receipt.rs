@@ -149,19 +149,26 @@ fn outcome(
                 .unwrap_or("the engine stopped before the write completed")
                 .to_owned(),
         }),
-        ReceiptState::Refused(Refusal::DiskFull) => Err(ReceiptError::DiskFull),
-        ReceiptState::Refused(Refusal::NoSegment) => Err(ReceiptError::NoSegment),
-        ReceiptState::Refused(Refusal::Poisoned) => Err(ReceiptError::Poisoned { error: reason() }),
-        ReceiptState::Refused(Refusal::Invalid | Refusal::Malformed) => Err(ReceiptError::Invalid),
-        ReceiptState::Refused(Refusal::Closed) => Err(ReceiptError::Closed),
-        ReceiptState::Refused(Refusal::Terminated) => Err(ReceiptError::Terminated),
-        ReceiptState::Refused(Refusal::Fenced) => Err(ReceiptError::Fenced),
-        ReceiptState::Refused(Refusal::DelayTooLong) => Err(ReceiptError::DelayTooLong),
-        ReceiptState::Refused(Refusal::BacklogQuota) => Err(ReceiptError::BacklogQuota),
-        ReceiptState::Refused(Refusal::IdMemoryFull) => Err(ReceiptError::IdMemoryFull),
-        ReceiptState::Refused(Refusal::IdUnsupported) => Err(ReceiptError::IdUnsupported),
-        ReceiptState::Refused(Refusal::PartlyDuplicate) => Err(ReceiptError::PartlyDuplicate),
+        ReceiptState::Refused(refusal) => Err(refusal_error(refusal, reason)),
     })
+}
+
+/// Converts a refusal to its public form. `reason` describes the failure of the log.
+pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -> ReceiptError {
+    match refusal {
+        Refusal::DiskFull => ReceiptError::DiskFull,
+        Refusal::NoSegment => ReceiptError::NoSegment,
+        Refusal::Poisoned => ReceiptError::Poisoned { error: reason() },
+        Refusal::Invalid | Refusal::Malformed => ReceiptError::Invalid,
+        Refusal::Closed => ReceiptError::Closed,
+        Refusal::Terminated => ReceiptError::Terminated,
+        Refusal::Fenced => ReceiptError::Fenced,
+        Refusal::DelayTooLong => ReceiptError::DelayTooLong,
+        Refusal::BacklogQuota => ReceiptError::BacklogQuota,
+        Refusal::IdMemoryFull => ReceiptError::IdMemoryFull,
+        Refusal::IdUnsupported => ReceiptError::IdUnsupported,
+        Refusal::PartlyDuplicate => ReceiptError::PartlyDuplicate,
+    }
 }
 
 /// Names the cause if an outcome is unknown because only the parent process learns it.

@@ -44,6 +44,10 @@ pub struct Topic {
 }
 
 impl Topic {
+    pub(crate) fn context(&self) -> &Arc<TopicContext> {
+        &self.inner
+    }
+
     /// Returns the topic's name.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -5,6 +5,7 @@
 )]
 
 mod ack_timeouts;
+mod atomic;
 mod attempts;
 #[path = "../../../../tests/block_segments.rs"]
 mod block_segments;

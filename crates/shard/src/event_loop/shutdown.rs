@@ -94,7 +94,7 @@ impl Shutdown {
         self.just_closed = false;
         match self.phase {
             _ if request.abort => self.phase = Phase::Stopped,
-            Phase::Draining if is_drained() => {
+            Phase::Draining if is_drained() && !broker.has_queued_writes() => {
                 self.phase = Phase::Closing;
                 self.just_closed = true;
                 broker.close();
@@ -105,7 +105,7 @@ impl Shutdown {
                     && !outbox.has_deliverable_data() =>
             {
                 self.phase = Phase::Stopped;
-                self.clean = !broker.is_poisoned();
+                self.clean = !broker.is_poisoned() && !broker.has_refused_writes();
             }
             _ => {}
         }

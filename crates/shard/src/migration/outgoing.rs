@@ -295,6 +295,11 @@ impl Outgoing {
         let checked = match cx.memory_bytes(topic) {
             missing @ Err(MoveError::NotFound { .. }) => missing,
             _ if to >= shards => Err(MoveError::NoShard { to, shards }),
+            _ if to != from
+                && let Err(error) = check_writers(topic, cx) =>
+            {
+                Err(error)
+            }
             _ if to == from => Err(MoveError::AlreadyThere {
                 topic: topic.clone(),
                 to,
@@ -378,6 +383,8 @@ impl Migration {
     ) -> Result<(), MoveError> {
         let (topic, now) = (&self.record.topic, cx.now);
         cx.memory_bytes(topic)?;
+        // A writer may have been opened during the copy.
+        check_writers(topic, cx)?;
         if let Some(obstacle) = cx.broker.migration_blocker(topic) {
             return Err(self.error(&AbortReason::Broker(obstacle.to_string())));
         }
@@ -474,5 +481,16 @@ impl Migration {
             to: self.target.shard,
             why: reason.to_string(),
         }
+    }
+}
+
+/// Fails if an atomic writer needs the topic to stay with its other topics.
+fn check_writers(topic: &str, cx: &MoveCtx<'_>) -> Result<(), MoveError> {
+    match cx.broker.writers_of(topic) {
+        0 => Ok(()),
+        handles => Err(MoveError::HandlesStay {
+            topic: topic.to_owned(),
+            handles,
+        }),
     }
 }

@@ -1,6 +1,7 @@
 //! Requests that know the type of their reply.
 
 use std::pin::Pin;
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
@@ -9,7 +10,7 @@ use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
     Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
-    SubscriptionOp, TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals,
+    SubscriptionOp, TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals, WriterState,
 };
 
 use super::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
@@ -231,6 +232,12 @@ impl ShardCall<()> {
     pub fn last_position(topic: TopicId, name: String) -> ShardCall<LastPosition> {
         let request = Request::Subscription(topic, name, SubscriptionOp::LastPosition);
         call!(request, Reply::LastPosition(last) => last)
+    }
+
+    /// See [`TopicOp::AddWriter`].
+    pub fn add_writer(topic: TopicId, writer: Weak<WriterState>) -> ShardCall<u32> {
+        let request = Request::Topic(topic, TopicOp::AddWriter(writer));
+        call!(request, Reply::Shard(shard) => shard)
     }
 
     /// See [`SubscriptionOp::Cancel`].

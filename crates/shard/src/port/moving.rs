@@ -102,9 +102,9 @@ pub enum MoveError {
         /// The requested value.
         to: u32,
     },
-    /// No longer returned: every handle follows its topic.
+    /// The topic is a source or a destination of an open atomic writer. Every other handle follows its topic.
     #[error(
-        "moving topic {topic:?} failed: {handles} of its producers or consumers cannot follow it: close them first"
+        "moving topic {topic:?} failed: {handles} atomic writer(s) keep it on its shard: close them first"
     )]
     HandlesStay {
         /// The topic.

@@ -1,12 +1,8 @@
 //! The records of idempotent sends.
 
-use crate::entry::TopicKey;
+use crate::entry::{IdHash, TopicKey};
 use crate::format::{Reader, SECTION_HEADER_BYTES, section};
 use crate::position::Position;
-
-/// The 128-bit hash of an id that a program has given to a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct IdHash(pub [u64; 2]);
 
 /// An id with the entry that it was first sent with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

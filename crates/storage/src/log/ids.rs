@@ -1,8 +1,8 @@
 //! Appends entries with ids, and finds the entry of an id.
 
-use crate::entry::{NewEntry, TopicSlot};
+use crate::entry::{AtomicEntry, IdHash, NewEntry, TopicSlot};
 use crate::event::{Appended, Refused};
-use crate::format::ids::{IdHash, SentId};
+use crate::format::ids::SentId;
 use crate::log::Log;
 use crate::position::Position;
 use crate::topic::ids::SentIds;
@@ -20,20 +20,21 @@ impl Log {
         id: IdHash,
         now_ns: u64,
     ) -> Result<Appended, Refused> {
-        self.check_size(entry)?;
-        let appended = match &mut self.store {
-            Some(store) if self.topics.durability(slot).is_stored() => {
-                store.admit(
-                    entry.stored_bytes() + SentId::LONE_BYTES,
-                    now_ns,
-                    &mut self.events,
-                )?;
-                store
-                    .writer_mut()
-                    .append_with_id(&mut self.topics, slot, (entry, id), now_ns)
-            }
-            _ => self.append(slot, entry, now_ns)?,
-        };
+        if self.topics.durability(slot).is_stored() {
+            let (entry, mut appended) = (
+                AtomicEntry {
+                    slot,
+                    entry: *entry,
+                    id: Some(id),
+                },
+                None,
+            );
+            self.append_all(std::iter::once(entry), &[], now_ns, |it| {
+                appended = Some(it)
+            })?;
+            return Ok(appended.expect("the entry was accepted"));
+        }
+        let appended = self.append(slot, entry, now_ns)?;
         let sent = SentId {
             id,
             position: appended.position,

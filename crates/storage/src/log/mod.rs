@@ -1,5 +1,6 @@
 //! The public interface of a shard's log.
 
+mod atomic;
 mod cursors;
 mod format_gate;
 mod holes;

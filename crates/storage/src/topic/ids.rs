@@ -8,7 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::format::ids::{IdHash, SentId};
+use crate::entry::IdHash;
+use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
 

@@ -1,10 +1,11 @@
 //! The contents of one future block: entries grouped by topic, ack records and freed segments.
 
-use crate::entry::{Durability, Ticket, TopicKey};
+use crate::entry::{Durability, SubKey, Ticket, TopicKey};
 use crate::format::ack_set::push_fragment;
 use crate::format::attempts::Attempts;
 use crate::format::builder::{
-    BlockBuilder, CursorKey, push_acked_section, push_cursor_section, push_sequences_section,
+    ACKED_SECTION_BYTES, BlockBuilder, CursorKey, push_acked_section, push_cursor_section,
+    push_sequences_section,
 };
 use crate::format::ids::SentId;
 use crate::format::{
@@ -13,7 +14,7 @@ use crate::format::{
 use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::topic::BatchSlot;
-use crate::topic::table::TopicRef;
+use crate::topic::table::{TopicRef, Topics};
 
 /// Bytes that a group adds to a block besides its entries.
 pub(super) const GROUP_OVERHEAD_BYTES: usize = SECTION_HEADER_BYTES + ENTRIES_HEADER_BYTES;
@@ -51,6 +52,8 @@ pub(super) struct Batch {
     /// Encoded sections that must be in the same block as the entries, and so are never hoisted.
     bound: Vec<u8>,
     bound_sections: u32,
+    /// The acks among them, which the cursors in memory do not have yet.
+    bound_acks: Vec<(TopicRef, SubKey, u64)>,
     /// Encoded size of the groups and of `bound`.
     entry_bytes: usize,
     /// Encoded sections other than marks and freed files, in order of arrival.
@@ -108,8 +111,9 @@ impl Batch {
         self.records.len()
     }
 
+    /// The acks of an atomic write count as entries: they are committed at once, and never hoisted.
     pub(super) fn has_entries(&self) -> bool {
-        !self.groups.is_empty()
+        self.entry_bytes > 0
     }
 
     pub(super) fn has_written(&self) -> bool {
@@ -129,7 +133,7 @@ impl Batch {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.groups.is_empty() && !self.has_records()
+        !self.has_entries() && !self.has_records()
     }
 
     /// Returns the size of the block without padding or a checkpoint part.
@@ -153,6 +157,7 @@ impl Batch {
         self.groups.clear();
         self.bound.clear();
         self.bound_sections = 0;
+        self.bound_acks.clear();
         self.entry_bytes = 0;
         self.clear_records();
         self.has_written = false;
@@ -220,6 +225,36 @@ impl Batch {
         SentId::push_section(&mut self.bound, topic, &[sent]);
         self.bound_sections += 1;
         self.entry_bytes += SentId::LONE_BYTES;
+    }
+
+    /// Adds an ack of an atomic write.
+    pub(super) fn push_bound_ack(
+        &mut self,
+        topic: TopicRef,
+        cursor: CursorKey,
+        ordinal: u64,
+        at: Position,
+    ) {
+        push_acked_section(&mut self.bound, cursor, at, 1);
+        self.bound_sections += 1;
+        self.entry_bytes += ACKED_SECTION_BYTES;
+        self.bound_acks.push((topic, cursor.1, ordinal));
+        self.needs_sync = true;
+    }
+
+    /// Gives the acks of atomic writes to their cursors, when this batch becomes a block.
+    ///
+    /// Checkpoints copy those cursors. Any earlier, one could store an ack ahead of the entries of its
+    /// write. Any later, one that starts in this block could lack it, and recovery replays nothing from
+    /// before the start of a checkpoint.
+    pub(super) fn apply_bound_acks(&self, topics: &mut Topics) {
+        for &(topic, sub, ordinal) in &self.bound_acks {
+            if let Some((cursor, ledgers, _)) =
+                topics.resolve(topic).and_then(|it| it.cursor_mut(sub))
+            {
+                cursor.ack(ordinal, ordinal + 1, ledgers);
+            }
+        }
     }
 
     pub(super) fn push_attempts(&mut self, cursor: CursorKey, at: Position, attempts: &Attempts) {

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::entry::{AtomicAck, AtomicEntry, Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::Appended;
 use crate::format::SECTION_HEADER_BYTES;
 use crate::format::ack_set::PARTIAL_HEAD_BYTES;
 use crate::format::attempts::Attempts;
 use crate::format::builder::{ACKED_SECTION_BYTES, CursorKey};
-use crate::format::ids::{IdHash, SentId};
+use crate::format::ids::SentId;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
@@ -122,8 +122,20 @@ impl Batches {
         entry: &NewEntry<'_>,
         now_ns: u64,
     ) -> Appended {
-        let bytes = entry.stored_bytes();
-        let batch = self.reserve(bytes + GROUP_OVERHEAD_BYTES);
+        self.reserve(entry.stored_bytes() + GROUP_OVERHEAD_BYTES);
+        self.push_entry(topics, slot, entry, now_ns)
+    }
+
+    /// Adds an entry to the open batch, whatever its size.
+    #[inline(always)]
+    fn push_entry(
+        &mut self,
+        topics: &mut Topics,
+        slot: TopicSlot,
+        entry: &NewEntry<'_>,
+        now_ns: u64,
+    ) -> Appended {
+        let (batch, bytes) = (&mut self.open, entry.stored_bytes());
         let (topic, durability) = (topics.reference(slot), topics.durability(slot));
         let (ordinal, position, group) = topics.append_stored(slot, entry, now_ns);
         let bytes = batch.push_entry(topic, group, ordinal, bytes, durability);
@@ -135,24 +147,41 @@ impl Batches {
         }
     }
 
-    /// Like [`Batches::append`], and records the entry's id in the same batch.
-    pub(super) fn append_with_id(
+    /// Adds entries, their ids and acks to one batch, which may exceed the usual size. `bytes` is what they
+    /// take of it at most.
+    pub(super) fn append_all<'a>(
         &mut self,
         topics: &mut Topics,
-        slot: TopicSlot,
-        (entry, id): (&NewEntry<'_>, IdHash),
+        (entries, acks): (impl Iterator<Item = AtomicEntry<'a>>, &[AtomicAck]),
+        bytes: usize,
         now_ns: u64,
-    ) -> Appended {
-        self.reserve(entry.stored_bytes() + GROUP_OVERHEAD_BYTES + SentId::LONE_BYTES);
-        let appended = self.append(topics, slot, entry, now_ns);
-        let sent = SentId {
-            id,
-            position: appended.position,
-            publish_ms: entry.publish_ms,
-        };
-        self.open.push_id(topics.key(slot), sent);
-        self.unsynced_bytes += SentId::LONE_BYTES as u64;
-        appended
+        mut on_appended: impl FnMut(Appended),
+    ) -> Ticket {
+        self.reserve(bytes);
+        for AtomicEntry { slot, entry, id } in entries {
+            let appended = self.push_entry(topics, slot, &entry, now_ns);
+            if let Some(id) = id {
+                let sent = SentId {
+                    id,
+                    position: appended.position,
+                    publish_ms: entry.publish_ms,
+                };
+                self.open.push_id(topics.key(slot), sent);
+                self.unsynced_bytes += SentId::LONE_BYTES as u64;
+                topics.get_or_default(slot).ids_mut().insert(sent);
+            }
+            on_appended(appended);
+        }
+        for &AtomicAck { slot, sub, ordinal } in acks {
+            let at = topics
+                .get(slot)
+                .and_then(|it| it.ledgers().position(ordinal))
+                .expect("the entry exists");
+            self.open
+                .push_bound_ack(topics.reference(slot), (topics.key(slot), sub), ordinal, at);
+            self.unsynced_bytes += ACKED_SECTION_BYTES as u64;
+        }
+        self.open.ticket()
     }
 
     /// Records the ids of a topic that is being copied.

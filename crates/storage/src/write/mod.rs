@@ -20,11 +20,11 @@ mod linger;
 mod snapshot;
 mod sync;
 
-use crate::entry::{Durability, NewEntry, Ticket, TopicKey, TopicSlot};
+use crate::entry::{AtomicAck, AtomicEntry, Durability, NewEntry, Ticket, TopicKey, TopicSlot};
 use crate::event::{Appended, Events};
 use crate::format::builder::CursorKey;
 use crate::format::description::{self, Description};
-use crate::format::ids::{IdHash, SentId};
+use crate::format::ids::SentId;
 use crate::format::pack::PackRef;
 use crate::format::{SECTION_HEADER_BYTES, pages};
 use crate::op::{DiskDone, DiskError};
@@ -263,14 +263,16 @@ impl Writer {
         self.batches.push_ids(topic, all);
     }
 
-    pub(crate) fn append_with_id(
+    pub(crate) fn append_all<'a>(
         &mut self,
         topics: &mut Topics,
-        slot: TopicSlot,
-        entry: (&NewEntry<'_>, IdHash),
+        write: (impl Iterator<Item = AtomicEntry<'a>>, &[AtomicAck]),
+        bytes: usize,
         now_ns: u64,
-    ) -> Appended {
-        self.batches.append_with_id(topics, slot, entry, now_ns)
+        on_appended: impl FnMut(Appended),
+    ) -> Ticket {
+        self.batches
+            .append_all(topics, write, bytes, now_ns, on_appended)
     }
 
     /// Records that a pack exists. Recovery sees this before any file that it replaces is freed.
@@ -614,6 +616,7 @@ impl Writer {
         for group in batch.groups() {
             topics.freeze_through(group.topic, group.end() - 1);
         }
+        batch.apply_bound_acks(topics);
         let bytes = batch.encoded_bytes();
         self.part.reset(0);
         if self.checkpoint.is_active() {

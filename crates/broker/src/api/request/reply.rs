@@ -49,6 +49,8 @@ pub enum Reply {
     ConsumerClosed(ConsumerId),
     /// The result of cancelling an entry.
     Cancellation(Cancellation),
+    /// The number of the shard that has the topic.
+    Shard(u32),
     /// The request completed.
     Done,
     /// The end of a topic and a subscription's position. Unknown values are `None`.

@@ -1,11 +1,12 @@
 //! Operations on a topic.
 
 use std::collections::BTreeSet;
+use std::sync::Weak;
 
 use pelton_storage::Position;
 
 use super::{COMPACTION_SUBSCRIPTION, Handling, Lookup, Needs, SeekTo};
-use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings};
+use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings, WriterState};
 
 /// The operation of a [`crate::Request::Topic`].
 #[derive(Clone, Debug)]
@@ -26,6 +27,8 @@ pub enum TopicOp {
     SetDeduplicationLimits(Option<DeduplicationLimits>),
     /// Sets [`Settings::id_window`].
     SetIdWindow(IdWindow),
+    /// Keeps the topic on its shard while an atomic writer exists. Replies with [`crate::Reply::Shard`].
+    AddWriter(Weak<WriterState>),
     /// Replaces the settings, except for the [overridden](crate::FoundTopic::overridden) fields of the policy.
     ApplySettings {
         /// The new values.
@@ -70,7 +73,7 @@ pub enum TopicOp {
 impl TopicOp {
     pub(super) fn handling(&self) -> Handling<'_> {
         match self {
-            Self::Policy => Handling::ordered(Needs::Nothing),
+            Self::Policy | Self::AddWriter(_) => Handling::ordered(Needs::Nothing),
             Self::SetPolicy(_)
             | Self::ReplacePolicy { .. }
             | Self::SetDeduplicationLimits(_)

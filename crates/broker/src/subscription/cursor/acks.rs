@@ -110,6 +110,7 @@ impl Subscription {
                     continue;
                 }
                 State::Held(port) => self.release_held(port, ordinal, messages.into(), cx),
+                State::Committing => self.backpressure.request_pass(),
                 waiting => {
                     self.backpressure.request_pass();
                     self.unlist(&cx.log, ordinal, waiting);
@@ -156,7 +157,11 @@ impl Subscription {
                 self.delayed.remove(ordinal, due_ms.zip(messages));
             }
             State::Damaged => self.reads.forget_damaged(ordinal),
-            State::Unread | State::Acked | State::DeadLettering | State::Held(_) => {}
+            State::Unread
+            | State::Acked
+            | State::Committing
+            | State::DeadLettering
+            | State::Held(_) => {}
         }
     }
 
@@ -240,7 +245,7 @@ impl Subscription {
         }
         let whole = unacked.iter().all(|&word| word == 0);
         let end = last + u64::from(whole);
-        if cx.dead_letters.is_empty() && self.chunks.is_empty() {
+        if cx.dead_letters.is_empty() && !cx.has_committing_inputs && self.chunks.is_empty() {
             self.ack(self.floor()..end, cx);
         } else {
             // A dead letter may hold back the floor for a long time, so each entry is visited once.
@@ -252,18 +257,17 @@ impl Subscription {
         }
     }
 
-    /// A dead letter is acked only when its copy is durable.
+    /// A dead letter is acked only when its copy is durable, and likewise the input of an atomic write.
     pub(in crate::subscription) fn ack_except_letters(
         &mut self,
         mut rest: Range<u64>,
         cx: &mut Ctx,
     ) {
         while !rest.is_empty() {
-            let is_letter = |state| state == State::DeadLettering;
             let letter = self
                 .cursor
                 .window()
-                .find(rest.clone(), is_letter)
+                .find(rest.clone(), State::is_leaving)
                 .unwrap_or(rest.end);
             self.ack(rest.start..letter, cx);
             rest.start = letter + 1;
@@ -342,11 +346,11 @@ impl Subscription {
         let mut held = 0;
         self.samples.remove(&ordinals);
         while let Some(ordinal) = self.cursor.first_active(ordinals.clone()) {
+            let messages = self.cursor.window().messages(ordinal);
             if let State::Held(port) = self.cursor.state(ordinal) {
-                let messages = self.cursor.window().messages(ordinal);
                 cx.consumers[port].count_discarded(messages);
-                held += u64::from(messages);
             }
+            held += u64::from(messages);
             ordinals.start = ordinal + 1;
         }
         held

@@ -2,6 +2,7 @@
 
 mod acks;
 mod backlog;
+mod inputs;
 pub(super) mod pages;
 mod runs;
 mod skip;
@@ -90,6 +91,13 @@ impl Cursor {
     #[inline]
     pub(crate) fn set_state(&mut self, ordinal: u64, state: State) {
         self.window.set(ordinal, state, 0);
+    }
+
+    /// Makes a held entry wait for its atomic write. Returns its unacked messages.
+    fn begin_commit(&mut self, ordinal: u64) -> u32 {
+        let messages = self.window.messages(ordinal);
+        self.window.set(ordinal, State::Committing, messages);
+        messages
     }
 
     /// Makes an entry that no consumer holds wait for its delivery time.
@@ -287,7 +295,7 @@ impl Cursor {
 
     /// Records that only the messages in `unacked` remain of a batch.
     pub(crate) fn ack_partially(&mut self, ordinal: u64, unacked: AckSet) {
-        if let state @ State::Held(_) = self.state(ordinal) {
+        if let state @ (State::Held(_) | State::Committing) = self.state(ordinal) {
             self.window.set(ordinal, state, unacked.left());
         }
         self.partial.insert(ordinal, unacked);

@@ -118,7 +118,9 @@ impl Subscription {
             return Ok(Cancellation::NotFound);
         };
         let result = match self.cursor.state(ordinal) {
-            State::Acked | State::DeadLettering => return Ok(Cancellation::NotFound),
+            State::Acked | State::DeadLettering | State::Committing => {
+                return Ok(Cancellation::NotFound);
+            }
             State::Held(port) => {
                 let account = cx.consumers[port].account();
                 if account.accepts_leases() {
@@ -130,8 +132,8 @@ impl Subscription {
             _ => Cancellation::Cancelled,
         };
         let chunks = self.chunks.entries_with(ordinal);
-        for &entry in chunks.as_deref().unwrap_or(&[ordinal]) {
-            self.ack(entry..entry + 1, cx);
+        for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
+            self.ack(at..at + 1, cx);
         }
         self.schedule(cx);
         Ok(result)

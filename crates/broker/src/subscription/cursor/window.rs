@@ -26,6 +26,8 @@ pub(crate) enum State {
     DeliveryDelay,
     /// Being copied to the dead-letter topic.
     DeadLettering,
+    /// The input of an atomic write that is not synced yet. Like a held entry, it has its message count.
+    Committing,
     /// Failed verification and was skipped.
     Damaged,
     /// Delivered to the consumer at this port, and not acked.
@@ -42,7 +44,8 @@ const REDELIVERY_DELAY: u64 = 3;
 const DELIVERY_DELAY: u64 = 4;
 const DEAD_LETTERING: u64 = 5;
 const DAMAGED: u64 = 6;
-const HELD: u64 = 7;
+const COMMITTING: u64 = 7;
+const HELD: u64 = 8;
 
 /// An ack or a delay this far from the start of the deque moves a quarter of it to the runs.
 const RECENT_MAX: u64 = if cfg!(test) { 16 } else { 1 << 15 };
@@ -51,6 +54,11 @@ impl State {
     /// Returns whether the entry has been read and is not acked.
     pub(crate) fn is_pending(self) -> bool {
         !matches!(self, State::Unread | State::Acked)
+    }
+
+    /// Returns whether the entry is acked as soon as something else is durable, and not before.
+    pub(crate) fn is_leaving(self) -> bool {
+        matches!(self, State::DeadLettering | State::Committing)
     }
 
     /// Returns whether the entry is pending and needs its index record, which a delayed one does not.
@@ -73,6 +81,7 @@ impl State {
             State::DeliveryDelay => DELIVERY_DELAY,
             State::DeadLettering => DEAD_LETTERING,
             State::Damaged => DAMAGED,
+            State::Committing => COMMITTING,
             State::Held(Port(slot)) => HELD + u64::from(slot),
         }
     }
@@ -86,6 +95,7 @@ impl State {
             DELIVERY_DELAY => State::DeliveryDelay,
             DEAD_LETTERING => State::DeadLettering,
             DAMAGED => State::Damaged,
+            COMMITTING => State::Committing,
             held => State::Held(Port((held - HELD) as u32)),
         }
     }

@@ -180,7 +180,7 @@ impl Samples {
                 // Only entries acked after a delivery are measured.
                 State::Acked if entry.stage != Stage::Acked => return false,
                 State::DeadLettering | State::Damaged => return false,
-                State::Held(_) | State::Acked => Stage::Acked,
+                State::Held(_) | State::Acked | State::Committing => Stage::Acked,
                 State::RedeliveryDelay | State::DeliveryDelay => Stage::Planned,
                 State::Unread if entry.ordinal >= ready_end => Stage::Durable,
                 State::Unread | State::Replay => waiting_stage,

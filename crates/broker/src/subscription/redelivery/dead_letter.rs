@@ -69,7 +69,11 @@ impl Subscription {
             return self.discard(ordinal..ordinal + 1, cause, cx);
         }
         match self.cursor.state(ordinal) {
-            State::Acked | State::DeadLettering | State::Damaged | State::Held(_) => return,
+            State::Acked
+            | State::DeadLettering
+            | State::Committing
+            | State::Damaged
+            | State::Held(_) => return,
             waiting => self.unlist(&cx.log, ordinal, waiting),
         }
         self.cursor.set_state(ordinal, State::DeadLettering);

@@ -22,7 +22,7 @@ pub(crate) enum Return {
     Ended,
     /// The consumer closed or hangs, and had only prefetched the entry. Never causes a dead letter.
     Unreceived,
-    /// The subscription was rewound. Never causes a dead letter.
+    /// The subscription was rewound, or an atomic write has failed. Never causes a dead letter.
     Rewound,
 }
 
@@ -187,7 +187,7 @@ impl Redeliveries {
     }
 
     /// Ends the attempt at an entry that its consumer no longer holds.
-    pub(super) fn on_returned(&mut self, ordinal: u64) {
+    pub(crate) fn on_returned(&mut self, ordinal: u64) {
         if let Some(redelivery) = self.entries.get_mut(&ordinal) {
             redelivery.attempts.running = Running::Unrecorded;
             if std::mem::take(&mut redelivery.has_timeout) {

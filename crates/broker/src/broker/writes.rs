@@ -1,0 +1,289 @@
+//! The life of an atomic write: it may wait for room, is accepted or fails, and then waits for its sync.
+//!
+//! Writes arrive in the data lane, so they keep their order with nacks and a consumer's close follows
+//! them. One that has to wait leaves the lane, because the acks that make room are behind it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use pelton_metrics::ShardCounter;
+use pelton_storage::{AtomicAck, Durability, Ticket};
+
+use super::Broker;
+use crate::api::{
+    ConsumerId, Obstacle, ProducerId, Refusal, Request, RequestId, Stall, SubmittedWrite,
+    WriteOutcome,
+};
+use crate::ids::{Port, SubId};
+use crate::scheduler::{Deadline, Timer};
+use crate::topic::Unaccepted;
+
+/// The most operations of waiting writes that one turn accepts.
+const OPERATIONS_PER_TURN: usize = 1_000;
+
+/// Waiting writes are tried in every turn. This interval covers the causes that end without an event.
+const RETRY_NS: u64 = 100_000_000;
+
+/// The unfinished atomic writes of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Writes {
+    /// Whether any list below has an item. Every turn asks.
+    any: bool,
+    blocked: VecDeque<Blocked>,
+    retry: Deadline,
+    /// Accepted writes in order, and the inputs of all of them.
+    committing: VecDeque<Committing>,
+    inputs: VecDeque<(SubId, AtomicAck)>,
+    /// A seek changes the log's cursor at once, so it waits for the acks of earlier writes.
+    seeks: Vec<(SubId, RequestId, Request)>,
+    /// Memory for the acks of one write.
+    acks: Vec<AtomicAck>,
+    has_refused_at_close: bool,
+}
+
+/// The writes of a writer whose first has to wait.
+#[derive(Debug)]
+struct Blocked {
+    writes: VecDeque<SubmittedWrite>,
+    cause: (Obstacle, Option<ProducerId>),
+}
+
+#[derive(Debug)]
+struct Committing {
+    write: SubmittedWrite,
+    ticket: Ticket,
+    outcome: WriteOutcome,
+    inputs: usize,
+}
+
+impl Writes {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        !self.any
+    }
+
+    pub(super) fn delays_seek(&self, sub: SubId) -> bool {
+        self.has_seek(sub) || self.inputs.iter().any(|it| it.0 == sub)
+    }
+
+    pub(super) fn defer_seek(&mut self, sub: SubId, id: RequestId, seek: Request) {
+        self.seeks.push((sub, id, seek));
+    }
+
+    fn has_seek(&self, sub: SubId) -> bool {
+        self.seeks.iter().any(|it| it.0 == sub)
+    }
+
+    pub(super) fn on_timer(&mut self) {
+        self.retry.clear();
+    }
+}
+
+impl Broker {
+    /// Returns the number of atomic writers that keep a topic on this shard.
+    #[must_use]
+    pub fn writers_of(&self, topic: &str) -> usize {
+        self.topics.named(topic).map_or(0, |it| it.writers())
+    }
+
+    /// Returns whether an atomic write waits only for the log, so that a shutdown should wait for it.
+    #[must_use]
+    pub fn has_queued_writes(&self) -> bool {
+        self.writes
+            .blocked
+            .iter()
+            .any(|it| it.cause.0 == Obstacle::Full)
+    }
+
+    /// Returns whether the shutdown has refused an atomic write.
+    #[must_use]
+    pub fn has_refused_writes(&self) -> bool {
+        self.writes.has_refused_at_close
+    }
+
+    #[inline(never)]
+    pub(super) fn on_write(&mut self, write: &SubmittedWrite) {
+        self.writes.any = true;
+        let mut blocked = self.writes.blocked.iter_mut();
+        if let Some(earlier) = blocked.find(|it| Arc::ptr_eq(it.writes[0].writer(), write.writer()))
+        {
+            earlier.writes.push_back(write.clone());
+        } else if let Err(cause) = self.try_write(write) {
+            let writes = VecDeque::from([write.clone()]);
+            self.writes.blocked.push_back(Blocked { writes, cause });
+        }
+    }
+
+    /// Tries the writes that have had to wait.
+    #[inline(never)]
+    pub(super) fn retry_writes(&mut self) {
+        let mut operations = 0;
+        for _ in 0..self.writes.blocked.len() {
+            // The writers take turns, so those that are left come first next time.
+            let next = self
+                .writes
+                .blocked
+                .pop_front_if(|_| operations < OPERATIONS_PER_TURN);
+            let Some(mut blocked) = next else { break };
+            while operations < OPERATIONS_PER_TURN
+                && let Some(write) = blocked.writes.front()
+            {
+                if let Err(cause) = self.try_write(write) {
+                    blocked.cause = cause;
+                    break;
+                }
+                operations += 1 + write.sends.len() + write.inputs.len();
+                blocked.cause.0 = Obstacle::Full;
+                blocked.writes.pop_front();
+            }
+            if !blocked.writes.is_empty() {
+                self.writes.blocked.push_back(blocked);
+            }
+        }
+        let at_ns = match operations {
+            _ if self.writes.blocked.is_empty() => u64::MAX,
+            OPERATIONS_PER_TURN.. => self.cx.now.mono_ns,
+            _ => self.writes.retry.at().min(self.cx.now.mono_ns + RETRY_NS),
+        };
+        (self.cx.scheduler.timers).set(Timer::RetryWrites, &mut self.writes.retry, at_ns);
+    }
+
+    /// Accepts or fails a write, or returns what it has to wait for.
+    fn try_write(&mut self, write: &SubmittedWrite) -> Result<(), (Obstacle, Option<ProducerId>)> {
+        let first_input = self.writes.inputs.len();
+        let appended = self.append_write(write);
+        if appended.is_err() {
+            self.writes.inputs.truncate(first_input);
+        }
+        match appended {
+            Ok((ticket, outcome)) => {
+                for &(sub, ack) in self.writes.inputs.range(first_input..) {
+                    self.subs[sub].begin_commit(ack.ordinal, &mut self.cx);
+                    self.cx.has_committing_inputs = true;
+                }
+                let (write, inputs) = (write.clone(), self.writes.inputs.len() - first_input);
+                self.writes.committing.push_back(Committing {
+                    write,
+                    ticket,
+                    outcome,
+                    inputs,
+                });
+            }
+            Err(Unaccepted::Waits(obstacle, producer)) => return Err((obstacle, producer)),
+            Err(Unaccepted::Failed(outcome)) => self.fail_write(write, outcome),
+        }
+        Ok(())
+    }
+
+    /// Checks a write and gives it to the log. It adds to `Writes::inputs` even if it fails.
+    fn append_write(
+        &mut self,
+        write: &SubmittedWrite,
+    ) -> Result<(Ticket, WriteOutcome), Unaccepted> {
+        let (writes, subs, cx) = (&mut self.writes, &mut self.subs, &mut self.cx);
+        if let Some(stop) = write.writer().stop.get() {
+            return Err(Unaccepted::Failed(stop.clone()));
+        }
+        if self.producers.is_closed() {
+            writes.has_refused_at_close = true;
+            return Err(Unaccepted::Failed(WriteOutcome::Refused(
+                Refusal::Closed,
+                None,
+            )));
+        }
+        writes.acks.clear();
+        for &(consumer, delivery) in &write.inputs {
+            let (first, port) = (writes.acks.len(), Port(consumer.slot));
+            let sub = cx.consumers.current(consumer).map(|it| it.sub());
+            let sub = sub.filter(|&it| {
+                !writes.has_seek(it) && subs[it].plan_input(port, delivery, &mut writes.acks, cx)
+            });
+            let sub = sub.ok_or(Unaccepted::Failed(WriteOutcome::Conflict))?;
+            writes
+                .inputs
+                .extend(writes.acks[first..].iter().map(|&ack| (sub, ack)));
+        }
+        // Like other sends, it must not overtake a new subscription or policy that is being stored.
+        let is_changing = |id: &ProducerId| {
+            let topic = self.producers.topic_at(id.slot);
+            topic.is_some_and(|it| self.metadata.is_busy(&self.topics[it].info().name))
+        };
+        if !self.metadata.is_idle()
+            && let Some(id) = write.sends.iter().map(|it| it.producer).find(is_changing)
+        {
+            return Err(Unaccepted::Waits(Obstacle::Full, Some(id)));
+        }
+        self.producers
+            .append_write(write, &writes.acks, &mut self.topics, subs, cx)
+    }
+
+    fn fail_write(&mut self, write: &SubmittedWrite, outcome: WriteOutcome) {
+        for &(id, delivery) in &write.inputs {
+            if let Some(consumer) = self.cx.consumers.current(id) {
+                self.subs[consumer.sub()].return_input(Port(id.slot), delivery, &mut self.cx);
+            }
+        }
+        if outcome == WriteOutcome::Conflict {
+            self.cx.metrics.count(ShardCounter::WriteConflicts);
+        } else {
+            write.writer().stop.get_or_init(|| outcome.clone());
+        }
+        write.complete(outcome);
+    }
+
+    /// Completes the writes that are synced, or all of them if the log has failed. The inputs of those
+    /// then stay as they are: only a restart shows whether they were acked.
+    #[inline(never)]
+    pub(super) fn complete_writes(&mut self) {
+        let (writes, cx) = (&mut self.writes, &mut self.cx);
+        let synced = cx.log.done_through(Durability::Synced);
+        while let Some(done) = writes.committing.pop_front_if(|it| it.ticket <= synced) {
+            for (id, ack) in writes.inputs.drain(..done.inputs) {
+                // The subscription may have been deleted, and its id reused.
+                if let Some(sub) = self.subs.get_mut(id).filter(|it| it.info().key == ack.sub) {
+                    sub.end_commit(ack.ordinal, cx);
+                }
+            }
+            cx.metrics.count(match done.outcome {
+                WriteOutcome::Duplicate => ShardCounter::Duplicates,
+                _ => ShardCounter::Writes,
+            });
+            done.write.complete(done.outcome);
+        }
+        if let Err(error) = cx.check_log() {
+            let outcome = WriteOutcome::Unknown(Some(error.to_string()));
+            writes
+                .committing
+                .drain(..)
+                .for_each(|it| it.write.complete(outcome.clone()));
+            writes.inputs.clear();
+        }
+        cx.has_committing_inputs = !writes.inputs.is_empty();
+        writes.any = !writes.committing.is_empty() || !writes.blocked.is_empty();
+        for (sub, id, seek) in std::mem::take(&mut writes.seeks) {
+            match self.writes.delays_seek(sub) {
+                true => self.writes.defer_seek(sub, id, seek),
+                false => self.on_request(id, seek),
+            }
+        }
+    }
+
+    /// Returns what a write with an input of this consumer waits for.
+    pub(super) fn write_stall(&self, consumer: ConsumerId, source: &str) -> Option<Stall> {
+        let has_input = |write: &SubmittedWrite| write.inputs.iter().any(|it| it.0 == consumer);
+        let (cause, producer) = self
+            .writes
+            .blocked
+            .iter()
+            .find(|it| it.writes.iter().any(has_input))?
+            .cause;
+        let topic = producer.and_then(|it| self.producers.topic_at(it.slot));
+        let topic = topic
+            .map_or(source, |it| &self.topics[it].info().name)
+            .to_owned();
+        Some(Stall::Destination {
+            topic,
+            cause: Some(cause),
+        })
+    }
+}

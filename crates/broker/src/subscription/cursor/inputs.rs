@@ -1,0 +1,68 @@
+//! The entries that atomic writes ack.
+
+use pelton_storage::AtomicAck;
+
+use super::window::State;
+use crate::api::DeliveryId;
+use crate::context::Ctx;
+use crate::ids::Port;
+use crate::subscription::{Return, Subscription};
+
+impl Subscription {
+    /// Adds the acks for a delivery: one, or one for each chunk. Returns false unless the consumer still
+    /// holds all of it, which lets at most one write ack an entry.
+    pub(crate) fn plan_input(
+        &mut self,
+        port: Port,
+        delivery: DeliveryId,
+        acks: &mut Vec<AtomicAck>,
+        cx: &mut Ctx,
+    ) -> bool {
+        self.collect_acks(port, cx);
+        let (chunks, whole) = (
+            self.chunks.entries_with(delivery.ordinal),
+            [delivery.ordinal],
+        );
+        let (entries, slot, sub) = (
+            chunks.as_deref().unwrap_or(&whole),
+            self.slot(),
+            self.info.key,
+        );
+        acks.extend(
+            entries
+                .iter()
+                .map(|&ordinal| AtomicAck { slot, sub, ordinal }),
+        );
+        self.is_current(port, delivery, cx)
+            && entries
+                .iter()
+                .all(|&it| self.cursor.state(it) == State::Held(port))
+    }
+
+    /// Takes an input from its consumer once the log has accepted the write. It is not acked yet,
+    /// because an ordinary ack, or the trimming that follows, could be stored ahead of the write.
+    pub(crate) fn begin_commit(&mut self, ordinal: u64, cx: &mut Ctx) {
+        if let State::Held(port) = self.cursor.state(ordinal) {
+            let messages = self.cursor.begin_commit(ordinal);
+            self.release_held(port, ordinal, messages.into(), cx);
+            self.redeliveries.on_returned(ordinal);
+            cx.consumers[port].count_ack(cx.now.mono_ns);
+            self.wake_unblocked(cx);
+        }
+    }
+
+    /// Acks an input whose write is synced, unless something has removed it meanwhile.
+    pub(crate) fn end_commit(&mut self, ordinal: u64, cx: &mut Ctx) {
+        if self.cursor.state(ordinal) == State::Committing {
+            self.ack(ordinal..ordinal + 1, cx);
+        }
+    }
+
+    /// Redelivers an input of a write that has failed. That is no fault of the entry, so it does not
+    /// count as an attempt.
+    pub(crate) fn return_input(&mut self, port: Port, delivery: DeliveryId, cx: &mut Ctx) {
+        if self.is_current(port, delivery, cx) {
+            self.nack(port, delivery.ordinal, Return::Rewound, cx);
+        }
+    }
+}

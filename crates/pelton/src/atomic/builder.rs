@@ -1,0 +1,129 @@
+//! Opens an atomic writer.
+
+use std::sync::Arc;
+
+use super::receipt::Origin;
+use super::{AtomicWriter, Destination};
+use crate::context::{EngineContext, TopicContext};
+use crate::error::{LookupError, WriterError};
+use crate::pending::Pending;
+use crate::port::{ShardCall, WriterState};
+use crate::producer::ProducerBuilder;
+use crate::wait::Waiter;
+use crate::{Durability, Topic};
+
+/// Configures and opens an [`AtomicWriter`]. Created by [`Engine::atomic_writer`](crate::Engine::atomic_writer).
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until it is opened"]
+pub struct AtomicWriterBuilder {
+    engine: EngineContext,
+    sources: Vec<Arc<TopicContext>>,
+    destinations: Vec<Arc<TopicContext>>,
+}
+
+impl AtomicWriterBuilder {
+    pub(crate) fn new(engine: EngineContext) -> AtomicWriterBuilder {
+        AtomicWriterBuilder {
+            engine,
+            sources: Vec::new(),
+            destinations: Vec::new(),
+        }
+    }
+
+    /// Adds a topic whose deliveries the writes may acknowledge.
+    pub fn source(mut self, topic: &Topic) -> AtomicWriterBuilder {
+        self.sources.push(Arc::clone(topic.context()));
+        self
+    }
+
+    /// Adds a topic that the writes may send to. The writer counts as one of its producers.
+    pub fn destination(mut self, topic: &Topic) -> AtomicWriterBuilder {
+        self.destinations.push(Arc::clone(topic.context()));
+        self
+    }
+
+    /// Opens the writer. Its topics cannot [move](crate::Engine::move_topic) until it is dropped and
+    /// its writes have finished.
+    ///
+    /// # Errors
+    /// Fails unless all topics are [`Synced`](Durability::Synced) and on one shard, and each destination
+    /// accepts a producer.
+    pub fn open(self) -> Result<AtomicWriter, WriterError> {
+        let topic = self
+            .topics()
+            .next()
+            .ok_or(WriterError::NoTopic)?
+            .name
+            .clone();
+        let wait = self.engine.shards.wait_policy();
+        wait.call(LookupError::WouldBlock { topic }.into(), || self.begin())
+    }
+
+    /// The non-blocking form of [`AtomicWriterBuilder::open`].
+    pub fn begin(self) -> Pending<Result<AtomicWriter, WriterError>> {
+        Pending::of_future(self.engine.shards.wait_policy(), self.open_async())
+    }
+
+    fn topics(&self) -> impl Iterator<Item = &Arc<TopicContext>> {
+        self.sources.iter().chain(&self.destinations)
+    }
+
+    async fn open_async(self) -> Result<AtomicWriter, WriterError> {
+        let state = Arc::<WriterState>::default();
+        let shard = self.pin_topics(&state).await?;
+        let (mut destinations, mut names) = (Vec::new(), Vec::new());
+        for topic in &self.destinations {
+            let builder = ProducerBuilder::new(Arc::clone(topic)).for_forwarder();
+            // Nothing goes through its queue.
+            let producer = builder.queue(2).begin().await?;
+            names.push((producer.id(), topic.name.clone()));
+            destinations.push(Destination {
+                topic: topic.id,
+                producer,
+                sent: 0,
+            });
+        }
+        let wait = self.engine.shards.wait_policy();
+        Ok(AtomicWriter {
+            sources: self.sources.iter().map(|it| it.id).collect(),
+            destinations,
+            origin: Arc::new(Origin { wait, names }),
+            state,
+            shard,
+            in_flight: Default::default(),
+            inputs: Vec::new(),
+            waiter: Waiter::new(wait),
+            engine: self.engine,
+        })
+    }
+
+    /// Keeps the topics from moving, and returns their shard.
+    async fn pin_topics(&self, state: &Arc<WriterState>) -> Result<u32, WriterError> {
+        let mut first = None;
+        for context in self.topics() {
+            let (topic, durability) = (context.name.clone(), context.durability);
+            if !context.shards().is_same_engine(&self.engine.shards) {
+                return Err(WriterError::OtherEngine { topic });
+            }
+            if durability != Durability::Synced {
+                return Err(WriterError::NotSynced { topic, durability });
+            }
+            let pinned = context
+                .request(
+                    ShardCall::add_writer(context.id, Arc::downgrade(state)),
+                    |it| it,
+                )
+                .await;
+            let own = pinned.map_err(|failure| LookupError::new(topic.clone(), failure))?;
+            let &mut (shard, first) = first.get_or_insert((own, &context.name));
+            if own != shard {
+                return Err(WriterError::DifferentShards {
+                    topic,
+                    first: first.clone(),
+                    shard,
+                });
+            }
+        }
+        Ok(first.ok_or(WriterError::NoTopic)?.0)
+    }
+}

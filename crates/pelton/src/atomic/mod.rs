@@ -1,0 +1,194 @@
+//! Atomic writes.
+
+mod builder;
+mod in_flight;
+mod receipt;
+mod write;
+
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use self::in_flight::{IN_FLIGHT_BYTES_MAX, InFlight};
+use self::receipt::Origin;
+use crate::context::EngineContext;
+use crate::error::WriteError;
+use crate::port::{Refusal, TopicId, WriteOutcome, WriterState};
+use crate::wait::Waiter;
+use crate::{Delivery, Producer};
+
+pub use builder::AtomicWriterBuilder;
+pub use receipt::{StoredWrite, WriteReceipt};
+pub use write::{InvalidInput, WRITE_OPERATIONS_MAX, Write};
+
+/// A write must fit one block of the log, and must not make a turn of its shard long.
+const WRITE_BYTES_MAX: u64 = 256 << 10;
+
+/// Stores sends to several topics and the acks of their inputs together, or not at all. Opened with
+/// [`Engine::atomic_writer`](crate::Engine::atomic_writer).
+///
+/// A pool of workers that handles each input in one write never repeats or loses an output, whatever
+/// crashes or times out. A writer's writes are stored in order, and many can share one commit. They wait
+/// while a destination is at its backlog quota or the disk is full. Use one writer per thread or task.
+///
+/// # Examples
+/// ```
+/// # let dir = tempfile::tempdir()?;
+/// # let engine = pelton::Engine::builder(dir.path()).open()?;
+/// # let transfers = engine.topic("transfers").open()?;
+/// # let (debits, credits) = (engine.topic("debits").open()?, engine.topic("credits").open()?);
+/// let mut consumer = transfers.subscribe("post").kind(pelton::SubscriptionKind::Shared).open()?;
+/// let mut writer = engine
+///     .atomic_writer()
+///     .source(&transfers)
+///     .destination(&debits)
+///     .destination(&credits)
+///     .open()?;
+/// # transfers.producer().open()?.send("7 from a to b")?;
+///
+/// let transfer = consumer.recv()?;
+/// let mut write = writer.write()?;
+/// write.send(&debits, transfer.payload())?;
+/// write.send(&credits, transfer.payload())?;
+/// write.ack(transfer)?;
+/// assert_eq!(write.commit().wait()?.positions.len(), 2);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct AtomicWriter {
+    engine: EngineContext,
+    shard: u32,
+    sources: Vec<TopicId>,
+    destinations: Vec<Destination>,
+    origin: Arc<Origin>,
+    state: Arc<WriterState>,
+    in_flight: InFlight,
+    /// The deliveries of the write that is being built.
+    inputs: Vec<Delivery>,
+    waiter: Waiter,
+}
+
+/// A topic to send to. Its producer subjects the writer to access modes and keeps the topic from deletion.
+#[derive(Debug)]
+struct Destination {
+    topic: TopicId,
+    producer: Producer,
+    sent: u64,
+}
+
+type Attempt = fn(&mut AtomicWriter, Option<&Waker>) -> Option<Result<(), WriteError>>;
+
+impl AtomicWriter {
+    /// Starts a write. Blocks while 1 MiB of earlier ones is unfinished.
+    ///
+    /// # Errors
+    /// Fails with [`WriteError::Refused`] if the writer or the engine has stopped, or if it would block
+    /// a thread that runs a shard.
+    pub fn write(&mut self) -> Result<Write<'_>, WriteError> {
+        self.block_on(Self::poll_room)?;
+        Ok(Write::new(self))
+    }
+
+    /// Like [`AtomicWriter::write`], but returns `Ok(None)` instead of blocking.
+    ///
+    /// # Errors
+    /// Fails if the writer or the engine has stopped.
+    pub fn try_write(&mut self) -> Result<Option<Write<'_>>, WriteError> {
+        Ok(self.poll_room(None).transpose()?.map(|()| Write::new(self)))
+    }
+
+    /// Like [`AtomicWriter::write`], on any executor. It is cancel safe.
+    ///
+    /// # Errors
+    /// Same as [`AtomicWriter::try_write`].
+    pub async fn write_async(&mut self) -> Result<Write<'_>, WriteError> {
+        self.until(Self::poll_room).await?;
+        Ok(Write::new(self))
+    }
+
+    /// Blocks until every committed write has finished. Dropping the writer does not wait, and does not
+    /// cancel them.
+    ///
+    /// # Errors
+    /// Returns the first failure since the last flush. It is a [`WriteError::Conflict`] only if there
+    /// was no other kind.
+    pub fn flush(&mut self) -> Result<(), WriteError> {
+        self.block_on(Self::poll_flushed)
+    }
+
+    /// Like [`AtomicWriter::flush`], on any executor. It is cancel safe.
+    ///
+    /// # Errors
+    /// Same as [`AtomicWriter::flush`].
+    pub async fn flush_async(&mut self) -> Result<(), WriteError> {
+        self.until(Self::poll_flushed).await
+    }
+
+    /// Returns the largest size of a write: 256 KiB, or a quarter of a smaller
+    /// [segment](crate::Builder::segment_bytes). A send counts its
+    /// [framed bytes](crate::Message::framed_bytes) and 120 more, and an ack 56 bytes.
+    #[must_use]
+    pub fn bytes_max(&self) -> usize {
+        WRITE_BYTES_MAX.min(self.engine.log.segment_bytes / 4) as usize
+    }
+
+    fn poll_room(&mut self, waker: Option<&Waker>) -> Option<Result<(), WriteError>> {
+        let shards = &self.engine.shards;
+        if let Some(stop) = self.state.stop.get() {
+            return Some(self.origin.check(stop));
+        }
+        if self.origin.wait.is_forked() || shards.at(self.shard).is_closed() {
+            return Some(
+                self.origin
+                    .check(&WriteOutcome::Refused(Refusal::Closed, None)),
+            );
+        }
+        self.in_flight
+            .poll_at_most(IN_FLIGHT_BYTES_MAX, waker)
+            .then_some(Ok(()))
+    }
+
+    fn poll_flushed(&mut self, waker: Option<&Waker>) -> Option<Result<(), WriteError>> {
+        if !self.in_flight.poll_at_most(0, waker) {
+            return self.origin.check_process().err().map(Err);
+        }
+        Some(
+            self.in_flight
+                .take_failure()
+                .map_or(Ok(()), |it| self.origin.check(&it)),
+        )
+    }
+
+    fn block_on(&mut self, attempt: Attempt) -> Result<(), WriteError> {
+        match attempt(self, None) {
+            Some(result) => result,
+            None if !self.waiter.may_block() => Err(WriteError::WouldBlock),
+            None => Waiter::wait_in(self, |it| &mut it.waiter, None, attempt)
+                .expect("a wait without a timeout returns a value"),
+        }
+    }
+
+    async fn until(&mut self, attempt: Attempt) -> Result<(), WriteError> {
+        poll_fn(|context| attempt(self, Some(context.waker())).map_or(Poll::Pending, Poll::Ready))
+            .await
+    }
+}
+
+impl Drop for AtomicWriter {
+    fn drop(&mut self) {
+        // The close of a producer would overtake the writes that still need it.
+        if !self.in_flight.poll_at_most(0, None) {
+            let destinations = std::mem::take(&mut self.destinations);
+            self.state.orphans.get_or_init(|| Box::new(destinations));
+        }
+    }
+}
+
+impl fmt::Debug for AtomicWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AtomicWriter")
+            .field("shard", &self.shard)
+            .field("destinations", &self.destinations)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,207 @@
+//! Builds and commits one atomic write.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use super::in_flight::Slot;
+use super::{AtomicWriter, WriteReceipt};
+use crate::error::WriteError;
+use crate::message::{Message, frame, key_hash};
+use crate::port::{ConsumerId, Data, Settlement, SubmittedWrite, WriteSend};
+use crate::{Delivery, Topic};
+
+/// The most sends and acks of one [`Write`].
+pub const WRITE_OPERATIONS_MAX: usize = 1_000;
+
+/// The most that the log needs for a send beyond its body, and for the ack of an entry.
+const SEND_BYTES: usize = 120;
+const ACK_BYTES: usize = 56;
+
+/// Sends and acks that are stored together or not at all. Created by [`AtomicWriter::write`].
+///
+/// Nothing reaches the engine before [`Write::commit`]. Dropping the write sends nothing, and drops its
+/// deliveries. A call that fails leaves the write as it was.
+#[must_use = "a write does nothing until it is committed"]
+pub struct Write<'a> {
+    writer: &'a mut AtomicWriter,
+    slot: Slot,
+    bytes: usize,
+}
+
+/// An error from [`Write::ack`], which returns the delivery.
+#[derive(Debug, thiserror::Error)]
+#[error("{error}")]
+#[non_exhaustive]
+pub struct InvalidInput {
+    /// The cause.
+    pub error: WriteError,
+    /// The delivery, which is not settled.
+    pub delivery: Box<Delivery>,
+}
+
+/// Drops the delivery.
+impl From<InvalidInput> for WriteError {
+    fn from(invalid: InvalidInput) -> WriteError {
+        invalid.error
+    }
+}
+
+impl Write<'_> {
+    pub(super) fn new(writer: &mut AtomicWriter) -> Write<'_> {
+        // A write that was leaked has left its deliveries there.
+        writer.inputs.clear();
+        Write {
+            slot: writer.in_flight.start(),
+            writer,
+            bytes: 0,
+        }
+    }
+
+    /// Adds a [`Message`], or a payload, as one entry of a destination.
+    ///
+    /// One message of a write can have an [id](Message::id). If its topic remembers that, none of the
+    /// write's messages is stored, and its inputs are still acknowledged. So a write without inputs
+    /// can be repeated safely.
+    ///
+    /// # Errors
+    /// Fails if the topic is no destination of the writer, the write would exceed a limit, or the message
+    /// is invalid or has a sequence number.
+    pub fn send<'m>(
+        &mut self,
+        topic: &Topic,
+        message: impl Into<Message<'m>>,
+    ) -> Result<(), WriteError> {
+        let (topic, message) = (topic.context(), message.into());
+        let index = self
+            .writer
+            .destinations
+            .iter()
+            .position(|it| it.topic == topic.id);
+        let index = index.filter(|_| topic.shards().is_same_engine(&self.writer.engine.shards));
+        let index = index.ok_or_else(|| WriteError::NotADestination {
+            topic: topic.name.clone(),
+        })?;
+        if message.sequence.is_some() {
+            let why = "a message of a write cannot have a sequence, because dropping it would split the write; use an id";
+            return Err(WriteError::Unsupported { why });
+        }
+        if message.id.is_some() && self.slot.write.sends.iter().any(|it| it.id.is_some()) {
+            let why = "the write has an id already, which covers all of its messages";
+            return Err(WriteError::Unsupported { why });
+        }
+        let bytes = self.check_room(message.framed_bytes() + SEND_BYTES)?;
+        let (destination, clock) = (
+            &mut self.writer.destinations[index],
+            &self.writer.engine.clock,
+        );
+        destination.producer.check_message(&message)?;
+
+        let write = self.slot.write_mut();
+        let start = write.bodies.len();
+        frame(&mut write.bodies, &message);
+        write.sends.push(WriteSend {
+            producer: destination.producer.id(),
+            body: start..write.bodies.len(),
+            key_hash: message.key.map_or(0, key_hash),
+            sequence: destination.sent,
+            deliver_at_ms: message.deliver.unix_ms(clock),
+            deadline_ms: message.deadline.unix_ms(clock),
+            id: message.id_hash(),
+            position: OnceLock::new(),
+        });
+        destination.sent += 1;
+        self.bytes = bytes;
+        Ok(())
+    }
+
+    /// Adds the ack of an entry, with all of its messages. The write is stored only if the consumer
+    /// still holds this delivery then, so no entry is acknowledged by two writes.
+    ///
+    /// # Errors
+    /// Fails unless the delivery is from a durable Shared or KeyShared subscription of a source, or if
+    /// the write would exceed a limit.
+    pub fn ack(&mut self, delivery: Delivery) -> Result<(), InvalidInput> {
+        match self.check_input(&delivery) {
+            Ok(bytes) => self.bytes = bytes,
+            Err(error) => {
+                return Err(InvalidInput {
+                    error,
+                    delivery: Box::new(delivery),
+                });
+            }
+        }
+        self.writer.inputs.push(delivery);
+        Ok(())
+    }
+
+    /// Submits the write. Like an ack, this blocks briefly if the shard's queue is full.
+    pub fn commit(mut self) -> WriteReceipt {
+        let (writer, write) = (&mut *self.writer, self.slot.write_mut());
+        write
+            .inputs
+            .extend(writer.inputs.drain(..).map(Delivery::into_input));
+        write.arrived_ns = writer.engine.clock.now_ns();
+        let (shards, submitted) = (
+            &writer.engine.shards,
+            SubmittedWrite::new(&self.slot.write, &writer.state),
+        );
+        writer.in_flight.push(self.slot.clone());
+        let receipt = WriteReceipt {
+            slot: self.slot.clone(),
+            origin: Arc::clone(&writer.origin),
+        };
+        shards.push(
+            shards.at(writer.shard),
+            Data::new(ConsumerId::NOBODY, Settlement::Write(submitted)),
+        );
+        receipt
+    }
+
+    /// Returns the size of the write with this delivery.
+    fn check_input(&self, delivery: &Delivery) -> Result<usize, WriteError> {
+        let why = match delivery.source() {
+            Some((shards, topic))
+                if shards.is_same_engine(&self.writer.engine.shards)
+                    && self.writer.sources.contains(&topic) =>
+            {
+                return self.check_room(delivery.stored_entries() * ACK_BYTES);
+            }
+            Some(_) => {
+                "the delivery's topic is no source of this writer; add it with AtomicWriterBuilder::source"
+            }
+            None => {
+                "a write can only ack entries of a durable Shared or KeyShared subscription; use an exactly-once stage for other kinds"
+            }
+        };
+        Err(WriteError::Unsupported { why })
+    }
+
+    /// Returns the size of the write with one more operation.
+    fn check_room(&self, more: usize) -> Result<usize, WriteError> {
+        if self.slot.write.sends.len() + self.writer.inputs.len() == WRITE_OPERATIONS_MAX {
+            return Err(WriteError::TooManyOperations {
+                max: WRITE_OPERATIONS_MAX,
+            });
+        }
+        let (bytes, max) = (self.bytes + more, self.writer.bytes_max());
+        match bytes <= max {
+            true => Ok(bytes),
+            false => Err(WriteError::TooLarge { bytes, max }),
+        }
+    }
+}
+
+impl Drop for Write<'_> {
+    fn drop(&mut self) {
+        self.writer.inputs.clear();
+    }
+}
+
+impl fmt::Debug for Write<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Write")
+            .field("sends", &self.slot.write.sends.len())
+            .field("acks", &self.writer.inputs.len())
+            .finish()
+    }
+}

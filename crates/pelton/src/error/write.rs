@@ -1,0 +1,122 @@
+//! The errors of atomic writes.
+
+use super::{LookupError, ProducerError, ReceiptError, SendError};
+use crate::Durability;
+
+/// An error from [`AtomicWriterBuilder::open`](crate::AtomicWriterBuilder::open).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriterError {
+    /// The writer has neither a source nor a destination.
+    #[error("an atomic writer needs a source or a destination")]
+    NoTopic,
+    /// A topic is not [`Synced`](Durability::Synced).
+    #[error("topic {topic:?} is {durability:?}, but atomic writes need Synced topics")]
+    #[non_exhaustive]
+    NotSynced {
+        /// The topic.
+        topic: String,
+        /// Its durability.
+        durability: Durability,
+    },
+    /// A topic belongs to another engine.
+    #[error(
+        "topic {topic:?} belongs to another engine; write to a local topic, and forward that with a stage"
+    )]
+    #[non_exhaustive]
+    OtherEngine {
+        /// The topic.
+        topic: String,
+    },
+    /// The topics are not on one shard.
+    #[error(
+        "topic {topic:?} is not on shard {shard} with {first:?}, and an atomic write cannot span shards; move it there with Engine::move_topic"
+    )]
+    #[non_exhaustive]
+    DifferentShards {
+        /// A topic on another shard.
+        topic: String,
+        /// The writer's first topic.
+        first: String,
+        /// The shard of that.
+        shard: u32,
+    },
+    /// A topic was deleted, or its shard cannot be asked.
+    #[error(transparent)]
+    Lookup(#[from] LookupError),
+    /// A destination does not accept another producer.
+    #[error(transparent)]
+    Producer(#[from] ProducerError),
+}
+
+/// An error from building or committing an atomic [`Write`](crate::Write).
+///
+/// Except for `Unknown` and `WouldBlock`, the error of a receipt means that nothing was stored.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriteError {
+    /// An input has timed out, or was redelivered, acknowledged or removed. The other inputs are
+    /// redelivered, and the writer goes on.
+    #[error("the write was not stored: its consumer no longer holds one of its inputs")]
+    Conflict,
+    /// A destination or the engine has refused this write or an earlier one. The inputs are redelivered,
+    /// and the writer has stopped.
+    #[error("the writer has stopped{}: {cause}", topic.as_ref().map(|it| format!(" at topic {it:?}")).unwrap_or_default())]
+    #[non_exhaustive]
+    Refused {
+        /// The destination, if the cause lies there.
+        topic: Option<String>,
+        /// The cause.
+        cause: ReceiptError,
+    },
+    /// The log has failed or the engine has stopped. After a restart, all of the write is there or none.
+    #[error("all of the write may be stored, or none of it: {error}")]
+    #[non_exhaustive]
+    Unknown {
+        /// The cause.
+        error: String,
+    },
+    /// The write would exceed [`AtomicWriter::bytes_max`](crate::AtomicWriter::bytes_max).
+    #[error(
+        "the write would take {bytes} bytes, and the limit is {max}; split it, or send large data separately"
+    )]
+    #[non_exhaustive]
+    TooLarge {
+        /// Its size with this operation.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+    /// The write has [`WRITE_OPERATIONS_MAX`](crate::WRITE_OPERATIONS_MAX) sends and acks already.
+    #[error("a write has at most {max} sends and acks; split it")]
+    #[non_exhaustive]
+    TooManyOperations {
+        /// The limit.
+        max: usize,
+    },
+    /// The writer was not opened with this destination.
+    #[error(
+        "topic {topic:?} is no destination of this writer; add it with AtomicWriterBuilder::destination"
+    )]
+    #[non_exhaustive]
+    NotADestination {
+        /// The topic.
+        topic: String,
+    },
+    /// The message or the delivery cannot be part of this write.
+    #[error("{why}")]
+    #[non_exhaustive]
+    Unsupported {
+        /// The cause, and the remedy.
+        why: &'static str,
+    },
+    /// The message is invalid.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// The call would block a thread that runs a shard.
+    #[error(
+        "waiting for a write would deadlock: {}",
+        super::request::WOULD_DEADLOCK
+    )]
+    WouldBlock,
+}

@@ -1,0 +1,303 @@
+//! Atomic writes.
+
+use std::time::Duration;
+
+use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::{
+    AtomicWriter, BacklogPolicy, BacklogQuota, Consumer, Delivery, Durability, Fault,
+    InitialPosition, Message, MoveError, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic,
+    Why, WriteError, WriteReceipt, WriterError,
+};
+
+use crate::common::{LONG, small, stats_of};
+use crate::fixture::Fixture;
+
+/// A writer from the fixture's topic to "u", and a consumer of that.
+struct Output {
+    writer: AtomicWriter,
+    topic: Topic,
+    consumer: Consumer,
+}
+
+impl Output {
+    fn new(f: &mut Fixture) -> Output {
+        let topic = f.driver.run_until(f.engine.topic("u").begin()).unwrap();
+        let consumer = f
+            .driver
+            .run_until(topic.subscribe("s").on_drop(OnDrop::Keep).begin())
+            .unwrap();
+        let writer = f
+            .engine
+            .atomic_writer()
+            .source(&f.topic)
+            .destination(&topic)
+            .begin();
+        Output {
+            writer: f.driver.run_until(writer).unwrap(),
+            topic,
+            consumer,
+        }
+    }
+
+    /// Sends the payload of each input twice.
+    fn double(&mut self, inputs: impl IntoIterator<Item = Delivery>) -> WriteReceipt {
+        let mut write = self.writer.try_write().unwrap().unwrap();
+        for input in inputs {
+            (0..2).for_each(|_| write.send(&self.topic, input.payload()).unwrap());
+            write.ack(input).unwrap();
+        }
+        write.commit()
+    }
+
+    fn allow_one_write(&self, f: &mut Fixture) {
+        let backlog_quota = BacklogQuota {
+            limit_size: 1,
+            limit_time: -1,
+            policy: BacklogPolicy::ProducerException,
+        };
+        f.driver
+            .run_until(self.topic.begin_set_policy(&Policy {
+                backlog_quota,
+                ..Policy::default()
+            }))
+            .unwrap();
+    }
+}
+
+fn start(letters: &str) -> (Fixture, Consumer, Output, Vec<Delivery>) {
+    let mut f = Fixture::new(Durability::Synced);
+    let (mut consumer, out) = (f.join(KeyShared, |it| it), Output::new(&mut f));
+    f.send(letters);
+    let inputs = f.take(&mut consumer);
+    (f, consumer, out, inputs)
+}
+
+#[test]
+fn a_power_cut_keeps_all_of_a_write_or_none() {
+    let mut seen = [false; 2];
+    for turns in 0..10 {
+        let (mut f, _consumer, mut out, inputs) = start("ab");
+        let receipt = out.double(inputs);
+        (0..turns).for_each(|_| _ = f.driver.run_once());
+        let mut f = f.after_power_cut();
+        let (mut consumer, mut out) = (f.join(Shared, |it| it), Output::new(&mut f));
+        let state = f.read(&mut consumer) + "|" + &f.read(&mut out.consumer);
+        let is_stored = receipt.try_get().expect("the engine has stopped").is_ok();
+        assert!(
+            state == "|aabb" || (state == "ab|" && !is_stored),
+            "{state}"
+        );
+        seen[usize::from(is_stored)] = true;
+    }
+    assert_eq!(seen, [true; 2]);
+}
+
+#[test]
+fn an_input_that_has_timed_out_is_a_conflict() {
+    let mut f = Fixture::new(Durability::Synced);
+    let (mut consumer, mut out) = (
+        f.join(Shared, |it| it.ack_timeout(LONG)),
+        Output::new(&mut f),
+    );
+    f.send("ab");
+    let inputs = f.take(&mut consumer);
+    inputs[1].extend_ack_timeout(10 * LONG);
+    f.driver.run_for(LONG);
+    let again = f.next(&mut consumer).unwrap();
+    assert_eq!(
+        f.driver.run_until(out.double(inputs)),
+        Err(WriteError::Conflict)
+    );
+    let released = f.next(&mut consumer).unwrap();
+    assert_eq!(released.redelivery_count(), 0);
+    let stored = f.driver.run_until(out.double([again, released])).unwrap();
+    assert_eq!(
+        f.driver.run_until(out.writer.flush_async()),
+        Err(WriteError::Conflict)
+    );
+    f.driver.run_for(2 * LONG);
+    assert_eq!(f.read(&mut consumer), "");
+    assert_eq!(
+        Vec::from_iter(f.take(&mut out.consumer).iter().map(Delivery::position)),
+        stored.positions
+    );
+}
+
+#[test]
+fn a_write_waits_for_a_quota_and_is_checked_again() {
+    let (mut f, _consumer, mut out, inputs) = start("abcd");
+    out.allow_one_write(&mut f);
+    let cancelled = inputs[1].position();
+    let receipts = Vec::from_iter(inputs.into_iter().map(|it| out.double([it])));
+    f.settle();
+    assert!(
+        matches!(f.why(), Why::DestinationBlocked { cause: Obstacle::BacklogQuota, topic, .. } if topic == "u")
+    );
+    f.driver
+        .run_until(f.topic.begin_cancel("s", cancelled))
+        .unwrap();
+    f.take(&mut out.consumer)
+        .into_iter()
+        .for_each(Delivery::ack);
+    assert_eq!(f.read(&mut out.consumer), "cc");
+    assert_eq!(receipts[1].try_get(), Some(Err(WriteError::Conflict)));
+    assert!(!f.driver.shutdown(LONG).unwrap().clean);
+    assert!(matches!(
+        receipts[3].try_get(),
+        Some(Err(WriteError::Refused {
+            cause: ReceiptError::Closed,
+            ..
+        }))
+    ));
+}
+
+#[test]
+fn a_refusal_stops_the_writer_and_returns_the_inputs() {
+    let (mut f, mut consumer, mut out, mut inputs) = start("ab");
+    f.driver.run_until(out.topic.begin_terminate()).unwrap();
+    out.double([inputs.remove(0)]);
+    let mut write = out.writer.try_write().unwrap().unwrap();
+    write.ack(inputs.remove(0)).unwrap();
+    let error = f.driver.run_until(write.commit()).unwrap_err();
+    assert!(
+        matches!(&error, WriteError::Refused { cause: ReceiptError::Terminated, topic: Some(it), .. } if it == "u")
+    );
+    assert_eq!(out.writer.try_write().unwrap_err(), error);
+    assert_eq!(f.read(&mut consumer), "ab");
+}
+
+#[test]
+fn after_a_failed_sync_the_outcome_is_unknown_and_inputs_stay_away() {
+    let (mut f, consumer, mut out, inputs) = start("a");
+    f.world.fault(Fault::Write);
+    assert!(matches!(
+        f.driver.run_until(out.double(inputs)),
+        Err(WriteError::Unknown { .. })
+    ));
+    drop(consumer);
+    let mut consumer = f.join(Shared, |it| it);
+    assert_eq!(f.read(&mut consumer), "");
+}
+
+#[test]
+fn closes_seeks_and_a_shutdown_follow_a_write() {
+    let (mut f, mut consumer, mut out, mut inputs) = start("ab");
+    let receipt = out.double(inputs.pop());
+    f.seek(InitialPosition::Earliest);
+    assert!(receipt.try_get().unwrap().is_ok());
+    let mut inputs = f.take(&mut consumer);
+    out.double([inputs.remove(0)]);
+    drop((out, consumer));
+    let mut f = f.after_shutdown();
+    let (mut consumer, mut out) = (f.join(Shared, |it| it), Output::new(&mut f));
+    assert_eq!(
+        [f.read(&mut consumer), f.read(&mut out.consumer)],
+        ["b", "bbaa"]
+    );
+}
+
+#[test]
+fn a_write_with_a_known_id_only_acks() {
+    let (mut f, _consumer, mut out, mut inputs) = start("a");
+    let receipts = [None, None, inputs.pop()].map(|input| {
+        let mut write = out.writer.try_write().unwrap().unwrap();
+        write
+            .send(
+                &out.topic,
+                Message::new(b"x").deliver_after(Duration::from_millis(1)),
+            )
+            .unwrap();
+        write.send(&out.topic, Message::new(b"y").id(b"1")).unwrap();
+        input.into_iter().for_each(|it| write.ack(it).unwrap());
+        write.commit()
+    });
+    let [first, others @ ..] = receipts.map(|it| f.driver.run_until(it).unwrap());
+    assert!(!first.is_duplicate);
+    assert!(
+        others
+            .iter()
+            .all(|it| it.is_duplicate && it.positions == [Position::NOWHERE, first.positions[1]])
+    );
+    let mut f = f.after_power_cut();
+    let (mut consumer, mut out) = (f.join(Shared, |it| it), Output::new(&mut f));
+    assert_eq!(
+        [f.read(&mut consumer), f.read(&mut out.consumer)],
+        ["", "xy"]
+    );
+}
+
+#[test]
+fn the_call_that_breaks_a_limit_fails_and_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = small(dir.path()).open().unwrap();
+    let [topic, other] = ["t", "other"].map(|it| engine.topic(it).open().unwrap());
+    let mut consumer = topic.subscribe("s").kind(Exclusive).open().unwrap();
+    let mut writer = engine
+        .atomic_writer()
+        .source(&topic)
+        .destination(&topic)
+        .open()
+        .unwrap();
+    let mut sent = 0;
+    for bytes in [0, 1_000, writer.bytes_max() - 200].repeat(10) {
+        let (mut write, payload) = (writer.write().unwrap(), vec![0; bytes]);
+        let error = loop {
+            match write.send(&topic, &payload[..]) {
+                Ok(()) => sent += 1,
+                Err(error) => break error,
+            }
+        };
+        assert!(error.to_string().contains("split it"), "{error}");
+        write.commit();
+    }
+    let mut write = writer.write().unwrap();
+    assert!(matches!(
+        write.send(&other, "a"),
+        Err(WriteError::NotADestination { .. })
+    ));
+    assert!(matches!(
+        write.send(&topic, Message::new(b"").sequence(1)),
+        Err(WriteError::Unsupported { .. })
+    ));
+    write
+        .ack(consumer.recv().unwrap())
+        .unwrap_err()
+        .delivery
+        .keep();
+    assert_eq!(write.commit().wait().unwrap().positions, []);
+    writer.flush().unwrap();
+    assert_eq!(stats_of(&engine, "t", "s").backlog_messages, sent);
+}
+
+#[test]
+fn a_writer_needs_synced_topics_and_keeps_them_on_one_shard() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = small(dir.path()).shards(2).open().unwrap();
+    let [a, b] = ["a", "b"].map(|it| engine.topic(it).open().unwrap());
+    let (home, away) = (a.shard() as u32, 1 - a.shard() as u32);
+    if b.shard() == a.shard() {
+        engine.move_topic("b", away, "test").unwrap();
+    }
+    let open = |to: &Topic| engine.atomic_writer().source(&a).destination(to).open();
+    assert!(matches!(open(&b), Err(WriterError::DifferentShards { shard, .. }) if shard == home));
+    let memory = engine
+        .topic("m")
+        .durability(Durability::Memory)
+        .open()
+        .unwrap();
+    assert!(matches!(open(&memory), Err(WriterError::NotSynced { .. })));
+
+    engine.move_topic("b", home, "test").unwrap();
+    let mut writer = open(&b).unwrap();
+    assert!(matches!(
+        engine.move_topic("a", away, "test"),
+        Err(MoveError::HandlesStay { .. })
+    ));
+    let mut write = writer.write().unwrap();
+    write.send(&b, "x").unwrap();
+    let receipt = write.commit();
+    drop(writer);
+    receipt.wait().unwrap();
+    engine.move_topic("a", away, "test").unwrap();
+    engine.delete_topic("b").unwrap();
+}

@@ -1,0 +1,52 @@
+//! Stores several entries and acks in one block, which recovery keeps or cuts as a whole.
+//!
+//! Separate calls in one turn are not atomic. A batch can close between them, a full disk moves acks
+//! ahead of waiting entries, and a checkpoint can copy an ack into an earlier block.
+
+use crate::entry::{AtomicAck, AtomicEntry, Ticket};
+use crate::event::{Appended, Refused};
+use crate::format::builder::ACKED_SECTION_BYTES;
+use crate::format::ids::SentId;
+use crate::format::{
+    ENTRIES_HEADER_BYTES, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, SECTION_HEADER_BYTES,
+};
+use crate::log::Log;
+
+/// The most that an entry adds to the footer of its segment.
+const FOOTER_BYTES_MAX: usize = SECTION_HEADER_BYTES + GROUP_HEADER_BYTES + GROUP_ENTRY_BYTES_MAX;
+
+impl Log {
+    /// Appends entries and acks so that a crash keeps all of them or none. There must be at least one.
+    /// Calls `on_appended` for each entry, in order.
+    ///
+    /// Until the ticket is synced, the caller must neither trim the acked entries nor reset their cursors.
+    ///
+    /// # Errors
+    /// Returns why the write was refused. Nothing has changed then.
+    pub fn append_all<'a>(
+        &mut self,
+        entries: impl Iterator<Item = AtomicEntry<'a>> + Clone,
+        acks: &[AtomicAck],
+        now_ns: u64,
+        on_appended: impl FnMut(Appended),
+    ) -> Result<Ticket, Refused> {
+        let (mut bytes, mut footer_bytes) = (acks.len() * ACKED_SECTION_BYTES, 0);
+        for AtomicEntry { entry, id, .. } in entries.clone() {
+            self.check_size(&entry)?;
+            bytes += SECTION_HEADER_BYTES
+                + ENTRIES_HEADER_BYTES
+                + entry.stored_bytes()
+                + id.map_or(0, |_| SentId::LONE_BYTES);
+            footer_bytes += FOOTER_BYTES_MAX;
+        }
+        let store = self.store.as_mut().ok_or(Refused::NoDisk)?;
+        store.admit(bytes + footer_bytes, now_ns, &mut self.events)?;
+        Ok(store.writer_mut().append_all(
+            &mut self.topics,
+            (entries, acks),
+            bytes,
+            now_ns,
+            on_appended,
+        ))
+    }
+}

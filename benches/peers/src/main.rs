@@ -7,6 +7,7 @@ mod in_process;
 mod options;
 mod report;
 mod scenes;
+mod uses;
 mod workload;
 
 use std::path::{Path, PathBuf};
@@ -36,6 +37,9 @@ fn main() -> Result<()> {
     }
     if options.install_only {
         return Ok(());
+    }
+    if options.uses {
+        return uses::run(options.rounds as usize, data_directory(&options)?.path());
     }
     if let Some(names) = &options.scenes {
         let (rows, data) = (scenes::select(names)?, data_directory(&options)?);

@@ -44,6 +44,9 @@ pub struct Options {
     /// Runs only Pelton's side of each scene, for profiling
     #[arg(long, requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
     pub pelton_only: bool,
+    /// Measure a feed with a stalled subscriber and atomic writes, each against Pelton without them.
+    #[arg(long)]
+    pub(crate) uses: bool,
 
     /// Installs and builds, but measures nothing
     #[arg(long)]

@@ -6,7 +6,7 @@
 //! program at any time and run it again.
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pelton::{Engine, InitialPosition, Message, ProducerError, RecvError, SubscriptionKind, Topic};
@@ -78,6 +78,10 @@ fn main() -> Result<()> {
     let dir = std::env::args_os()
         .nth(1)
         .map_or(temporary.path().to_owned(), PathBuf::from);
+    run(&dir)
+}
+
+fn run(dir: &Path) -> Result<()> {
     let engine = Engine::builder(dir).open()?;
     let open = |name: &str| -> Result<Topic> {
         let topic = engine.topic(name).open()?;
@@ -105,4 +109,11 @@ fn main() -> Result<()> {
     }
     println!("{TRANSFERS} transfers are posted, and all {ACCOUNTS} balances are right");
     Ok(())
+}
+
+#[test]
+fn atomic_writes_keep_the_balances_right_across_a_restart() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    run(dir.path())?;
+    run(dir.path())
 }

@@ -75,10 +75,10 @@ fn start(letters: &str) -> (Fixture, Consumer, Output, Vec<Delivery>) {
 #[test]
 fn a_power_cut_keeps_all_of_a_write_or_none() {
     let mut seen = [false; 2];
-    for turns in 0..10 {
+    for step in 0..10 {
         let (mut f, _consumer, mut out, inputs) = start("ab");
         let receipt = out.double(inputs);
-        (0..turns).for_each(|_| _ = f.driver.run_once());
+        f.driver.run_for(Duration::from_micros(20 << step));
         let mut f = f.after_power_cut();
         let (mut consumer, mut out) = (f.join(Shared, |it| it), Output::new(&mut f));
         let state = f.read(&mut consumer) + "|" + &f.read(&mut out.consumer);

@@ -44,13 +44,13 @@ fn an_id_is_remembered_within_its_window() {
 
 #[test]
 fn an_id_survives_a_power_cut_exactly_if_its_message_does() {
-    for turns in 0..12 {
+    for step in 0..12 {
         let mut f = Fixture::new(Durability::Synced);
         drop(f.join(Shared, |it| it));
         f.producer
             .send_message(Message::new(b"a").id(b"a"))
             .unwrap();
-        (0..turns).for_each(|_| _ = f.driver.run_once());
+        f.driver.run_for(Duration::from_micros(20 << step));
         let mut f = f.after_power_cut();
         send(&mut f, "a");
         assert_eq!(f.stats().backlog_messages, 1);

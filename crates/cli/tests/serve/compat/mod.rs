@@ -4,6 +4,7 @@ mod admin_data;
 mod amended_data;
 mod api;
 mod compacted_data;
+mod format_5;
 mod generate;
 mod interface;
 mod library_data;

@@ -156,6 +156,8 @@ impl PartialEq for SubmittedWrite {
 impl Eq for SubmittedWrite {}
 
 impl Drop for SubmittedWrite {
+    #[cold]
+    #[inline(never)]
     fn drop(&mut self) {
         if self.holders.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.complete(WriteOutcome::Unknown(None));

@@ -230,6 +230,7 @@ impl Subscriptions {
         }
     }
 
+    #[inline(never)]
     pub(crate) fn apply_to_delivery(
         &mut self,
         id: ConsumerId,

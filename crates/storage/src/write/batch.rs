@@ -49,11 +49,8 @@ struct Mark {
 pub(super) struct Batch {
     ticket: Ticket,
     groups: Vec<Group>,
-    /// Encoded sections that must be in the same block as the entries, and so are never hoisted.
-    bound: Vec<u8>,
-    bound_sections: u32,
-    /// The acks among them, which the cursors in memory do not have yet.
-    bound_acks: Vec<(TopicRef, SubKey, u64)>,
+    /// It is boxed because a batch is moved several times in each commit.
+    bound: Option<Box<Bound>>,
     /// Encoded size of the groups and of `bound`.
     entry_bytes: usize,
     /// Encoded sections other than marks and freed files, in order of arrival.
@@ -68,6 +65,15 @@ pub(super) struct Batch {
     /// Its block is synced at once. That is so for everything but the entries and acks of `Written`
     /// topics.
     needs_sync: bool,
+}
+
+/// The records that must be in the same block as the entries, and so are never hoisted.
+#[derive(Debug, Default)]
+struct Bound {
+    encoded: Vec<u8>,
+    sections: u32,
+    /// The acks among them, which the cursors in memory do not have yet.
+    acks: Vec<(TopicRef, SubKey, u64)>,
 }
 
 /// The `acked` section at the end of `Batch::records`, which further ranges can join.
@@ -155,9 +161,11 @@ impl Batch {
 
     pub(super) fn clear(&mut self) {
         self.groups.clear();
-        self.bound.clear();
-        self.bound_sections = 0;
-        self.bound_acks.clear();
+        if let Some(bound) = &mut self.bound {
+            bound.encoded.clear();
+            bound.sections = 0;
+            bound.acks.clear();
+        }
         self.entry_bytes = 0;
         self.clear_records();
         self.has_written = false;
@@ -222,8 +230,9 @@ impl Batch {
 
     /// Adds the id of one of its entries.
     pub(super) fn push_id(&mut self, topic: TopicKey, sent: SentId) {
-        SentId::push_section(&mut self.bound, topic, &[sent]);
-        self.bound_sections += 1;
+        let bound = self.bound.get_or_insert_default();
+        SentId::push_section(&mut bound.encoded, topic, &[sent]);
+        bound.sections += 1;
         self.entry_bytes += SentId::LONE_BYTES;
     }
 
@@ -235,10 +244,11 @@ impl Batch {
         ordinal: u64,
         at: Position,
     ) {
-        push_acked_section(&mut self.bound, cursor, at, 1);
-        self.bound_sections += 1;
+        let bound = self.bound.get_or_insert_default();
+        push_acked_section(&mut bound.encoded, cursor, at, 1);
+        bound.sections += 1;
         self.entry_bytes += ACKED_SECTION_BYTES;
-        self.bound_acks.push((topic, cursor.1, ordinal));
+        bound.acks.push((topic, cursor.1, ordinal));
         self.needs_sync = true;
     }
 
@@ -248,7 +258,8 @@ impl Batch {
     /// write. Any later, one that starts in this block could lack it, and recovery replays nothing from
     /// before the start of a checkpoint.
     pub(super) fn apply_bound_acks(&self, topics: &mut Topics) {
-        for &(topic, sub, ordinal) in &self.bound_acks {
+        let Some(bound) = &self.bound else { return };
+        for &(topic, sub, ordinal) in &bound.acks {
             if let Some((cursor, ledgers, _)) =
                 topics.resolve(topic).and_then(|it| it.cursor_mut(sub))
             {
@@ -349,8 +360,8 @@ impl Batch {
     }
 
     pub(super) fn encode_records(&self, out: &mut BlockBuilder<'_>, segments: &Segments) {
-        if self.bound_sections > 0 {
-            out.put_sections(&self.bound, self.bound_sections);
+        if let Some(bound) = &self.bound {
+            out.put_sections(&bound.encoded, bound.sections);
         }
         out.put_sections(&self.records, self.record_sections);
         if self.marks.iter().any(|mark| mark.at.is_some()) {

@@ -14,6 +14,7 @@ pub(crate) type Questions = Vec<(ConsumerId, u64)>;
 
 impl Subscriptions {
     #[cold]
+    #[inline(never)]
     pub(crate) fn ask_if_drained(&mut self, id: ConsumerId, received: u64, cx: &mut Ctx) {
         if let Some(consumer) = cx.consumers.current(id) {
             let sub = &mut self[consumer.sub()];
@@ -28,6 +29,7 @@ impl Subscriptions {
 impl Subscription {
     /// Follows a pass.
     #[cold]
+    #[inline(never)]
     pub(super) fn answer_if_drained(&mut self, cx: &mut Ctx) {
         let has_next_pass = self.is_scheduled()
             || (self.reads.is_waiting()

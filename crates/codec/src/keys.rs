@@ -8,6 +8,9 @@ use crate::decode::key_of;
 use crate::native::Frame;
 use crate::{Stored, decompress};
 
+/// A larger batch counts as unreadable, because decompressing it would make a shard's turn long.
+const DECOMPRESSED_BYTES_MAX: u32 = 8 << 20;
+
 /// A [`pelton_broker::ReadKeysFn`] for both formats. The key of a chunk counts as unreadable, since
 /// its message may never be complete.
 pub fn read_keys(
@@ -58,6 +61,9 @@ fn read_pulsar(body: &[u8], messages: u32, visit: &mut dyn FnMut(KeyUpdate<'_>))
             has_empty_value(&metadata, payload),
         );
         return Some(body.len());
+    }
+    if metadata.uncompressed_size() > DECOMPRESSED_BYTES_MAX {
+        return None;
     }
     let payload = decompress(&metadata, payload).ok()?;
     // No consumer gets any message of a malformed batch, so none may supersede another.

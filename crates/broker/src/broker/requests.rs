@@ -189,7 +189,11 @@ impl Broker {
                 let sub = self.create_subscription(request.topic, &new);
                 self.subs[sub]
                     .set_properties(std::mem::take(&mut request.properties), &mut self.cx);
-                let (topic, wants_view) = (request.topic, request.wants_whole_view());
+                // A Pulsar client waits for the view's last message, even if that is a tombstone.
+                let (topic, wants_view) = (
+                    request.topic,
+                    request.wants_whole_view() && request.is_embedded,
+                );
                 let reply = match request.keep_newest {
                     Some(limit) => self.apply(id, Change::KeepNewest(sub, limit, request)),
                     None => self.attach_consumer(sub, *request),

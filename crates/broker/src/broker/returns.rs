@@ -29,6 +29,11 @@ impl Broker {
         if !info.durable || durability == Durability::NonPersistent {
             return Err(info.not_possible("keeps no backlog, so it could lose a returned letter"));
         }
+        // The copy is not part of a compacted view. Without a consumer, it is unknown who reads that.
+        let may_read_view = subs[sub].reads_compacted() || subs[sub].ports().is_empty();
+        if subs[sub].is_lossy() || (may_read_view && topic.view(subs).is_some()) {
+            return Err(info.not_possible("could skip a returned letter, through keep_newest or a compacted view: send it as a new message"));
+        }
         let (slot, mut ticket) = (topic.info().slot, Ticket::default());
         let (first, mut count) = (cx.log.end(slot), 0);
         for mut letter in letters {
@@ -43,7 +48,10 @@ impl Broker {
         }
         // The others have had the originals. No pass runs before these acks.
         for &other in topic.subs().iter().filter(|&&it| it != sub) {
-            subs[other].pass_by(first..first + count as u64, cx);
+            // A Pulsar reader waits for the topic's last entry, so it must get that.
+            if subs[other].info().durable || subs[other].reads_compacted() {
+                subs[other].pass_by(first..first + count as u64, cx);
+            }
         }
         (self.commits).flush(id, ticket, durability, Reply::Returned(count), cx)
     }

@@ -57,7 +57,8 @@ impl Broker {
         }
         if matches!(request.on_gap, OnGap::RefuseStart | OnGap::Stop) {
             let (start, log) = (request.initial.into(), &self.cx.log);
-            if !request.wants_whole_view() && topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
+            let reads_view = request.wants_whole_view() && topic.view(&self.subs).is_some();
+            if !reads_view && topic.has_gap_from(&start, log, self.cx.now.wall_ms) {
                 return Err(topic.info().gap_error());
             }
             if is_stored {

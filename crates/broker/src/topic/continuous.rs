@@ -53,15 +53,27 @@ impl Topic {
         }
     }
 
-    /// Takes one bounded step of each kind.
+    /// Takes one step of each kind. Each examines a bounded number of entries, but one that frees memory
+    /// also updates the running sums of all the topic's buffers.
     pub(crate) fn compact(&self, view: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
         if self.continuous_view(subs, &cx.log).is_none() {
             return;
         }
         subs[view].remove_superseded(cx);
+        // A stalled reader would keep every later tombstone, until producers have to wait. Readers
+        // retain nothing, so it loses them instead, and from now on counts what it misses.
+        let is_short = !self.is_stored() && !cx.log.has_room_for(ROOM_BYTES_MIN);
+        if is_short && !subs[view].tombstones().is_empty() {
+            for &id in &self.subs {
+                if !subs[id].info().durable {
+                    subs[id].forget_view();
+                }
+            }
+        }
         let others = || self.subs_in(subs).filter(|it| it.info().id != view);
         // After a restart, it is unknown which durable subscriptions read the view.
-        let readers = others().filter(|it| it.info().durable || it.reads_compacted());
+        let readers =
+            others().filter(|it| it.info().durable || (it.reads_compacted() && !is_short));
         let consumed_end = readers
             .map(Subscription::first_needed)
             .fold(u64::MAX, u64::min);

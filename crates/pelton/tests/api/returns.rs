@@ -188,3 +188,21 @@ fn letters_on_disk_return_once_to_their_partitions_although_they_fail_again() {
         .iter()
         .for_each(|it| await_letters(&engine, it));
 }
+
+#[test]
+fn a_subscription_that_could_skip_letters_gets_none() {
+    for is_lossy in [true, false] {
+        let (mut fixture, dead) = with_letters(Durability::Synced);
+        let before = backlog(&mut fixture, &dead, "dlq");
+        match is_lossy {
+            true => drop(fixture.join(pelton::SubscriptionKind::Shared, |it| it.keep_newest(1))),
+            false => fixture
+                .driver
+                .run_until(fixture.topic.begin_set_compaction(true))
+                .unwrap(),
+        }
+        let error = send_back(&mut fixture, &dead, Letters::All).unwrap_err();
+        assert!(error.to_string().contains("could skip"), "{error}");
+        assert_eq!(backlog(&mut fixture, &dead, "dlq"), before);
+    }
+}

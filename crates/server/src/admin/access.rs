@@ -33,6 +33,8 @@ pub(super) enum Access<'a> {
     Authenticated,
     /// One of the rights for a namespace.
     Right(&'static [Right], Namespace<'a>),
+    /// The admin right for a namespace. The request can reach others, which its handler checks itself.
+    Across(Namespace<'a>),
     Superuser,
 }
 
@@ -144,6 +146,10 @@ fn check_access(
         Access::Right(any_of, namespace) => {
             shared.authorize(Some(&principal), any_of, &namespace.to_string())?;
             Ok(None)
+        }
+        Access::Across(namespace) => {
+            shared.authorize(Some(&principal), &[Right::Admin], &namespace.to_string())?;
+            Ok(Some(principal.role))
         }
         Access::Superuser => Err(HttpError::forbidden(format!(
             "role {:?} is not in --superuser-roles",

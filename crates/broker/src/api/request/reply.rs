@@ -29,7 +29,7 @@ pub enum Reply {
     SkipPlan(SkipPlan),
     /// The size of a part of a backlog.
     BacklogCount(Box<BacklogCount>),
-    /// Some entries of a backlog or of a backlog or of the compacted view, in order. Damaged ones are left out.
+    /// Some entries of a backlog or of the compacted view, in order. Damaged ones are left out.
     Entries(Entries),
     /// The number of dead letters that were taken back.
     Returned(usize),

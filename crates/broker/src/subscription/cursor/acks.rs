@@ -387,7 +387,10 @@ impl Subscription {
         }
         self.warn_overtaken(missed, cx);
         self.cursor.forget(ordinals.clone());
-        self.missed.add_at(ordinals, missed, self.floor());
+        // Ranges with only holes between them share a count, or a stalled reader would collect them.
+        let next = self.cursor.window().next_unacked(ordinals.end);
+        self.missed
+            .add_at(ordinals.start..next, missed, self.floor());
         self.update_charged_tracking(cx);
         self.wake_unblocked(cx);
         self.arm_timer(cx);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::client::AckSet;
 use crate::model::RECOVERED_ACK;
+use crate::model::attempts::History;
 
 /// Ack state since the last seek.
 #[derive(Clone, Debug, Default)]
@@ -12,6 +13,8 @@ pub(crate) struct Cursor {
     acked: Vec<u64>,
     /// History of partially acked entries: each ack number and the messages it left unacked.
     parts: BTreeMap<usize, Vec<(u64, AckSet)>>,
+    /// The stored attempts at entries, stamped with ack numbers.
+    pub(crate) attempts: BTreeMap<usize, History>,
     /// Acks up to this number are as durable as the topic.
     pub(crate) promised: u64,
 }

@@ -3,6 +3,7 @@
 //! Entries are identified by their index in the topic's append order. A recreated topic or
 //! subscription shares no state with its predecessor.
 
+pub(crate) mod attempts;
 pub(crate) mod cursor;
 pub(crate) mod dedup;
 mod failover;
@@ -12,6 +13,7 @@ pub(crate) mod non_persistent_state;
 pub(crate) mod rate_limit;
 pub(crate) mod recovery;
 pub(crate) mod request;
+mod restored_delays;
 mod retention;
 mod stats;
 pub(crate) mod subscription;
@@ -19,7 +21,9 @@ pub(crate) mod subscription;
 use std::collections::{BTreeMap, VecDeque};
 
 use pelton_broker::storage::{Durability, Position};
-use pelton_broker::{InitialPosition, Policy, Reply, RequestError, SeekTo, Settlement, TopicId};
+use pelton_broker::{
+    InitialPosition, Now, Policy, Reply, RequestError, SeekTo, Settlement, TopicId,
+};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::Consumer;
@@ -376,7 +380,7 @@ impl Oracle {
         at: usize,
         consumer: &Consumer,
         command: &Settlement,
-        now_ns: u64,
+        now: Now,
     ) {
         if !consumer.attached {
             return;
@@ -431,7 +435,7 @@ impl Oracle {
                 sub.ack_part(last, entries[last].messages, ack, &still);
             }
             (_, Some(index)) if let Some((_, delay_ns)) = command.as_nack() => {
-                sub.nack((at, index), delay_ns, now_ns)
+                sub.nack((at, index), delay_ns, ack, now)
             }
             (Settlement::Release(_), Some(index))
                 if sub.states.get(&index) == Some(&State::Held(at)) =>
@@ -440,7 +444,7 @@ impl Oracle {
             }
             (Settlement::NackAll, _) => {
                 for index in sub.held_by(at) {
-                    sub.nack((at, index), None, now_ns);
+                    sub.nack((at, index), None, ack, now);
                 }
             }
             _ => {}

@@ -3,11 +3,13 @@
 //! Confirmed data must survive, no unpublished data may appear, and lost entries must not leave a
 //! gap within the topic.
 
+use pelton_broker::Now;
 use pelton_broker::storage::{CursorState, Durability, Position};
 
 use crate::check::{Check, Violation, ensure};
 use crate::client::AckSet;
 use crate::driver::Found;
+use crate::model::attempts::{History, attempts_at, due_ns};
 use crate::model::cursor::{Cursor, full_ack_set, intersect};
 use crate::model::subscription::{Seek, Start, Subscription};
 use crate::model::{Entry, Incarnation, Ledger, Oracle, PublishState, RECOVERED_ACK};
@@ -19,6 +21,8 @@ pub(crate) struct Guarantees {
     pub(crate) orderly: bool,
     /// Unsynced writes may be lost.
     pub(crate) loses_written: bool,
+    /// The disk was full or has failed, so some nacks may have no record.
+    pub(crate) skips_attempts: bool,
 }
 
 impl Guarantees {
@@ -34,6 +38,7 @@ impl Oracle {
         shard: usize,
         found: Vec<Found>,
         ending: Guarantees,
+        now: Now,
     ) -> Check {
         let mut found = found;
         for topic in self.topics.iter_mut().filter(|topic| topic.shard == shard) {
@@ -59,7 +64,7 @@ impl Oracle {
             ensure("topic", found.durability == topic.durability, || {
                 format!("{:?} was never created", found.record)
             })?;
-            topic.life = Some(check_recovered(life, &found, ending)?);
+            topic.life = Some(check_recovered(life, &found, ending, now)?);
         }
         ensure("topic", found.is_empty(), || {
             format!("recovered unknown topics {found:?}")
@@ -72,6 +77,7 @@ fn check_recovered(
     mut life: Incarnation,
     found: &Found,
     ending: Guarantees,
+    now: Now,
 ) -> Result<Incarnation, Violation> {
     let keeps = ending.keeps(found.durability);
     let present = place(&mut life, &found.positions)?;
@@ -128,7 +134,15 @@ fn check_recovered(
         let mut sub = Subscription::new(&stored.name, true, left.policy());
         sub.key = stored.key;
         sub.cursor = cursor_of(found, stored.key, &present, &life.entries);
+        for (&at, history) in &sub.cursor.attempts {
+            let attempts = history.last().unwrap_or_default();
+            sub.redeliveries.insert(at, attempts.nacks);
+            sub.restored
+                .due_ns
+                .extend(due_ns(attempts, now).map(|it| (at, it)));
+        }
         if let Some(known) = known {
+            compare_attempts(&sub.cursor, known, &present, keeps, ending)?;
             let promise = (keeps, ending.orderly);
             let as_known =
                 |known: &Cursor| compare(&sub.cursor, known, (&present, &life.entries), promise);
@@ -203,6 +217,10 @@ fn cursor_of(found: &Found, key: u64, present: &[usize], entries: &[Entry]) -> C
         } else if let Some(part) = part {
             cursor.set_part(at, RECOVERED_ACK, part);
         }
+        let attempts = attempts_at(state, position).filter(|_| !cursor.is_acked(at));
+        cursor
+            .attempts
+            .extend(attempts.map(|it| (at, History::recovered(it))));
     }
     cursor
 }
@@ -239,6 +257,48 @@ fn compare(
             least(false, known.promised_part(index, keeps))
         };
         ensure("ack lost", covers(&promised_left, &left), what)?;
+    }
+    Ok(())
+}
+
+/// Checks that recovery invented no count or delay, and lost no confirmed one.
+fn compare_attempts(
+    found: &Cursor,
+    known: &Subscription,
+    present: &[usize],
+    keeps: bool,
+    ending: Guarantees,
+) -> Check {
+    let promised = if ending.skips_attempts || !keeps {
+        0
+    } else if ending.orderly {
+        u64::MAX
+    } else {
+        known.cursor.promised
+    };
+    for (at, index) in present
+        .iter()
+        .enumerate()
+        .filter(|it| !found.is_acked(it.0))
+    {
+        let attempts = found.attempts.get(&at).and_then(History::last);
+        let history = known
+            .cursor
+            .attempts
+            .get(index)
+            .cloned()
+            .unwrap_or_default();
+        let mut former = known.former.iter().filter_map(|it| it.attempts.get(index));
+        // An unconfirmed seek may have persisted, and an unsynced one may have been lost.
+        let is_due_to_seek = match attempts {
+            None => !known.seeks.is_empty(),
+            Some(attempts) => !keeps && former.any(|it| it.contains(attempts)),
+        };
+        ensure(
+            "stored attempts",
+            history.allows(attempts, promised) || is_due_to_seek,
+            || format!("entry {index}: {attempts:?}, promised {promised} of {history:?}"),
+        )?;
     }
     Ok(())
 }

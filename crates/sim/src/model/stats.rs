@@ -274,7 +274,7 @@ fn check_sub(
         },
         unacked_messages: sub.unacked(None, entries),
         replay_entries: sub.replay_entries() + sub.deferred,
-        delayed_entries: sub.delayed_entries(),
+        delayed_entries: sub.delayed_entries() + sub.restored.reached,
         delivered_messages: sub.delivered_messages,
         acked_messages: sub.acked_messages,
         durable: sub.durable,

@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use pelton_broker::{Policy, SubscriptionKind, SubscriptionStats};
+use pelton_broker::storage::Attempts;
+use pelton_broker::{Now, Policy, SubscriptionKind, SubscriptionStats};
 
 use crate::check::{Check, ensure};
 use crate::client::{AckSet, Consumer, SubscribeOptions};
+use crate::model::attempts::due_ms;
 use crate::model::cursor::{Cursor, count, full_ack_set, intersect};
 use crate::model::failover::Election;
 use crate::model::key_shared::{KEYS, Keys, look_ahead};
 use crate::model::non_persistent_state::NonPersistentState;
 use crate::model::rate_limit::TokenBucket;
+use crate::model::restored_delays::RestoredDelays;
 use crate::model::{Entry, RECOVERED_ACK};
 
 /// How long a subscription that is not durable waits after a seek (`nonDurableSeekGraceMs`).
@@ -41,6 +44,7 @@ pub(crate) struct Subscription {
     /// Delivered, unacked entries.
     pub(crate) states: BTreeMap<usize, State>,
     pub(crate) redeliveries: BTreeMap<usize, u32>,
+    pub(crate) restored: RestoredDelays,
     /// Attached consumers, in arrival order.
     pub(crate) consumers: Vec<usize>,
     /// Set for Failover subscriptions.
@@ -106,6 +110,7 @@ impl Subscription {
             waits_until_ns: None,
             states: BTreeMap::new(),
             redeliveries: BTreeMap::new(),
+            restored: RestoredDelays::default(),
             consumers: Vec::new(),
             election: None,
             keys: None,
@@ -156,6 +161,7 @@ impl Subscription {
             .push(std::mem::replace(&mut self.cursor, cursor));
         self.states.clear();
         self.redeliveries.clear();
+        self.restored = RestoredDelays::default();
         self.start(seek.start, seek.ack);
     }
 
@@ -257,6 +263,7 @@ impl Subscription {
     }
 
     fn end_delays(&mut self, now_ns: u64) {
+        self.restored.end(now_ns);
         for state in self.states.values_mut() {
             if matches!(state, State::Delayed(due_ns) if *due_ns <= now_ns) {
                 *state = State::Replay;
@@ -292,7 +299,11 @@ impl Subscription {
         let election = self.election.iter().filter_map(Election::due_ns);
         let alone = self.consumers.is_empty();
         let end = self.waits_until_ns.filter(|_| alone);
-        delayed.chain(election).chain(end).min()
+        delayed
+            .chain(election)
+            .chain(end)
+            .chain(self.restored.timer_ns())
+            .min()
     }
 
     pub(crate) fn ack(&mut self, index: usize, messages: u32, ack: u64) {
@@ -307,6 +318,7 @@ impl Subscription {
         self.cursor.set_acked(index, ack);
         self.states.remove(&index);
         self.redeliveries.remove(&index);
+        self.restored.due_ns.remove(&index);
     }
 
     /// Acks part of a batch.
@@ -325,8 +337,14 @@ impl Subscription {
         }
     }
 
-    /// Applies a nack from consumer `at`.
-    pub(crate) fn nack(&mut self, (at, index): (usize, usize), delay_ns: Option<u64>, now_ns: u64) {
+    /// Applies a nack from consumer `at`. It becomes durable like the ack with the number `ack`.
+    pub(crate) fn nack(
+        &mut self,
+        (at, index): (usize, usize),
+        delay_ns: Option<u64>,
+        ack: u64,
+        now: Now,
+    ) {
         if self.states.get(&index) != Some(&State::Held(at)) {
             return;
         }
@@ -335,9 +353,24 @@ impl Subscription {
         }
         let redelivery_count = self.redeliveries.entry(index).or_default();
         *redelivery_count += 1;
-        let state = match delay_ns.unwrap_or_else(|| backoff_ns(&self.policy, *redelivery_count)) {
+        let nacks = *redelivery_count;
+        let delay_ns = delay_ns.unwrap_or_else(|| backoff_ns(&self.policy, nacks));
+        // There is no dead-letter policy, so an entry has records only from its first delay on.
+        if delay_ns > 0 || self.cursor.attempts.contains_key(&index) {
+            let attempts = Attempts {
+                nacks,
+                due_ms: due_ms(delay_ns, now),
+                ..Attempts::default()
+            };
+            self.cursor
+                .attempts
+                .entry(index)
+                .or_default()
+                .push(ack, attempts);
+        }
+        let state = match delay_ns {
             0 => State::Replay,
-            delay_ns => State::Delayed(now_ns + delay_ns),
+            delay_ns => State::Delayed(now.mono_ns + delay_ns),
         };
         self.states.insert(index, state);
     }
@@ -358,6 +391,7 @@ impl Subscription {
 
     fn is_delayed(&self, index: usize) -> bool {
         matches!(self.states.get(&index), Some(State::Delayed(_)))
+            || self.restored.due_ns.contains_key(&index)
     }
 
     /// Returns the next entry to deliver, ignoring keys. Replays precede new entries.
@@ -451,7 +485,7 @@ impl Subscription {
             )
         })?;
         let state = self.states.get(&index);
-        let never_sent = state.is_none() && self.deferred == 0;
+        let never_sent = state.is_none() && self.deferred + self.restored.ended == 0;
         let capped = self.at_cap.contains(&at) || self.full && never_sent;
         ensure(
             "unacked limit",
@@ -614,13 +648,18 @@ impl Subscription {
             .saturating_sub(self.replay_entries());
         let keyed = self.kind == SubscriptionKind::KeyShared;
         let reach = look_ahead(self.consumers.len(), &self.policy);
-        let fine = deferred <= self.deferred || keyed && deferred <= reach || self.may_pass();
+        let fine = deferred <= self.deferred + self.restored.ended
+            || keyed && deferred <= reach
+            || self.may_pass();
         ensure("look-ahead", fine, || {
             let (before, name) = (self.deferred, &self.name);
             format!("{deferred} entries of {name} are deferred, previously {before}, limit {reach}")
         })?;
         self.deferred = deferred;
-        Ok(())
+        let reached = reported
+            .delayed_entries
+            .saturating_sub(self.delayed_entries());
+        self.restored.record_reached(reached)
     }
 
     /// Adopts the start position that the broker reports, if it is in the allowed range.

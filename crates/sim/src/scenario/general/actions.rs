@@ -474,8 +474,7 @@ impl World {
         let (Some(id), shard) = (of.id, self.oracle.topics[of.topic].shard) else {
             return Ok(());
         };
-        self.oracle
-            .apply_command(consumer, of, command, self.now.mono_ns);
+        self.oracle.apply_command(consumer, of, command, self.now);
         // Half of the acks take each of the two routes that a handle has.
         let is_counted = match *command {
             Settlement::Ack(at) if at.entry % 2 == 0 => of.count_acks(at, 1),

@@ -466,6 +466,7 @@ impl World {
             let ending = Guarantees {
                 orderly,
                 loses_written: power || shard.disk.sync_failed,
+                skips_attempts: shard.disk.was_full || shard.disk.write_failed,
             };
             shard.disk.crash(power, &mut rng);
             let disk = std::mem::take(&mut shard.disk);
@@ -475,7 +476,7 @@ impl World {
                 format!("shard {at} left no clean-shutdown marker")
             })?;
             self.shards[at] = shard;
-            self.oracle.reopened(at, found, ending)?;
+            self.oracle.reopened(at, found, ending, self.now)?;
             self.pump(at)?;
         }
         Ok(())

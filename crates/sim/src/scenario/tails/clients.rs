@@ -90,7 +90,6 @@ impl Consumer {
                     entries: entries.collect(),
                     messages: run.messages,
                     redeliveries: 0,
-
                     still: None,
                 });
             }

@@ -282,7 +282,7 @@ impl World {
         let Some(id) = self.consumers[at].take().and_then(|consumer| consumer.id) else {
             return Ok(());
         };
-        self.rules.left(at);
+        self.rules.left(at, self.now);
         self.ask(Request::Consumer(id, ConsumerOp::Close)).map(drop)
     }
 
@@ -401,6 +401,7 @@ impl World {
             let is_due = due.is_some_and(|due_ns| due_ns <= self.now.mono_ns);
             if !self.in_flight() && !self.core.has_work() && !is_due {
                 self.core.check_reasons()?;
+                self.rules.settled(self.now, log_options().ack_delay_ns);
                 return self.rules.check_idle(&self.consumers, (self.now, due));
             }
         }
@@ -465,11 +466,15 @@ impl World {
         self.disk.crash(end != End::Kill, &mut rng);
         let records = self.meta.records();
         let opened = Driver::open(0, &log_options(), &mut self.disk, &records, self.now);
-        self.core = opened.map_err(|what| violation("recovery", what))?.core;
+        let opened = opened.map_err(|what| violation("recovery", what))?;
+        self.core = opened.core;
         self.consumers = Default::default();
         self.letters.clear();
         self.replies.clear();
         self.rules.crashed();
+        let topic = opened.found.iter().find(|it| it.record.name == TOPIC);
+        let cursor = topic.and_then(|it| it.cursors.first()).map(|it| &it.1);
+        self.rules.restore_attempts(cursor, self.now)?;
         self.open_clients()
     }
 

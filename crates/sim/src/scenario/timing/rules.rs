@@ -2,7 +2,7 @@
 //!
 //! The broker may remove an expired entry at any time, so the checks allow either state.
 
-use pelton_broker::storage::Position;
+use pelton_broker::storage::{Attempts, CursorState, Position};
 use pelton_broker::{
     DeadlineAction, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
 };
@@ -10,6 +10,7 @@ use pelton_broker::{
 use crate::check::{Check, ensure};
 use crate::client::Consumer;
 use crate::driver::Delivery;
+use crate::model::attempts::{History, attempts_at, due_ms, due_ns};
 
 /// Maximum delay between an entry's expiry and its sweep, including one turn.
 const SWEEP_MS: u64 = 1_100;
@@ -22,6 +23,8 @@ pub(super) struct TimingModel {
     /// Number of receipted entries.
     stored: usize,
     crashes: u32,
+    /// The attempts up to this monotonic time are durable.
+    promised_ns: u64,
     /// Backlog in entries, as last reported.
     backlog: u64,
 }
@@ -36,9 +39,9 @@ struct Entry {
     messages: u32,
     state: State,
     position: Position,
-    /// Nacks since the last restart.
-    nacks: u32,
-    returns: u32,
+    attempts: Attempts,
+    /// The stored attempts, stamped with monotonic times.
+    history: History,
     /// Monotonic time at which redelivery is due.
     due_ns: u64,
     /// Number of stored dead letters for this entry.
@@ -70,6 +73,7 @@ impl TimingModel {
             entries: Vec::new(),
             stored: 0,
             crashes: 0,
+            promised_ns: 0,
             backlog: 0,
         }
     }
@@ -90,8 +94,8 @@ impl TimingModel {
             messages,
             state: State::Free,
             position: Position::default(),
-            nacks: 0,
-            returns: 0,
+            attempts: Attempts::default(),
+            history: History::default(),
             due_ns: 0,
             copies: 0,
         });
@@ -138,21 +142,64 @@ impl TimingModel {
                 entry.state = State::Dead("rejected");
             }
             Settlement::Reject(_) => entry.state = State::Done,
-            _ if command.as_nack().is_some() && max > 0 && entry.nacks >= max => {
+            _ if command.as_nack().is_some() && max > 0 && entry.attempts.nacks >= max => {
                 entry.state = State::Dead("max_redeliveries");
             }
             _ if let Some((_, delay_ns)) = command.as_nack() => {
                 self.came_back(number);
                 let entry = &mut self.entries[number];
                 if entry.state == State::Free {
-                    entry.nacks += 1;
-                    let doubled = backoff.initial_ms << (entry.nacks - 1).min(16);
+                    entry.attempts.nacks += 1;
+                    let doubled = backoff.initial_ms << (entry.attempts.nacks - 1).min(16);
                     let of_policy_ns = doubled.min(backoff.max_ms) * 1_000_000;
-                    entry.due_ns = now.mono_ns + delay_ns.unwrap_or(of_policy_ns);
+                    let delay_ns = delay_ns.unwrap_or(of_policy_ns);
+                    entry.due_ns = now.mono_ns + delay_ns;
+                    entry.attempts.due_ms = due_ms(delay_ns, now);
                 }
             }
             _ => self.came_back(number),
         }
+        self.store_attempts(number, now);
+    }
+
+    /// Without a dead-letter policy, an entry has records only from its first delay on.
+    fn store_attempts(&mut self, number: usize, now: Now) {
+        let Entry {
+            attempts, history, ..
+        } = &mut self.entries[number];
+        let is_stored =
+            self.policy.dead_letter.is_some() || attempts.due_ms > 0 || history.last().is_some();
+        if is_stored && *attempts != Attempts::default() {
+            history.push(now.mono_ns, *attempts);
+        }
+    }
+
+    /// Records that the shard is idle, and so has committed every record that has waited long enough.
+    pub(super) fn settled(&mut self, now: Now, ack_delay_ns: u64) {
+        // The delay starts with the turn after the nack, which comes within a millisecond.
+        self.promised_ns = now.mono_ns.saturating_sub(ack_delay_ns + 1_000_000);
+    }
+
+    /// Checks the attempts that have survived a crash, and continues from them.
+    pub(super) fn restore_attempts(&mut self, cursor: Option<&CursorState>, now: Now) -> Check {
+        for (number, entry) in self.entries.iter_mut().enumerate() {
+            let at = entry.position;
+            let found = cursor.and_then(|it| attempts_at(it, at));
+            let is_acked =
+                cursor.is_some_and(|it| it.mark_delete >= Some(at) || it.acked.contains(at));
+            let fine = if is_acked {
+                found.is_none()
+            } else {
+                entry.history.allows(found, self.promised_ns)
+            };
+            ensure("stored attempts", fine, || {
+                format!("entry {number} has {found:?} at {now:?}: {entry:?}")
+            })?;
+            entry.attempts = found.unwrap_or_default();
+            entry.history = found.map(History::recovered).unwrap_or_default();
+            entry.due_ns = due_ns(entry.attempts, now).unwrap_or(0);
+        }
+        Ok(())
     }
 
     /// Queues an entry for redelivery, or for dead-lettering once it exceeds the limit.
@@ -163,18 +210,19 @@ impl TimingModel {
             .as_ref()
             .map_or(0, |of| of.max_deliveries);
         let entry = &mut self.entries[number];
-        entry.returns += 1;
-        entry.state = match max > 0 && entry.returns >= max {
+        entry.attempts.deliveries += u32::from(max > 0);
+        entry.state = match max > 0 && entry.attempts.deliveries >= max {
             true => State::Dead("max_deliveries"),
             false => State::Free,
         };
     }
 
     /// Requeues the unacked entries of a closed consumer.
-    pub(super) fn left(&mut self, consumer: usize) {
+    pub(super) fn left(&mut self, consumer: usize, now: Now) {
         for number in 0..self.entries.len() {
             if self.entries[number].state == State::Held(consumer) {
                 self.came_back(number);
+                self.store_attempts(number, now);
             }
         }
     }
@@ -189,7 +237,6 @@ impl TimingModel {
                 _ if number >= stored || entry.copies > 0 => State::Maybe,
                 _ => State::Free,
             };
-            (entry.nacks, entry.returns, entry.due_ns) = (0, 0, 0);
         }
         // Outstanding receipts will never arrive.
         self.stored = self.entries.len();
@@ -226,9 +273,11 @@ impl TimingModel {
             ensure("early delivery", !early, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
-            ensure("redelivery count", entry.nacks == run.redeliveries, || {
-                format!("entry {number}: {} times, {entry:?}", run.redeliveries)
-            })?;
+            ensure(
+                "redelivery count",
+                entry.attempts.nacks == run.redeliveries,
+                || format!("entry {number}: {} times, {entry:?}", run.redeliveries),
+            )?;
             (entry.state, entry.position) = (State::Held(at), delivered.position);
             consumer.delivered += u64::from(entry.messages);
         }

@@ -1,0 +1,57 @@
+//! What a restart may keep of the attempts at an entry.
+
+use pelton_broker::Now;
+use pelton_broker::storage::{Attempts, CursorState, Position};
+
+/// The records of one entry, oldest first. Each has a stamp that rises: an ack number or a time.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct History(Vec<(u64, Attempts)>);
+
+impl History {
+    /// Starts with a record that no later crash can lose.
+    pub(crate) fn recovered(attempts: Attempts) -> History {
+        History(vec![(0, attempts)])
+    }
+
+    pub(crate) fn push(&mut self, stamp: u64, attempts: Attempts) {
+        self.0.push((stamp, attempts));
+    }
+
+    pub(crate) fn last(&self) -> Option<Attempts> {
+        self.0.last().map(|it| it.1)
+    }
+
+    pub(crate) fn contains(&self, found: Attempts) -> bool {
+        self.0.iter().any(|it| it.1 == found)
+    }
+
+    /// Returns whether recovery may find this, given that the records through the stamp `promised`
+    /// are durable.
+    pub(crate) fn allows(&self, found: Option<Attempts>, promised: u64) -> bool {
+        let oldest = self.0.iter().rposition(|it| it.0 <= promised);
+        match found {
+            None => oldest.is_none(),
+            Some(found) => self.0[oldest.unwrap_or(0)..].iter().any(|it| it.1 == found),
+        }
+    }
+}
+
+/// Returns the recovered attempts at an entry. A record of zeros means the same as none.
+pub(crate) fn attempts_at(cursor: &CursorState, position: Position) -> Option<Attempts> {
+    let found = cursor.attempts.iter().find(|it| it.0 == position);
+    found.map(|it| it.1).filter(|it| *it != Attempts::default())
+}
+
+/// Returns the stored form of a delay that starts now.
+pub(crate) fn due_ms(delay_ns: u64, now: Now) -> u64 {
+    match delay_ns {
+        0 => 0,
+        _ => now.wall_ms + delay_ns.div_ceil(1_000_000),
+    }
+}
+
+/// Returns the monotonic time at which a recovered delay ends, unless it is over.
+pub(crate) fn due_ns(attempts: Attempts, now: Now) -> Option<u64> {
+    let left_ms = attempts.due_ms.saturating_sub(now.wall_ms);
+    (left_ms > 0).then(|| now.mono_ns + left_ms * 1_000_000)
+}

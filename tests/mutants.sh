@@ -27,7 +27,7 @@ replace() { # FILE OLD NEW
 # Runs `cargo test` on the simulation that has to catch the mutant $name.
 simulate() { # ARGUMENT...
   case $name in
-    mapped-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
+    mapped-* | stored-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
     *) cargo test -q --locked -p pelton-sim --test sim "$@" ;;
   esac
 }
@@ -36,6 +36,7 @@ simulate() { # ARGUMENT...
 survives() {
   local world worlds=(regression_seeds shared_tails every_rule_holds every_rule_of_times collection_keeps)
   [[ $name != mapped-* ]] || worlds=(tests::mapped_tail)
+  [[ $name != stored-* ]] || worlds=(tests::ids_and_attempts)
   for world in "${worlds[@]}"; do simulate -- "$world" || return; done
 }
 

@@ -6,6 +6,7 @@ mod disk_space;
 mod dump;
 mod hints;
 mod holes;
+mod ids_and_attempts;
 mod index_memory;
 mod linger;
 mod mapped_tail;

@@ -101,8 +101,9 @@ const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 5] = [
+const OUTSIDE: [&str; 6] = [
     "pelton-example-gateway",
+    "pelton-example-jobs",
     "pelton-example-service",
     "pelton-tests",
     "pelton-benches",

@@ -101,7 +101,8 @@ const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 6] = [
+const OUTSIDE: [&str; 7] = [
+    "pelton-example-feed",
     "pelton-example-gateway",
     "pelton-example-jobs",
     "pelton-example-service",

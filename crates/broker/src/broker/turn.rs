@@ -236,6 +236,7 @@ impl Broker {
             // The entry has usually been acked without notice, and the leases can go on.
             self.settle_topic(topic);
             self.subs.collect_all_acks(id, &mut self.cx);
+            self.subs[id].update_stall(&self.cx);
         }
         if self.subs[id].has_timed_out(now_ns) {
             self.subs[id].revoke_leases(&mut self.cx);

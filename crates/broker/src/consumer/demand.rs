@@ -10,6 +10,11 @@ pub(super) struct Receives {
     /// The number and the time of the last delivery that the application has received.
     last: u64,
     last_ns: u64,
+    /// When its empty queue last got an entry.
+    filled_ns: u64,
+    /// How long it may leave its queue untouched. That doubles with each stall, because a program that polls
+    /// rarely would otherwise never find an entry.
+    patience_ns: u64,
     /// Whether the consumer has lost its keys or its place in an election because it hangs.
     is_suspended: bool,
 }
@@ -20,6 +25,7 @@ impl Receives {
         (timeout_ms > 0).then(|| {
             Box::new(Receives {
                 timeout_ns,
+                patience_ns: timeout_ns,
                 ..Receives::default()
             })
         })
@@ -92,6 +98,30 @@ impl Consumer {
         let is_idle =
             |it: &Receives| it.last == timed_out || it.last_ns + it.timeout_ns / 2 <= now_ns;
         self.receives.as_deref().is_some_and(is_idle)
+    }
+
+    /// Follows the delivery of a run that comes after `before` other messages.
+    pub(crate) fn on_prefetched(&mut self, before: u64, now_ns: u64) {
+        if let Some(receives) = &mut self.receives
+            && before <= receives.last.max(self.account.stale())
+        {
+            receives.filled_ns = now_ns;
+        }
+    }
+
+    /// Returns when the consumer counts as hung if it receives none of its prefetched entries. It may have no
+    /// delivery that could time out: its worker hangs in a job of another consumer, or the job was cancelled.
+    pub(crate) fn stalls_at_ns(&self) -> Option<u64> {
+        let receives = self.receives.as_deref()?;
+        let has_queue = self.account.delivered() > receives.last.max(self.account.stale());
+        let since_ns = receives.last_ns.max(receives.filled_ns);
+        (has_queue && self.unacked() > 0).then(|| since_ns.saturating_add(receives.patience_ns))
+    }
+
+    pub(crate) fn on_stalled(&mut self) {
+        if let Some(receives) = &mut self.receives {
+            receives.patience_ns = receives.patience_ns.saturating_mul(2);
+        }
     }
 
     /// Returns whether this changes anything.

@@ -80,6 +80,7 @@ impl Subscription {
             if !self.members.reorders().nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
                 self.release_redeliveries(u64::MAX, &cx.log);
+                self.redeliveries.end_restored_delays();
             }
             self.index_waiting_keys(&cx.log);
         }
@@ -97,6 +98,10 @@ impl Subscription {
         }
         cx.consumers.insert(port, consumer);
         self.members.add(port);
+        if self.ports().len() == 2 {
+            // Until now, nobody could have taken over from the first consumer.
+            self.watch_for_stall(self.ports()[0], cx);
+        }
         self.seeks.end_grace();
         if is_first {
             self.backpressure

@@ -103,10 +103,10 @@ fn returning_needs_the_admin_right_for_the_source() {
     let tenant = r#"{"adminRoles":["user"],"allowedClusters":[]}"#;
     assert_eq!(post("root", "/admin/v2/tenants/public", tenant).status, 204);
     let path = "/admin/v2/persistent/public/default/jobs-s-DLQ/subscription/dlq/returnDeadLetters";
-    let refused = post("user", path, BODY).text();
+    let refused = post("user", path, "").text();
     assert!(
         refused.contains("admin right in its namespace"),
         "{refused}"
     );
-    assert_eq!(post("root", path, BODY).status, 200);
+    assert_eq!(post("root", path, "").status, 200);
 }

@@ -369,7 +369,16 @@ impl Subscription {
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
+        // A replay can follow later entries, so only its number tells at a close whether it was received.
+        let needs_numbers = candidate.state == State::Replay
+            && self
+                .policy
+                .dead_letter
+                .as_ref()
+                .is_some_and(|it| it.max_deliveries > 0);
         let is_special = !self.redeliveries.is_empty()
+            || needs_numbers
+            || cx.consumers[port].has_ack_timeout()
             || !self.missed.is_empty()
             || self.is_lossy()
             || self.probation.is_some();
@@ -427,7 +436,7 @@ impl Subscription {
                 ordinal..ordinal + entries,
                 (taken.messages, taken.bytes),
                 port,
-                is_on_probation,
+                (is_on_probation, needs_numbers),
                 cx,
             );
         }
@@ -487,17 +496,20 @@ impl Subscription {
         run: Range<u64>,
         (messages, bytes): (u32, u64),
         port: Port,
-        is_on_probation: bool,
+        (is_on_probation, needs_numbers): (bool, bool),
         cx: &mut Ctx,
     ) -> u64 {
         let prefetch_max = self.prefetch_bytes_max(&cx.log);
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));
+        let before = consumer.account().delivered() - u64::from(messages);
         self.redeliveries
-            .on_delivered(run, consumer.account().delivered() - u64::from(messages));
+            .on_delivered(run, before, self.cursor.window(), needs_numbers);
+        consumer.on_prefetched(before, cx.now.mono_ns);
         consumer.count_missed(missed);
         if consumer.count_prefetched(bytes) >= prefetch_max || is_on_probation {
             cx.effects.extend(consumer.await_demand());
         }
+        self.watch_for_stall(port, cx);
         missed
     }
 

@@ -5,9 +5,10 @@ use std::ops::Range;
 
 use pelton_storage::{Attempts, Running};
 
-use crate::api::{Backoff, DeadLetter, Now, Reason, Why};
+use crate::api::{Backoff, DeadLetter, Now, Reason, Why, earlier};
 use crate::dead_letter::DeadReason;
 use crate::scheduler::DueQueue;
+use crate::subscription::cursor::window::Window;
 
 /// Why an entry returns from its consumer unacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub(crate) struct Redeliveries {
     since_ns: u64,
     /// Held entries that have an ack timeout.
     timeouts: DueQueue,
+    /// No consumer [stalls](crate::consumer::Consumer::stalls_at_ns) before this time.
+    stall_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,7 +46,7 @@ struct Redelivery {
     attempts: Attempts,
     /// The time of its entry in `timers` or `timeouts`.
     due_ns: u64,
-    /// Its number among its consumer's deliveries. Until a timeout starts, this is a lower bound.
+    /// Its number among its consumer's deliveries.
     delivery: u64,
     has_timeout: bool,
     /// Whether the log has a record of its attempts, which must then be kept up to date.
@@ -174,10 +177,25 @@ impl Redeliveries {
         self.timers.pop_due(until_ns)
     }
 
-    /// Records that a run is given to a consumer after `delivered` other messages.
-    pub(crate) fn on_delivered(&mut self, run: Range<u64>, delivered: u64) {
-        for (ordinal, redelivery) in self.entries.range_mut(run.clone()) {
-            redelivery.delivery = delivered + 1 + (ordinal - run.start);
+    /// Records that a run is given to a consumer after `delivered` other messages. Its entries keep their
+    /// numbers if they have a history, or with `numbers_all`.
+    pub(crate) fn on_delivered(
+        &mut self,
+        run: Range<u64>,
+        mut delivered: u64,
+        window: &Window,
+        numbers_all: bool,
+    ) {
+        if numbers_all {
+            run.clone()
+                .for_each(|it| _ = self.entries.entry(it).or_default());
+        }
+        let mut next = run.start;
+        for (&ordinal, redelivery) in self.entries.range_mut(run) {
+            delivered += (next..=ordinal)
+                .map(|it| u64::from(window.messages(it)))
+                .sum::<u64>();
+            (redelivery.delivery, next) = (delivered, ordinal + 1);
         }
     }
 
@@ -200,7 +218,15 @@ impl Redeliveries {
 /// Ack timeouts.
 impl Redeliveries {
     pub(crate) fn next_timeout_ns(&self) -> Option<u64> {
-        self.timeouts.next_due()
+        earlier(self.timeouts.next_due(), self.stall_ns)
+    }
+
+    pub(super) fn set_stall(&mut self, at_ns: Option<u64>) {
+        self.stall_ns = at_ns;
+    }
+
+    pub(super) fn advance_stall(&mut self, at_ns: u64) {
+        self.stall_ns = earlier(self.stall_ns, Some(at_ns));
     }
 
     /// Returns the number of the delivery whose timeout is running.
@@ -251,6 +277,12 @@ impl Redeliveries {
             .is_some_and(|it| it.has_restored_delay)
     }
 
+    pub(crate) fn end_restored_delays(&mut self) {
+        self.entries
+            .values_mut()
+            .for_each(|it| it.has_restored_delay = false);
+    }
+
     /// Returns once whether an entry still has to wait for a delay from before the restart.
     pub(super) fn take_restored_delay(&mut self, ordinal: u64, now_ns: u64) -> bool {
         let redelivery = self.entries.get_mut(&ordinal);
@@ -266,7 +298,8 @@ impl Redeliveries {
     /// or to replace an earlier record.
     pub(super) fn attempts_to_store(&mut self, ordinal: u64, has_policy: bool) -> Option<Attempts> {
         let redelivery = self.entries.get_mut(&ordinal)?;
-        redelivery.is_stored |= has_policy || redelivery.attempts.due_ms != 0;
+        redelivery.is_stored |= (has_policy && redelivery.attempts != Attempts::default())
+            || redelivery.attempts.due_ms != 0;
         redelivery.is_stored.then_some(redelivery.attempts)
     }
 }

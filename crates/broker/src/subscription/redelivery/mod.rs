@@ -98,15 +98,24 @@ impl Subscription {
         let mut in_hand = consumer
             .unacked()
             .saturating_sub(consumer.account().delivered() - received);
+        let next = |&last: &u64| self.next_held(port, last + 1, cx);
+        for ordinal in std::iter::successors(self.next_held(port, 0, cx), next) {
+            if self
+                .redeliveries
+                .delivery(ordinal)
+                .is_some_and(|it| it <= received)
+            {
+                in_hand = in_hand.saturating_sub(self.cursor.window().messages(ordinal).into());
+            }
+        }
         let mut next = 0;
         while let Some(ordinal) = self.next_held(port, next, cx) {
             next = ordinal + 1;
-            // Entries without a history arrive in order, so the application has the oldest of them.
-            let why = if self
-                .redeliveries
-                .delivery(ordinal)
-                .map_or(in_hand > 0, |it| it <= received)
-            {
+            let number = self.redeliveries.delivery(ordinal);
+            let why = if number.is_some_and(|it| it <= received) {
+                Return::Ended
+            } else if number.is_none() && in_hand > 0 {
+                // Entries without a history arrive in order, so the application has the oldest of them.
                 in_hand = in_hand.saturating_sub(self.cursor.window().messages(ordinal).into());
                 Return::Ended
             } else {

@@ -63,8 +63,7 @@ impl Subscription {
     pub(in crate::subscription) fn resume_delay(&mut self, ordinal: u64, cx: &mut Ctx) -> bool {
         let waits = self
             .redeliveries
-            .take_restored_delay(ordinal, cx.now.mono_ns)
-            && self.members.reorders().nacks;
+            .take_restored_delay(ordinal, cx.now.mono_ns);
         if waits {
             self.join_redelivery_delay(ordinal, &cx.log);
             self.arm_timer(cx);

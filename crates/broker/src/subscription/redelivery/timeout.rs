@@ -49,6 +49,7 @@ impl Subscription {
                     self.wakeup
                         .advance_timer(self.info.id, due_ns, &mut cx.scheduler);
                 }
+                self.watch_for_stall(port, cx);
             }
             DeliveryOp::Extend(ms) => {
                 if cx.consumers[port].has_ack_timeout() && self.is_current(port, delivery, cx) {
@@ -95,6 +96,37 @@ impl Subscription {
             }
         }
         hung.into_iter().for_each(|port| self.bypass_hung(port, cx));
+        for port in self.ports().to_vec() {
+            if self.stalls_at_ns(port, cx).is_some_and(|it| it <= now_ns) {
+                cx.consumers[port].on_stalled();
+                self.bypass_hung(port, cx);
+            }
+        }
+        self.update_stall(cx);
+    }
+
+    /// A lone consumer keeps its entries, since no other could take them.
+    fn stalls_at_ns(&self, port: Port, cx: &Ctx) -> Option<u64> {
+        cx.consumers[port]
+            .stalls_at_ns()
+            .filter(|_| self.ports().len() > 1)
+    }
+
+    pub(in crate::subscription) fn watch_for_stall(&mut self, port: Port, cx: &mut Ctx) {
+        if let Some(at_ns) = self.stalls_at_ns(port, cx) {
+            self.redeliveries.advance_stall(at_ns);
+            self.wakeup
+                .advance_timer(self.info.id, at_ns, &mut cx.scheduler);
+        }
+    }
+
+    /// Finds the time of the next stall again. Receives only postpone that, so they do not update it.
+    pub(crate) fn update_stall(&mut self, cx: &Ctx) {
+        let times = self
+            .ports()
+            .iter()
+            .filter_map(|&it| self.stalls_at_ns(it, cx));
+        self.redeliveries.set_stall(times.min());
     }
 
     /// Gives the work of a consumer that hangs to the others, until it receives again. Its prefetched

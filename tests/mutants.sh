@@ -27,7 +27,8 @@ replace() { # FILE OLD NEW
 # Runs `cargo test` on the simulation that has to catch the mutant $name.
 simulate() { # ARGUMENT...
   case $name in
-    mapped-* | stored-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
+    mapped-* | stored-* | atomic-log-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
+    atomic-*) cargo test -q --locked -p pelton --test api "$@" ;;
     *) cargo test -q --locked -p pelton-sim --test sim "$@" ;;
   esac
 }
@@ -37,6 +38,7 @@ survives() {
   local world worlds=(regression_seeds shared_tails every_rule_holds every_rule_of_times collection_keeps)
   [[ $name != mapped-* ]] || worlds=(tests::mapped_tail)
   [[ $name != stored-* ]] || worlds=(tests::ids_and_attempts)
+  [[ $name != atomic-* ]] || worlds=(atomic_cuts atomic_random)
   for world in "${worlds[@]}"; do simulate -- "$world" || return; done
 }
 
@@ -52,7 +54,7 @@ try() { # NAME FILE OLD NEW
     survivors+=("$name")
     printf '%-44s NOT caught\n' "$name"
   else
-    seed=$(grep -m1 '^seed ' "$log" || { cat "$log" >&2; exit 3; })
+    seed=$(grep -m1 -E '^(seed|PELTON_SIM_SEED:) ' "$log" || { cat "$log" >&2; exit 3; })
     printf '%-44s %5d ms  %.70s\n' "$name" $((($(date +%s%N) - began) / 1000000)) "$seed"
   fi
   cp "$copy/original" "$copy/$file"

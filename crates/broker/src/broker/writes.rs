@@ -252,10 +252,11 @@ impl Broker {
         }
         if let Err(error) = cx.check_log() {
             let outcome = WriteOutcome::Unknown(Some(error.to_string()));
-            writes
-                .committing
-                .drain(..)
-                .for_each(|it| it.write.complete(outcome.clone()));
+            let stop = || WriteOutcome::Refused(Refusal::Poisoned, None);
+            for Committing { write, .. } in writes.committing.drain(..) {
+                write.writer().stop.get_or_init(stop);
+                write.complete(outcome.clone());
+            }
             writes.inputs.clear();
         }
         cx.has_committing_inputs = !writes.inputs.is_empty();

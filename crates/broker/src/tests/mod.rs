@@ -11,6 +11,7 @@ use crate::{
 };
 
 mod admin;
+mod atomic;
 mod chunks;
 mod counted_acks;
 mod dead_letters;

@@ -93,6 +93,22 @@ fn a_power_cut_keeps_all_of_a_write_or_none() {
 }
 
 #[test]
+fn the_first_write_of_a_new_subscription_survives_a_power_cut() {
+    let mut f = Fixture::new(Durability::Synced);
+    let keep = f
+        .topic
+        .begin_create_subscription("keep", InitialPosition::Earliest);
+    f.driver.run_until(keep).unwrap();
+    let (mut out, start) = (Output::new(&mut f), f.send("ab")[1]);
+    let mut consumer = f.join(Shared, |it| it.initial(InitialPosition::At(start)));
+    let input = f.driver.run_until(consumer.recv_async()).unwrap();
+    f.driver.run_until(out.double([input])).unwrap();
+    let mut f = f.after_power_cut();
+    let mut consumer = f.join(Shared, |it| it);
+    assert_eq!(f.read(&mut consumer), "");
+}
+
+#[test]
 fn an_input_that_has_timed_out_is_a_conflict() {
     let mut f = Fixture::new(Durability::Synced);
     let (mut consumer, mut out) = (
@@ -174,6 +190,7 @@ fn after_a_failed_sync_the_outcome_is_unknown_and_inputs_stay_away() {
         f.driver.run_until(out.double(inputs)),
         Err(WriteError::Unknown { .. })
     ));
+    assert!(out.writer.try_write().is_err());
     drop(consumer);
     let mut consumer = f.join(Shared, |it| it);
     assert_eq!(f.read(&mut consumer), "");

@@ -6,6 +6,8 @@
 
 mod ack_timeouts;
 mod atomic;
+mod atomic_model;
+mod atomic_random;
 mod attempts;
 #[path = "../../../../tests/block_segments.rs"]
 mod block_segments;

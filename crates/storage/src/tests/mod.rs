@@ -1,4 +1,6 @@
 //! Tests of the log on a fake disk. `World` executes its operations and collects its events.
+mod atomic;
+mod atomic_cuts;
 mod commit;
 mod copy;
 mod crash;

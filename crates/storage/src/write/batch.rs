@@ -264,6 +264,8 @@ impl Batch {
                 topics.resolve(topic).and_then(|it| it.cursor_mut(sub))
             {
                 cursor.ack(ordinal, ordinal + 1, ledgers);
+                // A plain ack of the same entry now records nothing, so it has to wait for this block.
+                cursor.changed_in(cursor.ticket().max(self.ticket));
             }
         }
     }
@@ -360,10 +362,12 @@ impl Batch {
     }
 
     pub(super) fn encode_records(&self, out: &mut BlockBuilder<'_>, segments: &Segments) {
+        out.put_sections(&self.records, self.record_sections);
+        // A new cursor starts with a reset, which would erase the acks before it. No reset follows a
+        // write in its batch, because a seek waits for the sync.
         if let Some(bound) = &self.bound {
             out.put_sections(&bound.encoded, bound.sections);
         }
-        out.put_sections(&self.records, self.record_sections);
         if self.marks.iter().any(|mark| mark.at.is_some()) {
             out.section(section::MARKS, |out| {
                 for mark in &self.marks {

@@ -1,5 +1,6 @@
 """Two programs that embed the library as an active/standby pair."""
 
+import json
 import re
 import signal
 
@@ -45,11 +46,56 @@ def takes_over(new, old, tenure=1):
     return count
 
 
+def pair_atomic(cluster):
+    """A bank changes hands after a pause, a clean exit and two kills. Each new owner audits it."""
+    first, second = (Member(cluster, name, "bank") for name in ("first", "second"))
+    first.start()
+    job = opens_bank(first, second, takeovers=0)
+    second.start()
+    second.wait_for("standby: NotOwner")
+
+    first.signal(signal.SIGSTOP)
+    assert opens_bank(second, first, takeovers=1) == job
+    first.signal(signal.SIGCONT)
+    first.wait_for("deposed: Fenced")
+    assert set(posted(first.output())).isdisjoint(posted(second.output())), "both have posted one transfer"
+
+    second.stop_file.touch()
+    assert second.wait() == 0, second.output()[-1500:]
+    assert opens_bank(first, second, takeovers=2, tenure=2) == job
+    second.stop_file.unlink()
+
+    for takeovers, (new, old) in enumerate([(second, first), (first, second)], 3):
+        old.kill()
+        new.start()
+        assert opens_bank(new, old, takeovers) == job
+
+
+def opens_bank(new, old, takeovers, tenure=1):
+    """Checks the report of `new` once it is under load. Returns the position that it has found for a message id."""
+
+    def under_load():
+        new.assert_running()
+        tenures = new.output().split("audited ")
+        return len(tenures) > tenure and len(posted(tenures[tenure])) >= 20 and tenures[tenure]
+
+    report = json.loads(until(f"{new.name} posts transfers", under_load).splitlines()[0])
+    receipts = posted(old.output()) if takeovers else []
+    lost = [number for number in receipts if number >= report["ordered"] or number in report["unposted"]]
+    assert not lost, f"{old.name} has receipts for {lost}"
+    assert (report["nacks"], report["is_duplicate"]) == (takeovers, takeovers > 0), report
+    return report["position"]
+
+
+def posted(output):
+    return [int(number) for number in re.findall(r"posted (\d+)\n", output)]
+
+
 class Member(Process):
-    def __init__(self, cluster, name):
+    def __init__(self, cluster, name, *mode):
         self.stop_file = cluster.work / f"{name}.stop"
         where = [cluster.name, cluster.infra.jetstream.urls, cluster.infra.s3.url(cluster.name)]
-        command = [binary().parent / "examples/pair_member", *where, self.stop_file]
+        command = [binary().parent / "examples/pair_member", *where, self.stop_file, *mode]
         super().__init__(cluster.work / f"{name}.log", command, cluster.infra.s3.client_env)
         cluster.adopt(self)
 

@@ -20,7 +20,7 @@ import steps
 from bench import bench, bench_packs
 from cluster import Cluster, service_url
 from compat import compat, compat_spread, freeze
-from embedded import pair
+from embedded import pair, pair_atomic
 from features import features
 from importing import import_directory
 from infra import Infra
@@ -33,7 +33,7 @@ TESTS = {"import": import_directory, "compat": compat} | {
     s.__name__: s
     for s in (features, pair, refusals, isolated_nats, secured, credentials, read_s3_away, many_packs, *faults.SCENARIOS)
 }
-TESTS |= {s.__name__: s for s in recovery.SCENARIOS}
+TESTS |= {s.__name__: s for s in (pair_atomic, *recovery.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (*placement.SCENARIOS, *one_port.SCENARIOS)}
 TESTS |= {s.__name__: s for s in (compat_spread, spread_features, *spread.SCENARIOS, *steps.SCENARIOS)}
 SCENARIOS = TESTS | {"bench": bench, "bench_packs": bench_packs, "freeze": freeze}

@@ -1,7 +1,11 @@
 //! One member of an active/standby pair: `pair_member NAME NATS_URLS OBJECT_STORE STOP_FILE`.
 //!
 //! While it is active it continues a sequence of numbers, and prints each receipt. It leaves once
-//! `STOP_FILE` exists.
+//! `STOP_FILE` exists. With a fifth argument, `bank`, it runs `pair_bank` instead.
+
+#[path = "../bank.rs"]
+mod bank;
+mod pair_bank;
 
 use std::error::Error;
 use std::path::Path;
@@ -14,13 +18,16 @@ const POLL: Duration = Duration::from_millis(20);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let args = Vec::from_iter(std::env::args().skip(1));
-    let [name, servers, store, stop] = &args[..] else {
-        return Err("expected four arguments".into());
+    let [name, servers, store, stop, mode @ ..] = &args[..] else {
+        return Err("expected four or five arguments".into());
     };
     let pair = Pair::builder(name, servers.split(','), store).join()?;
     let (stop, mut was_standby) = (Path::new(stop), false);
     while !stop.exists() {
         match pair.wait_until_active(POLL) {
+            Some(engine) if mode == ["bank"] => {
+                pair_bank::serve(&engine, stop).map_err(|it| it as Box<dyn Error>)?
+            }
             Some(engine) => serve(&engine, stop)?,
             None if was_standby => {}
             None => was_standby = refuses(&pair.engine())?,

@@ -8,7 +8,7 @@
 #   run.sh up            a cluster of three nodes to try out, until Ctrl-C
 #   run.sh infra         only NATS and SeaweedFS, until Ctrl-C
 #
-# `pair` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
+# `pair`, `pair_atomic` and the benchmarks need the examples pair_member and cluster_rates, built beside the binary.
 # The scenarios that end in `_off` need pelton-unsafe there, which build_unsafe.sh builds.
 # `rolling_upgrade` needs pelton-72dcd2d there, which build_old.sh builds; PELTON_72DCD2D names another path.
 # `late_step` and the scenarios of steps.py repeat each kill 20 times; TIMES names another number.

@@ -61,7 +61,7 @@ crates() {
     mkdir "$name"
     tar -xmzf "$CARGO_TARGET_DIR/package/$name"-[0-9]*.crate -C "$name" --strip-components 1
     test -s "$name/LICENSE"
-    [[ $name == pelton-cli || $name == pelton-sim ]] || echo "$name = { path = \"$name\" }" >>Cargo.toml
+    [[ $name == pelton-c || $name == pelton-cli || $name == pelton-sim ]] || echo "$name = { path = \"$name\" }" >>Cargo.toml
   done
   readme_programs 'version = "*"'
   check_binary cargo run --profile "$profile" --package pelton-cli --

@@ -8,7 +8,8 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 20] = [
+const ALLOWED: [(&str, &[&str]); 21] = [
+    ("pelton-c", &["pelton"]),
     ("pelton-cli", &["pelton-commands"]),
     (
         "pelton-commands",
@@ -251,7 +252,7 @@ fn packages_say_whether_they_are_internal() {
         let is_marked = match name {
             _ if OUTSIDE.contains(&name) => package.publish == Some(Vec::new()),
             "pelton-testkit" => package.publish == Some(Vec::new()),
-            "pelton" | "pelton-cli" => !description.is_empty(),
+            "pelton" | "pelton-c" | "pelton-cli" => !description.is_empty(),
             _ => description.starts_with("Internal to Pelton"),
         };
         if !is_marked {

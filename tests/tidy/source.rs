@@ -8,7 +8,7 @@ use crate::{
 };
 
 /// The crates that may use `unsafe`.
-const UNSAFE_CRATES: [&str; 2] = ["rings", "sys"];
+const UNSAFE_CRATES: [&str; 3] = ["c", "rings", "sys"];
 
 /// Number of lines above `unsafe` that are searched for a safety comment.
 const LINES_ABOVE: usize = 12;
@@ -24,7 +24,7 @@ const NOT_IN_CORE: [(&str, &str); 6] = [
 ];
 
 #[test]
-fn unsafe_code_lives_in_rings_and_sys_alone() {
+fn unsafe_code_lives_in_c_rings_and_sys_alone() {
     let mut findings = Vec::new();
     for source in &sources() {
         if source
@@ -36,7 +36,10 @@ fn unsafe_code_lives_in_rings_and_sys_alone() {
         let code = code_only(&source.text);
         findings.extend(lines_with_word(&code, "unsafe").map(|n| format!("{}:{n}", source.path)));
     }
-    expect_none(&findings, "unsafe outside crates/rings and crates/sys:");
+    expect_none(
+        &findings,
+        "unsafe outside crates/c, crates/rings and crates/sys:",
+    );
 }
 
 #[test]

@@ -78,6 +78,17 @@ impl PendingReply {
         })
     }
 
+    /// Like [`PendingReply::wait`], but returns `None` after `timeout` if the request has time left.
+    /// The call can then be repeated.
+    pub fn wait_timeout(&mut self, timeout: Duration) -> Option<Result<Reply, ReplyError>> {
+        let mut waiter = Waiter::new(self.origin.topic.wait_policy());
+        let left_ns = self.deadline_ns.saturating_sub(self.origin.shard.now_ns());
+        if !waiter.may_block() || left_ns <= nanos(timeout) {
+            return Some(self.wait());
+        }
+        waiter.wait(Some(timeout), |it| self.attempt(it))
+    }
+
     /// The thread has a timer of its own, so a stalled shard does not delay the timeout.
     pub(super) fn wait_with(&mut self, waiter: &mut Waiter) -> Result<Reply, ReplyError> {
         let left_ns = self.deadline_ns.saturating_sub(self.origin.shard.now_ns());

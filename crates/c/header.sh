@@ -1,0 +1,8 @@
+#!/usr/bin/env bash
+# Usage: crates/c/header.sh >crates/c/include/pelton.h
+# Needs cbindgen 0.29, which Debian 12 packages as cbindgen-web.
+set -euo pipefail
+cd "$(dirname "$0")"
+# cbindgen puts a space after a renamed pointer type, and copies the headings of rustdoc.
+cbindgen --quiet --config cbindgen.toml src/lib.rs |
+  sed -E -e '/^ *\/\//!s/\* ([a-z])/*\1/g' -e '/^\/\/ # Safety$/d' -e '/^typedef/!s/struct pelton_/pelton_/g'

@@ -1,0 +1,150 @@
+//! The status of each Rust error.
+
+use std::error::Error;
+
+use crate::error::Failure;
+use crate::status::pelton_status::*;
+
+/// Lets `?` convert each listed type. The enums can get more variants, so each needs a wildcard.
+macro_rules! classify {
+    ($($type:ident { $($pattern:pat $(if $guard:expr)? => $status:ident,)+ })+) => {$(
+        impl From<pelton::$type> for Failure {
+            #[cold]
+            #[inline(never)]
+            fn from(error: pelton::$type) -> Failure {
+                use pelton::$type::*;
+                let status = match &error {
+                    $($pattern $(if $guard)? => $status,)+
+                };
+                Failure::new(status, error)
+            }
+        }
+    )+};
+}
+
+classify! {
+    OpenError {
+        Options(_) | Cpus(_) | Foreign { .. } | TooFewShards { .. } => PELTON_INVALID,
+        // A lock that fails without an I/O error is held by another engine.
+        Lock(cause) if cause.source().is_none() => PELTON_BUSY,
+        Driver(_) | NewerFormat { .. } => PELTON_UNSUPPORTED,
+        _ => PELTON_IO,
+    }
+    BackupError {
+        NoDirectory | Exists { .. } | Unfinished { .. } | InsideDataDirectory { .. } => PELTON_INVALID,
+        Busy => PELTON_BUSY,
+        EngineClosed | Forked => PELTON_CLOSED,
+        _ => PELTON_IO,
+    }
+    StatsError {
+        EngineClosed { .. } | Forked => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    TopicError {
+        InvalidName { .. } | NoDirectory { .. } => PELTON_INVALID,
+        Metadata { .. } | Poisoned { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    LookupError {
+        TopicGone { .. } => PELTON_NOT_FOUND,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    PolicyError {
+        Invalid { .. } => PELTON_INVALID,
+        TopicGone { .. } => PELTON_NOT_FOUND,
+        Metadata { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    TerminateError {
+        TopicGone { .. } => PELTON_NOT_FOUND,
+        Metadata { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    DeleteError {
+        NotFound { .. } => PELTON_NOT_FOUND,
+        InUse { .. } => PELTON_BUSY,
+        Metadata { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    PositionError {
+        NotFound { .. } | Gap { .. } => PELTON_NOT_FOUND,
+        Poisoned { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    ProducerError {
+        InvalidQueue { .. } => PELTON_INVALID,
+        TopicGone { .. } => PELTON_NOT_FOUND,
+        Busy { .. } | Fenced { .. } => PELTON_BUSY,
+        Poisoned { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    SubscribeError {
+        InvalidName { .. } | InvalidOption { .. } | InvalidWindow { .. } => PELTON_INVALID,
+        TopicGone { .. } | Gap { .. } => PELTON_NOT_FOUND,
+        ConsumerBusy { .. } | TooManyConsumers { .. } | KeySharedMode { .. } => PELTON_BUSY,
+        Metadata { .. } | Poisoned { .. } => PELTON_IO,
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    SendError {
+        InvalidId { .. } | IdInBatch { .. } => PELTON_INVALID,
+        TooLarge { .. } | KeyTooLong { .. } | BatchSize { .. } => PELTON_INVALID,
+        DiskFull { .. } | NoSegment { .. } | Poisoned { .. } => PELTON_IO,
+        Closed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    ReceiptError {
+        Invalid => PELTON_INVALID,
+        Terminated | Fenced | DelayTooLong | BacklogQuota => PELTON_REFUSED,
+        PartlyDuplicate | IdMemoryFull => PELTON_REFUSED,
+        IdUnsupported => PELTON_UNSUPPORTED,
+        DiskFull | NoSegment | Poisoned { .. } => PELTON_IO,
+        Closed => PELTON_CLOSED,
+        // Any other status says "not stored", and a program that believes it sends twice.
+        _ => PELTON_UNKNOWN,
+    }
+    RecvError {
+        EndOfTopic { .. } => PELTON_END,
+        Gap { .. } => PELTON_NOT_FOUND,
+        Undecodable { .. } | ForeignEntry { .. } => PELTON_UNSUPPORTED,
+        Closed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_REFUSED,
+    }
+    AckError {
+        EngineClosed { .. } | Forked { .. } => PELTON_CLOSED,
+        _ => PELTON_UNKNOWN,
+    }
+    GrantError {
+        Window { .. } => PELTON_INVALID,
+        _ => PELTON_REFUSED,
+    }
+}
+
+impl<T> From<pelton::TrySendError<T>> for Failure {
+    fn from(error: pelton::TrySendError<T>) -> Failure {
+        match error {
+            pelton::TrySendError::Full(_) => Failure::again(),
+            pelton::TrySendError::Failed { error, .. } => error.into(),
+            _ => Failure::new(PELTON_REFUSED, error),
+        }
+    }
+}
+
+impl From<pelton::ReplyError> for Failure {
+    fn from(error: pelton::ReplyError) -> Failure {
+        match error {
+            pelton::ReplyError::Full => Failure::again(),
+            pelton::ReplyError::Send(error) => error.into(),
+            pelton::ReplyError::Receipt(error) => error.into(),
+            pelton::ReplyError::Duplicate { .. } => Failure::new(PELTON_REFUSED, error),
+            _ => Failure::new(PELTON_UNKNOWN, error),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! A received message, and the ways to settle it.
+
+use std::ffi::c_void;
+use std::mem::MaybeUninit;
+use std::time::Duration;
+
+use pelton::ReceivedMessage;
+
+use crate::arguments::{array_mut, required};
+use crate::error::{ErrorOut, Failure, Outcome, call, release};
+use crate::slot::Slot;
+use crate::status::pelton_status;
+
+/// For `pelton_settle`: like `pelton_ack`.
+pub const PELTON_SETTLE_ACK: i32 = 1;
+/// For `pelton_settle`: like `pelton_nack`.
+pub const PELTON_SETTLE_NACK: i32 = 2;
+/// For `pelton_settle`: like `pelton_reject`.
+pub const PELTON_SETTLE_REJECT: i32 = 3;
+
+/// A received message. Zero it before its first use. An ack, nack, reject or drop settles it, on any
+/// thread, and zeroes it again. It may be moved with `memcpy`, after which only the new copy may be used.
+#[derive(Debug)]
+#[repr(C)]
+pub struct pelton_message {
+    /// The payload, in the engine's memory. It is valid until the message is settled, even if the engine
+    /// is closed. It is aligned to 8 bytes if the library has sent it alone or as the first of a batch.
+    pub data: *const c_void,
+    /// The length of `data`.
+    pub size: usize,
+    /// The number of messages just before this one that the subscription has dropped or that expired.
+    pub missed: u64,
+    /// Private to the library.
+    opaque: [MaybeUninit<u64>; 17],
+}
+
+impl pelton_message {
+    #[inline(always)]
+    fn slot(&self) -> &Slot<ReceivedMessage> {
+        // SAFETY: the caller has zeroed the words and uses one copy, and only this slot writes them.
+        unsafe { Slot::of(&self.opaque) }
+    }
+
+    #[inline(always)]
+    fn slot_mut(&mut self) -> &mut Slot<ReceivedMessage> {
+        // SAFETY: as in `slot`.
+        unsafe { Slot::of_mut(&mut self.opaque) }
+    }
+
+    #[inline(always)]
+    pub(crate) fn check_empty(&self) -> Outcome {
+        self.slot().check_empty("message")
+    }
+
+    /// The payload lies in a block that `message` refers to, so it stays in place if the struct moves.
+    #[inline(always)]
+    pub(crate) fn fill(&mut self, message: ReceivedMessage) {
+        self.missed = message.missed();
+        let payload = self.slot_mut().put(message).payload();
+        (self.data, self.size) = (payload.as_ptr().cast(), payload.len());
+    }
+
+    #[inline(always)]
+    fn take(&mut self) -> Option<ReceivedMessage> {
+        let message = self.slot_mut().take()?;
+        (self.data, self.size, self.missed) = (std::ptr::null(), 0, 0);
+        Some(message)
+    }
+}
+
+#[cold]
+fn settled() -> Failure {
+    Failure::invalid("`message` is empty: it is already settled, or was never received")
+}
+
+pub(crate) fn held(message: Option<&pelton_message>) -> Outcome<&ReceivedMessage> {
+    required(message, "message")?
+        .slot()
+        .get()
+        .ok_or_else(settled)
+}
+
+#[inline(always)]
+fn take(message: Option<&mut pelton_message>) -> Outcome<ReceivedMessage> {
+    required(message, "message")?.take().ok_or_else(settled)
+}
+
+/// Acknowledges the message, so that its subscription does not deliver it again. Returns
+/// `PELTON_INVALID` if it is null or already settled.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_status {
+    call(None, move || {
+        take(message)?.ack();
+        Ok(())
+    })
+}
+
+/// Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_nack(message: Option<&mut pelton_message>) -> pelton_status {
+    pelton_settle(message, PELTON_SETTLE_NACK, None)
+}
+
+/// Sends the message to the policy's dead-letter topic, or discards it if there is none. Fails like
+/// `pelton_ack`.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_reject(message: Option<&mut pelton_message>) -> pelton_status {
+    pelton_settle(message, PELTON_SETTLE_REJECT, None)
+}
+
+/// Acks, nacks or rejects, with an error for a failure. `how` is a `PELTON_SETTLE_` constant.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_settle(
+    message: Option<&mut pelton_message>,
+    how: i32,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || match how {
+        PELTON_SETTLE_ACK => take(message).map(ReceivedMessage::ack),
+        PELTON_SETTLE_NACK => take(message).map(ReceivedMessage::nack),
+        PELTON_SETTLE_REJECT => take(message).map(ReceivedMessage::reject),
+        _ => Err(Failure::invalid(format!(
+            "`how` is {how}; use a PELTON_SETTLE_ constant"
+        ))),
+    })
+}
+
+/// Has the message redelivered after `delay_ns`. An `exclusive` or `failover` consumer without a
+/// backoff keeps the order instead, and ignores the delay.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_nack_after(
+    message: Option<&mut pelton_message>,
+    delay_ns: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    let delay = Duration::from_nanos(delay_ns);
+    call(error, || take(message).map(|it| it.nack_after(delay)))
+}
+
+/// Acknowledges `count` messages, or none if one of them is empty.
+///
+/// # Safety
+/// `messages` must point to `count` structs.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn pelton_ack_many(
+    messages: *mut pelton_message,
+    count: usize,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        // SAFETY: the caller passes `count` structs, and does not use them during the call.
+        let messages = unsafe { array_mut(messages, count, "messages") }?;
+        if let Some(index) = messages.iter().position(|it| it.slot().get().is_none()) {
+            let text = format!("`messages[{index}]` is already settled, or was never received");
+            return Err(Failure::invalid(text));
+        }
+        let taken = messages.iter_mut().filter_map(pelton_message::take);
+        taken.for_each(ReceivedMessage::ack);
+        Ok(())
+    })
+}
+
+/// Settles the message as the consumer's option `on_drop` says, by default with a nack. It is meant for
+/// cleaning up, so it also succeeds for a message that is null or empty.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_message_drop(message: Option<&mut pelton_message>) -> pelton_status {
+    release(message.and_then(pelton_message::take))
+}
+
+/// Keeps the message from reaching the consumer's `ack_timeout` for `time_ns` from now.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_message_extend_ack_timeout(
+    message: Option<&pelton_message>,
+    time_ns: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    let time = Duration::from_nanos(time_ns);
+    call(error, || {
+        held(message).map(|it| it.extend_ack_timeout(time))
+    })
+}

@@ -1,0 +1,182 @@
+//! The handle of a producer, and the waits for its queue.
+
+use std::mem::MaybeUninit;
+use std::ptr::NonNull;
+use std::time::Duration;
+
+use pelton::{Claim, Producer};
+
+use crate::arguments::{Pairs, required};
+use crate::attributes::Staging;
+use crate::error::{ErrorOut, Failure, Outcome, call, release};
+use crate::notifier::pelton_notifier;
+use crate::options;
+use crate::status::pelton_status::{self, *};
+use crate::topic::pelton_topic;
+
+/// Sends messages to one topic, in order. One thread at a time may use it.
+#[derive(Debug)]
+pub struct pelton_producer {
+    /// Borrows `sender`, so it must not outlive this handle or overlap another use of that.
+    claim: Option<Claim<'static>>,
+    /// An owned allocation. As a field or a `Box`, each `&mut self` would invalidate the claim's borrow.
+    sender: NonNull<Sender>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sender {
+    pub(crate) producer: Producer,
+    pub(crate) staging: Staging,
+    claimed_key: Vec<u8>,
+}
+
+impl Sender {
+    #[inline(always)]
+    pub(crate) fn of(handle: Option<&mut pelton_producer>) -> Outcome<&mut Sender> {
+        let handle = required(handle, "producer")?;
+        if handle.claim.is_some() {
+            let text = "the producer has a claim; commit or cancel that first";
+            return Err(Failure::new(PELTON_BUSY, text));
+        }
+        // SAFETY: the handle owns the allocation, and no claim borrows it.
+        Ok(unsafe { handle.sender.as_mut() })
+    }
+}
+
+/// After this has succeeded, the next send finds room whatever its size.
+pub(crate) fn wait_for_room(producer: &mut Producer, timeout_ns: u64) -> Outcome {
+    let has_room = producer.ready_timeout(Duration::from_nanos(timeout_ns))?;
+    has_room.then_some(()).ok_or(Failure::again())
+}
+
+impl pelton_producer {
+    pub(crate) fn start_claim(
+        &mut self,
+        key: Option<&[u8]>,
+        size: usize,
+        timeout_ns: u64,
+    ) -> Outcome<&mut [u8]> {
+        wait_for_room(&mut Sender::of(Some(self))?.producer, timeout_ns)?;
+        // SAFETY: there is no claim yet. The new one keeps this borrow, and `Sender::of` refuses others
+        // until it is gone.
+        let sender: &'static mut Sender = unsafe { self.sender.as_mut() };
+        let claim = match key {
+            Some(key) => {
+                key.clone_into(&mut sender.claimed_key);
+                sender.producer.claim_with_key(&sender.claimed_key, size)?
+            }
+            None => sender.producer.claim(size)?,
+        };
+        Ok(self.claim.insert(claim).payload_mut())
+    }
+
+    /// Removes the claim, cut to `size` bytes. It stays if it is shorter.
+    pub(crate) fn take_claim(&mut self, size: usize) -> Outcome<Claim<'_>> {
+        let missing = || Failure::invalid("the producer has no claim; call pelton_claim first");
+        let claim = self.claim.as_mut().ok_or_else(missing)?;
+        let claimed = claim.payload_mut().len();
+        if size > claimed {
+            return Err(Failure::invalid(format!(
+                "`size` is {size}, but {claimed} bytes were claimed"
+            )));
+        }
+        claim.truncate(size);
+        self.claim.take().ok_or_else(missing)
+    }
+}
+
+impl Drop for pelton_producer {
+    fn drop(&mut self) {
+        self.claim = None;
+        // SAFETY: the pointer comes from a `Box`, and its only borrower is gone.
+        drop(unsafe { Box::from_raw(self.sender.as_ptr()) });
+    }
+}
+
+/// Opens a producer.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_producer_open(
+    topic: Option<&pelton_topic>,
+    options: Pairs,
+    producer: Option<&mut MaybeUninit<Box<pelton_producer>>>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let builder = required(topic, "topic")?.0.producer();
+        let out = required(producer, "producer")?;
+        let sender = Box::new(Sender {
+            producer: options::apply(options::PRODUCER, builder, options)?.open()?,
+            staging: Staging::default(),
+            claimed_key: Vec::new(),
+        });
+        out.write(Box::new(pelton_producer {
+            claim: None,
+            sender: Box::leak(sender).into(),
+        }));
+        Ok(())
+    })
+}
+
+/// Frees the handle without waiting. Queued messages are still published, and a claim is cancelled.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_producer_close(producer: Option<Box<pelton_producer>>) {
+    release(producer);
+}
+
+/// Returns the highest sequence id that was stored under the producer's name when it was opened, or
+/// `PELTON_NOT_FOUND`.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_producer_last_sequence(
+    producer: Option<&mut pelton_producer>,
+    sequence: Option<&mut MaybeUninit<u64>>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let last = Sender::of(producer)?.producer.last_sequence();
+        let text = "the topic has no sequence id of this producer, or no deduplication";
+        let out = required(sequence, "sequence")?;
+        out.write(last.ok_or_else(|| Failure::new(PELTON_NOT_FOUND, text))?);
+        Ok(())
+    })
+}
+
+/// Waits for the outcomes of all sends, and returns the first failure since the previous flush. The
+/// other messages may have been stored.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_flush(
+    producer: Option<&mut pelton_producer>,
+    timeout_ns: u64,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let producer = &mut Sender::of(producer)?.producer;
+        let is_flushed = producer.flush_timeout(Duration::from_nanos(timeout_ns))?;
+        is_flushed.then_some(()).ok_or(Failure::again())
+    })
+}
+
+/// Like `pelton_flush`, for an event loop.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_poll_flush(
+    producer: Option<&mut pelton_producer>,
+    notifier: Option<&pelton_notifier>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let producer = &mut Sender::of(producer)?.producer;
+        Ok(required(notifier, "notifier")?.poll(|it| producer.poll_flush(it))??)
+    })
+}
+
+/// Returns `PELTON_OK` if the next send, claim or request will find room in the queue.
+#[unsafe(no_mangle)]
+pub extern "C" fn pelton_poll_ready(
+    producer: Option<&mut pelton_producer>,
+    notifier: Option<&pelton_notifier>,
+    error: ErrorOut,
+) -> pelton_status {
+    call(error, || {
+        let producer = &mut Sender::of(producer)?.producer;
+        Ok(required(notifier, "notifier")?.poll(|it| producer.poll_ready(it))??)
+    })
+}

@@ -14,6 +14,11 @@ use pelton::{Consumer, Engine, Producer};
 static PAYLOAD: [u8; 64] = [7; 64];
 const BURST: usize = 100;
 
+/// The library learns a size only at run time. A constant would let the compiler specialize the send.
+fn payload() -> &'static [u8] {
+    std::hint::black_box(PAYLOAD.as_slice())
+}
+
 fn open(engine: &Engine, name: &str) -> (Producer, Consumer) {
     let topic = engine.topic(name).open().unwrap();
     let consumer = topic.subscribe("bench").open().unwrap();
@@ -21,8 +26,8 @@ fn open(engine: &Engine, name: &str) -> (Producer, Consumer) {
 }
 
 #[inline(always)]
-fn send(producer: &mut Producer) {
-    producer.send(PAYLOAD.as_slice()).unwrap();
+fn send(producer: &mut Producer, payload: &[u8]) {
+    producer.send(payload).unwrap();
 }
 
 #[inline(always)]
@@ -36,8 +41,9 @@ fn receive(consumer: &mut Consumer) {
 /// Callgrind counts the instructions of this function.
 #[inline(never)]
 fn counted_burst(producer: &mut Producer, consumer: &mut Consumer) {
+    let payload = payload();
     for _ in 0..BURST {
-        send(producer);
+        send(producer, payload);
     }
     for _ in 0..BURST {
         receive(consumer);
@@ -56,9 +62,10 @@ fn cycle(engine: &Engine, messages: usize) {
 /// Prints messages per second.
 fn stream(engine: &Engine, messages: usize) {
     let (mut producer, mut consumer) = open(engine, "there");
+    let payload = payload();
     let start = Instant::now();
     thread::scope(|scope| {
-        scope.spawn(move || (0..messages).for_each(|_| send(&mut producer)));
+        scope.spawn(move || (0..messages).for_each(|_| send(&mut producer, payload)));
         (0..messages).for_each(|_| receive(&mut consumer));
     });
     println!("{}", messages as f64 / start.elapsed().as_secs_f64());
@@ -68,17 +75,18 @@ fn stream(engine: &Engine, messages: usize) {
 fn round_trip(engine: &Engine, messages: usize) {
     let (mut ping, mut pings) = open(engine, "there");
     let (mut pong, mut pongs) = open(engine, "back");
+    let payload = payload();
     let mut times = vec![0; messages];
     thread::scope(|scope| {
         scope.spawn(move || {
             for _ in 0..messages {
                 receive(&mut pings);
-                send(&mut pong);
+                send(&mut pong, payload);
             }
         });
         for time in &mut times {
             let start = Instant::now();
-            send(&mut ping);
+            send(&mut ping, payload);
             receive(&mut pongs);
             *time = start.elapsed().as_nanos() as u64;
         }

@@ -64,12 +64,15 @@ impl Failure {
 
 /// Runs the body of an exported function. Every function that can panic must use it.
 #[inline(always)]
-pub(crate) fn call(error: ErrorOut, body: impl FnOnce() -> Outcome) -> pelton_status {
-    match catch_unwind(AssertUnwindSafe(body)) {
-        Ok(Ok(())) => PELTON_OK,
-        Ok(Err(failure)) => failure.report(error),
-        Err(panic) => Failure::of_panic(panic).report(error),
-    }
+pub(crate) fn call(mut error: ErrorOut, body: impl FnOnce() -> Outcome) -> pelton_status {
+    let reported = AssertUnwindSafe(
+        #[inline(always)]
+        || match body() {
+            Ok(()) => PELTON_OK,
+            Err(failure) => failure.report(error.as_deref_mut()),
+        },
+    );
+    catch_unwind(reported).unwrap_or_else(|panic| Failure::of_panic(panic).report(error))
 }
 
 /// Drops `value` without letting a panic escape.

@@ -55,9 +55,11 @@ impl pelton_message {
     /// The payload lies in a block that `message` refers to, so it stays in place if the struct moves.
     #[inline(always)]
     pub(crate) fn fill(&mut self, message: ReceivedMessage) {
-        self.missed = message.missed();
-        let payload = self.slot_mut().put(message).payload();
+        // If a panic had to drop the message, it would first be copied to the stack.
+        let message = self.slot_mut().put(message);
+        let (missed, payload) = (message.missed(), message.payload());
         (self.data, self.size) = (payload.as_ptr().cast(), payload.len());
+        self.missed = missed;
     }
 
     #[inline(always)]

@@ -26,15 +26,19 @@ pub unsafe extern "C" fn pelton_send(
     receipt: Option<&mut pelton_receipt>,
     error: ErrorOut,
 ) -> pelton_status {
-    call(error, move || {
-        let producer = &mut Sender::of(producer)?.producer;
-        // SAFETY: the caller passes `size` bytes, which are used only during the call.
-        let payload = unsafe { bytes(data, size, "data") }?;
-        if timeout_ns != FOREVER {
-            return send_plain_within(producer, payload, timeout_ns, receipt);
-        }
-        with_receipt(receipt, || Ok(producer.send(payload)?))
-    })
+    call(
+        error,
+        #[inline(always)]
+        move || {
+            let producer = &mut Sender::of(producer)?.producer;
+            // SAFETY: the caller passes `size` bytes, which are used only during the call.
+            let payload = unsafe { bytes(data, size, "data") }?;
+            if timeout_ns != FOREVER {
+                return send_plain_within(producer, payload, timeout_ns, receipt);
+            }
+            with_receipt(receipt, || Ok(producer.send(payload)?))
+        },
+    )
 }
 
 /// Not inlined, so that the send without a timeout keeps its values in registers.

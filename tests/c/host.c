@@ -1,0 +1,93 @@
+// The host keeps its signals, can fork, and sees a panic as a status.
+#include <signal.h>
+#include <sys/signalfd.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "check.h"
+
+static void signals_stay_with_the_host(void) {
+    struct sigaction before[SIGSYS + 1], after;
+    for (int number = 1; number <= SIGSYS; number++) {
+        CHECK(sigaction(number, NULL, &before[number]) == 0);
+    }
+    queue q = open_queue("signals", NULL);
+    store(q, "x", NULL);
+    for (int number = 1; number <= SIGSYS; number++) {
+        CHECK(sigaction(number, NULL, &after) == 0 &&
+              after.sa_handler == before[number].sa_handler);
+    }
+
+    // The engine's threads run already. If one of them took the signal, the process would end.
+    sigset_t term, previous;
+    struct signalfd_siginfo info;
+    sigemptyset(&term);
+    sigaddset(&term, SIGTERM);
+    CHECK(pthread_sigmask(SIG_BLOCK, &term, &previous) == 0 && !sigismember(&previous, SIGTERM));
+    const int fd = signalfd(-1, &term, 0);
+    CHECK(kill(getpid(), SIGTERM) == 0);
+    CHECK(read(fd, &info, sizeof info) == sizeof info && info.ssi_signo == SIGTERM);
+    close(fd);
+    close_queue(q);
+}
+
+static bool succeeds(pid_t child) {
+    int status;
+    return child > 0 && waitpid(child, &status, 0) == child && status == 0;
+}
+
+static void a_child_finds_its_handles_closed(void) {
+    queue q = open_queue("fork", NULL);
+    store(q, "before", NULL);
+    const pid_t child = fork();
+    if (child == 0) {
+        pelton_message message = {0};
+        FAILS(PELTON_CLOSED, "forked", pelton_send(q.producer, "x", 1, HOUR, NULL, &error));
+        FAILS(PELTON_CLOSED, "forked", pelton_recv(q.consumer, HOUR, &message, &error));
+        FAILS(PELTON_CLOSED, "forked", pelton_topic_terminate(q.topic, &error));
+        FAILS(PELTON_CLOSED, "forked", pelton_engine_shutdown(q.engine, HOUR, &error));
+        close_queue(q);
+        _exit(0);
+    }
+    CHECK(succeeds(child));
+    store(q, "after", NULL);
+    consume(q, "before");
+    consume(q, "after");
+    close_queue(q);
+}
+
+// Reading a message of a mapped tail in a child is the one panic that a program can cause.
+static bool panics_in_a_child(const pelton_message *message) {
+    const pid_t child = fork();
+    if (child == 0) {
+        pelton_info info = {.size = sizeof info};
+        close(STDERR_FILENO);
+        _exit(pelton_message_info(message, &info, &error) != PELTON_INTERNAL ||
+              !take_error("panicked"));
+    }
+    return succeeds(child);
+}
+
+static void a_panic_becomes_a_status(void) {
+    queue q;
+    OK(pelton_engine_open("mapped", PAIRS("mapped_tail", "true"), &q.engine, &error));
+    OK(pelton_topic_open(q.engine, "orders", PAIRS("durability", "written"), &q.topic, &error));
+    OK(pelton_consumer_open(q.topic, "billing", NULL, &q.consumer, &error));
+    OK(pelton_producer_open(q.topic, NULL, &q.producer, &error));
+    // The first messages go through the shard, and not through the mapped file.
+    bool has_panicked = false;
+    for (int i = 0; i < 1000 && !has_panicked; i++) {
+        store(q, "x", NULL);
+        pelton_message message = receive(q, "x");
+        has_panicked = panics_in_a_child(&message);
+        OK(pelton_ack(&message));
+    }
+    CHECK(has_panicked);
+    close_queue(q);
+}
+
+int main(void) {
+    signals_stay_with_the_host();
+    a_child_finds_its_handles_closed();
+    a_panic_becomes_a_status();
+}

@@ -1,0 +1,180 @@
+#!/usr/bin/env bash
+# Usage: tests/c/run.sh [PART...]
+# Installs libpelton below the target directory, and tests it from there. A part is a function below.
+#
+# BUILD_TYPE is Debug (default) or Release. SERVER=ON includes the server, which `serving` needs.
+# KILLS is how often the example is killed, TESTS selects among `c_tests`, and TIME_LIMIT bounds each program.
+set -euo pipefail
+root=$(realpath "$(dirname "$0")/../..")
+cd "$root"
+here=$root/tests/c
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+build_type=${BUILD_TYPE:-Debug}
+out=$target/c/${build_type,,}
+prefix=$out/prefix
+work=$(mktemp -d)
+# A mapped tail needs tmpfs, ext4 or XFS.
+shared_memory=$(mktemp -d -p /dev/shm)
+trap 'rm -rf "$work" "$shared_memory"' EXIT
+export PKG_CONFIG_PATH=$prefix/lib/pkgconfig CMAKE_PREFIX_PATH=$prefix LD_LIBRARY_PATH=$prefix/lib
+export PYTHONDONTWRITEBYTECODE=1
+
+warnings=(-Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror)
+sanitize=(-g -fsanitize=address -fsanitize=undefined -fno-sanitize-recover=all)
+c_flags=(-std=c99 -D_GNU_SOURCE "${warnings[@]}")
+link=(-I"$prefix/include" -L"$prefix/lib" -lpelton -pthread)
+
+header() {
+  crates/c/header.sh | diff -u crates/c/include/pelton.h - ||
+    fail "pelton.h is out of date; run crates/c/header.sh >crates/c/include/pelton.h"
+  local option
+  sed -nE 's/^    \("([a-z_]+)", [|a-z].*/\1/p' crates/c/src/{options,server/enabled}.rs | while read -r option; do
+    grep -qF "\`$option\`" docs/C.md || fail "docs/C.md lacks the option $option"
+  done
+}
+
+lint() {
+  local tidy=(clang-tidy --quiet --config-file=crates/c/.clang-tidy)
+  clang-format --style=file:crates/c/.clang-format --dry-run --Werror \
+    crates/c/include/*.hpp examples/cpp/*.?pp tests/c/*.{c,h,cpp}
+  "${tidy[@]}" tests/c/*.c tests/c/released/*/*.c -- "${c_flags[@]}" -Icrates/c/include
+  "${tidy[@]}" examples/cpp/*.cpp tests/c/*.cpp -- -std=c++17 -Icrates/c/include
+}
+
+build() {
+  cmake -S crates/c -B "$out/build" -DCMAKE_BUILD_TYPE="$build_type" -DCMAKE_INSTALL_LIBDIR=lib \
+    -DPELTON_CARGO_TARGET_DIR="$target" -DPELTON_SERVER="${SERVER:-OFF}"
+  cmake --build "$out/build"
+  rm -rf "$prefix"
+  cmake --install "$out/build" --prefix "$prefix"
+  cargo build --locked -p pelton-c --example rust_reader
+}
+
+# The library exports what the header declares, and the programs of earlier releases still run.
+abi() {
+  local library=$prefix/lib/libpelton.so release
+  readelf -d "$library" | grep -F 'soname: [libpelton.so.1]' >/dev/null
+  diff <(nm -D --defined-only "$library" | cut -d' ' -f3 | sort) \
+    <(declarations "$prefix/include/pelton.h" | grep -oP 'pelton_\w+(?=\()' | sort)
+  for release in "$here"/released/*/; do
+    if declarations "$release/pelton.h" | grep -vxFf <(declarations "$prefix/include/pelton.h"); then
+      fail "these declarations of $release have changed"
+    fi
+    cc "${c_flags[@]}" "${sanitize[@]}" "$release/program.c" "${link[@]}" -o "$work/released"
+    prints '' "$work/released"
+  done
+}
+
+c_tests() {
+  local name
+  for name in ${TESTS:-bad_arguments sending receiving operating lifetimes allocations event_loop}; do
+    cc "${c_flags[@]}" "${sanitize[@]}" "$here/$name.c" "${link[@]}" -o "$work/$name"
+    prints '' "$work/$name"
+  done
+  prints '' python3 "$here/nulls.py" "$prefix/include/pelton.h"
+}
+
+# AddressSanitizer installs signal handlers, and its allocator can deadlock after a fork.
+hosts() {
+  cc "${c_flags[@]}" "$here/host.c" "${link[@]}" -o "$work/host"
+  prints '' env -C "$shared_memory" "$work/host"
+  cc "${c_flags[@]}" "$here/unload.c" -I"$prefix/include" -ldl -pthread -o "$work/unload"
+  prints '' "$work/unload"
+}
+
+cpp_tests() {
+  c++ -std=c++20 "${warnings[@]}" "${sanitize[@]}" "$here/wrapper.cpp" "${link[@]}" -o "$work/wrapper"
+  prints '' "$work/wrapper"
+  c++ -std=c++17 -fno-exceptions -fno-rtti "${warnings[@]}" "$here/no_exceptions.cpp" "${link[@]}" -o "$work/plain"
+  prints '' "$work/plain"
+}
+
+# The programs of the guide and the README, in a project outside the checkout.
+outside() (
+  cp -r "$here/outside" "$work"
+  cd "$work/outside"
+  first_block c "$root/docs/C.md" >guide.c
+  CFLAGS=${c_flags[*]} cmake -S . -B . >/dev/null
+  cmake --build . >/dev/null
+  pkg-config --cflags --libs pelton | xargs cc "${c_flags[@]}" guide.c -o pc_shared
+  pkg-config --cflags --libs --static pelton | sed 's/-lpelton/-l:libpelton.a/' |
+    xargs cc "${c_flags[@]}" guide.c -o pc_static
+  prints 'got espresso' "$PWD/pc_shared"
+  for program in cmake_shared cmake_static pc_static; do
+    LD_LIBRARY_PATH='' prints 'got espresso' "$PWD/$program"
+  done
+  for page in README.md docs/C.md; do
+    printf '#include <iostream>\n#include <pelton.hpp>\nint main() {\n%s\n}\n' "$(first_block cpp "$root/$page")" >page.cpp
+    c++ -std=c++17 -Wall -Wextra -Werror page.cpp "${link[@]}" -o page
+    prints 'got one espresso' "$PWD/page"
+  done
+)
+
+languages() {
+  prints 'got espresso' python3 "$here/with_ctypes.py"
+  prints "$(pkg-config --modversion pelton)" python3 -c 'from ctypes import *
+version = CDLL("libpelton.so.1").pelton_version
+version.restype = c_char_p
+print(version().decode())'
+  prints '' gofmt -d "$here/cgo"
+  # Go's cache does not notice another header or prefix, but it does notice another directory.
+  cp "$here/cgo/main.go" "$work"
+  go vet "$work/main.go"
+  go build -o "$work/cgo" "$work/main.go"
+  prints 'got espresso' "$work/cgo"
+}
+
+service() {
+  build_service
+  isolated python3 "$here/service.py" "$work/service/job-service" "$target/debug/examples/rust_reader" "${KILLS:-100}"
+}
+
+serving() {
+  build_service
+  [[ -x $target/c/python/bin/pip ]] || python3 -m venv "$target/c/python"
+  "$target/c/python/bin/pip" install -q --disable-pip-version-check pulsar-client==3.13.0
+  prints '' "$target/c/python/bin/python" "$here/serving.py" "$work/service/job-service"
+}
+
+bench_programs() {
+  [[ $build_type == Release ]] || fail "the benchmark needs BUILD_TYPE=Release"
+  cargo build --locked -p pelton-c --release --example rust_bench
+  cp "$target/release/examples/rust_bench" "$out"
+  cc -O2 "${c_flags[@]}" "$here/bench.c" "${link[@]}" -Wl,-rpath,"$prefix/lib" -o "$out/bench"
+}
+
+bench() { bench_programs; python3 "$here/bench.py" "$out"; }
+
+build_service() {
+  cp -ru examples/cpp "$work"
+  CXXFLAGS="${warnings[*]} ${sanitize[*]}" cmake -S "$work/cpp" -B "$work/service" >/dev/null
+  cmake --build "$work/service" >/dev/null
+}
+
+# Prints each function, field and constant on one line.
+declarations() { # HEADER
+  grep -E '^#define|^ +PELTON_' "$1"
+  grep -vE '^ *(//|#|PELTON_|extern)' "$1" | tr -s ' \n' ' ' | tr ';' '\n'
+}
+
+first_block() { sed -n "/^\`\`\`$1\$/,\${/^\`\`\`\$/q;/^\`\`\`/!p}" "$2"; } # LANGUAGE PAGE
+
+# Runs a command in an empty directory, and turns a hang into a failure.
+isolated() { env -C "$(mktemp -d -p "$work")" timeout --kill-after=10 "${TIME_LIMIT:-10m}" "$@"; }
+
+# The output includes standard error, so this also checks that the library prints nothing.
+prints() { # OUTPUT COMMAND...
+  local output
+  output=$(isolated "${@:2}" 2>&1) || fail "${*:2} ended with status $?: $output"
+  [[ $output == "$1" ]] || fail "${*:2} printed: $output"
+}
+
+fail() { echo "tests/c: $1" >&2; exit 1; }
+
+(($#)) || set -- header lint build abi c_tests hosts cpp_tests outside languages service
+for part; do
+  declare -F "$part" >/dev/null || fail "unknown part '$part'"
+  since=$SECONDS
+  "$part"
+  echo "tests/c: $part: ok in $((SECONDS - since)) s"
+done

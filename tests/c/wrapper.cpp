@@ -1,0 +1,128 @@
+// The C++ classes, with exceptions.
+#include <cassert>
+#include <cstring>
+#include <type_traits>
+
+#include <pelton.hpp>
+
+using namespace std::literals;
+
+static_assert(!std::is_copy_constructible_v<pelton::Message> &&
+              !std::is_copy_constructible_v<pelton::Engine>);
+static_assert(std::is_nothrow_move_assignable_v<pelton::Message>);
+static_assert(pelton::forever.ns() == PELTON_FOREVER && pelton::Duration(-1s).ns() == 0);
+static_assert(pelton::Duration(std::chrono::hours::max()).ns() == PELTON_FOREVER);
+static_assert(pelton::Duration(1.5ms).ns() == 1500000);
+
+namespace {
+
+bool has(const std::string &text, const char *part) { return text.find(part) != std::string::npos; }
+
+template <class Call> bool throws(pelton::Status status, const char *cause, Call call) {
+    try {
+        (void)call();
+    } catch (const pelton::Error &error) {
+        return error.status() == status && has(error.what(), cause);
+    }
+    return false;
+}
+
+std::string consume(pelton::Consumer &consumer) {
+    auto message = consumer.recv();
+    std::string payload(message.payload());
+    message.ack();
+    return payload;
+}
+
+void a_message_is_settled_once(const pelton::Topic &topic) {
+    auto consumer = topic.subscribe("s", {.kind = pelton::Kind::Shared,
+                                          .initial = "earliest",
+                                          .window = 10,
+                                          .ack_timeout = 1h,
+                                          .redelivery_backoff = {{1ms, 2ms}},
+                                          .keep_newest = 100});
+    assert(!consumer.recv(pelton::no_wait));
+    const char *properties[] = {"size", "large", nullptr};
+    auto producer = topic.producer({.name = "till", .queue = 8});
+    producer.send("a\0b"sv, {.key = "k", .id = "1", .properties = properties, .event_time_ms = 7});
+    auto again = producer.send("x", {.id = "1"});
+    assert(again.wait(1h) && again.is_duplicate());
+
+    // The destructor and an assignment nack too.
+    assert(consumer.recv().payload() == "a\0b"sv);
+    auto first = consumer.recv();
+    first = pelton::Message();
+    consumer.recv().nack();
+    consumer.recv().nack_after(1ms);
+    first = consumer.recv();
+    auto message = std::move(first);
+    assert(message.info().redelivery_count == 4 && message.info().event_time_ms == 7);
+    assert(message.key() == "k" && message.property("size") == "large" && !message.property("x"));
+    assert(!message.reply("x") && message.missed() == 0);
+    message.reject();
+    assert(!message && throws(PELTON_INVALID, "already settled", [&] { message.ack(); }));
+    topic.terminate();
+    assert(throws(PELTON_END, "terminated", [&] { return consumer.recv(); }));
+}
+
+void each_kind_of_send_arrives(const pelton::Topic &topic) {
+    auto consumer = topic.subscribe("s");
+    auto producer = topic.producer();
+    auto notifier = pelton::Notifier::open();
+    const auto fail = [](void *) -> std::size_t { throw pelton::Error(PELTON_IO, "mine"); };
+    assert(throws(PELTON_IO, "mine", [&] { producer.send_in_place(8, fail); }));
+    auto receipt = producer.send_in_place(8, [](void *data) {
+        std::memset(data, 'c', 2);
+        return 2U;
+    });
+    const pelton::BatchItem item{"batch", 5, nullptr};
+    producer.send_batch(&item, 1);
+    assert(producer.flush() && producer.poll_flush(notifier) && producer.poll_ready(notifier));
+    assert(receipt.poll(notifier) && !producer.last_sequence());
+    assert(consume(consumer) == "cc");
+    assert(consume(consumer) == "batch");
+
+    auto reply = producer.send_request("price", 1h);
+    assert(!reply.wait(1ms) && !reply.poll(notifier));
+    assert(consumer.recv().reply("3") && reply.wait() && reply.payload() == "3");
+}
+
+void topics_are_managed(const pelton::Engine &engine) {
+    auto topic = engine.topic("managed");
+    topic.update_policy(R"({"messageTTL": 900})");
+    topic.create_subscription("audit", "latest");
+    assert(has(topic.policy(), ":900") && has(topic.subscriptions(), "audit"));
+    assert(has(engine.explain(), "audit") && has(engine.metrics(), "audit"));
+    assert(topic.cancel("audit", topic.producer().send("a").wait()));
+    topic.producer().send("b").wait();
+    const auto position = topic.producer().send("c").wait();
+    auto consumer = topic.subscribe("audit", {.more = {{"manual_permits", "true"}}});
+    consumer.seek(pelton::to_string(position));
+    consumer.grant(1);
+    assert(consume(consumer) == "c");
+    consumer.reset();
+    assert(throws(PELTON_INVALID, "`consumer` is null", [&] { consumer.flush_acks(); }));
+    topic.unsubscribe("audit");
+
+    assert(throws(PELTON_INVALID, "null character", [&] { engine.topic("a\0b"s); }));
+    assert(throws(PELTON_INVALID, "null character", [&] { engine.delete_topic("managed\0b"s); }));
+    engine.delete_topic("managed");
+    assert(!has(engine.topics(), "managed"));
+}
+
+} // namespace
+
+int main() try {
+    auto engine = pelton::Engine::open(
+        "data", {.shards = 2, .pin = false, .memory_limit = 256 << 20, .mapped_tail = false});
+    a_message_is_settled_once(engine.topic("settled"));
+    each_kind_of_send_arrives(engine.topic("sends", {.durability = pelton::Durability::Memory}));
+    topics_are_managed(engine);
+    // A library with the server refuses one without ports, and the others refuse any.
+    const auto start = [&] { return pelton::Server::start(engine, {}); };
+    assert(throws(PELTON_UNSUPPORTED, "PELTON_SERVER", start) || throws(PELTON_INVALID, "", start));
+    engine.shutdown(1h);
+} catch (const std::exception &error) {
+    std::puts(error.what());
+    return 1;
+}

@@ -121,6 +121,10 @@ impl DeadLetters {
         self.retries.next_due()
     }
 
+    pub(crate) fn is_copying(&self) -> bool {
+        !(self.is_empty() || (self.unsent.is_empty() && self.sent.is_empty()))
+    }
+
     pub(crate) fn push(&mut self, entry: DeadEntry) {
         self.unsent.push_back(self.next_token);
         self.jobs.insert(

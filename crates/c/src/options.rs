@@ -63,6 +63,7 @@ pub(crate) const CONSUMER: &Table<SubscribeBuilder> = &[
     ("non_durable", |b, v| flag(b, v, SubscribeBuilder::non_durable)),
     ("on_drop", |b, v| Ok(b.on_drop(one_of(v, DROPS)?))),
     ("priority_level", |b, v| Ok(b.priority_level(number(v)?))),
+    ("read_compacted", |b, v| flag(b, v, SubscribeBuilder::read_compacted)),
     ("redelivery_backoff", backoff),
     ("require_start", |b, v| flag(b, v, SubscribeBuilder::require_start)),
     ("window", |b, v| Ok(b.window(number(v)?))),

@@ -233,7 +233,7 @@ impl<'a> Message<'a> {
         Some(IdHash([hash.h1, hash.h2]))
     }
 
-    /// Returns `true` if the message has a delivery time, deadline or sequence id.
+    /// Returns `true` if the message has a delivery time, a deadline, a sequence or an id.
     #[inline]
     pub(crate) fn has_extras(&self) -> bool {
         !matches!(

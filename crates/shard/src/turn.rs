@@ -329,14 +329,25 @@ impl Shard {
             self.backend
                 .end_backup(now.mono_ns, self.observer.metrics());
         }
-        let has_forwarded_all = self.drain_handlers();
-        let producers = self.inbox.producers();
-        let drained =
-            || has_forwarded_all && producers.is_drained() && self.migrations.is_settled();
         let shutdown = self.shutdown.get_or_insert_with(|| {
             Shutdown::new(request, now.mono_ns, self.observer.entries_total())
         });
-        shutdown.await_handlers(producers.stopped() != Stopped::All, now.mono_ns);
+        let (control, data) = self.inbox.depths();
+        let awaits_letters = shutdown.may_await_letters(now.mono_ns);
+        let has_forwarded_all = shutdown.has_drained_lanes(control + data)
+            && !(awaits_letters && self.broker.is_copying_dead_letters())
+            && self.drain_handlers();
+        let producers = self.inbox.producers();
+        // Until all shards are that far, another one may send a dead letter here.
+        let awaits_peers = producers.stopped() != Stopped::All;
+        let drained = || {
+            has_forwarded_all
+                && !(awaits_letters && awaits_peers)
+                && producers.is_drained()
+                && self.migrations.is_settled()
+        };
+        let shutdown = self.shutdown.as_mut().expect("it was set above");
+        shutdown.await_handlers(awaits_peers, now.mono_ns);
         shutdown.advance(
             request,
             drained,

@@ -177,7 +177,8 @@ pub struct DeadLetter {
     /// Dead-letters an entry that is nacked with this redelivery count; 0 means never.
     pub max_redeliver_count: u32,
     /// Dead-letters an entry that returns for any reason after this many deliveries, which also
-    /// catches messages that crash their consumers. With 0, deliveries are not counted.
+    /// catches messages that crash their consumers. An entry that a library consumer has only
+    /// prefetched was not delivered. With 0, deliveries are not counted.
     pub max_deliveries: u32,
     /// The dead-letter topic, by default `<topic without -partition-N>-<subscription>-DLQ`. It is
     /// created with the source topic's durability.

@@ -254,6 +254,12 @@ impl Broker {
         }
     }
 
+    /// Returns whether a dead letter is on its way to its topic. Those that wait for a retry do not count.
+    #[must_use]
+    pub fn is_copying_dead_letters(&self) -> bool {
+        self.cx.dead_letters.is_copying()
+    }
+
     /// Returns whether no receipt, metadata write, commit or read is pending.
     #[must_use]
     pub fn is_quiescent(&self) -> bool {

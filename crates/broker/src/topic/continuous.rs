@@ -63,7 +63,7 @@ impl Topic {
         // A stalled reader would keep every later tombstone, until producers have to wait. Readers
         // retain nothing, so it loses them instead, and from now on counts what it misses.
         let is_short = !self.is_stored() && !cx.log.has_room_for(ROOM_BYTES_MIN);
-        if is_short && !subs[view].tombstones().is_empty() {
+        if is_short && subs[view].has_tombstones() {
             for &id in &self.subs {
                 if !subs[id].info().durable {
                     subs[id].forget_view();

@@ -198,3 +198,45 @@ fn a_stale_delivery_does_not_touch_the_next_attempt() {
         }
     }
 }
+
+#[test]
+fn a_shutdown_stores_the_last_nack_and_its_dead_letter() {
+    // The dead-letter topic is on the source's shard in one of these, and on the other one in the other.
+    for shard in [0, 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || small(dir.path()).shards(2).open().unwrap();
+        for count in 0..4 {
+            let engine = open();
+            let topic = engine.topic("t").open().unwrap();
+            let mut consumer = topic.subscribe("s").kind(Shared).open().unwrap();
+            if count == 0 {
+                if topic.shard() as u32 != shard {
+                    engine.move_topic("t", shard, "test").unwrap();
+                }
+                let limit = pelton::DeadLetter {
+                    max_redeliver_count: 3,
+                    ..Default::default()
+                };
+                topic
+                    .update_policy(|it| it.dead_letter = Some(limit.clone()))
+                    .unwrap();
+                topic
+                    .producer()
+                    .open()
+                    .unwrap()
+                    .send("job")
+                    .unwrap()
+                    .wait()
+                    .unwrap();
+            }
+            let job = consumer.recv().unwrap();
+            assert_eq!(job.redelivery_count(), count);
+            job.nack();
+            drop(consumer);
+            assert!(engine.shutdown(HOUR).clean);
+        }
+        let engine = open();
+        eventually(&engine, ("t", "s"), |it| it.backlog_messages == 0);
+        eventually(&engine, ("t-s-DLQ", "dlq"), |it| it.backlog_messages == 1);
+    }
+}

@@ -3,7 +3,8 @@
 //! ```text
 //! Draining: publishes already in the rings are accepted and later ones refused;
 //!           topics in transit reach their new shard; handlers stop forwarding, and once the
-//!           outputs of all shards are stored, forwarders stop too
+//!           outputs of all shards are stored, forwarders stop too; queued acks and nacks are
+//!           applied, and the dead letters that they cause are stored
 //! Closing:  the broker commits everything, marks the log clean and issues receipts
 //! Stopped:  the rest is refused, the backend shuts down, handles are closed
 //! ```
@@ -19,6 +20,10 @@ use crate::port::StopRequest;
 
 /// How often a shard checks whether the handlers of the others have finished forwarding.
 const PEERS_RETRY_NS: u64 = 100_000;
+
+/// The longest that the drain waits for dead letters. Their topics may be on a shard that is stuck, which
+/// must not keep this one from closing its log. A letter that is not stored stays in its source.
+const LETTERS_WAIT_NS: u64 = 10_000_000_000;
 
 /// The result of shutting down one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +62,8 @@ pub(crate) struct Shutdown {
     entries_at_start: u64,
     /// The entries accepted up to the previous turn, if all of them had their receipts then.
     settled_entries: Option<u64>,
+    /// An upper bound of the requests and settlements that were queued at the start and still are.
+    earlier_items: usize,
     clean: bool,
 }
 
@@ -77,6 +84,7 @@ impl Shutdown {
             retry_ns: None,
             entries_at_start,
             settled_entries: None,
+            earlier_items: usize::MAX,
             clean: false,
         }
     }
@@ -112,6 +120,19 @@ impl Shutdown {
         if now_ns >= request.deadline_ns {
             self.phase = Phase::Stopped;
         }
+    }
+
+    /// Returns true once the items that were in the lanes at the start have been handled. Called once
+    /// per turn. A turn takes at least one, so consumers that keep sending cannot prolong the drain.
+    pub(crate) fn has_drained_lanes(&mut self, queued: usize) -> bool {
+        self.earlier_items = self.earlier_items.saturating_sub(1).min(queued);
+        self.earlier_items == 0
+    }
+
+    /// Returns whether there is still time for dead letters. Half of the wait is left for closing.
+    pub(crate) fn may_await_letters(&self, now_ns: u64) -> bool {
+        let half_ns = self.request.deadline_ns.saturating_sub(self.started_ns) / 2;
+        now_ns.saturating_sub(self.started_ns) < half_ns.min(LETTERS_WAIT_NS)
     }
 
     /// Returns true if a whole turn has accepted no entry, although none awaited its receipt.

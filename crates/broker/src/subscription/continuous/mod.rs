@@ -85,6 +85,14 @@ impl Subscription {
         self.compactor.as_ref().map_or(0, |it| it.applied_end)
     }
 
+    pub(crate) fn has_tombstones(&self) -> bool {
+        let first = self
+            .compactor
+            .as_ref()
+            .and_then(|it| it.keys.tombstones().first());
+        first.is_some_and(|it| it.ordinal < self.compacted_end())
+    }
+
     pub(crate) fn tombstones(&self) -> Vec<MessageAt> {
         let all = self.compactor.iter().flat_map(|it| it.keys.tombstones());
         all.copied()

@@ -3,6 +3,10 @@
 //!
 //! `cargo run -p pelton-example-feed`
 #![forbid(unsafe_code)]
+#![allow(
+    clippy::disallowed_methods,
+    reason = "an application has its own threads"
+)]
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -353,6 +353,11 @@ mod tests {
         let parts = [json!(settings.policy), json!(settings)];
         for (name, value) in parts.iter().flat_map(|it| it.as_object().unwrap()) {
             let setters = POLICY_FIELDS.iter().filter(|field| field.sets(name));
+            // Only the library sends ids. A topic ignores the server's window, so no route may offer one.
+            if name == "idWindow" {
+                assert_eq!(setters.count(), 0);
+                continue;
+            }
             assert_eq!(setters.count(), 1, "{name}");
             match PolicyField::find(name) {
                 Some(field) => assert_eq!(field.get(&settings), *value, "{name}"),

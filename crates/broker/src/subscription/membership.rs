@@ -96,6 +96,7 @@ impl Subscription {
             // The application has no handle yet, so there is nobody to wake.
             consumer.await_demand();
         }
+        self.has_ack_timeouts |= consumer.has_ack_timeout();
         cx.consumers.insert(port, consumer);
         self.members.add(port);
         if self.ports().len() == 2 {

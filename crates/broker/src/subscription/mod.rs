@@ -90,6 +90,8 @@ pub(crate) struct Subscription {
     /// Whether entries may have a delivery time, deadline or TTL. If not, dispatch skips those
     /// checks.
     is_timed: bool,
+    /// Whether a consumer with an ack timeout has ever joined.
+    has_ack_timeouts: bool,
     leasing: Leasing,
     backpressure: Backpressure,
     replay: Replay,
@@ -129,6 +131,7 @@ impl Subscription {
             selector: Selector::default(),
             chunks: Chunks::default(),
             is_timed: false,
+            has_ack_timeouts: false,
             leasing: Leasing::default(),
             backpressure: Backpressure::default(),
             replay: Replay::default(),

@@ -369,16 +369,9 @@ impl Subscription {
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
-        // A replay can follow later entries, so only its number tells at a close whether it was received.
-        let needs_numbers = candidate.state == State::Replay
-            && self
-                .policy
-                .dead_letter
-                .as_ref()
-                .is_some_and(|it| it.max_deliveries > 0);
         let is_special = !self.redeliveries.is_empty()
-            || needs_numbers
-            || cx.consumers[port].has_ack_timeout()
+            || self.has_ack_timeouts
+            || self.policy.dead_letter.is_some()
             || !self.missed.is_empty()
             || self.is_lossy()
             || self.probation.is_some();
@@ -436,7 +429,7 @@ impl Subscription {
                 ordinal..ordinal + entries,
                 (taken.messages, taken.bytes),
                 port,
-                (is_on_probation, needs_numbers),
+                (is_on_probation, candidate.state),
                 cx,
             );
         }
@@ -496,9 +489,13 @@ impl Subscription {
         run: Range<u64>,
         (messages, bytes): (u32, u64),
         port: Port,
-        (is_on_probation, needs_numbers): (bool, bool),
+        (is_on_probation, state): (bool, State),
         cx: &mut Ctx,
     ) -> u64 {
+        // A replay can follow later entries, so only its number tells at a close whether it was received.
+        let limits = self.policy.dead_letter.as_ref();
+        let needs_numbers =
+            state == State::Replay && limits.is_some_and(|it| it.max_deliveries > 0);
         let prefetch_max = self.prefetch_bytes_max(&cx.log);
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));
         let before = consumer.account().delivered() - u64::from(messages);

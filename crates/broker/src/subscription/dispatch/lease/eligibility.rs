@@ -74,6 +74,8 @@ impl Subscription {
             compactor: _,
             // The tail's credit and the policy say which times the entries in the tail can have.
             is_timed: _,
+            // Each consumer has its own timeout.
+            has_ack_timeouts: _,
             // An entry that is due again is in `replay`. Key_Shared counts those that still wait.
             redeliveries: _,
             // These concern entries that are not in the tail, or the passes that deliver them.

@@ -1,4 +1,4 @@
-//! What a received message has besides its payload.
+//! The metadata of a received message.
 
 use std::ffi::{c_char, c_void};
 use std::mem::MaybeUninit;

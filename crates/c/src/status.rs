@@ -1,4 +1,4 @@
-//! What a call returns.
+//! Status codes.
 
 use std::ffi::{CStr, c_char};
 

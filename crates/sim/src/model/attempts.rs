@@ -1,4 +1,4 @@
-//! What a restart may keep of the attempts at an entry.
+//! The model of an entry's stored attempts, which checks them after a restart.
 
 use pelton_broker::Now;
 use pelton_broker::storage::{Attempts, CursorState, Position};

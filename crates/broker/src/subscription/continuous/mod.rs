@@ -41,7 +41,7 @@ pub(super) struct Compactor {
     sweeps: Sweeps,
     /// The table covers the entries before this ordinal.
     read_end: u64,
-    /// What the entries before this ordinal supersede has left the view.
+    /// Messages superseded by an entry before this ordinal have been removed from the view.
     applied_end: u64,
     /// The `applied_end` that no crash undoes, and the next one with its commit.
     durable_end: u64,

@@ -30,6 +30,7 @@ lay_out() {
   sed -i '/^\[dev-dependencies.reqwest\]/a default-features = false' unpacked/Cargo.toml
   printf '[workspace]\nmembers = ["clients", "%s"]\nresolver = "3"\n[patch.crates-io]\npulsar.path = "%s"\n' "$crate" "$crate" >Cargo.toml
   extend_timeouts unpacked
+  rank_failover_consumers unpacked
   mv unpacked "$crate"
 }
 
@@ -42,6 +43,16 @@ extend_timeouts() {
   sed -Ei 's/(receive_messages\(&mut consumer, [0-9]+), [0-9]+\)\.await,$/\1, 60_000).await,/' "$1/src/lib.rs"
   # This call asks for more messages than were sent, so it always waits for its timeout.
   sed -i '638s/60_000/5_000/' "$1/src/lib.rs"
+}
+
+# The crate's Failover test expects one of two consumers to get every message. Both have random names, and the names
+# decide which is active, so in half of the runs the second one takes over. The test then fails if the first has been
+# sent only part of the messages by that time. A higher priority level makes the second consumer a standby in every run.
+rank_failover_consumers() {
+  local second='let mut consumer_2: Consumer<String, _> = builder'
+  local options='ConsumerOptions::default().with_initial_position(InitialPosition::Earliest).with_priority_level(1)'
+  sed -i "s/$second\.build()/$second.with_options($options).build()/" "$1/src/consumer/mod.rs"
+  [[ $(grep -cF "$options" "$1/src/consumer/mod.rs") == 1 ]]
 }
 
 # Inside a condition, bash would ignore `set -e` and miss a failed installation.

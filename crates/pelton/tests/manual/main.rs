@@ -1,0 +1,74 @@
+//! Compiles the Rust blocks of the README and the manual. Nothing here runs.
+//!
+//! `tests/tidy/manual.rs` copies the blocks to `blocks.rs`, and fails if that copy is out of date.
+//! A block is a fragment of a program, so this file declares the variables and functions that the
+//! blocks take for granted. If a new block needs another, add it here.
+//!
+//! Some blocks need the features `server` and `cluster`, which `cargo test --workspace` turns on.
+#![cfg(all(feature = "server", feature = "cluster"))]
+#![allow(
+    unused,
+    reason = "the blocks are never called, and leave results to the reader"
+)]
+
+use std::error::Error;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use mio::{Events, Interest, Poll, Token, unix::SourceFd};
+use pelton::*;
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
+
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// Stands for a value that the reader's program has.
+fn given<T>() -> T {
+    unreachable!("the blocks are only compiled")
+}
+
+#[derive(FromBytes, IntoBytes, Immutable, KnownLayout)]
+#[repr(C)]
+struct Order {
+    id: u64,
+    cents: u64,
+}
+
+/// The table of quotes in the recipe for a feed.
+struct Board;
+
+impl Board {
+    fn clear(&mut self) {}
+    fn set(&mut self, key: Option<&[u8]>, value: &[u8]) {}
+}
+
+/// The state in the recipe for event sourcing.
+struct State;
+
+impl State {
+    fn apply(&mut self, event: &[u8]) {}
+}
+
+const ENGINE: Token = Token(0);
+
+async fn blocks() -> Outcome {
+    let (engine, dir, topic): (Engine, &Path, Topic) = given();
+    let (mut producer, mut consumer): (Producer, Consumer) = given();
+    let (mut driver, mut poll, mut ready): (Driver, Poll, Events) = given();
+    let [orders, checked, priced, prices]: [Topic; 4] = given();
+    let [transfers, debits, credits]: [Topic; 3] = given();
+    let [jobs, quotes, events]: [Topic; 3] = given();
+    let (order, ordered_at_ms): (Order, u64) = given();
+    let (mut board, state, last): (Board, State, Option<Position>) = given();
+    let earlier = engine.metrics()?.merged();
+
+    let encode: fn(&Order, &mut [u8]) -> usize = given();
+    let process: fn(ReceivedMessage) = given();
+    let [bill, run]: [fn(&[u8]) -> Outcome; 2] = given();
+    let [price, price_of]: [fn(&[u8]) -> Vec<u8>; 2] = given();
+    let load_snapshot = given::<Outcome<(State, Option<Position>)>>;
+    let save_snapshot: fn(&State, Position) -> Outcome = given();
+
+    include!("blocks.rs");
+    Ok(())
+}

@@ -12,7 +12,6 @@ const BLOCKS: &str = "crates/pelton/tests/manual/blocks.rs";
 const TUTORIAL: &str = "docs/TUTORIAL.md";
 
 /// Returns the Markdown files of the root and of `docs/`, sorted by path.
-
 fn pages() -> Vec<Source> {
     let mut pages: Vec<_> = [root().to_owned(), root().join("docs")]
         .into_iter()

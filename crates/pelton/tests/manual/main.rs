@@ -64,8 +64,10 @@ async fn blocks() -> Outcome {
 
     let encode: fn(&Order, &mut [u8]) -> usize = given();
     let process: fn(ReceivedMessage) = given();
-    let [bill, run]: [fn(&[u8]) -> Outcome; 2] = given();
-    let [price, price_of]: [fn(&[u8]) -> Vec<u8>; 2] = given();
+    let bill: fn(&[u8]) -> Outcome = given();
+    let run = bill;
+    let price: fn(&[u8]) -> Vec<u8> = given();
+    let price_of = price;
     let load_snapshot = given::<Outcome<(State, Option<Position>)>>;
     let save_snapshot: fn(&State, Position) -> Outcome = given();
 

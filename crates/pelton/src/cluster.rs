@@ -7,7 +7,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use pelton::SendError;
+//! use pelton::error::SendError;
 //! use pelton::cluster::Pair;
 //!
 //! let servers = ["nats://a:4222", "nats://b:4222", "nats://c:4222"];

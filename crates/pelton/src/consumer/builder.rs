@@ -175,7 +175,7 @@ impl SubscribeBuilder {
     ///
     /// An Exclusive or Failover subscription then handles a nack as a Shared one does, instead of
     /// rewinding: later entries overtake the nacked one, and redelivery counts and
-    /// [dead-letter](crate#dead-letters) limits apply. Cumulative acks fail, and either all of its
+    /// [dead-letter](crate::policy#dead-letters) limits apply. Cumulative acks fail, and either all of its
     /// consumers set a backoff or none.
     ///
     /// # Examples
@@ -213,7 +213,7 @@ impl SubscribeBuilder {
     /// that hangs goes to another. Time in the window does not count. Use
     /// [`Delivery::extend_ack_timeout`](crate::Delivery::extend_ack_timeout) for a job that takes longer.
     ///
-    /// A timeout counts towards the [dead-letter](crate#dead-letters) limits. A late ack still completes
+    /// A timeout counts towards the [dead-letter](crate::policy#dead-letters) limits. A late ack still completes
     /// the entry, but a late nack or drop is ignored. If the consumer has stopped receiving, the others
     /// also get what it has prefetched, and its keys or its active role, until it receives again.
     ///

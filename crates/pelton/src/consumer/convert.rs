@@ -112,7 +112,7 @@ impl Consumer {
         }
     }
 
-    /// Sends an entry to the [dead-letter topic](crate#dead-letters) by position, typically after
+    /// Sends an entry to the [dead-letter topic](crate::policy#dead-letters) by position, typically after
     /// [`RecvError::Undecodable`]. See [`Delivery::reject`].
     ///
     /// A position that this consumer does not hold is ignored.

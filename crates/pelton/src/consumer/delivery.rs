@@ -106,7 +106,7 @@ impl Delivery {
         self.into_parts().0.release();
     }
 
-    /// Sends the entry to the [dead-letter topic](crate#dead-letters).
+    /// Sends the entry to the [dead-letter topic](crate::policy#dead-letters).
     ///
     /// Without a dead-letter policy, the entry is dropped and counted in
     /// [`rejected_messages`](crate::SubscriptionStats::rejected_messages).

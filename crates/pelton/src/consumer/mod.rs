@@ -65,7 +65,7 @@ pub use stage_builder::StageBuilder;
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
-/// control](crate#flow-control). To process entries in parallel, open several
+/// control](crate::receiving#flow-control). To process entries in parallel, open several
 /// [`Shared`](crate::SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another
 /// thread.
 ///
@@ -201,7 +201,7 @@ impl Consumer {
 
     /// Receives the next entry asynchronously, on any executor.
     ///
-    /// A loop over a backlog [yields](crate#cooperative-yielding) to other tasks.
+    /// A loop over a backlog [yields](crate::threading#cooperative-yielding) to other tasks.
     ///
     /// # Cancel safety
     /// This method is cancel safe: an entry is removed only by the poll that returns it.
@@ -211,7 +211,7 @@ impl Consumer {
 
     /// Polls for the next entry. Only the waker of the most recent call is woken.
     ///
-    /// To [yield](crate#cooperative-yielding), this may wake the task and return `Pending` although
+    /// To [yield](crate::threading#cooperative-yielding), this may wake the task and return `Pending` although
     /// an entry is available. [`Consumer::try_recv`] never does.
     ///
     /// # Errors

@@ -72,7 +72,8 @@ impl ReaderBuilder {
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("orders").open()?;
-    /// use pelton::{InitialPosition, SubscribeError};
+    /// use pelton::InitialPosition;
+    /// use pelton::error::SubscribeError;
     ///
     /// // Without a subscription or a retention, the topic keeps nothing.
     /// let position = topic.producer().open()?.send("order 1")?.wait()?;

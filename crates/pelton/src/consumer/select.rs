@@ -108,7 +108,7 @@ impl Select {
     }
 
     /// Like [`Select::recv_message`], on any executor. It is cancel safe, and
-    /// [yields](crate#cooperative-yielding) without giving a turn to a later consumer.
+    /// [yields](crate::threading#cooperative-yielding) without giving a turn to a later consumer.
     ///
     /// # Errors
     /// Same as [`Select::recv_message`].

@@ -90,7 +90,7 @@ impl Stage {
         Ok(self.take(None).transpose()?.map(|it| self.lend(it)))
     }
 
-    /// Like [`Stage::recv`], but waits asynchronously. A loop [yields](crate#cooperative-yielding) to
+    /// Like [`Stage::recv`], but waits asynchronously. A loop [yields](crate::threading#cooperative-yielding) to
     /// other tasks.
     ///
     /// # Errors

@@ -115,7 +115,7 @@ impl Builder {
     /// ```no_run
     /// let engine = pelton::Engine::in_memory().cpus([2, 3]).auto_shards().open()?;
     /// assert_eq!(engine.cpus(), [2, 3]);
-    /// # Ok::<(), pelton::OpenError>(())
+    /// # Ok::<(), pelton::error::OpenError>(())
     /// ```
     pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Builder {
         self.options.cpus = Some(cpus.into_iter().collect());

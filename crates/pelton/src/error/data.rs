@@ -145,7 +145,7 @@ pub enum SendError {
         /// The topic.
         topic: String,
     },
-    /// This process was [forked](crate#forks) after the engine was opened.
+    /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("sending to {topic:?} failed: {FORKED}")]
     Forked {
         /// The topic.
@@ -421,7 +421,7 @@ pub enum RecvError {
         /// The reason.
         cause: Box<crate::SubscribeError>,
     },
-    /// This process was [forked](crate#forks) after the engine was opened.
+    /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("receiving from subscription {subscription:?} of {topic:?} failed: {FORKED}")]
     Forked {
         /// The topic.
@@ -517,7 +517,7 @@ pub enum AckError {
         /// The subscription.
         subscription: String,
     },
-    /// This process was [forked](crate#forks) after the engine was opened.
+    /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("flushing acks of subscription {subscription:?} of {topic:?} failed: {FORKED}")]
     Forked {
         /// The topic.

@@ -23,7 +23,7 @@ pub enum StatsError {
         /// The reason.
         why: String,
     },
-    /// This process was [forked](crate#forks) after the engine was opened.
+    /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("reading statistics failed: {FORKED}")]
     Forked,
 }
@@ -47,7 +47,7 @@ pub enum BalanceError {
     /// Waiting would deadlock, because this thread runs a shard.
     #[error("waiting for the balancer would deadlock: {WOULD_DEADLOCK}")]
     WouldBlock,
-    /// This process was [forked](crate#forks) after the engine was opened.
+    /// This process was [forked](crate::threading#forks) after the engine was opened.
     #[error("using the balancer failed: {FORKED}")]
     Forked,
 }

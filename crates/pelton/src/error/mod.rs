@@ -1,5 +1,13 @@
-//! One error type per operation. Each message is one line that names the operation, the cause and a
-//! remedy.
+//! The error types, one for each operation.
+//!
+//! Each message is one line that names the operation, the cause and a remedy.
+//!
+//! A send can fail at two points. A [`SendError`] means that the message was not queued. A
+//! [`ReceiptError`] comes later, from the [`Receipt`](crate::Receipt) of a message that was.
+//!
+//! Many errors have a `WouldBlock` variant for a [blocking call on a thread that runs a
+//! shard](crate::threading#blocking-and-async-calls), and a `Forked` variant for a handle that is used in a
+//! [forked child](crate::threading#forks).
 
 mod data;
 mod engine;
@@ -25,3 +33,10 @@ pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};
 pub use write::{WriteError, WriterError};
+
+#[doc(inline)]
+pub use pelton_codec::DecodeError;
+#[doc(inline)]
+pub use pelton_shard::port::MoveError;
+#[doc(inline)]
+pub use pelton_shard::{BackupError, OpenError};

@@ -53,7 +53,7 @@ pub enum ReplyError {
         /// The topic.
         topic: String,
     },
-    /// This process was [forked](crate#forks) after the request was sent.
+    /// This process was [forked](crate::threading#forks) after the request was sent.
     #[error("waiting for a reply from {topic:?} failed: {FORKED}")]
     Forked {
         /// The topic.

@@ -84,10 +84,10 @@ macro_rules! request_error {
             #[error("{} failed: {}", format_args!($action), super::request::ENGINE_CLOSED)]
             EngineClosed { $($(#[$field_doc])* $field: $type,)+ },
             /// Waiting would deadlock, because this thread runs a shard. The call has done
-            /// nothing. See [blocking and async calls](crate#blocking-and-async-calls).
+            /// nothing. See [blocking and async calls](crate::threading#blocking-and-async-calls).
             #[error("{} would deadlock: {}", format_args!($action), super::request::WOULD_DEADLOCK)]
             WouldBlock { $($(#[$field_doc])* $field: $type,)+ },
-            /// This process was [forked](crate#forks) after the engine was opened.
+            /// This process was [forked](crate::threading#forks) after the engine was opened.
             #[error("{} failed: {}", format_args!($action), super::request::FORKED)]
             Forked { $($(#[$field_doc])* $field: $type,)+ },
             /// The request was refused for another reason.

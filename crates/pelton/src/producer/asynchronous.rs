@@ -11,7 +11,7 @@ impl Producer {
     /// Like [`Producer::send`], but waits asynchronously while the queue is full.
     ///
     /// It completes once the message is queued. Await the [`Receipt`] to learn that it is stored.
-    /// A loop of sends [yields](crate#cooperative-yielding) to other tasks.
+    /// A loop of sends [yields](crate::threading#cooperative-yielding) to other tasks.
     ///
     /// # Errors
     /// Same as [`Producer::send`].

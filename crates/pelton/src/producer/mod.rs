@@ -290,7 +290,7 @@ impl Producer {
     }
 
     /// Waits until the queue has room, so that the next [`try_send`](Producer::try_send) does not
-    /// return `Full`. A loop of such waits [yields](crate#cooperative-yielding) to other tasks.
+    /// return `Full`. A loop of such waits [yields](crate::threading#cooperative-yielding) to other tasks.
     ///
     /// # Errors
     /// Fails if the producer is closed or the topic does not accept entries.

@@ -38,7 +38,7 @@ impl TopicBuilder {
         }
     }
 
-    /// Sets the topic's [durability](crate#durability).
+    /// Sets the topic's [durability](crate::storage#durability).
     ///
     /// Opening then fails if the topic exists with another durability. Without this call, an existing
     /// topic opens with [the one that it has](Topic::durability), and a new one is

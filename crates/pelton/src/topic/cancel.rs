@@ -21,7 +21,8 @@ impl Topic {
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("jobs").open()?;
     /// # let mut producer = topic.producer().open()?;
-    /// use pelton::{Cancellation, InitialPosition};
+    /// use pelton::InitialPosition;
+    /// use pelton::receiving::Cancellation;
     ///
     /// topic.create_subscription("workers", InitialPosition::Earliest)?;
     /// let position = producer.send("remind")?.wait()?;

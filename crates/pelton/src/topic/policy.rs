@@ -41,7 +41,7 @@ impl Topic {
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("orders").open()?;
-    /// use pelton::DispatchRate;
+    /// use pelton::policy::DispatchRate;
     ///
     /// let rate = DispatchRate::messages_per_second(10_000);
     /// topic.update_policy(|policy| policy.message_ttl_seconds = 60)?;
@@ -120,7 +120,7 @@ impl Topic {
     /// ```
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// # let topic = engine.topic("orders").open()?;
-    /// let mut limits = pelton::DeduplicationLimits::default();
+    /// let mut limits = pelton::policy::DeduplicationLimits::default();
     /// limits.max_idle_names = 50_000;
     /// topic.set_deduplication_limits(Some(limits))?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())

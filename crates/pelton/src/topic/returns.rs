@@ -22,7 +22,7 @@ pub enum Letters<'a> {
 }
 
 impl Topic {
-    /// Moves [dead letters](crate#dead-letters) from this dead-letter topic back to their source, and
+    /// Moves [dead letters](crate::policy#dead-letters) from this dead-letter topic back to their source, and
     /// returns the number of entries. Blocks until that is durable.
     ///
     /// The letters are the backlog of `subscription`, which is `"dlq"` unless the policy names
@@ -42,7 +42,7 @@ impl Topic {
     /// ```no_run
     /// # let engine = pelton::Engine::in_memory().open()?;
     /// let dead = engine.topic("jobs-workers-DLQ").open()?;
-    /// let count = dead.return_dead_letters("dlq", pelton::Letters::All)?;
+    /// let count = dead.return_dead_letters("dlq", pelton::policy::Letters::All)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn return_dead_letters(

@@ -61,6 +61,7 @@ mod partitions;
 mod partitions_added;
 mod partitions_async;
 mod partitions_deleted;
+mod paths;
 mod permits;
 mod policies;
 mod positions;

@@ -13,6 +13,7 @@
 mod release_19aa724;
 #[rustfmt::skip]
 mod release_72dcd2d;
+mod root_paths;
 
 /// Stands for an argument whose type the crate does not export.
 const fn any<T>() -> T {

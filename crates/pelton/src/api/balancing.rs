@@ -1,0 +1,16 @@
+//! Moving topics between the shards of an engine.
+//!
+//! A new topic is assigned to a shard by a hash of its name, so the load can be uneven.
+//! [`Engine::move_topic`] moves one topic while it is in use. [`Engine::balance`] returns a handle to the
+//! load balancer, which chooses such moves by one of the strategies in [`strategy`].
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+pub use crate::engine::Balance;
+
+#[doc(inline)]
+pub use pelton_shard::port::MoveRecord;
+#[doc(inline)]
+pub use pelton_shard::{HotSpot, Outlook, TopicMove, TopicMoved};

@@ -1,0 +1,41 @@
+//! Finding out why an engine is stalled, slow or unhealthy.
+//!
+//! | Question | Call | Returns |
+//! |---|---|---|
+//! | Why does a consumer receive nothing? | [`Engine::explain`] | [`Explanation`] |
+//! | Has a shard or its disk failed? | [`Engine::health`] | [`ShardHealth`] |
+//! | What did the shards do during a latency spike? | [`Engine::trace`] | [`Trace`] |
+//! | Do a topic's messages bypass the shard, and if not, why? | [`Engine::explain_fast_path`] | [`FastPath`] |
+//! | Is this host set up well? | [`host_report`] | [`HostReport`] |
+//!
+//! # Warnings
+//!
+//! The engine counts likely mistakes in its [metrics](Engine::metrics), and logs each through
+//! `tracing` at most once a minute per topic or subscription.
+//!
+//! | Warning | Remedy |
+//! |---|---|
+//! | [`Warning::RedeliveryLoop`] | [`SubscribeBuilder::redelivery_backoff`] |
+//! | [`Warning::DelayIgnored`] | [`SubscribeBuilder::delayed_delivery`] |
+//! | [`Warning::NoSubscription`] | [`Topic::create_subscription`] |
+//! | [`Warning::SeekOutOfRange`] | [`Policy::retention`] |
+//! | [`Warning::ReaderOvertaken`] | [`Policy::retention`], or [`ReaderBuilder::fail_on_gap`] |
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+#[doc(inline)]
+pub use pelton_shard::broker::flow::{ScopeKind as LimitScope, Unit as LimitUnit};
+#[doc(inline)]
+pub use pelton_shard::broker::{
+    CapScope, Explanation, FastPath, MemoryPart, Obstacle, PausedBy, Reason, ReceiveFallback,
+    SendFallback, SubscriptionPath, Why,
+};
+#[doc(inline)]
+pub use pelton_shard::metrics::Warning;
+#[doc(inline)]
+pub use pelton_shard::{
+    Activity, DiskOperation, Fact, FactVerdict, FailureKind, HostReport, ShardHealth, Span, Trace,
+    Unhealthy, host_report,
+};

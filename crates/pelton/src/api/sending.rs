@@ -1,0 +1,25 @@
+//! Claims, requests and replies, and the limits of a message.
+//!
+//! A [`Producer`] has a method for each thing that it can send, and for each way to wait while its
+//! queue is full:
+//!
+//! | Sends | Blocks | Never blocks | Async |
+//! |---|---|---|---|
+//! | a payload | [`send`](Producer::send) | [`try_send`](Producer::try_send) | [`send_async`](Producer::send_async) |
+//! | a [`Message`] | [`send_message`](Producer::send_message) | [`try_send_message`](Producer::try_send_message) | [`send_message_async`](Producer::send_message_async) |
+//! | a batch | [`send_batch`](Producer::send_batch) | | [`send_batch_async`](Producer::send_batch_async) |
+//!
+//! [`Producer::claim`] returns a [`Claim`], which lets you serialize a payload straight into the queue.
+//! [`Producer::request`] sends a message and waits for the [`Reply`] that a consumer gives with
+//! [`ReceivedMessage::reply`].
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+pub use crate::message::{ID_BYTES_MAX, KEY_BYTES_MAX, MESSAGE_HEADER_BYTES, key_hash};
+pub use crate::producer::{Claim, PendingReply, QUEUE_ENTRIES_MAX};
+pub use crate::reply::{Reply, ReplyTo};
+
+#[doc(inline)]
+pub use pelton_shard::broker::{MESSAGES_PER_ENTRY_MAX, ProducerAccess};

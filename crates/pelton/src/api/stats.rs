@@ -1,0 +1,32 @@
+//! Statistics and metrics of an engine, its topics and its subscriptions.
+//!
+//! | Call | Returns | Use |
+//! |---|---|---|
+//! | [`Engine::metrics`] | [`EngineMetrics`] | Totals since the engine was opened, also in Prometheus format |
+//! | [`Engine::stats`] | [`EngineStats`] | Every shard, topic and consumer; each call resets the counters |
+//! | [`Engine::topics`] | [`TopicSummary`] | A list of the topics |
+//! | [`Topic::subscriptions`] | [`SubscriptionStats`] | The backlog and the consumers of a topic's subscriptions |
+//! | [`Engine::memory`] | [`MemoryStats`] | Each shard's use of memory |
+//! | [`Engine::storage_stats`] | [`StorageStats`] | Each shard's use of the disk |
+//!
+//! The counter and histogram types are in [`metrics`]. To find the cause of a stall, see [`diagnostics`].
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+pub use crate::engine::{EngineMetrics, EngineStats, PROMETHEUS_CONTENT_TYPE};
+
+#[doc(inline)]
+pub use pelton_shard::broker::{
+    BrokerStats, ConsumerStats, KeyStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
+    TopicStats, TopicSummary, Waited,
+};
+#[doc(inline)]
+pub use pelton_shard::metrics::ShardMetrics;
+#[doc(inline)]
+pub use pelton_shard::port::ShardStats;
+#[doc(inline)]
+pub use pelton_shard::port::memory::MemoryStats;
+#[doc(inline)]
+pub use pelton_shard::{LongTurn, TurnWork};

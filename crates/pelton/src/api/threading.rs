@@ -1,0 +1,61 @@
+//! Threads, blocking and async calls, and running the engine in your own event loop.
+//!
+//! An engine normally starts its own threads. [`Builder::open_driven`] returns a [`Driver`] instead,
+//! which runs the engine on the thread that calls it.
+//!
+//! # Threads
+//!
+//! Each topic belongs to one [shard](Builder::shards), a thread named `pelton-shard-N`. Handles
+//! communicate with shards through ring buffers. On a memory topic, a message usually goes from its
+//! producer straight to the consumers, within limits that the shard has set, and the shard accounts
+//! for it afterwards.
+//!
+//! - [`Engine`] and [`Topic`] can be shared between threads.
+//! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or clone a
+//!   [`SharedProducer`].
+//! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
+//!
+//! ## Forks
+//!
+//! A forked child has none of the engine's threads. Its copies of the engine and of all handles are
+//! closed, and fail with a `Forked` error; a receipt that was pending is [`ReceiptError::Unknown`].
+//! Dropping them does not affect the parent. The child may open an engine of its own.
+//!
+//! # Blocking and async calls
+//!
+//! Blocking calls spin briefly and then park the thread ([`Builder::waiting`]). In async code, use
+//! their counterparts, which work with any executor:
+//!
+//! | Blocking | Async |
+//! |---|---|
+//! | `open`, `seek` and other requests | `begin`, `begin_seek` and so on, which return [`Pending`] |
+//! | [`Producer::send`] | [`Producer::send_async`] |
+//! | [`Producer::send_batch`] | [`Producer::send_batch_async`] |
+//! | [`Producer::flush`] | [`Producer::flush_async`] |
+//! | [`Producer::request`] | [`Producer::request_async`] |
+//! | [`Receipt::wait`] | `receipt.await` |
+//! | [`Consumer::recv`], [`Consumer::recv_message`] | [`Consumer::recv_async`], [`Consumer::recv_message_async`] |
+//! | [`Engine::shutdown`] | [`Engine::begin_shutdown`] |
+//!
+//! Dropping one of these futures, or reaching a timeout, never loses a message or leaks a handle. A
+//! send that is dropped before it completes has sent nothing.
+//!
+//! A thread that runs a shard cannot wait for it. Inside a handler, and on the thread that owns a
+//! [`Driver`], a call that would block returns a `WouldBlock` error instead, and has done
+//! nothing. Only `close`, which consumes its handle, still closes it.
+//!
+//! ## Cooperative yielding
+//!
+//! A loop of async sends or receives does not starve other tasks, even if it never has to wait.
+//! After 128 operations on a thread, or sooner once 50 µs have passed, the next one wakes its task
+//! and returns `Pending`. So a single poll cannot tell whether an entry is available; use
+//! [`Consumer::try_recv`] for that.
+
+// For the links in the documentation above.
+#[cfg(doc)]
+use crate::*;
+
+pub use crate::engine::Driver;
+
+#[doc(inline)]
+pub use pelton_shard::{Clock, Idle, SHARDS_MAX, Work};

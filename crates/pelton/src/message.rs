@@ -88,6 +88,13 @@ impl Timestamp {
 
 impl<'a> Message<'a> {
     /// Creates a message without a key.
+    ///
+    /// # Examples
+    /// ```
+    /// let message = pelton::Message::new(b"order 1");
+    /// assert_eq!((message.payload, message.key), (&b"order 1"[..], None));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     #[inline]
     pub fn new(payload: &'a [u8]) -> Message<'a> {
@@ -155,6 +162,21 @@ impl<'a> Message<'a> {
     }
 
     /// Like [`Message::deliver_at_ms`], but relative to the send. Rounds down to milliseconds.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    /// use pelton::{Message, SubscriptionKind};
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send_message(Message::from("later").deliver_after(Duration::from_secs(3600)))?;
+    /// producer.send("now")?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"now");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn deliver_after(mut self, delay: Duration) -> Message<'a> {
         self.deliver = Timestamp::after(delay);

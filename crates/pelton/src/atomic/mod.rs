@@ -49,8 +49,10 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 ///
 /// let transfer = consumer.recv()?;
 /// let mut write = writer.write()?;
-/// write.send(&debits, transfer.payload())?;
-/// write.send(&credits, transfer.payload())?;
+/// for message in transfer.messages() {
+///     write.send(&debits, message.payload)?;
+///     write.send(&credits, message.payload)?;
+/// }
 /// write.ack(transfer)?;
 /// assert_eq!(write.commit().wait()?.positions.len(), 2);
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -86,6 +86,22 @@ impl SubscribeBuilder {
 
     /// Sets how entries are distributed among consumers. The default is
     /// [`SubscriptionKind::Exclusive`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// // An Exclusive subscription has one consumer.
+    /// let only = topic.subscribe("billing").open()?;
+    /// assert!(topic.subscribe("billing").open().is_err());
+    ///
+    /// // A Shared one divides its messages among any number.
+    /// let workers = topic.subscribe("workers").kind(SubscriptionKind::Shared);
+    /// let (first, second) = (workers.clone().open()?, workers.open()?);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn kind(mut self, kind: SubscriptionKind) -> SubscribeBuilder {
         self.kind = kind;
         self
@@ -95,6 +111,22 @@ impl SubscribeBuilder {
     ///
     /// An existing subscription resumes from its cursor; use [`Topic::seek`](crate::Topic::seek) to
     /// move it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::InitialPosition;
+    ///
+    /// // Another subscription has yet to acknowledge this, so the topic keeps it.
+    /// producer.send("order 1")?.wait()?;
+    ///
+    /// let mut audit = topic.subscribe("audit").initial(InitialPosition::Earliest).open()?;
+    /// assert_eq!(audit.recv_message()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn initial(mut self, initial: InitialPosition) -> SubscribeBuilder {
         self.initial = Some(initial);
         self
@@ -295,6 +327,15 @@ impl SubscribeBuilder {
     ///
     /// # Errors
     /// Fails if the options are invalid, or conflict with the subscription's other consumers.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let consumer = topic.subscribe("billing").name("worker-1").window(100).open()?;
+    /// assert_eq!((consumer.subscription(), consumer.permits()), ("billing", 100));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(self) -> Result<Consumer, SubscribeError> {
         let would_block = self.error(Failure::WouldBlock);
         self.topic.wait_policy().call(would_block, || self.begin())
@@ -376,7 +417,7 @@ impl SubscribeBuilder {
     /// })?;
     ///
     /// producer.send("order 1")?;
-    /// assert_eq!(archived.recv()?.payload(), b"order 1");
+    /// assert_eq!(archived.recv_message()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn handler(

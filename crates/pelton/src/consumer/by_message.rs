@@ -72,6 +72,23 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    ///
+    /// assert!(consumer.recv_message_timeout(Duration::from_millis(1))?.is_none());
+    ///
+    /// producer.send("order 1")?;
+    /// let message = consumer.recv_message_timeout(Duration::from_secs(60))?.ok_or("timed out")?;
+    /// assert_eq!(message.payload(), b"order 1");
+    /// message.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn recv_message_timeout(
         &mut self,
         timeout: Duration,
@@ -83,6 +100,24 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::try_recv`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b", "c"])?;
+    ///
+    /// // Wait for one message, then take those that have already arrived.
+    /// let mut messages = vec![consumer.recv_message()?];
+    /// while let Some(message) = consumer.try_recv_message()? {
+    ///     messages.push(message);
+    /// }
+    /// assert_eq!(messages.len(), 3);
+    /// messages.into_iter().for_each(|message| message.ack());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn try_recv_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
         self.next_message(Consumer::try_recv)
     }
@@ -96,6 +131,23 @@ impl Consumer {
     ///
     /// # Cancel safety
     /// This method is cancel safe: a message is removed only by the poll that returns it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
+    /// # driver.run_until(async {
+    /// # let topic = engine.topic("orders").begin().await?;
+    /// # let mut producer = topic.producer().begin().await?;
+    /// let mut consumer = topic.subscribe("billing").begin().await?;
+    /// producer.send_async("order 1").await?;
+    ///
+    /// let message = consumer.recv_message_async().await?;
+    /// assert_eq!(message.payload(), b"order 1");
+    /// message.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub async fn recv_message_async(&mut self) -> Result<ReceivedMessage, RecvError> {
         poll_fn(|context| self.poll_recv_message(context)).await
     }

@@ -55,6 +55,25 @@ impl Delivery {
     /// The ack becomes durable with a later commit;
     /// [`Consumer::flush_acks`](crate::Consumer::flush_acks) waits for that. This call blocks
     /// briefly if the shard's queue is full, except on a thread that runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b"])?;
+    ///
+    /// let delivery = consumer.recv()?;
+    /// for message in delivery.messages() {
+    ///     println!("{:?}", message.payload);
+    /// }
+    /// delivery.ack();
+    ///
+    /// consumer.flush_acks()?;
+    /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline(always)]
     pub fn ack(self) {
         self.into_parts().0.ack();
@@ -67,6 +86,22 @@ impl Delivery {
     /// order by rewinding, unless it has a [backoff](crate::SubscribeBuilder::redelivery_backoff):
     /// the next entry received is its first unacknowledged one, and the others follow. Entries that
     /// are acknowledged before the next receive do not return. A nack returns no permits.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send_batch(["a", "b"])?;
+    /// consumer.recv()?.nack();
+    ///
+    /// let again = consumer.recv()?;
+    /// assert_eq!((again.message_count(), again.redelivery_count()), (2, 1));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn nack(self) {
         self.into_parts().0.nack(None);
     }
@@ -75,6 +110,26 @@ impl Delivery {
     ///
     /// The entry is acknowledged once all of its messages are. A redelivery contains only the
     /// remaining ones. An index that is out of range or already acknowledged is ignored.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send_batch(["a", "b", "c"])?;
+    ///
+    /// let mut delivery = consumer.recv()?;
+    /// delivery.ack_message(1);
+    /// delivery.nack();
+    ///
+    /// let again = consumer.recv()?;
+    /// let payloads: Vec<_> = again.messages().map(|message| message.payload).collect();
+    /// assert_eq!(payloads, [b"a", b"c"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn ack_message(&mut self, index: u32) {
         let batch_messages = self.batch_messages();
         let part = self
@@ -102,6 +157,21 @@ impl Delivery {
     ///
     /// On a subscription that [rewinds](Delivery::nack), it comes next if the program holds no other
     /// delivery. Otherwise prefetched entries overtake it, and a cumulative ack of those covers it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send("order 1")?;
+    /// consumer.recv()?.release();
+    ///
+    /// assert_eq!(consumer.recv()?.redelivery_count(), 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn release(self) {
         self.into_parts().0.release();
     }
@@ -178,7 +248,11 @@ impl Delivery {
         self.entry().messages()
     }
 
-    /// See [`Entry::payload`].
+    /// Returns the payload of the **first** message only. See [`Entry::payload`].
+    ///
+    /// The entry may be a batch, and [`Delivery::ack`] covers all of it. Use [`Delivery::messages`]
+    /// or [`Consumer::recv_message`](crate::Consumer::recv_message) unless you know that nobody
+    /// sends batches to the topic.
     #[must_use]
     #[inline]
     pub fn payload(&self) -> &[u8] {

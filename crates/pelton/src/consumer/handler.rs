@@ -96,13 +96,14 @@ impl HandlerDelivery<'_> {
     ///
     /// let (sender, receiver) = std::sync::mpsc::sync_channel(16);
     /// let _guard = topic.subscribe("export").handler(move |entry| {
-    ///     match sender.try_send(entry.payload().to_vec()) {
+    ///     let payloads: Vec<_> = entry.messages().map(|it| it.payload.to_vec()).collect();
+    ///     match sender.try_send(payloads) {
     ///         Ok(()) => Verdict::Ack,
     ///         Err(_) => entry.postpone(Duration::from_millis(1)),
     ///     }
     /// })?;
     /// # topic.producer().open()?.send("order 1")?;
-    /// # assert_eq!(receiver.recv()?, b"order 1");
+    /// # assert_eq!(receiver.recv()?, [b"order 1"]);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn postpone(&self, at_most: Duration) -> Verdict {

@@ -64,6 +64,9 @@ pub use stage_builder::StageBuilder;
 
 /// Receives entries from a subscription. Opened with [`Topic::subscribe`](crate::Topic::subscribe).
 ///
+/// [`recv_message`](Consumer::recv_message) returns one message at a time. [`recv`](Consumer::recv)
+/// returns a whole entry, which is faster but may be a batch.
+///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
 /// control](crate::receiving#flow-control). To process entries in parallel, open several
 /// [`Shared`](crate::SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another
@@ -81,12 +84,13 @@ pub use stage_builder::StageBuilder;
 /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
 /// producer.send("order 1")?;
 ///
-/// consumer.recv()?.nack();
+/// // The first attempt fails, so the message is delivered again.
+/// consumer.recv_message()?.nack();
 ///
-/// let delivery = consumer.recv()?;
-/// assert_eq!(delivery.payload(), b"order 1");
-/// assert_eq!(delivery.redelivery_count(), 1);
-/// delivery.ack();
+/// let message = consumer.recv_message()?;
+/// assert_eq!(message.payload(), b"order 1");
+/// assert_eq!(message.redelivery_count(), 1);
+/// message.ack();
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Consumer {
@@ -133,8 +137,10 @@ impl Consumer {
         &self.subscription
     }
 
-    /// Receives the next entry, blocking until one is available. It may be a whole batch; see
-    /// [`Consumer::recv_message`].
+    /// Receives the next entry, blocking until one is available.
+    ///
+    /// The entry may be a batch, and an ack covers all of it, so read all of its
+    /// [messages](Delivery::messages). [`Consumer::recv_message`] returns them one at a time instead.
     ///
     /// # Errors
     /// - [`RecvError::Closed`] if the engine has shut down and no queued entries remain.
@@ -142,6 +148,21 @@ impl Consumer {
     /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. Later ones can still be
     ///   received.
     /// - [`RecvError::WouldBlock`] if no entry is available and this thread runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b"])?;
+    ///
+    /// let delivery = consumer.recv()?;
+    /// let payloads: Vec<_> = delivery.messages().map(|message| message.payload).collect();
+    /// assert_eq!(payloads, [b"a", b"b"]);
+    /// delivery.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline]
     pub fn recv(&mut self) -> Result<Delivery, RecvError> {
         self.pace();
@@ -157,6 +178,16 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`], except for `WouldBlock`.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// // Nothing has been sent.
+    /// assert!(consumer.try_recv()?.is_none());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline]
     pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
         match self.take() {
@@ -169,6 +200,23 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    ///
+    /// assert!(consumer.recv_timeout(Duration::from_millis(1))?.is_none());
+    ///
+    /// producer.send_batch(["a", "b"])?;
+    /// let delivery = consumer.recv_timeout(Duration::from_secs(60))?.ok_or("timed out")?;
+    /// assert_eq!(delivery.messages().count(), 2);
+    /// delivery.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
         self.pace();
         self.recv_at_most(Some(timeout))
@@ -205,6 +253,23 @@ impl Consumer {
     ///
     /// # Cancel safety
     /// This method is cancel safe: an entry is removed only by the poll that returns it.
+    ///
+    /// # Examples
+    /// ```
+    /// # let (engine, mut driver) = pelton::Engine::in_memory().open_driven()?;
+    /// # driver.run_until(async {
+    /// # let topic = engine.topic("orders").begin().await?;
+    /// # let mut producer = topic.producer().begin().await?;
+    /// let mut consumer = topic.subscribe("billing").begin().await?;
+    /// producer.send_batch_async(["a", "b"]).await?;
+    ///
+    /// let delivery = consumer.recv_async().await?;
+    /// assert_eq!(delivery.messages().count(), 2);
+    /// delivery.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// # })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn recv_async(&mut self) -> Recv<'_> {
         Recv { consumer: self }
     }
@@ -242,7 +307,9 @@ impl Consumer {
     /// producer.send_batch(["a", "b", "c"])?;
     ///
     /// consumer.grant(1)?;
-    /// consumer.recv()?.ack();
+    /// let delivery = consumer.recv()?;
+    /// assert_eq!(delivery.messages().count(), 3);
+    /// delivery.ack();
     /// assert_eq!(consumer.permits(), -2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -313,6 +380,23 @@ impl Consumer {
     /// Fails unless the subscription is Exclusive or Failover, has no
     /// [delayed delivery](SubscribeBuilder::delayed_delivery), [backoff](SubscribeBuilder::redelivery_backoff)
     /// or [ack timeout](SubscribeBuilder::ack_timeout), and `delivery` came from this consumer.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send("order 1")?;
+    /// producer.send("order 2")?;
+    ///
+    /// let (first, second) = (consumer.recv()?, consumer.recv()?);
+    /// // This acknowledges `first` too.
+    /// consumer.ack_cumulative(&second)?;
+    /// consumer.flush_acks()?;
+    /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn ack_cumulative(&mut self, delivery: &Delivery) -> Result<(), AckError> {
         if self.check_cumulative(delivery)? {
             self.send_cumulative(delivery, &[]);
@@ -386,6 +470,20 @@ impl Consumer {
     ///
     /// # Errors
     /// Fails if the engine is closed or the log has failed. Some entries may then be redelivered.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send("order 1")?;
+    /// consumer.recv_message()?.ack();
+    ///
+    /// consumer.flush_acks()?;
+    /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn flush_acks(&mut self) -> Result<(), AckError> {
         let (topic, subscription) = (self.topic.name.clone(), self.subscription.clone());
         self.topic.wait_policy().call(
@@ -425,6 +523,23 @@ impl Consumer {
     ///
     /// # Errors
     /// Same as [`Consumer::flush_acks`]. The consumer is closed in either case.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send("order 1")?;
+    /// producer.send("order 2")?;
+    /// consumer.recv_message()?.ack();
+    /// consumer.close()?;
+    ///
+    /// // The next consumer continues with the first unacknowledged message.
+    /// let mut consumer = topic.subscribe("billing").open()?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 2");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn close(mut self) -> Result<(), AckError> {
         self.flush_acks()
     }

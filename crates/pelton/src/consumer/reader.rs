@@ -121,9 +121,14 @@ impl ReaderBuilder {
 /// # producer.send("order 1")?;
 /// # producer.flush()?;
 /// let mut reader = topic.reader(pelton::InitialPosition::Earliest).open()?;
+/// let mut payloads = Vec::new();
 /// while reader.has_message_available()? {
-///     println!("{:?}", reader.read()?.payload());
+///     // An entry may be a batch.
+///     for message in reader.read()?.messages() {
+///         payloads.push(message.payload.to_vec());
+///     }
 /// }
+/// assert_eq!(payloads, [b"order 1"]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Reader {
@@ -158,6 +163,24 @@ impl Reader {
     ///
     /// # Errors
     /// Same as [`Consumer::recv`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::InitialPosition;
+    ///
+    /// producer.send("a")?;
+    /// let position = producer.send_batch(["b", "c"])?.wait()?;
+    ///
+    /// let mut reader = topic.reader(InitialPosition::At(position)).open()?;
+    /// let entry = reader.read()?;
+    /// let payloads: Vec<_> = entry.messages().map(|message| message.payload).collect();
+    /// assert_eq!(payloads, [b"b", b"c"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn read(&mut self) -> Result<Delivery, RecvError> {
         let result = self.consumer.recv();
         self.mark_read(result)
@@ -230,6 +253,22 @@ impl Reader {
     ///
     /// # Errors
     /// Same as [`Topic::seek`](crate::Topic::seek).
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::InitialPosition;
+    ///
+    /// let first = producer.send("order 1")?.wait()?;
+    /// let mut reader = topic.reader(InitialPosition::Latest).open()?;
+    ///
+    /// reader.seek(InitialPosition::Earliest)?;
+    /// assert_eq!(reader.read()?.position(), first);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn seek(&mut self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         self.consumer.seek(to)
     }

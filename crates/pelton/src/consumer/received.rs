@@ -107,6 +107,24 @@ impl ReceivedMessage {
     }
 
     /// Returns the message: its payload, key, properties and event time.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::Message;
+    ///
+    /// producer.send_message(Message::from("order 1").key(b"ann").event_time_ms(1_000))?;
+    ///
+    /// let received = consumer.recv_message()?;
+    /// let message = received.message();
+    /// assert_eq!(message.payload, b"order 1");
+    /// assert_eq!((message.key, message.event_time_ms), (Some(&b"ann"[..]), 1_000));
+    /// received.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     #[inline(always)]
     pub fn message(&self) -> Message<'_> {
@@ -187,6 +205,22 @@ impl ReceivedMessage {
     }
 
     /// Acknowledges this message. See [`Delivery::ack`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send_batch(["a", "b"])?;
+    /// consumer.recv_message()?.ack();
+    /// consumer.close()?;
+    ///
+    /// // Only the other message of the batch is delivered again.
+    /// let mut consumer = topic.subscribe("billing").open()?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"b");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline(always)]
     pub fn ack(mut self) {
         let unsettled = self.0.take();
@@ -202,17 +236,69 @@ impl ReceivedMessage {
     }
 
     /// Has this message redelivered. See [`Delivery::nack`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send("order 1")?;
+    /// consumer.recv_message()?.nack();
+    ///
+    /// let again = consumer.recv_message()?;
+    /// assert_eq!((again.payload(), again.redelivery_count()), (&b"order 1"[..], 1));
+    /// again.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn nack(mut self) {
         self.settle(NACK);
     }
 
     /// Has this message redelivered after `delay`. See [`Delivery::nack_after`]. A batch uses its
     /// longest delay.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    /// use pelton::SubscriptionKind;
+    ///
+    /// let mut consumer = topic.subscribe("workers").kind(SubscriptionKind::Shared).open()?;
+    /// producer.send("order 1")?;
+    /// producer.send("order 2")?;
+    ///
+    /// // The second message does not wait for the first.
+    /// consumer.recv_message()?.nack_after(Duration::from_secs(3600));
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 2");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn nack_after(mut self, delay: Duration) {
         self.settle(NACK_AFTER + u64::from(delay_ms(delay)));
     }
 
     /// Sends this message to the dead-letter topic. See [`Delivery::reject`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::policy::DeadLetter;
+    ///
+    /// topic.update_policy(|policy| policy.dead_letter = Some(DeadLetter::default()))?;
+    /// let mut dead = engine.topic("orders-billing-DLQ").open()?.subscribe("dlq").open()?;
+    ///
+    /// producer.send("not an order")?;
+    /// consumer.recv_message()?.reject();
+    /// assert_eq!(dead.recv_message()?.payload(), b"not an order");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn reject(mut self) {
         self.settle(REJECT);
     }

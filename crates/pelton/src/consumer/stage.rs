@@ -41,7 +41,7 @@ use crate::wait::Waiter;
 /// }
 /// entry.ack();
 /// stage.close()?;
-/// # assert_eq!(consumer.recv()?.payload(), b"ORDER 1");
+/// # assert_eq!(consumer.recv_message()?.payload(), b"ORDER 1");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Stage {

@@ -35,7 +35,7 @@ impl SubscribeBuilder {
     ///     entry.forward_entry(&mut to).map_or(Verdict::Reject, |()| Verdict::Ack)
     /// })?;
     /// # orders.producer().open()?.send("order 1")?;
-    /// # assert_eq!(consumer.recv()?.payload(), b"order 1");
+    /// # assert_eq!(consumer.recv_message()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn exactly_once(self) -> StageBuilder {

@@ -311,6 +311,19 @@ impl Builder {
     /// # Errors
     /// Fails if the options are invalid, or the directory is locked, inaccessible or corrupt.
     /// Recovery can safely be retried, and keeps the repairs already made.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// use pelton::Engine;
+    ///
+    /// let engine = Engine::builder(dir.path()).shards(2).open()?;
+    /// assert_eq!(engine.shards(), 2);
+    ///
+    /// // The directory is locked while the engine runs.
+    /// assert!(Engine::builder(dir.path()).open().is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(mut self) -> Result<Engine, OpenError> {
         let EngineOptions { cpus, dir, .. } = &self.options;
         self.options.shards = match self.shards {

@@ -14,6 +14,15 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the topic does not exist, or it or a partition still has producers or consumers.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// engine.topic("orders").open()?;
+    /// engine.delete_topic("orders")?;
+    /// assert!(engine.topics()?.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn delete_topic(&self, name: &str) -> Result<(), DeleteError> {
         let would_block = DeleteError::new("topic", name.to_owned(), Failure::WouldBlock);
         self.wait_policy()

@@ -46,7 +46,9 @@ const DEADLOCK: &str = "the future waits for something that will never happen: t
 ///     let mut producer = topic.producer().begin().await?;
 ///
 ///     producer.send_async("order 1").await?.await?;
-///     consumer.recv_async().await?.ack();
+///     let message = consumer.recv_message_async().await?;
+///     assert_eq!(message.payload(), b"order 1");
+///     message.ack();
 ///     Ok::<(), Box<dyn std::error::Error>>(())
 /// })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -76,11 +76,30 @@ pub struct Engine {
 
 impl Engine {
     /// Returns a builder for an engine that stores its topics in `dir`.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// let engine = pelton::Engine::builder(dir.path()).open()?;
+    /// engine.topic("orders").open()?;
+    /// drop(engine);
+    ///
+    /// let engine = pelton::Engine::builder(dir.path()).open()?;
+    /// assert_eq!(engine.topics()?[0].name, "orders");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn builder(dir: impl Into<PathBuf>) -> Builder {
         Builder::new(Some(dir.into()))
     }
 
     /// Returns a builder for an engine without a data directory. Its topics are lost when it stops.
+    ///
+    /// # Examples
+    /// ```
+    /// let engine = pelton::Engine::in_memory().open()?;
+    /// assert_eq!(engine.topic("orders").open()?.durability(), pelton::Durability::Memory);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn in_memory() -> Builder {
         Builder::new(None)
     }
@@ -128,6 +147,17 @@ impl Engine {
     /// As in Pulsar, `orders`, `public/default/orders` and `persistent://public/default/orders`
     /// name the same topic. Statistics and explanations use the spelling that created it. If an
     /// earlier release stored several of them, each remains a topic of its own.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let engine = pelton::Engine::builder(dir.path()).open()?;
+    /// use pelton::Durability;
+    ///
+    /// let events = engine.topic("events").durability(Durability::Written).open()?;
+    /// assert_eq!((events.name(), events.durability()), ("events", Durability::Written));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn topic(&self, name: impl Into<String>) -> TopicBuilder {
         let name = name.into();
         let durability = if self.runtime.durable() {
@@ -307,6 +337,24 @@ impl Engine {
     ///
     /// Repeated or concurrent calls wait for the same shutdown. On a thread that runs a shard, this
     /// starts the shutdown and returns immediately.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let engine = pelton::Engine::builder(dir.path()).open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    ///
+    /// let receipt = producer.send("order 1")?;
+    /// let report = engine.shutdown(Duration::from_secs(60));
+    ///
+    /// assert!(report.clean);
+    /// assert!(receipt.wait().is_ok());
+    /// assert!(producer.send("order 2").is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn shutdown(&self, wait: Duration) -> ShutdownReport {
         self.runtime.shutdown(wait, false)
     }

@@ -25,7 +25,8 @@ impl Producer {
     /// producer.send_batch(["a", "b", "c"])?;
     ///
     /// let delivery = consumer.recv()?;
-    /// assert_eq!(delivery.message_count(), 3);
+    /// let payloads: Vec<_> = delivery.messages().map(|message| message.payload).collect();
+    /// assert_eq!(payloads, [b"a", b"b", b"c"]);
     /// delivery.ack();
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```

@@ -35,7 +35,7 @@ impl Producer {
     /// let mut claim = producer.claim(8)?;
     /// claim.payload_mut().copy_from_slice(&1999_u64.to_le_bytes());
     /// claim.commit().wait()?;
-    /// # assert_eq!(consumer.recv()?.payload(), 1999_u64.to_le_bytes());
+    /// # assert_eq!(consumer.recv_message()?.payload(), 1999_u64.to_le_bytes());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[inline]

@@ -130,6 +130,20 @@ impl Producer {
     /// # Errors
     /// Fails if the message is too large, the producer is closed or the topic does not accept
     /// entries. The message is then not queued. Later failures are reported by the [`Receipt`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let position = producer.send("order 1")?.wait()?;
+    ///
+    /// let message = consumer.recv_message()?;
+    /// assert_eq!((message.payload(), message.position()), (&b"order 1"[..], position));
+    /// message.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline(always)]
     pub fn send(&mut self, payload: impl AsRef<[u8]>) -> Result<Receipt, SendError> {
         let payload = payload.as_ref();
@@ -154,6 +168,22 @@ impl Producer {
     ///
     /// # Errors
     /// Fails like [`Producer::send`], and if the key is too long.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::Message;
+    ///
+    /// producer.send_message(Message::from("order 1").key(b"ann").properties(&[("shop", "web")]))?;
+    ///
+    /// let message = consumer.recv_message()?;
+    /// assert_eq!((message.key(), message.property("shop")), (Some(&b"ann"[..]), Some("web")));
+    /// message.ack();
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
@@ -191,6 +221,24 @@ impl Producer {
     /// # Errors
     /// Returns [`TrySendError::Full`] if the queue is full, and otherwise fails like
     /// [`Producer::send`]. The error contains `payload`.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::error::TrySendError;
+    ///
+    /// let receipt = match producer.try_send("order 1") {
+    ///     Ok(receipt) => receipt,
+    ///     // The error returns the payload, so it can be sent later or dropped.
+    ///     Err(TrySendError::Full(payload)) => producer.send(payload)?,
+    ///     Err(error) => return Err(error.into()),
+    /// };
+    /// assert_eq!(receipt.wait()?, consumer.recv_message()?.position());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[inline]
     pub fn try_send<P: AsRef<[u8]>>(&mut self, payload: P) -> Result<Receipt, TrySendError<P>> {
         match self.try_send_message(Message::new(payload.as_ref())) {
@@ -326,6 +374,20 @@ impl Producer {
     /// Returns the first failure since the previous flush. Other entries may still have been
     /// stored; check their receipts. On a thread that runs a shard, returns `WouldBlock` instead of
     /// waiting; use [`Producer::flush_async`] there.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// for number in 0..100 {
+    ///     producer.send(format!("order {number}"))?;
+    /// }
+    /// producer.flush()?;
+    /// assert_eq!(topic.subscriptions()?[0].backlog_messages, 100);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn flush(&mut self) -> Result<(), ReceiptError> {
         if let Some(flushed) = self.try_flush(None) {
             return flushed;
@@ -356,6 +418,18 @@ impl Producer {
     ///
     /// # Errors
     /// Same as [`Producer::flush`]. The producer is closed in either case.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// producer.send("order 1")?;
+    /// producer.close()?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn close(mut self) -> Result<(), ReceiptError> {
         self.flush()
     }

@@ -49,6 +49,18 @@ impl Receipt {
     ///
     /// A later send that bypasses the queue can have its outcome a moment sooner. Use
     /// [`Producer::flush`](crate::Producer::flush) to wait for all earlier sends.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// let receipt = producer.send("order 1")?;
+    /// producer.flush()?;
+    /// assert!(matches!(receipt.try_get(), Some(Ok(_))));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn try_get(&self) -> Option<Result<Position, ReceiptError>> {
         self.poll_result(None)
@@ -62,6 +74,18 @@ impl Receipt {
     /// # Errors
     /// Every error except [`ReceiptError::Unknown`] and [`ReceiptError::WouldBlock`] means that the
     /// entry was not stored.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// // Send both before waiting, so that they can share a write.
+    /// let (first, second) = (producer.send("order 1")?, producer.send("order 2")?);
+    /// assert!(first.wait()? < second.wait()?);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn wait(&self) -> Result<Position, ReceiptError> {
         self.wait_at_most(None)
             .map(|position| position.expect("a wait without a timeout returns a value"))
@@ -71,6 +95,20 @@ impl Receipt {
     ///
     /// # Errors
     /// Same as [`Receipt::wait`].
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use std::time::Duration;
+    ///
+    /// let receipt = producer.send("order 1")?;
+    /// let position = receipt.wait_timeout(Duration::from_secs(60))?;
+    /// assert!(position.is_some());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<Position>, ReceiptError> {
         self.wait_at_most(Some(timeout))
     }

@@ -33,8 +33,10 @@ impl Producer {
     /// # let topic = engine.topic("quotes").open()?;
     /// use std::time::Duration;
     ///
-    /// let _responder = topic.subscribe("pricing").handler(|request| {
-    ///     request.reply("19.99");
+    /// let _responder = topic.subscribe("pricing").handler(|entry| {
+    ///     for request in entry.messages() {
+    ///         request.reply("19.99");
+    ///     }
     ///     pelton::Verdict::Ack
     /// })?;
     ///

@@ -31,7 +31,7 @@ impl Topic {
     /// producer.send_message(Message::from("11").key(b"ACME"))?.wait()?;
     ///
     /// let mut late = prices.subscribe("screen").read_compacted().open()?;
-    /// assert_eq!(late.recv()?.payload(), b"11");
+    /// assert_eq!(late.recv_message()?.payload(), b"11");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn set_compaction(&self, is_on: bool) -> Result<(), PolicyError> {

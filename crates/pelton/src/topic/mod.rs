@@ -67,12 +67,36 @@ impl Topic {
     }
 
     /// Returns a builder for a [`Producer`](crate::Producer).
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// let producer = topic.producer().name("shop").open()?;
+    /// assert_eq!((producer.topic(), producer.name()), ("orders", "shop"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn producer(&self) -> ProducerBuilder {
         ProducerBuilder::new(Arc::clone(&self.inner))
     }
 
     /// Returns a builder for a [`Consumer`](crate::Consumer) of `subscription`, which is created if
     /// necessary.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// // Each subscription gets every message.
+    /// let mut billing = topic.subscribe("billing").open()?;
+    /// let mut shipping = topic.subscribe("shipping").open()?;
+    /// producer.send("order 1")?;
+    ///
+    /// assert_eq!(billing.recv_message()?.payload(), b"order 1");
+    /// assert_eq!(shipping.recv_message()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn subscribe(&self, subscription: impl Into<String>) -> SubscribeBuilder {
         SubscribeBuilder::new(Arc::clone(&self.inner), subscription.into())
     }
@@ -116,6 +140,26 @@ impl Topic {
     /// # Errors
     /// Fails if the subscription does not exist, the topic is non-persistent or the log is
     /// poisoned. The cursor is then unchanged.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::InitialPosition;
+    /// use pelton::policy::Retention;
+    ///
+    /// // Without a retention, an acknowledged message could not be replayed.
+    /// let retention = Retention { retention_time_in_minutes: 60, retention_size_in_mb: 100 };
+    /// topic.update_policy(|policy| policy.retention = retention)?;
+    /// producer.send("order 1")?;
+    /// consumer.recv_message()?.ack();
+    ///
+    /// topic.seek("billing", InitialPosition::Earliest)?;
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn seek(&self, subscription: &str, to: impl Into<SeekTo>) -> Result<(), PositionError> {
         let cursor = Cursor::new(&self.inner, subscription);
         cursor.wait(|it| it.seek(to.into()))
@@ -156,6 +200,22 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the topic is non-persistent or deleted, or the change cannot be stored.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let mut consumer = topic.subscribe("billing").open()?;
+    /// # let mut producer = topic.producer().open()?;
+    /// use pelton::error::RecvError;
+    ///
+    /// producer.send("order 1")?.wait()?;
+    /// topic.terminate()?;
+    ///
+    /// consumer.recv_message()?.ack();
+    /// assert!(matches!(consumer.recv_message(), Err(RecvError::EndOfTopic { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn terminate(&self) -> Result<(), TerminateError> {
         let topic = self.inner.name.clone();
         self.inner
@@ -250,6 +310,16 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the subscription does not exist or still has consumers.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// topic.create_subscription("billing", pelton::InitialPosition::Earliest)?;
+    /// topic.unsubscribe("billing")?;
+    /// assert!(topic.subscriptions()?.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn unsubscribe(&self, subscription: &str) -> Result<(), DeleteError> {
         let (what, name) = ("subscription", subscription.to_owned());
         self.inner

@@ -14,6 +14,14 @@ impl Topic {
     ///
     /// # Errors
     /// Fails if the topic was deleted.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// assert_eq!(topic.policy()?, pelton::Policy::default());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn policy(&self) -> Result<Policy, LookupError> {
         let topic = self.inner.name.clone();
         self.inner
@@ -91,6 +99,19 @@ impl Topic {
     /// # Errors
     /// Fails if the policy is invalid or cannot be stored. The previous policy then stays in
     /// effect.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// topic.update_policy(|policy| policy.message_ttl_seconds = 60)?;
+    ///
+    /// // Give another topic the same settings.
+    /// let refunds = engine.topic("refunds").open()?;
+    /// refunds.set_policy(&topic.policy()?)?;
+    /// assert_eq!(refunds.policy()?.message_ttl_seconds, 60);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn set_policy(&self, policy: &Policy) -> Result<(), PolicyError> {
         let topic = self.inner.name.clone();
         self.inner

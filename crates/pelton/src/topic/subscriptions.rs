@@ -24,7 +24,7 @@ impl Topic {
     /// topic.producer().open()?.send("order 1")?.wait()?;
     ///
     /// let mut consumer = topic.subscribe("billing").open()?;
-    /// assert_eq!(consumer.recv()?.payload(), b"order 1");
+    /// assert_eq!(consumer.recv_message()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn create_subscription(

@@ -218,7 +218,8 @@ impl Pair {
     fn leave_once(&mut self) -> Result<(), PairError> {
         let node = self.node.take();
         if !self.process.is_current() {
-            // Its threads and its lease are the parent's.
+            // In a forked child, the node's threads do not exist and its lease belongs to the
+            // parent, so it must not leave the pair from here.
             std::mem::forget(node);
             return Err(PairError::Backend(FORKED.to_owned()));
         }

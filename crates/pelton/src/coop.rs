@@ -72,7 +72,10 @@ impl Coop {
     #[inline]
     pub(crate) fn poll_proceed(&mut self, context: &Context<'_>) -> Poll<()> {
         let slice = SLICE.get();
-        // A task that has waited must not yield for the slice of another, or it could starve.
+        // A spent slice makes the next operation yield, with two exceptions for a handle whose last
+        // poll returned `Pending`. If that was in this slice, its task has already been back to the
+        // executor. And if another task has spent the slice, this one has only been waiting: made
+        // to yield, it could find the slice spent again at each of its turns, and starve.
         let has_waited = |id| id == slice.id || task_of(context) != slice.task;
         if !slice.is_spent || self.pending_in.is_some_and(has_waited) {
             return Poll::Ready(());

@@ -52,7 +52,9 @@ impl<T: Send + 'static> Owner<T> {
         if let Some(waker) = waker {
             self.0.owner.register(waker);
         }
-        // This sends the first request. It also ends the future after a fork, which wakes nobody.
+        // Replies normally drive the future, but two cases have none: the first poll, which sends
+        // the first request, and a forked child, where a poll finds the engine closed but nothing
+        // wakes the task.
         self.0.run();
         lock(&self.0.result).take()
     }
@@ -76,7 +78,10 @@ impl<T: Send + 'static> Task<T> {
         let waker = Waker::from(Arc::clone(self));
         self.woken.store(true, Ordering::SeqCst);
         loop {
-            // Either this thread gets the lock, or its holder sees the flag after releasing it.
+            // Several threads can wake the task at once, and a shard must not wait for the lock. So
+            // each sets `woken` and then tries the lock, and the holder checks `woken` after
+            // unlocking. The fence orders both pairs of steps, so either this thread gets the lock
+            // or the holder sees the flag and polls again.
             fence(Ordering::SeqCst);
             if !self.woken.load(Ordering::SeqCst) {
                 return false;

@@ -66,8 +66,9 @@ impl<T> Pending<T> {
         wait: WaitPolicy,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Pending<T> {
-        // An attempt without a waker may send the next request, whose reply must still wake the
-        // task that awaits this.
+        // `try_take` and a spinning wait poll without a waker. Such a poll may make the future send
+        // its next request, and the reply to that must still wake a task that polled earlier. So
+        // every poll uses the latest waker that was given.
         let (mut future, mut latest) = (Box::pin(future), Waker::noop().clone());
         Pending::new(wait, move |waker| {
             if let Some(waker) = waker {
@@ -255,7 +256,8 @@ impl<T: 'static> Orphan<T> {
                 return;
             }
             let _ = self.put.try_send(attempt);
-            // A wake-up while the slot was empty could not run the attempt, so run it again.
+            // If the reply arrived while this thread had the attempt, its wake-up found the channel
+            // empty and only set `woken`. Run the attempt again on its behalf.
             if !self.woken.load(Ordering::Acquire) {
                 return;
             }

@@ -88,7 +88,9 @@ impl Shards {
         finish: impl FnOnce(Result<R, Failure>) -> T + Send + 'static,
     ) -> Pending<T> {
         let call = call.into();
-        // A standby opens handles, so that a program gets `NotOwner` where it sends or subscribes.
+        // The standby of a pair refuses requests with `NotOwner`, except those that open a topic or
+        // a producer. A program can thus set up its handles, and gets the error where it sends or
+        // subscribes.
         let opens = matches!(
             call.request(),
             Request::Named(_, NamedOp::Find | NamedOp::Create { .. }) | Request::OpenProducer(_)

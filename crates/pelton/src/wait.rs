@@ -1,5 +1,9 @@
 //! Blocking waits: spin briefly, then park until woken.
 //!
+//! Parking and waking a thread takes two system calls and many microseconds, so a short wait is
+//! faster if the thread spins. But spinning wastes CPU time when waits are long, and delays other
+//! threads when CPUs are scarce. [`Waiter::spin`] adapts to both.
+//!
 //! Every wait polls a closure that takes an optional [`Waker`], so blocking and async calls share
 //! their code. Each thread reuses one waker, so waiting does not allocate.
 
@@ -20,9 +24,11 @@ const SPIN_NS_DEFAULT: u64 = 20_000;
 
 const SPINS_PER_CLOCK_READ: u32 = 32;
 
-/// A [crowded](crowd) waiter spins for this long, and then yields between polls. It does that at least
-/// this many times, since other threads may use up the whole spin time during one yield.
+/// A [crowded](crowd) waiter spins for this long, and then yields its CPU between polls.
 const CROWDED_SPIN_NS: u64 = 2_000;
+
+/// A waiter that yields does so at least this many times before it parks. Other threads may use up
+/// the whole spin time during one yield, which would otherwise leave it a single poll.
 const YIELDS_MIN: u32 = 4;
 
 /// Spinning is suspended after this many consecutive unsuccessful spins.
@@ -31,8 +37,11 @@ const MISSES_MAX: u32 = 8;
 /// The number of waits for which spinning stays suspended.
 const SKIPPED_WAITS: u32 = 64;
 
-/// The spin after skipped ones may be this many times as long. Two threads that answer each other
-/// otherwise keep parking, once waking the other takes longer than a spin.
+/// The first spin after a suspension may last this many times the usual limit.
+///
+/// Two threads that answer each other can get stuck parking. Once one has parked, its answer
+/// includes the time to wake it. If that is longer than a spin, the other one parks too, and so on.
+/// One spin that outlasts a wake-up gets both back to spinning.
 const LONG_SPIN_FACTOR: u64 = 5;
 
 /// Determines whether and how a thread waits for one engine.
@@ -61,8 +70,9 @@ impl WaitPolicy {
         }
     }
 
-    /// Returns `true` in a child that was forked after the engine was opened. Its handles are closed
-    /// there, so this only has to be asked to name the cause of a failure.
+    /// Returns `true` in a child that was forked after the engine was opened. All handles look
+    /// closed in such a child, so the fast paths need not check this. It tells a fork from a
+    /// shutdown once a call has failed.
     pub(crate) fn is_forked(self) -> bool {
         !self.process.is_current()
     }
@@ -72,7 +82,11 @@ impl WaitPolicy {
         if self.is_forked() { forked } else { other }
     }
 
-    /// Returns `false` if waiting for the engine could deadlock the current thread.
+    /// Returns `false` if waiting for the engine could deadlock the current thread, because it is a
+    /// shard's thread or drives this engine.
+    ///
+    /// A forked child inherits those marks from the thread that forked. Its waits fail at once, so
+    /// it is let through and gets `Forked` rather than `WouldBlock`.
     pub(crate) fn may_block(self) -> bool {
         let drives = |ids: &RefCell<Vec<u32>>| ids.borrow().contains(&self.engine_id);
         (!on_shard_thread() && !DRIVES.try_with(drives).unwrap_or(false)) || self.is_forked()
@@ -94,9 +108,11 @@ impl WaitPolicy {
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     policy: WaitPolicy,
+    /// The number of consecutive spins that ended without a result.
     misses: u32,
+    /// The number of waits that will still park without spinning.
     skip: u32,
-    /// Whether a long spin would have outlasted the last wait that was skipped.
+    /// Whether the next spin is a [long one](LONG_SPIN_FACTOR).
     is_long_spin_due: bool,
 }
 
@@ -132,6 +148,8 @@ impl Waiter {
         // Timeouts use real time, even if the engine has a manual clock.
         let clock = Clock::new();
         let deadline_ns = timeout.map(|timeout| clock.now_ns().saturating_add(nanos(timeout)));
+        // If this is the last wait of a suspension, time it. A long spin is worth trying next only
+        // if it would have covered this wait.
         let last_skip_ns = (self.skip == 1).then(|| clock.now_ns());
         let value = (self.spin(&clock, deadline_ns, &mut attempt))
             .or_else(|| Self::park(&clock, deadline_ns, &mut attempt));
@@ -141,7 +159,8 @@ impl Waiter {
         value
     }
 
-    /// Like [`Waiter::wait`] on the waiter in `owner`, for an `attempt` that needs all of `owner`.
+    /// Like [`Waiter::wait`], for a waiter that is a field of `owner` and an `attempt` that needs
+    /// all of `owner`. Both cannot be borrowed at once, so this waits on a copy and writes it back.
     #[inline(always)]
     pub(crate) fn wait_in<O: ?Sized, T>(
         owner: &mut O,
@@ -155,6 +174,7 @@ impl Waiter {
         value
     }
 
+    /// Sleeps between calls of `attempt`, until that returns a value or the deadline passes.
     fn park<T>(
         clock: &Clock,
         deadline_ns: Option<u64>,
@@ -162,10 +182,13 @@ impl Waiter {
     ) -> Option<T> {
         let waker = this_thread();
         loop {
+            // Clear the flag before the attempt registers the waker and checks its condition. A
+            // wake-up after that check then leaves the flag set, and is not lost.
             waker.parker.notified.store(false, Ordering::Release);
             if let Some(value) = attempt(Some(&waker.waker)) {
                 return Some(value);
             }
+            // `park` can return spuriously, or for an `unpark` by other code on this thread.
             while !waker.parker.notified.load(Ordering::Acquire) {
                 match deadline_ns {
                     None => std::thread::park(),
@@ -181,6 +204,17 @@ impl Waiter {
         }
     }
 
+    /// Polls `attempt` without sleeping, for as long as the engine's [`Idle`] setting allows.
+    /// Returns `None` if that yields no value, and the caller then parks.
+    ///
+    /// `attempt` gets no waker here, so the other side does not pay for a wake-up.
+    ///
+    /// With [`Idle::Adaptive`], two things limit the cost of spinning:
+    ///
+    /// - If [`MISSES_MAX`] spins in a row end without a value, this handle's waits are evidently
+    ///   long, and the next [`SKIPPED_WAITS`] park at once. Then it tries spinning again.
+    /// - If as many threads wait as there are CPUs, the thread that would end this wait may need
+    ///   this CPU. The spin then yields between polls.
     fn spin<T>(
         &mut self,
         clock: &Clock,
@@ -191,10 +225,12 @@ impl Waiter {
             Idle::Park => return None,
             Idle::Adaptive { .. } if self.skip > 0 => {
                 self.skip -= 1;
-                // It will need a CPU when it is woken.
+                // Spinning is suspended. This thread still counts as a waiter, because it needs a
+                // CPU when it is woken, and those that spin must leave it one.
                 crowd::join(clock.now_ns());
                 return None;
             }
+            // The first spin after a suspension may be a long one; see `LONG_SPIN_FACTOR`.
             Idle::Adaptive { ceiling_ns } => match std::mem::take(&mut self.is_long_spin_due) {
                 true => ceiling_ns.saturating_mul(LONG_SPIN_FACTOR),
                 false => ceiling_ns,
@@ -203,15 +239,20 @@ impl Waiter {
         };
         let start_ns = clock.now_ns();
         let end_ns = start_ns.saturating_add(ceiling_ns);
-        // `Idle::Busy` asks for a CPU of its own.
+        // A program that chooses `Idle::Busy` has set a CPU aside for this thread, so it never
+        // yields and is not counted.
         let is_crowded = ceiling_ns != u64::MAX && crowd::join(start_ns);
         let (mut now_ns, mut yields) = (start_ns, 0);
         loop {
+            // Even in a crowd, spin for a moment first: an answer that is already on its way
+            // arrives sooner than a yield returns.
             let does_yield = is_crowded && now_ns.saturating_sub(start_ns) >= CROWDED_SPIN_NS;
             if does_yield {
                 std::thread::yield_now();
                 yields += 1;
             }
+            // A clock read costs more than a poll, so poll many times for each. After a yield, poll
+            // only once, and then give the CPU away again.
             let polls = if does_yield { 1 } else { SPINS_PER_CLOCK_READ };
             for _ in 0..polls {
                 if let Some(value) = attempt(None) {
@@ -221,6 +262,8 @@ impl Waiter {
                 std::hint::spin_loop();
             }
             now_ns = clock.now_ns();
+            // The spin ends at its time limit, but not before `YIELDS_MIN` yields if it is
+            // yielding. The caller's deadline ends it in any case.
             let is_over = now_ns >= end_ns && (!does_yield || yields >= YIELDS_MIN);
             if is_over || deadline_ns.is_some_and(|deadline_ns| now_ns >= deadline_ns) {
                 break;

@@ -74,7 +74,8 @@ impl AtomicWriterBuilder {
         let (mut destinations, mut names) = (Vec::new(), Vec::new());
         for topic in &self.destinations {
             let builder = ProducerBuilder::new(Arc::clone(topic)).for_forwarder();
-            // Nothing goes through its queue.
+            // The producer only identifies the writer to the topic. Writes reach the shard through
+            // its data lane, so the producer's queue stays empty and can be tiny.
             let producer = builder.queue(2).begin().await?;
             names.push((producer.id(), topic.name.clone()));
             destinations.push(Destination {

@@ -178,7 +178,9 @@ impl AtomicWriter {
 
 impl Drop for AtomicWriter {
     fn drop(&mut self) {
-        // The close of a producer would overtake the writes that still need it.
+        // Dropping the destinations closes their producers, and a close could reach the shard
+        // before the unfinished writes that send through them. So move them to the state that those
+        // writes share, which drops them after the last one.
         if !self.in_flight.poll_at_most(0, None) {
             let destinations = std::mem::take(&mut self.destinations);
             self.state.orphans.get_or_init(|| Box::new(destinations));

@@ -48,7 +48,8 @@ impl From<InvalidInput> for WriteError {
 
 impl Write<'_> {
     pub(super) fn new(writer: &mut AtomicWriter) -> Write<'_> {
-        // A write that was leaked has left its deliveries there.
+        // If the previous `Write` was leaked with `mem::forget`, its deliveries are still in the
+        // writer. They must not be acked as part of this one.
         writer.inputs.clear();
         Write {
             slot: writer.in_flight.start(),

@@ -123,7 +123,9 @@ impl Acker {
     /// has the ordinal `first`. There must be at least one. `position` takes an index among them.
     #[inline(always)]
     pub(super) fn ack_received(&self, first: u64, count: u32, position: impl Fn(u32) -> Position) {
-        // After a seek nothing reads the counter, but the lane reports stale acks in the metrics.
+        // Acks in order normally just advance a counter that the shard reads. After a seek, the
+        // shard no longer reads this one. The ack has no effect either way, but sending it by
+        // position lets the shard count it as stale in its metrics.
         if self.signal.resets() != self.resets {
             return self.ack_positions(count, &position);
         }
@@ -131,7 +133,8 @@ impl Acker {
         self.counter.time_ack(first, count, || shard().now_ns());
         match self.counter.add(first, count) {
             Counted::Quiet => {}
-            // If the topic has just migrated, its old shard relays this.
+            // If the topic has just moved, this may reach its old shard, which passes the
+            // notification on.
             Counted::Notify => shard().acked(self.id.slot),
             Counted::Refused => self.ack_positions(count, &position),
         }
@@ -197,6 +200,9 @@ impl Acker {
             );
         }
         self.apply_again_if_moved(delivery, DeliveryOp::NackForRewind);
+        // A rewind redelivers every unacked entry. If the application holds no other, rewind now.
+        // Otherwise put it off until the next receive, so that the entries it acks before then are
+        // not repeated, and wake the consumer in case it is already waiting in one.
         if is_alone && !self.rewinds.has_kept() {
             return self.rewind(false);
         }
@@ -222,7 +228,9 @@ impl Acker {
     }
 
     pub(super) fn release(&self, delivery: DeliveryId, is_alone: bool) {
-        // Prefetched entries must not overtake it, but other deliveries stay with the application.
+        // On an ordered subscription, a released entry should come next, ahead of the prefetched
+        // ones. That takes a rewind, which would also redeliver any other entries that the
+        // application holds. So rewind only if it holds none.
         match self.rewinds.is_enabled() && is_alone && !self.rewinds.has_kept() {
             true => self.nack(delivery, None, is_alone),
             false => self.apply(delivery, DeliveryOp::Release),

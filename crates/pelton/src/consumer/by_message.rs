@@ -16,8 +16,9 @@ pub(super) struct OpenBatch {
     rest: Option<IntoMessages>,
     /// Kept for the next batch, to save an allocation.
     tally: Option<Arc<Tally>>,
-    /// The result of a wait. If that returned it, the compiler would pass every message through
-    /// memory, also those that need no wait.
+    /// Carries the result of `wait_for_message` to `recv_message`. If that function returned it,
+    /// the compiler would put the return value of `recv_message` in memory, also on the fast path,
+    /// which otherwise keeps it in registers.
     awaited: Option<ReceivedMessage>,
 }
 

@@ -70,7 +70,9 @@ impl Converter {
     #[inline(never)]
     fn queue_failures(&mut self) {
         while let Some((position, cause)) = self.decoder.next_failure() {
-            // An ack that crosses a rewind leaves some chunks of its message redelivered.
+            // If the ack of a chunked message races with a rewind, only some of its chunks may be
+            // redelivered. They can never form a message, but the application has already had it,
+            // so that is not an error.
             let is_incomplete = matches!(cause, DecodeError::Incomplete { .. });
             if !(is_incomplete && self.was_reassembled(position)) {
                 self.ready.push_back(Ready::Failure(position, cause));
@@ -170,7 +172,9 @@ impl Consumer {
             let ready = Ready::Entry(converted, run.redeliveries, part);
             converter.ready.push_back(ready);
         } else {
-            // The application's permits are for messages that it receives.
+            // The entry yields no delivery: it is a chunk before the last, or undecodable. The
+            // application's permits are meant for messages that it receives, so give back those
+            // that this entry has used.
             let messages = part.as_ref().map_or(stored.meta.messages, AckSet::left);
             self.handle.received(messages);
             self.handle.grant(messages);

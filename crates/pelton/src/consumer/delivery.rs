@@ -44,7 +44,8 @@ impl Delivery {
     pub(super) fn into_parts(mut self) -> (Held, Option<AckSet>) {
         let held = self.held.take().expect("it has not been consumed");
         let part = self.part.take();
-        // It owns nothing now, and a call of the destructor would force it into memory.
+        // `self` is empty now, so its destructor has nothing to do. Skipping it lets the compiler
+        // keep the value in registers, since a call to the destructor would need its address.
         std::mem::forget(self);
         (held, part)
     }

@@ -1,4 +1,9 @@
 //! Handlers: consumers that run on the shard's own thread.
+//!
+//! The shard calls an [`Adapter`] for each entry of a *run*, a sequence of consecutive entries, and
+//! calls [`Handle::advance`] after the run. The adapter decodes the entry if a Pulsar client sent
+//! it, calls the application's closure, and passes what the closure has forwarded to its
+//! [`Outbox`].
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::fmt;
@@ -27,8 +32,10 @@ use crate::{Clock, Position, Verdict};
 pub struct HandlerDelivery<'a> {
     entry: Entry<'a>,
     outbox: &'a RefCell<Outbox<Input>>,
+    /// Set if the only output so far is this entry itself, which has not been copied to the outbox.
     relay: Cell<Option<Relay>>,
     waker: &'a Waker,
+    /// Set by [`HandlerDelivery::postpone`]. It turns a nack into a postponement.
     postponed_ns: Cell<Option<u64>>,
 }
 
@@ -71,7 +78,8 @@ impl HandlerDelivery<'_> {
         self.outbox().stage_entry(to, &self.entry)
     }
 
-    /// Returns the outbox with all outputs so far staged.
+    /// Borrows the outbox in order to add an output. If an earlier `forward_entry` has only noted a
+    /// [`Relay`], that is copied to the outbox first, so that the outputs stay in order.
     #[inline(always)]
     fn outbox(&self) -> RefMut<'_, Outbox<Input>> {
         let mut outbox = self.outbox.borrow_mut();
@@ -168,25 +176,36 @@ pub(super) fn wrap(
     (Handler::of(adapter), error)
 }
 
+/// The application's closure, with the state that turns it into a [`Handle`] for the shard.
 struct Adapter<F> {
     handler: F,
     converter: Converter,
     outbox: RefCell<Outbox<Input>>,
-    /// Until then, the outbox is empty.
+    /// Whether the closure has ever forwarded anything. Most handlers never do, and skip the
+    /// outbox.
     has_forwarded: bool,
 }
 
-/// A shutdown must find no new outputs, so their entry waits for the next start.
+/// Postpones an entry for the rest of this run of the engine.
+///
+/// A shard that is shutting down waits for the outputs that have been sent, and their destinations
+/// may be closing too, so a handler must not send new ones. An entry that could have outputs is
+/// therefore left unacknowledged. On a durable topic, it is delivered again after a restart.
 const UNTIL_RESTART: Called = Called::Postponed(u64::MAX);
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
     #[inline(always)]
     fn call(&mut self, delivery: &ShardDelivery<'_>) -> Called {
-        // One that has never forwarded still gets the entries that the shutdown drains.
+        // During a shutdown, the shard still passes on the entries that it drains. A handler that
+        // has forwarded before would probably do so again, so it is not called. Any other is, and
+        // `commit` deals with the case that it forwards for the first time.
         if delivery.is_stopping() && self.has_forwarded {
             return UNTIL_RESTART;
         }
         let (block, slot) = delivery.place();
+        // An entry from a Pulsar client has to be decoded. While the decoder holds the first chunks
+        // of a message, the library's own entries take that path too, so that the decoder can give
+        // up on a message whose other chunks never come.
         if block.encoding(slot) != Encoding::Native || self.converter.decoder.is_waiting() {
             return self.call_converted(delivery);
         }
@@ -205,7 +224,8 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
     }
 
     fn reset(&mut self) {
-        // The chunks so far are revoked. Kept, they would be reported as an abandoned message.
+        // A seek has revoked all entries so far, including the chunks that the decoder has
+        // collected. If it kept them, it would later report them as an incomplete message.
         self.converter.decoder = Decoder::default();
         self.converter.postponed = None;
         self.outbox.get_mut().forget_inputs();
@@ -213,6 +233,9 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict + Send> Handle for Adapter<F> {
 }
 
 impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
+    /// Calls the closure for an entry in the library's format, which it reads in place.
+    /// `earlier_missed` counts missed messages that were reported with entries that the closure did
+    /// not see.
     #[inline(always)]
     fn call_native(&mut self, delivery: &ShardDelivery<'_>, earlier_missed: u64) -> Called {
         let (block, slot) = delivery.place();
@@ -226,7 +249,11 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         )
     }
 
-    /// Also tells the shard which entries the verdict is for: none, if there is no message yet.
+    /// Decodes an entry that may come from a Pulsar client, and calls the closure if that yields a
+    /// message.
+    ///
+    /// A large message is stored as several entries, its *chunks*. The closure is called once, at
+    /// the last chunk, and its verdict must then apply to all of them.
     #[inline(never)]
     fn call_converted(&mut self, delivery: &ShardDelivery<'_>) -> Called {
         let (block, slot) = delivery.place();
@@ -240,6 +267,8 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             let earlier_missed = std::mem::take(&mut self.converter.missed);
             return self.call_native(delivery, earlier_missed);
         }
+        // Without a message, this entry is either a chunk before the last or undecodable. It must
+        // stay unacknowledged while the shard moves on, so the ack below applies to an empty list.
         let Some(decoded) = self.converter.decode(stored) else {
             self.converter.missed += delivery.missed();
             delivery.settle_instead(Box::default());
@@ -254,6 +283,8 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         let missed = delivery.missed() + std::mem::take(&mut self.converter.missed);
         let called = self.run(entry.after_missing(missed), &decoded.chunks, delivery);
         match called {
+            // The shard will pass only this entry again, and the decoder has consumed the earlier
+            // chunks, so keep the decoded message for that call.
             Called::Postponed(_) => self.converter.postponed = Some(decoded),
             _ if decoded.chunks.is_empty() => {}
             _ => delivery.settle_instead(decoded.chunks),
@@ -261,6 +292,15 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
         called
     }
 
+    /// Calls the closure for one entry, and sends or discards what it has forwarded.
+    ///
+    /// `chunks` has the positions of all chunks of a chunked message, and is otherwise empty. The
+    /// result tells the shard whether to apply the verdict now, or to wait until
+    /// [`Handle::advance`] acks the entry.
+    ///
+    /// [`Adapter::commit`] can deal with any outputs. This function avoids it in the two common
+    /// cases: no output at all, and one output that the destination's shared tail takes at once.
+    /// Such an output is stored when the append returns, so the entry can be acked immediately.
     #[inline(always)]
     fn run(&mut self, entry: Entry<'_>, chunks: &[Position], from: &ShardDelivery<'_>) -> Called {
         let delivery = HandlerDelivery {
@@ -270,22 +310,37 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             waker: from.waker(),
             postponed_ns: Cell::new(None),
         };
+        // `Verdict` has no variant for a postponement: `postpone` records the delay and returns
+        // `Nack`. If the closure then returns another verdict, that one counts.
         let called = match ((self.handler)(&delivery), delivery.postponed_ns.get()) {
             (Verdict::Nack, Some(ns)) => Called::Postponed(ns),
             (verdict, _) => Called::Settled(verdict),
         };
         let (relay, outbox) = (delivery.relay.get(), self.outbox.get_mut());
-        let is_plain = called == Called::Settled(Verdict::Ack) && from.is_run_short();
+        // Outputs may be sent only if the entry is acked. And a direct append wakes no reader of
+        // the destination; `advance` does that after the run. That delay is acceptable only if the
+        // run is short.
+        let may_append = called == Called::Settled(Verdict::Ack) && from.is_run_short();
         match relay {
-            Some(relay) if is_plain && outbox.relay_to_tail(relay, &entry) => return called,
+            // The only output is the entry itself. Copy it from its block straight into the tail.
+            Some(relay) if may_append && outbox.relay_to_tail(relay, &entry) => return called,
+            // That was not allowed or did not succeed, so it becomes an ordinary staged output.
             Some(relay) => outbox.stage_relay(relay, &entry),
-            None if !outbox.has_staged() || (is_plain && outbox.commit_to_tail()) => return called,
+            // Either nothing was forwarded, or the tail has taken the only staged output.
+            None if !outbox.has_staged() || (may_append && outbox.commit_to_tail()) => {
+                return called;
+            }
+            // There are several outputs, the tail did not take the one, or they must be discarded.
             None => {}
         }
         self.commit(called, chunks, from)
     }
 
-    /// Sends or discards the staged outputs.
+    /// Sends the staged outputs of an entry that the closure has acked, and discards those of any
+    /// other.
+    ///
+    /// The first output of each run comes here, because only this path borrows the forwarder's
+    /// producer. So `has_forwarded` is set before [`Adapter::run`] can append anything directly.
     #[inline(never)]
     fn commit(&mut self, called: Called, chunks: &[Position], from: &ShardDelivery<'_>) -> Called {
         let outbox = self.outbox.get_mut();
@@ -294,12 +349,16 @@ impl<F: FnMut(&HandlerDelivery<'_>) -> Verdict> Adapter<F> {
             outbox.discard();
             return called;
         }
+        // The handler has forwarded for the first time, during a shutdown. The outputs cannot be
+        // sent, and an ack without them would lose them.
         if from.is_stopping() {
             outbox.discard();
             return UNTIL_RESTART;
         }
         let (position, chunks) = (from.position(), chunks.into());
-        // A reader that is woken early catches up and parks again, or takes the shard's CPU.
+        // In a short run, wake the destination's readers once, at the end. A reader that is woken
+        // for each output catches up and parks again, or takes this shard's CPU. In a long run,
+        // that would delay the first outputs too much, so each one wakes the readers.
         let wakes = !from.is_run_short();
         match outbox.commit(position, Input { position, chunks }, wakes) {
             Committed::Stored(_) => called,
@@ -316,9 +375,11 @@ struct Converter {
     topic: String,
     subscription: String,
     error: FirstError,
-    /// The entry that comes again. Its earlier chunks do not.
+    /// The message that the closure has postponed. It could not be decoded a second time, because
+    /// the shard passes only its last chunk again.
     postponed: Option<Decoded>,
-    /// The missed messages that came with chunks, which the closure does not see.
+    /// Missed messages that the shard reported with an entry for which the closure was not called,
+    /// such as a chunk. They are added to the count of the next entry that it sees.
     missed: u64,
 }
 

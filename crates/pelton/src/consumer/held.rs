@@ -18,7 +18,7 @@ pub(super) struct Held {
     /// The consumer's acker, and the entry's block unless it is converted.
     pub(super) loan: Loan<Acker, EntryBuf>,
     pub(super) converted: Option<Arc<Converted>>,
-    /// A chunked message has that of its last chunk.
+    /// The entry's number in its topic. For a chunked message, it is that of the last chunk.
     pub(super) ordinal: u64,
     pub(super) slot: u32,
     pub(super) redeliveries: u32,
@@ -78,7 +78,8 @@ impl Held {
         self.with_positions(|it| it[0])
     }
 
-    /// Taking the fields apart keeps their addresses from calls, so they can stay in registers.
+    /// Acks the entry. It is destructured first so that no call takes the address of `self`, which
+    /// would force the whole value out of registers.
     #[inline(always)]
     pub(super) fn ack(self) {
         let Held {
@@ -97,7 +98,8 @@ impl Held {
         }
     }
 
-    /// Acks by position, which follows earlier acks of single messages in the same lane.
+    /// Acks the entry through the shard's data lane rather than the ack counter. The acks of its
+    /// single messages went through the lane, and this one must not overtake them.
     pub(super) fn ack_by_position(&self) {
         self.with_positions(|all| all.iter().for_each(|&it| self.acker().ack(it)));
     }

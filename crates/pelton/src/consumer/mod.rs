@@ -101,8 +101,8 @@ pub struct Consumer {
     current: Option<Run>,
     /// The number of entries taken from `current`.
     taken: u32,
-    /// The entries of `current` from `taken` to this index are known to be whole messages in the
-    /// library's format, which nothing precedes.
+    /// The entries of `current` from `taken` up to this index are known to be single messages in
+    /// the library's format, so `recv_message` can return them without further checks.
     singles_end: u32,
     converter: Converter,
     screen: Screen,
@@ -320,6 +320,9 @@ impl Consumer {
             self.handle.grant(n);
             self.handle.wake_if_leased();
         } else {
+            // A seek has happened, but its reset is not popped yet. The handle's permits still
+            // belong to the time before the seek, and the reset would discard this grant with them.
+            // Keep it until then.
             self.window.defer_grant(seeks, n);
             self.skip_to_reset();
         }
@@ -568,7 +571,8 @@ impl Consumer {
             if let Some(waker) = waker {
                 this.handle.wait_for_delivery(waker);
             }
-            // Check for the end first, so that entries pushed before it are not missed.
+            // The shard pushes its last entries and then signals the end. Read them in the opposite
+            // order, or an entry that arrives between the two checks would be lost behind the error.
             let end = this.end();
             if this.has_entry() {
                 return Some(Ok(true));
@@ -591,7 +595,7 @@ impl Consumer {
         if let Some(delivery) = self.take() {
             return Some(Ok(delivery));
         }
-        // Check for the end first, so that entries pushed before it are not missed.
+        // As in `wait_for_entry`, read the end before the last look for an entry.
         let end = self.end();
         match (self.take(), end) {
             (Some(delivery), _) => Some(Ok(delivery)),
@@ -604,7 +608,7 @@ impl Consumer {
     fn check_end(&mut self) -> Result<(), RecvError> {
         self.screen.on_empty_poll(self.window.size());
         self.take_failure()?;
-        // Check for the end first, so that entries pushed before it are not missed.
+        // As in `wait_for_entry`, read the end before the last look for an entry.
         match self.end() {
             Some(end) if !self.has_entry() => Err(end),
             _ => Ok(()),
@@ -617,7 +621,9 @@ impl Consumer {
         if self.handle.is_closed() {
             return Some(self.closed());
         }
-        // Skipping a gap can take a reader to the end. The gap is set first, so it is read last.
+        // A reader that fails on gaps can reach the end of a topic by passing a gap, and must
+        // report the gap. The shard sets the gap flag before the end flag, so read them in the
+        // opposite order: if the end is visible, so is the gap.
         let is_at_end = self.handle.signal().at_end();
         if self.handle.signal().at_gap() {
             return Some(self.gap());

@@ -1,7 +1,19 @@
 //! Carries the outputs of a handler or a stage to their topics.
 //!
-//! Outputs are *staged* while their input is handled, and sent in order once it is acked. The ack
-//! itself waits until all of them are stored. While one has no room, no further input is handled.
+//! An *input* is an entry that the application is handling, and its *outputs* are the messages that
+//! it forwards for that entry. An input must not be acked at the shard before all of its outputs
+//! are stored, or a crash could lose them. So outputs go through these steps:
+//!
+//! 1. **Staged.** While the application handles the input, its outputs are copied to a buffer. They
+//!    are discarded unless it acks the input.
+//! 2. **Committed.** It has acked the input, and [`Outbox::commit`] sends the outputs in order. If
+//!    a destination is full, the rest stay in the buffer, and the outbox is *blocked*: no further
+//!    input is handled until [`Outbox::advance`] has sent them.
+//! 3. **Unstored.** An output that went into a producer's queue waits for its receipt, while later
+//!    inputs are handled. One that went into a shared tail is stored at once, and skips this step.
+//!
+//! Once the last output of an input is stored, the input is handed back to be acked. If a
+//! destination refuses an output, the input is never acked, and the outbox stays blocked for good.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -23,28 +35,36 @@ const OUTPUT_BYTES_MAX: usize = 1 << 30;
 /// The most memory that is kept for the next input's outputs.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// The outputs of inputs that are represented by `T`.
+/// The outputs of one handler or stage. `T` is whatever the owner needs in order to ack an input
+/// later.
 pub(super) struct Outbox<T> {
+    /// The outputs of the current input.
     staged: Vec<Staged>,
     /// How many of them have been sent.
     sent: usize,
+    /// The encoded bodies of `staged`, one after the other.
     bodies: Vec<u8>,
+    /// The destinations that have been used since the last [`Outbox::advance`].
     senders: Vec<Sender>,
     /// Set while the staged outputs are committed, and wait for room.
     blocked: Option<Blocked<T>>,
-    /// Each input follows its outputs.
+    /// The receipts of queued outputs in the order of sending. Each input is listed after its own
+    /// outputs, so it can be acked when it reaches the front.
     unstored: VecDeque<Unstored<T>>,
-    /// Whether the next input in `unstored` has lost an output.
+    /// Whether an output of the next input in `unstored` has failed, so that it must not be acked.
     is_incomplete: bool,
+    /// The first destination that has refused an output.
     failure: Option<Arc<Destination>>,
+    /// Gives the outputs ids, if this is an exactly-once stage.
     numbering: Option<Numbering>,
     signal: Arc<ConsumerSignal>,
-    /// The address of what `signal` shows as awaited, or 0.
+    /// The address of the destination that was last published in `signal`, or 0. It is only
+    /// compared, to avoid publishing the same one again.
     awaited: usize,
 }
 
 struct Blocked<T> {
-    /// `None` once it is forgotten.
+    /// The input of the unsent outputs, or `None` if a seek has revoked it.
     input: Option<T>,
 }
 
@@ -68,8 +88,12 @@ impl Staged {
     }
 }
 
-/// An input's only output so far, which is the input itself. It needs no copy unless it has to wait.
-/// Holds the index in [`Outbox::senders`].
+/// A note that a handler has forwarded its input unchanged, and nothing else so far. Holds the
+/// destination's index in [`Outbox::senders`].
+///
+/// Staging would copy the body twice: into the outbox, and from there to the destination. But the
+/// input stays readable until the call ends, so [`Outbox::relay_to_tail`] can copy it directly. If
+/// that fails, or another output follows, [`Outbox::stage_relay`] stages it after all.
 #[derive(Clone, Copy)]
 pub(super) struct Relay(usize);
 
@@ -81,8 +105,9 @@ enum Unstored<T> {
 /// How far the staged outputs have been sent.
 enum Sent {
     All,
+    /// The next one has to wait. It and the later ones stay staged.
     Full,
-    /// The rest is dropped, and their input is never acked.
+    /// A destination has refused one. The rest are dropped, and their input is never acked.
     Failed,
 }
 
@@ -90,7 +115,9 @@ enum Sent {
 pub(super) enum Committed<T> {
     /// All are stored, so the input can be acked.
     Stored(T),
+    /// All are sent. [`Outbox::advance`] returns the input once they are stored.
     Sent,
+    /// The outbox is blocked, because a destination is full or has failed.
     Unsent,
 }
 
@@ -140,15 +167,19 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// Stages the unacked messages of a batch. They are one output, like a whole entry, so the ids of
-    /// exactly-once outputs do not depend on which messages are left.
+    /// Stages the unacked messages of a partly acked batch, encoded again as one output.
+    ///
+    /// Exactly-once ids count the outputs of an input. With an output for each message, the ids
+    /// would depend on how many messages are left, and could differ when the input is redelivered.
     #[cold]
     fn stage_unacked(&mut self, to: &mut Forwarder, entry: &Entry<'_>) -> Result<(), ForwardError> {
         let Some(first) = entry.messages().next() else {
             return Ok(());
         };
         self.check(to, entry.messages().map(|it| it.framed_bytes()).sum(), true)?;
-        // The stored hash may be that of a Pulsar ordering key, which the body does not have.
+        // The output is dispatched by the key of its first message. If that key has not changed,
+        // keep the stored hash rather than computing it: it may be that of a Pulsar ordering key,
+        // which is not in the body.
         let key_hash = match first.key == Message::first_of(entry.body()).key {
             true => entry.key_hash(),
             false => first.key.map_or(0, key_hash),
@@ -162,8 +193,9 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// Returns a [`Relay`] if all of `entry` is a valid first output, to a forwarder that this run has
-    /// used.
+    /// Returns a [`Relay`] if `entry` can be forwarded without staging it: it is the first output
+    /// of its input, is whole and within the size limit, and the destination is already in
+    /// `senders`. Otherwise the caller uses [`Outbox::stage_entry`], which also reports errors.
     #[inline(always)]
     pub(super) fn plan_relay(&self, to: &Forwarder, entry: &Entry<'_>) -> Option<Relay> {
         let fits = entry.body().len() <= to.destination.topic.entry_limit.bytes;
@@ -190,6 +222,9 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
+    /// A forwarder remembers its index in `senders`, which saves a search for each output. The
+    /// index can be out of date, because `advance` clears the list and another outbox may use the
+    /// same forwarder.
     #[inline(always)]
     fn is_hint_valid(&self, to: &Forwarder) -> bool {
         let is_it = |sender: &Sender| Arc::ptr_eq(&sender.destination, &to.destination);
@@ -251,8 +286,11 @@ impl<T> Outbox<T> {
         (self.staged, self.bodies) = (Vec::new(), Vec::new());
     }
 
-    /// The common case of [`Outbox::commit`] without `wakes`: one output, which a shared tail takes.
-    /// Returns `false`, having done nothing, in any other.
+    /// A shortcut for [`Outbox::commit`]: if there is exactly one staged output, tries to append it
+    /// to the destination's shared tail, without waking readers. Returns whether it is stored.
+    /// After `false`, nothing has changed.
+    ///
+    /// An exactly-once output cannot take this way, because only the shard checks its id.
     #[inline(always)]
     pub(super) fn commit_to_tail(&mut self) -> bool {
         let ([staged], None) = (&self.staged[..], &self.numbering) else {
@@ -277,8 +315,11 @@ impl<T> Outbox<T> {
         self.numbering.is_none() && self.senders[to].append(&output)
     }
 
-    /// Starts to send the staged outputs of the entry at `position`. [`Outbox::advance`] must follow
-    /// before long: until then, others cannot use the forwarders, and parked readers are not woken
+    /// Starts to send the staged outputs of `input`, the entry at `position`.
+    ///
+    /// The caller must call [`Outbox::advance`] soon afterwards. Until then this outbox keeps the
+    /// forwarders' producers, so other stages cannot use them, and the destinations' shards have
+    /// not been notified of queued outputs. Parked readers of a shared tail are not woken either,
     /// unless `wakes` is set.
     #[inline(always)]
     pub(super) fn commit(&mut self, position: Position, input: T, wakes: bool) -> Committed<T> {
@@ -294,6 +335,7 @@ impl<T> Outbox<T> {
             }
             Sent::Failed => return Committed::Unsent,
         }
+        // If no receipt was added, every output went into a shared tail and is stored already.
         if self.unstored.len() == unstored {
             return Committed::Stored(input);
         }
@@ -301,11 +343,24 @@ impl<T> Outbox<T> {
         Committed::Sent
     }
 
+    /// Sends the staged outputs in order, from the first unsent one, until one cannot be sent.
+    ///
+    /// It stops there even if later outputs are for other destinations, so that `sent` alone
+    /// records the progress. After [`Sent::Full`], the next call resumes at the same output. After
+    /// the other results, nothing is staged any more.
+    ///
+    /// A full destination wakes `waker` when it may have room. With `wakes`, the readers of a
+    /// shared tail are woken after each output, rather than when the sender is released.
     #[inline(always)]
     fn send(&mut self, waker: Option<&Waker>, wakes: bool) -> Sent {
         while let Some(staged) = self.staged.get(self.sent) {
             let sender = &mut self.senders[staged.to];
             let numbering = self.numbering.as_ref();
+            // An exactly-once destination drops an output whose id is not above all that it has
+            // stored. Two forwarders to one topic have separate queues, so an output in the second
+            // could overtake one in the first, which would then be dropped as a repeat. Before
+            // changing forwarders, wait until all earlier outputs are stored. `collect` registers
+            // the waker for that.
             if numbering.is_some_and(|it| it.changes_producer(&sender.destination))
                 && !self.unstored.is_empty()
             {
@@ -319,17 +374,22 @@ impl<T> Outbox<T> {
             }
             let to = &sender.destination;
             match offered {
+                // The shared tail has taken it, so there is no receipt to wait for.
                 Offered::Stored => {}
                 Offered::Queued(receipt) => {
                     (self.unstored).push_back(Unstored::Output(receipt, Arc::clone(to)));
                 }
                 Offered::Full => return Sent::Full,
+                // The destination is closed for good. Drop the remaining outputs. The input stays
+                // unacked, so all of them are produced again when it is redelivered.
                 Offered::Failed => {
                     self.failure.get_or_insert_with(|| fail(to));
                     self.clear();
                     return Sent::Failed;
                 }
             }
+            // Use up the id only now, so that an output that found no room gets the same one next
+            // time.
             if let Some((numbering, id)) = self.numbering.as_mut().zip(output.id) {
                 numbering.record_sent(to, id);
             }
@@ -339,23 +399,39 @@ impl<T> Outbox<T> {
         Sent::All
     }
 
-    /// Discards what is not committed, sends what has room, and passes the inputs whose outputs are all
-    /// stored to `ack`.
+    /// Makes all the progress that is possible without waiting, and passes each input whose outputs
+    /// are all stored to `ack`.
+    ///
+    /// The owner calls this between inputs: a handler after each run and whenever its waker is
+    /// woken, and a stage in each of its calls. If work remains, `waker` is registered with what it
+    /// waits for, which is the oldest receipt, room in a destination, or both. The result says
+    /// whether the owner may handle another input.
     pub(super) fn advance(&mut self, waker: Option<&Waker>, mut ack: impl FnMut(T)) -> Forwarding {
+        // Outputs that are staged but not committed belong to an input that was not acked, such as
+        // a `StageDelivery` that was dropped or rejected.
         self.discard();
         self.collect(waker, &mut ack);
+        // Sending and collecting enable each other: a send adds receipts to collect, and collecting
+        // the last receipt lets an exactly-once stage change forwarders. So alternate between them
+        // while outputs get sent.
         while let Some(blocked) = self.blocked.take() {
             let unsent = self.staged.len() - self.sent;
             match self.send(waker, false) {
+                // List the input behind its outputs, unless a seek has revoked it.
                 Sent::All => self.unstored.extend(blocked.input.map(Unstored::Input)),
                 Sent::Full => self.blocked = Some(blocked),
                 Sent::Failed => {}
             }
+            // Nothing was sent, so there is no new receipt, and the waker is already registered
+            // with whatever is in the way.
             if self.staged.len() - self.sent == unsent {
                 break;
             }
             self.collect(waker, &mut ack);
         }
+        // Give the producers back to their forwarders, which also wakes readers and notifies the
+        // shards. Dropping a sender does that too. But unsent outputs refer to their senders by
+        // index, so the list has to stay while there are any.
         match self.blocked.is_some() {
             true => self.senders.iter_mut().for_each(Sender::release),
             false => self.senders.clear(),
@@ -363,6 +439,9 @@ impl<T> Outbox<T> {
         self.report()
     }
 
+    /// Removes completed receipts from the front of `unstored`, and acks each input that reaches
+    /// the front unless one of its outputs has failed. Stops at the first pending receipt, and
+    /// registers `waker` with it.
     fn collect(&mut self, waker: Option<&Waker>, ack: &mut impl FnMut(T)) {
         while let Some(first) = self.unstored.front() {
             if let Unstored::Output(receipt, to) = first {
@@ -383,14 +462,20 @@ impl<T> Outbox<T> {
         }
     }
 
-    /// Returns the state, and shows the destination that is in the way to the shard's explanations.
+    /// Returns whether the outbox is blocked, and whether a shard still has outputs to store.
+    ///
+    /// It also publishes the destination that it waits for, which `Engine::explain` names. One that
+    /// has failed or takes no entries is the most useful to name, then that of the oldest receipt,
+    /// then one that is merely full.
     fn report(&mut self) -> Forwarding {
         let full = (self.staged.get(self.sent)).map(|it| &self.senders[it.to].destination);
         let oldest = match self.unstored.front() {
             Some(Unstored::Output(_, to)) => Some(to),
             _ => None,
         };
-        // The shard refuses nothing that was never sent.
+        // An unsent output normally counts as pending, so that a close or a shutdown waits for it.
+        // But if its producer is not open, as on a full disk, it may never be sent. No shard has
+        // it, so none would end that wait by refusing it.
         let is_stuck = |to: &&Arc<Destination>| to.awaited.producer.state() != ProducerState::Open;
         let stuck = self.failure.as_ref().or(full.filter(is_stuck));
         let awaited = stuck.or(oldest).or(full).map(|to| &to.awaited);
@@ -419,7 +504,9 @@ impl<T> Outbox<T> {
         })
     }
 
-    /// Lets the outputs continue, but acks none of their inputs.
+    /// Called after a seek, which revokes all earlier deliveries. Their outputs are still sent, but
+    /// the inputs must not be acked: the subscription may be about to deliver the same positions
+    /// again.
     pub(super) fn forget_inputs(&mut self) {
         self.blocked.iter_mut().for_each(|it| it.input = None);
         (self.unstored).retain(|it| matches!(it, Unstored::Output(..)));
@@ -442,11 +529,13 @@ fn too_many(to: &Forwarder) -> ForwardError {
     }
 }
 
-/// Returns a destination that has refused an output, and makes its state say so.
+/// Records in the producer's state that it has refused an output, and returns its destination.
 #[cold]
 fn fail(to: &Arc<Destination>) -> Arc<Destination> {
     let producer = &to.awaited.producer;
-    // The broker stops it for any refusal, but not every refusal has a state.
+    // The broker stops a forwarder's producer after any refusal, so that no later output is stored.
+    // But only some refusals have a `ProducerState` of their own. After the others it would look
+    // open or only briefly unavailable, so mark it as closed.
     if producer.obstacle().is_none_or(Obstacle::is_transient) {
         producer.close();
     }

@@ -13,11 +13,13 @@ const PAUSE_NS: u64 = 4_000;
 /// A run is long from this many entries on.
 const LONG_RUN_ENTRIES: u32 = 16;
 
-/// A consumer that polls closely sees only short runs, so one in this many counts as long.
+/// A consumer that polls without pauses stays right behind the producer and sees only short runs,
+/// so it would never start to pause. It therefore tries a pause after this many short runs of
+/// several entries.
 const TRIAL_RUNS: u32 = 64;
 
-/// The pauses that one long run causes. A stream with gaps, such as a handler's, resumes with a short
-/// run.
+/// The number of pauses that one long run causes. A stream that comes in bursts, such as a
+/// handler's outputs, starts each burst with a short run, which should not end the pacing.
 const PAUSES_PER_LONG_RUN: u32 = 4;
 
 #[derive(Debug)]

@@ -240,11 +240,14 @@ impl Reader {
         let cursor = Cursor::new(topic, subscription);
         let LastPosition { last, mark_delete } =
             cursor.wait(|it| it.last_position(End::Deliverable))?;
-        // The reader's acks may not have reached the shard yet.
+        // The shard's `mark_delete` may lag, because the reader's acks may not have reached it yet.
+        // So also use the last position that was read, unless a seek has happened since.
         let read = self.read.filter(|_| self.resets == self.consumer.seeks());
-        // An entry may have been dispatched and trimmed during the request.
+        // Look at the queue again. During the request, an entry may have been dispatched to it and
+        // then removed from the topic, so that `last` does not show it.
         let has_entry = self.consumer.has_entry() || self.is_at_gap();
-        // The rest of a chunked message may never come.
+        // If the topic ends with the first chunks of a message, the rest may never come. Count
+        // those as read, or the caller would block in `read`.
         let chunk = self.consumer.converter.last_waiting();
         Ok(has_entry || last > mark_delete.max(read).max(chunk))
     }
@@ -291,7 +294,8 @@ impl Reader {
         };
         self.consumer.ack_position(position);
         let resets = self.consumer.resets();
-        // An abandoned chunk is reported after later entries.
+        // Keep the highest position since the last seek. An incomplete chunked message is reported
+        // only when the decoder gives up on it, which can be after later entries.
         let earlier = self.read.filter(|_| self.resets == resets);
         (self.read, self.resets) = (earlier.max(Some(position)), resets);
         result

@@ -31,7 +31,8 @@ pub struct ReceivedMessage(
     Option<Unsettled>,
 );
 
-/// Like [`Held`], it has no padding.
+/// The contents of a [`ReceivedMessage`]. Like [`Held`], it has no padding, so that it can be moved
+/// in registers.
 struct Unsettled {
     held: Held,
     /// Present if the entry has other messages.
@@ -71,7 +72,8 @@ impl Tally {
 
 /// Settles `messages` of an entry, and the entry itself if they are its last.
 fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
-    // Acking a whole batch is not redundant: a policy can turn off the acks of its messages.
+    // If every message was acked, the entry is acked as a whole too. That is not redundant: with
+    // `acknowledgment_at_batch_index_level_enabled` off, the shard ignores acks of single messages.
     match tally.map_or(Some(outcome), |it| it.record(outcome, messages)) {
         None => {}
         Some(ACK) => held.ack(),
@@ -84,7 +86,9 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
 
 #[inline(never)]
 fn ack_in_batch(held: Held, tally: Arc<Tally>, index: u32) {
-    // Before it is counted, so that it precedes a nack by another thread.
+    // Send the ack before counting it. Once it is counted, another thread may settle the last
+    // message and nack the entry. If that nack reached the shard first, this message would be
+    // redelivered.
     held.acker().ack_message(held.position(), index);
     settle(held, Some(&tally), ACK, 1);
 }
@@ -224,7 +228,8 @@ impl ReceivedMessage {
     #[inline(always)]
     pub fn ack(mut self) {
         let unsettled = self.0.take();
-        // It owns nothing now, and a call of the destructor would force it into memory.
+        // `self` is empty now, so its destructor has nothing to do. Skipping it lets the compiler
+        // keep the value in registers, since a call to the destructor would need its address.
         std::mem::forget(self);
         let Unsettled {
             held, tally, index, ..

@@ -13,11 +13,13 @@ use crate::port::{Data, DeliveryOp, FinalCounts, Settlement};
 /// The state of the slow path. A seek resets it.
 #[derive(Debug, Default)]
 pub(super) struct Screen {
-    /// The missed messages that runs have brought, and those that the next delivery reports.
+    /// The total of the missed messages that the shard has reported with its runs.
     missed: u64,
+    /// The missed messages, including those skipped here, that the next delivery will report.
     unreported: u64,
-    /// The cancelled ordinals, and the number of received messages after which none of them can come.
+    /// The ordinals of entries that were cancelled after their dispatch, and may be in the queue.
     cancelled: BTreeSet<u64>,
+    /// Once this many messages have been received, those entries have all left the queue.
     cancelled_until: u64,
     /// Whether dropped entries were skipped since the last delivery.
     has_skipped: bool,
@@ -26,7 +28,8 @@ pub(super) struct Screen {
     /// After skipping its whole queue, a consumer has to wait for newer entries. In a fast stream those
     /// could be dropped in turn before it wakes, and it would never receive anything.
     spared: u32,
-    /// The messages that had been received at the last [`Settlement::AskIfDrained`].
+    /// The number of messages that had been received at the last [`Settlement::AskIfDrained`]. It
+    /// keeps a consumer that polls from asking the same question again.
     asked_at: Option<u64>,
 }
 
@@ -36,8 +39,11 @@ impl Screen {
         self.unreported += messages;
     }
 
-    /// Records that a receive has returned nothing instead of waiting. The application may be back
-    /// only much later, so it gets the whole `window` that replaces the skipped entries.
+    /// Records that a non-blocking receive has found nothing.
+    ///
+    /// If that is because its entries were dropped, the application may poll so rarely that the
+    /// next ones are dropped too before it returns. So it is allowed to receive the whole next
+    /// `window`, dropped or not.
     #[inline(always)]
     pub(super) fn on_empty_poll(&mut self, window: u32) {
         if self.has_skipped {
@@ -53,7 +59,8 @@ impl Screen {
         }
     }
 
-    /// Returns the missed messages that a delivery reports.
+    /// Records that the application gets an entry, and returns the number of missed messages to
+    /// report with it.
     fn on_delivery(&mut self) -> u32 {
         (self.has_skipped, self.spared) = (false, self.spared.saturating_sub(1));
         let missed = u32::try_from(self.unreported).unwrap_or(u32::MAX);
@@ -63,35 +70,63 @@ impl Screen {
 }
 
 impl Consumer {
-    /// Like [`Consumer::next_queued`], while the consumer needs attention.
+    /// Finds the next entry while the attention flag is set, and discards those that the
+    /// application must not receive.
+    ///
+    /// The consumer's queue holds entries that were dispatched some time ago. Since then, a rewind
+    /// may have made them stale, a cancellation may have removed one, or a lossy subscription may
+    /// have dropped them. The shard cannot take them out of the queue, so it leaves a notice and
+    /// sets the flag.
+    ///
+    /// Returns [`Next::Screened`] if a valid entry is next, and `None` if there is none or a rewind
+    /// is outstanding. On return, the flag is set if the next receive has to come here too.
     #[cold]
     #[inline(never)]
     pub(super) fn next_screened(&mut self) -> Option<Next> {
+        // Clear the flag before reading the notices. One that is posted meanwhile is then either
+        // seen below, or sets the flag again. A consumer with an ack timeout never clears it,
+        // because each of its receives has to start a timer in `take_screened`.
         if !self.acker.has_timeout() {
             self.handle.notices().clear_attention();
         }
         let (next, awaits_rewind) = loop {
-            // A seek replaces the attachment, and its rewinds with it.
+            // After a nack on an ordered subscription, the nacked entry has to come next. Only the
+            // shard's answer to the rewind tells which queued entries are stale, so receive nothing
+            // until then. Do not wait if a seek is pending: it replaces the consumer's id and its
+            // count of rewinds, and `next_queued` must run to pop that reset.
             if !self.handle.is_reset_pending() && self.acker.awaits_rewind(self.handle.granter()) {
                 break (None, true);
             }
             match self.next_queued::<false>() {
+                // An undecodable entry is reported as an error, so there is no delivery to screen.
                 Some(Next::Failure) => break (Some(Next::Failure), false),
+                // The entry was discarded. Look at the one after it.
                 Some(next) if self.skip_if_void(next) => {}
                 Some(_) => break (Some(Next::Screened), false),
                 None => {
                     let screen = &mut self.screen;
+                    // The queue is empty. If it ended with dropped entries, let the next entry
+                    // through even if that is dropped too, so that a slow consumer still receives
+                    // something. Otherwise the consumer has caught up, and needs no exemption.
                     screen.spared = if screen.has_skipped {
                         screen.spared.max(1)
                     } else {
                         0
                     };
+                    // The shard may have stopped dispatching until the application wants another
+                    // entry, as it does when a lossy subscription lags. Tell it that this is now
+                    // the case.
                     self.handle.report_demand();
                     break (None, false);
                 }
             }
         };
         self.collect_cancelled();
+        // The shard sets the flag once for each notice, but some take several receives to deal
+        // with. The fast path checks none of the following, so set the flag again while any of them
+        // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
+        // missed messages are yet to be reported, an exemption is being counted down, or a
+        // cancelled entry may be queued.
         let (screen, notices) = (&self.screen, self.handle.notices());
         let is_needed = awaits_rewind
             || self.handle.granter().is_next_stale()
@@ -121,6 +156,8 @@ impl Consumer {
         is_drained
     }
 
+    /// Reads the shard's new cancellations, and forgets all of them once the consumer has passed
+    /// the last.
     fn collect_cancelled(&mut self) {
         let screen = &mut self.screen;
         while let Some(entry) = self.handle.notices().pop_cancelled() {
@@ -139,6 +176,8 @@ impl Consumer {
             (Next::Run, Some(run)) => run.first_ordinal + u64::from(self.taken),
             _ => self.converter.next_ordinal().unwrap_or(u64::MAX),
         };
+        // A stale entry will be delivered again, and a cancelled one was removed on purpose, so
+        // neither counts as missed. An entry that a lossy subscription has dropped does.
         let is_withdrawn =
             self.handle.granter().is_next_stale() || self.screen.cancelled.contains(&ordinal);
         let is_dropped = ordinal < self.handle.notices().dropped_end() && self.screen.spared == 0;
@@ -152,11 +191,14 @@ impl Consumer {
             self.screen.unreported += u64::from(delivery.message_count());
             self.screen.has_skipped = true;
         }
-        // The application's permits are for messages that it receives.
+        // The skipped entry has used permits. An automatic window replaces them by itself. With
+        // manual permits, the application would wait for messages that it has granted and never
+        // gets, so grant them again.
         if self.window.is_manual() {
             self.handle.grant(delivery.message_count());
         }
-        // Unlike the delivery, its parts settle nothing when they are dropped.
+        // Dropping a `Delivery` would apply the `OnDrop` action, but the shard has already taken
+        // this entry back. Its parts can be dropped without settling anything.
         drop(delivery.into_parts());
         true
     }

@@ -1,4 +1,15 @@
-//! Finds a consumer's next entry: in its current run, under its lease or in its ring.
+//! Finds a consumer's next entry.
+//!
+//! Entries arrive in *runs*, which are consecutive entries of one block of memory. The consumer
+//! works through its current run, and gets the next from one of two sources:
+//!
+//! - Its **ring**, into which the shard pushes runs, read leases and the resets of seeks.
+//! - The topic's shared tail, while it holds a **read lease**. It then takes what producers have
+//!   appended without the shard. The shard pushes a run only after revoking the lease, so leased
+//!   entries always come before those in the ring.
+//!
+//! A receive has two steps: [`Consumer::next`] finds out what is next, and a `take` method removes
+//! it. An entry from a Pulsar client is decoded in between, and waits in the [`Converter`].
 
 use super::convert::Converter;
 use super::held::Held;
@@ -14,9 +25,11 @@ pub(super) const PREFETCH_ENTRIES: u32 = 8;
 /// Where the next entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
+    /// In the current run, in the library's format.
     Run,
+    /// In the converter, which has decoded it.
     Converted,
-    /// Either of those, and it has to be taken on the [slow path](super::screen).
+    /// In either place, but it has to be taken on the [slow path](super::screen).
     Screened,
     /// There is an entry that cannot be decoded.
     Failure,
@@ -46,13 +59,15 @@ impl Consumer {
     pub(super) fn take_from_run(&mut self) -> Delivery {
         let run = self.current.as_ref().expect("a run is next");
         let batch_messages = run.block.messages(run.first_slot.wrapping_add(self.taken));
-        // A partly acked entry is a run of its own.
+        // `still` lists the messages of a partly acked batch that are still unacked. The shard
+        // sends such an entry as a run of its own, so the run's list is this entry's.
         let part = (run.still.as_deref()).map(|still| AckSet::of(batch_messages, still));
         let messages = part.as_ref().map_or(batch_messages, AckSet::left);
         Delivery::new(self.hold_next(messages), part)
     }
 
-    /// Removes the next entry of the run, of which the application gets `messages`.
+    /// Removes the next entry of the current run, and counts `messages` as received. That is fewer
+    /// than the entry has if it is partly acked.
     #[inline(always)]
     pub(super) fn hold_next(&mut self, messages: u32) -> Held {
         count_received(&mut self.handle, &mut self.window, messages);
@@ -61,6 +76,10 @@ impl Consumer {
         run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         let ordinal = run.first_ordinal.wrapping_add(self.taken.into());
         self.taken = self.taken.wrapping_add(1);
+        // The delivery has to keep its block alive. If more entries of the block will follow, in
+        // this run or under the lease, the lender keeps one reference for all of them, which is
+        // cheaper than cloning the `Arc` each time. The last entry takes over the reference of the
+        // run instead, so that an idle consumer keeps no block.
         let loan = if self.taken < run.count || self.handle.has_lease() {
             self.acker.lend_often(&run.block)
         } else {
@@ -78,17 +97,21 @@ impl Consumer {
         }
     }
 
-    /// Returns whether the next entry is known to be one whole message.
+    /// The fast path of `recv_message`. Returns whether [`Consumer::find_singles`] has already
+    /// found the next entry to be a single message, and no seek or notice has arrived since.
     #[inline(always)]
     pub(super) fn has_single(&self) -> bool {
-        // Only an entry from `singles_end` on can open a batch or go to the converter.
+        // The converter and the open batch need no check. They were empty when `singles_end` was
+        // set, and the entries before it put nothing into either.
         debug_assert!(self.taken >= self.singles_end || self.converter.is_idle());
         self.taken < self.singles_end
             && !self.handle.is_reset_pending()
             && !self.handle.notices().needs_attention()
     }
 
-    /// Returns whether the next entry is one whole message, and notes how many like it follow.
+    /// Returns whether the next entry is a single message in the library's format, rather than a
+    /// batch. If so, also counts the like entries that follow in the run, so that
+    /// [`Consumer::has_single`] can answer for those without looking at them.
     #[inline(always)]
     pub(super) fn find_singles(&mut self) -> bool {
         if self.next() != Some(Next::Run) {
@@ -105,8 +128,9 @@ impl Consumer {
         true
     }
 
-    /// Lets go of the block, so that it is not kept while the application is away. A lease keeps it
-    /// in any case.
+    /// Drops the current run if all of its entries are taken, so that its block can be freed even
+    /// if the application does not receive again for a long time. Under a lease the run stays: the
+    /// lease keeps the block alive anyway, and the next entries reuse the run.
     #[inline(always)]
     pub(super) fn drop_finished_run(&mut self) {
         if self.is_run_finished() && !self.handle.has_lease() {
@@ -133,6 +157,7 @@ impl Consumer {
         }
     }
 
+    /// Returns where the next entry is, without removing it, or `None` if there is none yet.
     #[inline(always)]
     pub(super) fn next(&mut self) -> Option<Next> {
         match self.handle.notices().needs_attention() {
@@ -141,31 +166,49 @@ impl Consumer {
         }
     }
 
-    /// With `MAY_SCREEN`, changes to the slow path if an item of the ring calls for that.
+    /// Finds the next entry without reading the shard's notices.
+    ///
+    /// This is inlined into every receive, so it decides only the three common cases itself: the
+    /// current run has another entry, the lease yields a new run, or there is nothing at all.
+    /// Everything else is left to [`Consumer::pop_next`].
+    ///
+    /// `MAY_SCREEN` is false when the slow path is the caller, so that the two do not recurse.
     #[inline(always)]
     pub(super) fn next_queued<const MAY_SCREEN: bool>(&mut self) -> Option<Next> {
+        // The shortcuts apply only if nothing precedes the current run. A pending seek has revoked
+        // it, and the converter may hold an earlier entry or error, or chunks that it has to give
+        // up on.
         if !self.handle.is_reset_pending() && self.converter.is_idle() {
             if let Some(run) = self.current.as_ref().filter(|it| self.taken < it.count) {
                 let slot = run.first_slot.wrapping_add(self.taken);
+                // An entry in any other format may have to be decoded, so it falls through.
                 if run.block.encoding(slot) == Encoding::Native {
                     return Some(Next::Run);
                 }
             } else if self.take_leased() {
+                // The run was finished, and the shared tail had more. Those entries come before
+                // anything in the ring.
                 return Some(Next::Run);
             } else if self.handle.is_empty() {
+                // There is nothing to receive. A shard that is short of memory holds back entries
+                // that would only be prefetched, so record that the application wants one, and
+                // wake the shard if it is waiting for this ring to drain.
                 self.handle.ask();
                 self.handle.resume_dispatch();
                 return None;
             }
         }
         let next = self.pop_next();
+        // Popping can set the attention flag: a run may report missed messages, and a reset brings
+        // new notices. The entry that was just found must then be screened too.
         match MAY_SCREEN && self.handle.notices().needs_attention() {
             true => self.next_screened(),
             false => next,
         }
     }
 
-    /// Makes entries from the topic's shared tail the current run. They are in the library's format.
+    /// Takes the next entries of the shared tail as the current run, and returns whether there were
+    /// any. Only the library's producers append to a tail, so these entries need no decoding.
     #[inline(always)]
     fn take_leased(&mut self) -> bool {
         let Some(entries) = self.handle.take_leased(&mut self.current) else {
@@ -177,7 +220,8 @@ impl Consumer {
         true
     }
 
-    /// Takes runs, leased or from the ring, until an entry is next.
+    /// The general case of [`Consumer::next_queued`]. Decodes entries, takes new runs and applies
+    /// resets until an entry or an error is next, or both the lease and the ring have nothing.
     #[inline(never)]
     fn pop_next(&mut self) -> Option<Next> {
         loop {
@@ -186,6 +230,7 @@ impl Consumer {
             {
                 return Some(next);
             }
+            // The run is finished, or a seek has revoked it.
             self.drop_run();
             if self.take_leased() {
                 continue;
@@ -195,12 +240,14 @@ impl Consumer {
             match popped {
                 Some(Popped::Run(run)) => {
                     self.key_check.check_run(&run, &self.topic);
+                    // Messages were dropped before this run. Only the slow path reports that.
                     if run.missed > 0 {
                         self.screen.count_missed(run.missed);
                         self.handle.notices().raise_attention();
                     }
                     (self.current, self.taken) = (Some(run), 0);
                 }
+                // The handle has stored the lease. The next iteration reads from it.
                 Some(Popped::Lease) => {}
                 Some(Popped::Reset) => self.restart(),
                 None => {

@@ -48,7 +48,9 @@ impl Engine {
             return then_report(wait, deleted, move || link.deleted(&topic));
         }
         let names = Vec::from_iter(indices.iter().map(|&it| partition::name(name, it)));
-        // Other requests wait for a prepared deletion, so it cannot depend on the caller's polls.
+        // Deleting partitions takes several steps, and other requests to them wait in between. The
+        // deletion must not stall if the caller stops polling, so it runs as a dropped `Pending`,
+        // which the shards' replies drive. The caller only waits for its result.
         let (done, result) = reply();
         let delete = async move {
             let deleted = delete_topics(names, |it| shards.owner_of(it), |_| true).await;

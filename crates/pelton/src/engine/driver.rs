@@ -115,7 +115,7 @@ impl Driver {
                     break;
                 }
                 let can_progress = if self.inner.is_done() {
-                    // Only other threads can wake the future now.
+                    // The engine has stopped, so only another thread can still wake the future.
                     std::thread::park_timeout(RECHECK_INTERVAL);
                     !simulated
                 } else {

@@ -41,10 +41,12 @@ impl Engine {
 impl Drop for Engine {
     fn drop(&mut self) {
         if self.wait_policy().is_forked() {
-            // Their destructors would wait for threads that only the parent has.
+            // In a forked child, the destructors of the runtime and the context would wait for
+            // threads that only the parent has. Leak a reference to each, so that they never run.
             std::mem::forget((Arc::clone(&self.runtime), self.context.clone()));
         } else if Arc::strong_count(&self.runtime) > 1 {
-            // The runtime waits when it is dropped, but a shutdown's thread may keep it alive.
+            // Dropping the last reference to the runtime shuts it down and waits. But the thread of
+            // a `begin_shutdown` holds another, so wait here instead.
             self.shutdown(DROP_DEADLINE);
         }
     }

@@ -56,6 +56,9 @@ impl Producer {
         let mut was_full = false;
         self.cooperate(|producer, context| {
             loop {
+                // If the queue was full and the shared tail is open, wait until the queue is empty.
+                // Taking each slot as it becomes free would keep the queue filled, and a producer
+                // can return to the tail only from an empty queue.
                 if was_full && !producer.poll_drained(Some(context.waker())) {
                     return Poll::Pending;
                 }

@@ -37,7 +37,8 @@ impl Producer {
         self.queue_batch(messages, false)
     }
 
-    /// With `is_admitted`, the queue must have a free slot, and the memory limit is not checked.
+    /// Encodes `messages` as one entry and sends it. `is_admitted` means that the caller has
+    /// already checked for a free slot and for memory, so that this never waits.
     #[inline(always)]
     pub(super) fn queue_batch<'m, M: Into<Message<'m>>>(
         &mut self,
@@ -68,6 +69,9 @@ impl Producer {
             return Ok(receipt);
         }
         let (len, capacity) = (self.batch.len(), self.batch.capacity());
+        // `take_from` swaps the batch's buffer with the slot's if their capacities are equal, and
+        // copies otherwise. So reserve the batch's whole capacity, unless more than half of it is
+        // unused or a slot would not keep such a large buffer.
         let is_worth_swapping = capacity <= BODY_KEPT_MAX.min(2 * len);
         let bytes = if is_worth_swapping { capacity } else { len };
         match is_admitted {

@@ -46,7 +46,9 @@ impl Producer {
         if self.waiter.may_block() {
             return batches(&messages).map(|it| self.send_batch(it)).collect();
         }
-        // This thread cannot wait between two batches, so all are admitted together.
+        // This thread runs a shard, so it cannot wait for room. A `WouldBlock` must mean that
+        // nothing was sent, so check once that all batches have room, and then queue them without
+        // further checks.
         let fits = self.has_room()? && self.handle.free_slots() >= batches(&messages).count();
         if !fits || !self.handle.poll_memory(None) {
             let topic = self.topic.name.clone();

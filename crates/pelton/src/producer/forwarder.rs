@@ -16,7 +16,8 @@ use crate::error::ProducerError;
 use crate::pending::Pending;
 use crate::port::{Awaited, Outline, OutputId, ProducerId, ProducerState, payload_offset};
 
-/// The queue only bridges the way to the shard, and a router may have many forwarders.
+/// The size of a forwarder's queue. It is small because outputs only pass through it on their way
+/// to the shard, and a handler that routes messages may have many forwarders.
 const QUEUE_ENTRIES: usize = 256;
 
 /// A destination that a handler or a [`Stage`](crate::Stage) can publish to, on any shard.
@@ -25,7 +26,7 @@ const QUEUE_ENTRIES: usize = 256;
 /// [handler](crate::SubscribeBuilder::handler). It follows its topic to another shard.
 pub struct Forwarder {
     pub(crate) destination: Arc<Destination>,
-    /// Where the stage that used it last has listed it.
+    /// The index of this destination in the outbox that used it last. It may be out of date.
     pub(crate) index_hint: usize,
 }
 
@@ -58,16 +59,18 @@ pub(crate) struct Destination {
     pub(crate) topic: Arc<TopicContext>,
     pub(crate) id: ProducerId,
     pub(crate) awaited: Arc<Awaited>,
-    /// Empty while a stage sends.
+    /// The producer. A stage takes it out while it sends, and leaves `None`. This acts as a lock
+    /// that nobody waits for, since a handler must not block its shard.
     port: AtomicCell<Option<Box<Port>>>,
 }
 
+/// A forwarder's producer, and the state that goes with it from stage to stage.
 struct Port {
     producer: Producer,
     /// The stages that have waited for room. There are several only if they share the forwarder.
     waiters: Vec<Waker>,
-    /// When the stage took it. That is the time of its outputs, since a clock read for each would cost
-    /// a fifth of a stage.
+    /// When the current stage took the port. All of its outputs get this timestamp, because reading
+    /// the clock for each would take a fifth of the time of a simple stage.
     taken_ns: u64,
     /// Whether the shard has yet to be told of queued outputs.
     has_queued: bool,
@@ -125,16 +128,20 @@ impl Sender {
         }
     }
 
+    /// Sends one output if the destination has room. Otherwise `waker` is woken when it is worth
+    /// trying again.
     #[inline(always)]
     pub(crate) fn offer(&mut self, output: &Output<'_>, waker: Option<&Waker>) -> Offered {
         if self.port.is_none() {
             self.take_port();
         }
         let Some(port) = &mut self.port else {
-            // Another stage has it for the length of a run.
+            // Another stage shares this forwarder and is using it. It gives the port back after its
+            // current run but does not announce that, so ask to be polled again right away.
             waker.inspect(|it| it.wake_by_ref());
             return Offered::Full;
         };
+        // Try without the waker first, so that it is registered only if there is no room.
         match (port.forward(output, None), waker) {
             (Offered::Full, Some(waker)) => port.forward_or_wait(output, waker),
             (Offered::Full, None) => Offered::Full,
@@ -147,8 +154,9 @@ impl Sender {
         }
     }
 
-    /// Returns whether the shared tail has taken an output without an id. It never takes the first of
-    /// a run, for which [`Sender::offer`] has more to do.
+    /// Tries to append an output without an id to the destination's shared tail, and returns
+    /// whether it did. It fails for the first output of a run, because only [`Sender::offer`] takes
+    /// the port.
     #[inline(always)]
     pub(crate) fn append(&mut self, output: &Output<'_>) -> bool {
         match &mut self.port {
@@ -191,7 +199,11 @@ impl Drop for Sender {
 }
 
 impl Port {
-    /// The producer wakes only its last waker, so that one must stand for all waiters.
+    /// Registers `waker` for room, and tries the output again.
+    ///
+    /// A producer remembers only one waker. If several stages share the forwarder, one would
+    /// replace the waker of another, which would then never be woken. So they are listed here, and
+    /// the producer gets a waker that wakes them all.
     #[inline(never)]
     fn forward_or_wait(&mut self, output: &Output<'_>, waker: &Waker) -> Offered {
         if !self.waiters.iter().any(|it| it.will_wake(waker)) {
@@ -204,8 +216,8 @@ impl Port {
         self.forward(output, Some(&all))
     }
 
-    /// Shortens the list of waiters, which also has stages that have moved or closed. Those that still
-    /// wait join it again.
+    /// Wakes all waiters and empties the list. It would otherwise keep the wakers of stages that
+    /// have closed or moved to another shard. Those that still need room add themselves again.
     #[cold]
     fn wake_waiters(&mut self) {
         self.waiters.drain(..).for_each(Waker::wake);
@@ -217,11 +229,14 @@ impl Port {
         if let Some(waker) = waker {
             self.producer.handle.signal().wait_for_space(waker);
         }
+        // An exactly-once output always goes through the queue, because the shard has to check its
+        // id.
         if output.id.is_none() {
             if self.append(output) {
                 return Offered::Stored;
             }
-            // A stream that kept its queue filled would never return to the tail.
+            // If the tail is open and only queued outputs are in the way, wait until the shard has
+            // taken those. Queueing more would keep a busy stage from ever returning to the tail.
             if !self.producer.poll_drained(None) {
                 return Offered::Full;
             }
@@ -249,6 +264,7 @@ impl Port {
         let (producer, body) = (&mut self.producer, output.body);
         match producer.handle.signal().state() {
             ProducerState::Open if !producer.handle.is_closed() => {}
+            // These two can pass, so the output waits.
             ProducerState::DiskFull | ProducerState::NoSegment => return Offered::Full,
             _ => return Offered::Failed,
         }
@@ -259,8 +275,9 @@ impl Port {
             if producer.handle.queued() > 0 {
                 return Offered::Full;
             }
-            // The queues may be full of sends to earlier topics of the pipeline, which wait for this
-            // stage. So an empty queue takes one output beyond the limit.
+            // The memory for queues is used up, but not by this queue. It may be held by sends to
+            // an earlier topic of the pipeline, which cannot proceed until this stage does. Waiting
+            // could then deadlock, so an empty queue takes one output beyond the limit.
             producer.handle.reserve_admitted(body.len());
         }
         let mut attributes = EntryAttributes::single(None, self.taken_ns);

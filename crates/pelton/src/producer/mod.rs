@@ -1,4 +1,12 @@
 //! Publishing.
+//!
+//! An entry reaches its topic in one of two ways. If the topic has an open shared tail, the
+//! producer *appends* the entry there itself, and the receipt is complete at once; see [`tail`].
+//! Otherwise it *queues* the entry in its ring, and the shard takes it from there and completes the
+//! receipt later.
+//!
+//! Queueing needs *room*: a free slot in the ring and, for a body that does not fit in the slot,
+//! memory from the shard's budget. The send methods differ mainly in how they wait for that.
 
 mod asynchronous;
 mod attributes;
@@ -41,7 +49,8 @@ pub use receipt::Receipt;
 pub(crate) use receipt::refusal_error;
 pub use shared::SharedProducer;
 
-/// Entries after which a long burst lets the shard start on them.
+/// [`Producer::try_send_each`] makes its entries visible in groups of this size, so that a shard
+/// that is awake can start on a long burst before it ends.
 const BURST_ENTRIES: usize = 32;
 
 /// Publishes entries to one topic, in order. Opened with
@@ -81,7 +90,8 @@ pub struct Producer {
     clock: Clock,
     /// The batch being encoded. Swapped with a slot's buffer of the same size to avoid a copy.
     batch: Vec<u8>,
-    /// Whether a send has waited in vain for the queue to drain, and it has stayed long since.
+    /// Whether a send has already waited for the queue to drain, and the queue has been long ever
+    /// since. See [`Producer::drain_long_queue`].
     has_waited: bool,
     /// Whether it belongs to a [`SharedProducer`].
     is_shared: bool,
@@ -152,7 +162,8 @@ impl Producer {
         {
             return Ok(receipt);
         }
-        // If the call wrote the result itself, the path above would have to pass through memory too.
+        // This is not a tail call on purpose. `queue_payload` would then write to this function's
+        // return slot, which forces that into memory, also on the fast path above.
         let receipt = self.queue_payload(payload)?;
         Ok(receipt)
     }
@@ -193,9 +204,13 @@ impl Producer {
         }
     }
 
-    /// Sends a checked message that the tail has not taken.
+    /// Sends a checked message that could not be appended to the shared tail. Blocks while the
+    /// queue has no room.
     #[inline(always)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
+        // The tail may be open, and refused only because earlier entries are still queued. If the
+        // queue drains after a short wait, try the tail again. A message that no tail can take has
+        // nothing to gain from that.
         while !message.needs_shard() && self.drain_queue(message.sequence.is_some()) {
             if let Some(receipt) = self.append_again(*message) {
                 return Ok(receipt);
@@ -205,11 +220,13 @@ impl Producer {
         Ok(self.queue_reserved(message))
     }
 
-    /// Queues a message that has its room, and notifies the shard.
+    /// Queues a message for which room has been reserved, and notifies the shard.
     #[inline(always)]
     fn queue_reserved(&mut self, message: &Message<'_>) -> Receipt {
         self.push_one(message);
         match self.topic.durability {
+            // While a sync is in flight, a new entry can only wait for the next one, so the shard
+            // need not be woken for each.
             Durability::Synced => self.handle.notify_synced(message.framed_bytes()),
             _ => self.handle.notify(),
         }
@@ -301,38 +318,53 @@ impl Producer {
         messages: &mut impl Iterator<Item = M>,
     ) -> Result<(usize, Option<Receipt>), SendError> {
         /// Notifies the shard even if the iterator panics.
-        struct NotifyOnDrop<'p>(&'p mut Producer, usize);
+        struct NotifyOnDrop<'p> {
+            producer: &'p mut Producer,
+            queued: usize,
+        }
         impl Drop for NotifyOnDrop<'_> {
             fn drop(&mut self) {
-                if self.1 > 0 {
-                    self.0.handle.notify();
+                if self.queued > 0 {
+                    self.producer.handle.notify();
                 }
             }
         }
+        // A message cannot be put back into the iterator, so room is checked before each is taken,
+        // when its size is not known yet. Once taken, it is sent whatever its size.
         let mut room = self.has_room()? && self.handle.poll_memory(None);
-        let mut pushed = NotifyOnDrop(self, 0);
+        let mut burst = NotifyOnDrop {
+            producer: self,
+            queued: 0,
+        };
         let (mut appended, mut stored) = (0, None);
         while room && let Some(message) = messages.next() {
             let message = message.into();
-            pushed.0.check_message(&message)?;
-            stored = pushed.0.append(&message);
+            burst.producer.check_message(&message)?;
+            stored = burst.producer.append(&message);
             if stored.is_some() {
                 appended += 1;
-                // The tail may never be full, and the iterator may have no end.
-                room = appended < pushed.0.handle.capacity();
+                // An append uses no slot of the queue, so an endless iterator might never run out
+                // of room. Stop after as many appends as the queue could hold.
+                room = appended < burst.producer.handle.capacity();
                 continue;
             }
-            pushed.0.handle.reserve_admitted(message.framed_bytes());
-            pushed.0.push_one(&message);
-            pushed.1 += 1;
-            if pushed.1.is_multiple_of(BURST_ENTRIES) {
-                pushed.0.handle.publish();
+            burst
+                .producer
+                .handle
+                .reserve_admitted(message.framed_bytes());
+            burst.producer.push_one(&message);
+            burst.queued += 1;
+            if burst.queued.is_multiple_of(BURST_ENTRIES) {
+                burst.producer.handle.publish();
             }
-            let handle = &mut pushed.0.handle;
+            let handle = &mut burst.producer.handle;
+            // The memory budget needs another check only if a message has drawn on it.
             room = handle.has_room() && (!handle.has_reserved() || handle.poll_memory(None));
         }
-        let queued = pushed.1;
-        drop(pushed);
+        let queued = burst.queued;
+        drop(burst);
+        // `stored` is the receipt of the last message if that was appended, and `None` if it was
+        // queued.
         let last = stored.or_else(|| (queued > 0).then(|| self.receipt()));
         Ok((appended + queued, last))
     }
@@ -356,7 +388,9 @@ impl Producer {
     /// # Errors
     /// Same as [`Producer::ready`].
     pub fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SendError>> {
-        // A registered waker is called when the shard next takes an entry, even without a wait.
+        // Check without the waker first. Once registered, it is woken when the shard next takes an
+        // entry, which is wasted if this call does not have to wait. The second check catches room
+        // that appeared before the registration.
         if self.has_room()? && self.handle.poll_memory(None) {
             return Poll::Ready(Ok(()));
         }
@@ -549,10 +583,11 @@ impl Producer {
         Ok(self.has_room()? && self.handle.reserve(bytes, waker))
     }
 
-    /// Whether the ring has a free slot.
+    /// Returns whether the ring has a free slot. Fails if the producer does not accept entries.
     #[inline(always)]
     fn has_room(&mut self) -> Result<bool, SendError> {
-        // Read the state once, because `DiskFull` can change back to `Open`.
+        // Read the state once. `DiskFull` can change back to `Open`, so a second read for the error
+        // could find no cause.
         let state = self.handle.signal().state();
         if state != ProducerState::Open {
             return Err(self.state_error(state));

@@ -89,7 +89,8 @@ impl PendingReply {
         waiter.wait(Some(timeout), |it| self.attempt(it))
     }
 
-    /// The thread has a timer of its own, so a stalled shard does not delay the timeout.
+    /// Blocks until the reply or the deadline. The wait uses the thread's own timeout rather than
+    /// only the shard's alarm, so a stalled shard does not delay it.
     pub(super) fn wait_with(&mut self, waiter: &mut Waiter) -> Result<Reply, ReplyError> {
         let left_ns = self.deadline_ns.saturating_sub(self.origin.shard.now_ns());
         let outcome = waiter.wait(Some(Duration::from_nanos(left_ns)), |it| self.attempt(it));
@@ -115,7 +116,8 @@ impl PendingReply {
             if let Some(error) = self.failure(waker) {
                 return Some(self.give_up(error));
             }
-            // The reply may have come before the waker was registered.
+            // `failure` has only just registered the waker. A reply that arrived before that woke
+            // nobody, so check again.
             if !ticket.has_reply() {
                 return None;
             }

@@ -209,7 +209,8 @@ pub(crate) fn refusal_error(refusal: Refusal, reason: impl FnOnce() -> String) -
     }
 }
 
-/// Names the cause if an outcome is unknown because only the parent process learns it.
+/// In a forked child, a pending receipt becomes `Unknown`, because only the parent learns the
+/// outcome. This replaces the error's text with that cause.
 #[cold]
 pub(super) fn blame_fork(error: ReceiptError, wait: WaitPolicy) -> ReceiptError {
     match error {

@@ -168,7 +168,8 @@ impl Producer {
         pending: &mut PendingReply,
         wait: Option<Duration>,
     ) -> Result<bool, SendError> {
-        // Before properties of any size are copied.
+        // The send checks the message again, with its reply address. This check rejects oversized
+        // properties before they are copied to add that address.
         self.check_message(&message)?;
         let mut buffer = std::mem::take(&mut self.properties);
         let request = Message {

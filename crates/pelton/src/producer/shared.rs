@@ -72,7 +72,7 @@ impl Pool {
     }
 
     fn put(&self, spare: Spare) {
-        // The pool has the receiver too.
+        // This cannot fail: the channel is unbounded, and the pool itself keeps the receiver alive.
         let _ = self.returns.send(spare);
     }
 }

@@ -12,11 +12,11 @@ use crate::message::{Message, frame_in_place, framed_bytes, key_hash};
 use crate::port::{Outline, ProducerState};
 use crate::wait::Waiter;
 
-/// With this many entries in its queue and an open tail, a blocking send waits for the queue to
-/// drain. A stream that is faster than the shard would otherwise never return to the tail.
+/// The queue length from which a blocking send waits for the queue to drain, if the tail is open.
 const DRAIN_AT_ENTRIES: usize = 32;
 
-/// How long it waits. The queue has room, so a stalled shard must not block it.
+/// The limit of that wait. The send could usually go ahead through the queue, so a stalled shard
+/// must not hold it up for long.
 const DRAIN_WAIT: Duration = Duration::from_millis(1);
 
 impl Producer {
@@ -78,6 +78,8 @@ impl Producer {
         position.map(Receipt::stored)
     }
 
+    /// [`Producer::append`] after a wait. It is a separate cold function so that a send does not
+    /// inline the append twice.
     #[cold]
     pub(super) fn append_again(&mut self, message: Message<'_>) -> Option<Receipt> {
         self.append(&message)
@@ -115,11 +117,21 @@ impl Producer {
             && self.drain_long_queue()
     }
 
+    /// Waits briefly for the shard to empty a long queue. Returns whether the queue is now empty.
+    ///
+    /// A producer may append to the tail only while its queue is empty, or the new entry would
+    /// overtake the queued ones. So once it has queued an entry, a producer that sends faster than
+    /// the shard takes entries would keep its queue filled, and stay on the slower path for good.
+    /// Pausing it once lets the shard catch up.
+    ///
+    /// While the queue is short, the shard is keeping up and may empty it without a pause.
     #[inline(never)]
     fn drain_long_queue(&mut self) -> bool {
         let queued = self.handle.queued();
+        // If a wait did not empty the queue, the shard is busy or stalled, and a wait in every send
+        // would only slow the producer. So wait once, and not again until the queue has been short.
         self.has_waited &= queued >= DRAIN_AT_ENTRIES;
-        // A full queue means a wait in any case.
+        // If the queue is full, the send has to wait anyway, so it may as well wait for all of it.
         let is_due = (queued >= DRAIN_AT_ENTRIES && !self.has_waited) || !self.handle.has_room();
         if !is_due || !self.waiter.may_block() {
             return false;
@@ -127,10 +139,12 @@ impl Producer {
         self.has_waited = true;
         let attempt = |this: &mut Self, it: Option<&Waker>| this.poll_drained(it).then_some(());
         let drained = Waiter::wait_in(self, |it| &mut it.waiter, Some(DRAIN_WAIT), attempt);
+        // The wait also ends if the tail closes or the producer fails, with entries still queued.
         drained.is_some() && self.handle.queued() == 0
     }
 
-    /// Returns `false`, after registering `waker`, while only the queue keeps sends from the tail.
+    /// Returns whether a wait for the queue to drain is over: the queue is empty, or emptying it
+    /// would not help because the tail or the producer is not open. Registers `waker` first.
     pub(super) fn poll_drained(&mut self, waker: Option<&Waker>) -> bool {
         if let Some(waker) = waker {
             self.handle.signal().wait_for_space(waker);

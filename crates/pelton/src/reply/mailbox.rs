@@ -46,7 +46,8 @@ impl ReplyTo {
         with_slots(self.mailbox, in_slot).unwrap_or(false)
     }
 
-    /// Any text of the right length is an address, although of no mailbox.
+    /// Parses the reply address in `properties`. Only its length is checked: other text of that
+    /// length yields an address that matches no mailbox, so a reply to it is discarded.
     pub(super) fn of(properties: MessageProperties<'_>) -> Option<ReplyTo> {
         let (mailbox, rest) = properties.get(PROPERTY)?.as_bytes().split_first_chunk()?;
         let (serial, slot) = rest.split_first_chunk()?;
@@ -87,7 +88,8 @@ fn from_letters<const N: usize>(letters: &[u8; N]) -> u64 {
 pub(crate) struct Origin {
     registration: Registration,
     pub(crate) topic: Arc<TopicContext>,
-    /// Runs the timeouts. Any shard can, so it does not follow the topic.
+    /// The shard that runs the timers of requests. Any shard can do that, so it stays the same if
+    /// the topic moves.
     pub(crate) shard: ShardHandle,
     /// Ends the sleep of a thread that drives the engine.
     pub(crate) driver: Waker,
@@ -100,7 +102,7 @@ pub(crate) struct Mailbox {
     slots: Slots,
     /// The slot to try first. It stays the same while one request at a time is outstanding.
     next: usize,
-    /// The requests of this lap over the slots.
+    /// The number of requests that have found a slot since `next` last wrapped around.
     requests: usize,
 }
 
@@ -144,7 +146,9 @@ impl Mailbox {
         }
     }
 
-    /// Doubles the slots if half of them were taken, which keeps the search for a free one short.
+    /// Wraps `next` around after a pass over all slots. If no more than half as many requests found
+    /// a slot during that pass as there are slots, too many are busy, and their number is doubled.
+    /// This keeps the search for a free slot short.
     #[cold]
     fn end_lap(&mut self) {
         let len = self.slots.len();
@@ -152,9 +156,13 @@ impl Mailbox {
         if std::mem::take(&mut self.requests) <= len / 2 {
             let more = std::iter::repeat_with(Slot::new).take(len);
             self.slots = self.slots.iter().cloned().chain(more).collect();
-            // The skipped slots must not count as taken, or every lap would end in another doubling.
+            // Continue at the first new slot. This pass skips the old ones, so count them as if
+            // they had been free. Otherwise it would look half busy too, and double the slots
+            // again.
             (self.next, self.requests) = (len, len);
-            // A registration never changes. The requests in flight keep the previous one.
+            // Responders read the registered list of slots, which is immutable, so register the
+            // longer one under a new id. Requests in flight keep the old `Origin` alive, and with
+            // it their addresses.
             self.origin = Arc::new(Origin {
                 registration: Registration::new(&self.slots),
                 topic: Arc::clone(&self.origin.topic),

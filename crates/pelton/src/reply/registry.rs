@@ -88,7 +88,9 @@ pub(super) struct Registration {
 
 impl Registration {
     pub(super) fn new(slots: &Slots) -> Registration {
-        // Random, because stored requests outlive the process. A forked child inherits the keys.
+        // A stored request can outlive the process, and its address must not match a mailbox of a
+        // later run, so ids start at a random number. A forked child inherits the keys of
+        // `RandomState`, so the process id and the time are hashed too.
         let id = RandomState::new().hash_one((std::process::id(), Clock::new().now_ns()));
         Registration::with_id(id.max(CLEARING + 1), slots)
     }
@@ -124,8 +126,8 @@ pub(super) fn with_slots<T>(id: u64, f: impl FnOnce(&Slots) -> T) -> Option<T> {
         place = place.next.get()?;
     }
     let held = place.mailbox.try_read().ok()?;
-    // The place may have been reused since its id was read. A forked child has only a copy of its
-    // parent's slots.
+    // Check the id again, because another mailbox may have taken this place since it was read. In a
+    // forked child, the slots are only a copy of the parent's, so a reply would reach nobody.
     let mailbox = (held.as_ref()).filter(|it| it.id == id && it.process.is_current());
     let result = mailbox.map(|it| f(&it.slots));
     drop(held);

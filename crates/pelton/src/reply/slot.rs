@@ -9,11 +9,15 @@ use crate::port::{BODY_KEPT_MAX, Replied, ReplyState, Request, ShardHandle, Shar
 
 const NO_ALARM: u64 = u64::MAX;
 
-/// An alarm cannot be cancelled, so this bounds how long a shard keeps one that nobody needs.
+/// The furthest ahead that an alarm is set. A shard's timer cannot be cancelled, so this limits how
+/// long it keeps one for a request that has ended. A longer timeout takes several alarms.
 const ALARM_NS_MAX: u64 = 1_000_000_000;
 
-/// A preempted responder holds up only its own reply: if the request gives up meanwhile, later ones
-/// use other slots.
+/// Holds the reply to one request, and is then reused.
+///
+/// A responder has exclusive use of the buffer while it copies its reply. If it is preempted there and
+/// the request times out, the slot stays unavailable until the responder continues. Later requests
+/// take other slots, so nobody waits for it.
 #[derive(Debug)]
 #[repr(C, align(128))]
 pub(super) struct Slot {
@@ -23,8 +27,7 @@ pub(super) struct Slot {
         reason = "a cell without unsafe code: `state` admits one thread, so nobody waits for it"
     )]
     buffer: std::sync::Mutex<Vec<u8>>,
-    /// A time at which a shard wakes the slot. It outlasts the request that set it and serves the
-    /// following ones, so most requests set none.
+    /// When a shard's timer will next wake this slot, or [`NO_ALARM`]. See [`Ticket::register`].
     alarm_ns: AtomicU64,
     waker: UserWaker,
 }
@@ -81,10 +84,11 @@ fn padding(buffer: &[u8]) -> usize {
     buffer.as_ptr().addr().wrapping_neg() % 8
 }
 
-/// Rings the alarm.
+/// Called by the shard when the slot's alarm is due, or when the shard stops.
 impl Wake for Slot {
     fn wake(self: Arc<Self>) {
-        // A task that registers too late for this wake-up sees the store, and sets another alarm.
+        // Clear the alarm before waking. A task that registers its waker too late for this wake-up
+        // then sees that no alarm is set, and sets another.
         self.alarm_ns.store(NO_ALARM, Ordering::SeqCst);
         self.waker.wake();
     }
@@ -106,33 +110,45 @@ impl Ticket {
         self.slot.state.has_reply()
     }
 
-    /// Gives up, so that every responder is told that its reply was discarded. Returns the ticket if
-    /// it has a reply by now, whose responder was told otherwise.
+    /// Ends the request, so that any later reply is discarded. If a reply has arrived in the
+    /// meantime, this returns the ticket instead: its responder was told that the reply was
+    /// accepted, so the requester must get it.
     pub(crate) fn withdraw(mut self) -> Option<Ticket> {
         self.is_withdrawn = self.try_withdraw();
         (!self.is_withdrawn).then_some(self)
     }
 
     fn try_withdraw(&self) -> bool {
-        // First, because afterwards the waker may be that of the next request.
+        // Clear the waker before withdrawing. Afterwards the slot is free, and the waker in it may
+        // belong to the next request.
         if self.slot.state.has_waker() {
             self.slot.waker.clear();
         }
         self.slot.state.withdraw()
     }
 
-    /// Has `waker` woken by the reply, when `shard` stops, and at `deadline_ns` at the latest. The
-    /// caller must check all three afterwards.
+    /// Arranges for `waker` to be woken when the reply arrives, when `shard` stops, and no later
+    /// than `deadline_ns`. The caller must check all three afterwards, and call this again after an
+    /// early wake-up.
+    ///
+    /// The library works with any executor, so it cannot use an executor's timer. It asks the shard
+    /// for one instead, an *alarm*. That costs a request to the shard, so an alarm belongs to the
+    /// slot and stays set after its request ends. Later requests usually have later deadlines, and
+    /// can rely on it.
     pub(crate) fn register(&self, waker: &Waker, shard: &ShardHandle, deadline_ns: u64) {
         let slot = &self.slot;
         slot.waker.register(waker);
         slot.state.request_wake();
         let alarm_ns = slot.alarm_ns.load(Ordering::SeqCst);
+        // An alarm at or before the deadline is enough. If it is early, the task polls and comes
+        // back here.
         if alarm_ns == NO_ALARM || alarm_ns > deadline_ns {
             let until_ns = deadline_ns.min(shard.now_ns() + ALARM_NS_MAX);
             slot.alarm_ns.store(until_ns, Ordering::SeqCst);
             let alarm = Waker::from(Arc::clone(slot));
             let sleep = shard.call(Request::Shard(ShardOp::Sleep { until_ns }));
+            // If the shard has already answered or stopped, it will not call the waker, so do that
+            // here.
             if sleep.poll(&alarm).is_ready() {
                 alarm.wake();
             }
@@ -155,6 +171,8 @@ impl Drop for Ticket {
         if self.is_withdrawn || self.try_withdraw() {
             return;
         }
+        // The withdrawal failed, so there is a reply and the ticket owns the buffer. Put it back for
+        // the next request, unless it is too large to keep.
         let mut buffer = self.slot.buffer();
         if self.taken.capacity() > 0 {
             *buffer = std::mem::take(&mut self.taken);

@@ -111,7 +111,8 @@ impl Server {
             return Pending::ready(());
         };
         if self.wait.is_forked() {
-            // Its threads and sockets are the parent's.
+            // In a forked child, the server's threads do not exist and its sockets are shared with
+            // the parent, so it must not be stopped from here.
             std::mem::forget(server);
             return Pending::ready(());
         }

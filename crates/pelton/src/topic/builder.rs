@@ -44,7 +44,8 @@ impl TopicBuilder {
     /// topic opens with [the one that it has](Topic::durability), and a new one is
     /// [`Durability::Synced`], or [`Durability::Memory`] in an in-memory engine.
     pub fn durability(mut self, durability: Durability) -> TopicBuilder {
-        // A standby has no storage, and takes no message.
+        // The standby of a pair has no storage, so requiring a durable topic would make opening
+        // fail. It accepts no messages anyway, so the setting is ignored there.
         if !self.engine.shards.ownership().is_standby() {
             (self.durability, self.is_durability_required) = (durability, true);
         }
@@ -193,7 +194,8 @@ impl TopicBuilder {
             return self.create_plain().await;
         }
         if next.await?.is_some_and(|it| it.is_partition) {
-            // It was deleted, and producers still route to it.
+            // The next partition exists, so this one was deleted, and producers still route
+            // messages to it. Create it again with the subscriptions and the policy of the others.
             let mut others = Vec::new();
             for index in self.engine.router.partitions_of(&parent) {
                 others.extend(self.find(partition::name(&parent, index)).await?);
@@ -201,7 +203,8 @@ impl TopicBuilder {
             let inherited = Inherited::from_iter(others);
             return self.create_partition(name, &inherited).await;
         }
-        // A server creates partitions under their full names, and does not mark them.
+        // If partition 0 shows that the count was set, this index is beyond it. The library marks the
+        // partitions that it creates. A server does not, but stores them under their full names.
         if first
             .await?
             .is_some_and(|it| it.is_partition || it.name.contains("://"))

@@ -59,7 +59,8 @@ impl Follower {
         });
         let (topic, weak) = (&follower.topic, Arc::downgrade(&follower));
         topic.first().engine.router.follow(topic.name(), weak);
-        // Those that were announced before that.
+        // The router announces partitions from now on. Look for any that were added before the
+        // registration. `follow` ignores one that it gets both ways.
         let mut index = next;
         while let Some(added) = topic.partition(index).await {
             partition::Follower::follow(&*follower, index, added.inner.id, added.durability());
@@ -106,7 +107,8 @@ impl Follower {
             match polled {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(Ok(consumer)) => consumers.push(consumer),
-                // The other partitions report it, after their queued entries.
+                // The engine has shut down. The other partitions report that once their queued
+                // entries are received, and an error from here would hide those entries.
                 Poll::Ready(Err(SubscribeError::EngineClosed { .. })) => state.opening.clear(),
                 Poll::Ready(Err(error)) => state.failure = Some(error),
             }
@@ -131,7 +133,9 @@ impl partition::Follower for Follower {
             return;
         }
         let topic = self.topic.context_of(index, id, durability);
-        // The call that adds the partition may be a blocking one, but it does not wait for this.
+        // This runs within the call that adds the partition. Even if that call blocks, it does not
+        // wait for this request, so sends that follow it have to be held back as after a
+        // non-blocking one.
         let opening = with_blocking_call(false, || self.options.for_topic(topic).begin());
         state.opening.push_back(opening);
         state.next += 1;

@@ -89,9 +89,14 @@ impl PartitionedTopic {
 
     /// Attaches a consumer to each of the handle's partitions.
     ///
-    /// The others get their requests only after the first has accepted. So of two exclusive consumers,
-    /// the one that is refused there takes no partition from the other, even if their handles know
-    /// different numbers of them. Later sends to the others wait from now on.
+    /// The first partition is asked alone, and the others only after it has accepted. If two
+    /// exclusive consumers race, the one that is refused there thus takes no partition from the
+    /// other, even if their handles know different numbers of partitions.
+    ///
+    /// A message that is sent after this call must reach the new subscription, although the
+    /// requests to the other partitions have not been sent yet. So a *hold* on each of those makes
+    /// later sends wait until its request is answered. A blocking caller needs none, because it
+    /// sends nothing before it has the result.
     fn begin_attach(
         &self,
         mut builders: Vec<SubscribeBuilder>,
@@ -103,7 +108,8 @@ impl PartitionedTopic {
         let first = builders.remove(0).begin();
         let attach = async move {
             let mut consumers = vec![first.await?];
-            // The holds keep the sends back that have to wait, so these requests need none.
+            // A request normally makes later sends wait by itself. The holds already do that, so
+            // begin these as blocking calls, which do not.
             let begin = || Vec::from_iter(builders.into_iter().map(SubscribeBuilder::begin));
             for (request, _hold) in with_blocking_call(true, begin).into_iter().zip(holds) {
                 consumers.push(request.await?);
@@ -138,9 +144,11 @@ impl PartitionedConsumer {
     /// The slice grows when partitions are added. With
     /// [manual permits](SubscribeBuilder::manual_permits), a new one starts with none.
     pub fn partitions(&mut self) -> &mut [Consumer] {
-        // The next receive reports a failure.
+        // Add the consumers of new partitions. A failure to attach is kept, and the next receive
+        // reports it.
         let _ = self.follower.collect(&mut self.consumers, None);
-        // The caller may register wakers of its own.
+        // The caller may poll these consumers, which replaces the wakers that mark a partition as
+        // having entries. So have the next receive poll all of them.
         self.sleepers.wake_all();
         &mut self.consumers
     }
@@ -273,7 +281,9 @@ impl PartitionedConsumer {
     }
 
     fn try_take<T>(&mut self, take: Take<T>) -> Result<Option<(usize, T)>, RecvError> {
-        // An entry is queued before its wake-up, for which this caller does not wait.
+        // An empty partition is normally skipped until its waker is called. But an entry is queued
+        // a moment before that call, and a non-blocking receive must find it, so poll all
+        // partitions.
         self.sleepers.wake_all();
         self.poll_partitions(None, take).transpose()
     }
@@ -336,7 +346,9 @@ impl PartitionedConsumer {
             }
         }
         if ended > 0 && !any_open && ended < self.consumers.len() {
-            // A fork ends the partitions without a wake-up.
+            // Every partition that was polled has ended, but some were skipped as asleep. They may
+            // have ended too without a wake-up, as after a fork, so poll all of them before
+            // deciding.
             self.sleepers.wake_all();
             return self.poll_partitions(waker, take);
         }
@@ -356,7 +368,8 @@ impl futures_core::Stream for PartitionedConsumer {
     ) -> Poll<Option<(usize, Delivery)>> {
         let this = self.get_mut();
         let received = ready!(this.poll_recv(context)).map_err(|error| {
-            // The next receive starts at the partition that has failed.
+            // A stream cannot yield the error. Put it back, and make the next receive start at this
+            // partition, so that `try_recv` returns it.
             this.consumers[this.last].put_back(error);
             this.last = this.last.checked_sub(1).unwrap_or(this.consumers.len() - 1);
         });

@@ -31,7 +31,9 @@ impl PartitionedTopic {
         let builders = Vec::from_iter(self.partitions.iter().map(|it| with(it.producer())));
         Pending::of_future(self.wait_policy(), async move {
             let mut producers = Vec::new();
-            // In order, so that of two exclusive producers one gets all partitions.
+            // Open the partitions one after the other. If two exclusive producers race, the one
+            // that loses the first partition then stops, rather than each getting some and both
+            // failing.
             for builder in builders {
                 producers.push(builder.begin().await?);
             }

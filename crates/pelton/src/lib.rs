@@ -143,10 +143,12 @@ pub use pelton_shard::port::Verdict;
 pub use pelton_shard::{ShardReport, ShutdownReport};
 
 /// Load-balancing strategies and their parameters.
+#[doc(inline)]
 pub use pelton_shard::balance as strategy;
 // The machine baselines of `pelton bench`.
 #[doc(hidden)]
 pub use pelton_shard::limits;
+#[doc(inline)]
 pub use pelton_shard::{inspect, metrics, repair};
 
 // These items were at the root before 0.4.0, and those paths must keep working. They are hidden so
@@ -157,7 +159,7 @@ pub use balancing::{Balance, HotSpot, MoveRecord, Outlook, TopicMove, TopicMoved
 pub use diagnostics::{
     Activity, CapScope, DiskOperation, Explanation, Fact, FactVerdict, FailureKind, FastPath,
     HostReport, LimitScope, LimitUnit, MemoryPart, Obstacle, PausedBy, Reason, ReceiveFallback,
-    SendFallback, ShardHealth, Span, SubscriptionPath, Trace, Unhealthy, Warning, Why, host_report,
+    SendFallback, ShardHealth, Span, SubscriptionPath, Trace, Unhealthy, Why, host_report,
 };
 #[doc(hidden)]
 pub use error::{
@@ -167,6 +169,8 @@ pub use error::{
     StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError, WriteError,
     WriterError,
 };
+#[doc(hidden)]
+pub use metrics::{ShardMetrics, Warning};
 #[doc(hidden)]
 pub use pipeline::{
     AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery, HandlerGuard,
@@ -193,8 +197,8 @@ pub use simulation::{Fault, ManualClock, Simulation};
 #[doc(hidden)]
 pub use stats::{
     BrokerStats, ConsumerStats, EngineMetrics, EngineStats, KeyStats, LongTurn, MemoryStats,
-    PROMETHEUS_CONTENT_TYPE, ShardMetrics, ShardStats, StorageStats, SubscriptionStats, Timestamps,
-    Tokens, TopicStats, TopicSummary, TurnWork, Waited,
+    PROMETHEUS_CONTENT_TYPE, ShardStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
+    TopicStats, TopicSummary, TurnWork, Waited,
 };
 #[doc(hidden)]
 pub use storage::{BackupReport, Disk, DiskReport};

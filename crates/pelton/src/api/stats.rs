@@ -23,8 +23,6 @@ pub use pelton_shard::broker::{
     TopicStats, TopicSummary, Waited,
 };
 #[doc(inline)]
-pub use pelton_shard::metrics::ShardMetrics;
-#[doc(inline)]
 pub use pelton_shard::port::ShardStats;
 #[doc(inline)]
 pub use pelton_shard::port::memory::MemoryStats;

@@ -348,10 +348,8 @@ impl Producer {
                 room = appended < burst.producer.handle.capacity();
                 continue;
             }
-            burst
-                .producer
-                .handle
-                .reserve_admitted(message.framed_bytes());
+            let bytes = message.framed_bytes();
+            burst.producer.handle.reserve_admitted(bytes);
             burst.producer.push_one(&message);
             burst.queued += 1;
             if burst.queued.is_multiple_of(BURST_ENTRIES) {

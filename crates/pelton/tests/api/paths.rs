@@ -22,7 +22,7 @@ fn each_type_is_in_its_module_and_at_the_root() {
         diagnostics: Activity, CapScope, DiskOperation, Explanation, Fact, FactVerdict, FailureKind,
         FastPath, HostReport, LimitScope, LimitUnit, MemoryPart, Obstacle, PausedBy, Reason,
         ReceiveFallback, SendFallback, ShardHealth, Span, SubscriptionPath, Trace, Unhealthy,
-        Warning, Why,
+        Why,
     );
     assert_same_types!(
         error: AckError, BackupError, BalanceError, DecodeError, DeleteError, ForwardError,
@@ -31,6 +31,7 @@ fn each_type_is_in_its_module_and_at_the_root() {
         SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError, WriteError,
         WriterError,
     );
+    assert_same_types!(metrics: ShardMetrics, Warning);
     assert_same_types!(
         pipeline: AtomicWriter, AtomicWriterBuilder, CloseReason, Forwarder, HandlerDelivery,
         HandlerGuard, InvalidInput, Stage, StageBuilder, StageDelivery, StoredWrite, Write,
@@ -51,7 +52,7 @@ fn each_type_is_in_its_module_and_at_the_root() {
     );
     assert_same_types!(
         stats: BrokerStats, ConsumerStats, EngineMetrics, EngineStats, KeyStats, LongTurn,
-        MemoryStats, ShardMetrics, ShardStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
+        MemoryStats, ShardStats, StorageStats, SubscriptionStats, Timestamps, Tokens,
         TopicStats, TopicSummary, TurnWork, Waited,
     );
     assert_same_types!(

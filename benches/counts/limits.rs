@@ -71,7 +71,7 @@ fn pass(scopes: &mut Scopes, entries: u64) {
     allowance.spend(Entries(entries), Messages(entries), Bytes(64 * entries));
     let closed = limiter.close(scopes.now_ns, &allowance, None);
     let (messages, bytes) = (Messages(entries), Bytes(64 * entries));
-    limiter.settle(
+    limiter.end_reservation(
         scopes.now_ns,
         closed.reservation,
         Entries(entries),

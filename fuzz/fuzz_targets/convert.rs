@@ -156,7 +156,7 @@ fn compressed(data: &[u8]) {
 
 /// Each three bytes are a chunk: its message, its index and the time since the previous one.
 fn chunks(data: &[u8]) {
-    let (mut decoder, mut settled, mut now_ms) = (Decoder::default(), Vec::new(), 0);
+    let (mut decoder, mut reported, mut now_ms) = (Decoder::default(), Vec::new(), 0);
     let all = data.as_chunks().0;
     for (entry_id, &[message, id, pause]) in (0..).zip(all) {
         let (uuid, count) = ((message % 3).to_string(), 2 + message % 4);
@@ -172,13 +172,13 @@ fn chunks(data: &[u8]) {
         let body = pulsar(&metadata, &[id % count]);
         if let Some(decoded) = decoder.decode(entry(&meta, &body), now_ms * 1_000_000) {
             assert_eq!(frames(&decoded)[0].payload, Vec::from_iter(0..count));
-            settled.extend(decoded.chunks);
+            reported.extend(decoded.chunks);
         }
-        settled.extend(std::iter::from_fn(|| Some(decoder.next_failure()?.0)));
+        reported.extend(std::iter::from_fn(|| Some(decoder.next_failure()?.0)));
     }
-    settled.extend(decoder.waiting());
-    settled.sort_unstable();
-    let entries = settled.iter().map(|position: &Position| position.entry);
+    reported.extend(decoder.waiting());
+    reported.sort_unstable();
+    let entries = reported.iter().map(|position: &Position| position.entry);
     assert!(entries.eq(0..all.len() as u64));
 }
 

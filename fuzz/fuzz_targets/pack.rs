@@ -154,12 +154,12 @@ impl World {
             };
             let _ = self.log.append(self.slots[2], &entry, self.now_ns);
             self.log.trim(self.slots[2], u64::MAX);
-            self.settle();
+            self.run_until_idle();
         }
     }
 
     /// Runs long enough for several rounds of collection.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..60 {
             self.now_ns += 100_000_000;
             if let Some(removal) = self.log.maintain(self.now_ns, &NoReaders) {

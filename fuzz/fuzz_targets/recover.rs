@@ -152,7 +152,7 @@ impl World {
             9 => self.trim(topic, u64::from(argument / 2)),
             10..=11 => self.turn(usize::from(argument) % 4),
             12 => self.turn(usize::MAX),
-            13..=14 => self.settle(),
+            13..=14 => self.run_until_idle(),
             _ if argument.is_multiple_of(4) => self.stop(),
             _ => self.reopen(usize::from(argument)),
         }
@@ -246,7 +246,7 @@ impl World {
         }
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..TURNS_MAX {
             self.turn(usize::MAX);
             if self.log.idle() && self.waiting.is_empty() {
@@ -258,9 +258,9 @@ impl World {
 
     /// Shuts down cleanly and reopens.
     fn stop(&mut self) {
-        self.settle();
+        self.run_until_idle();
         self.log.begin_close();
-        self.settle();
+        self.run_until_idle();
         self.reopen(0);
     }
 
@@ -324,7 +324,7 @@ impl World {
         for (topic, slot) in self.slots.into_iter().enumerate() {
             for ordinal in self.log.first(slot)..self.log.end(slot) {
                 let _ = self.log.fetch(slot, ordinal, 4, 16 << 10);
-                self.settle();
+                self.run_until_idle();
                 let Some(position) = self.log.position(slot, ordinal) else {
                     continue;
                 };
@@ -347,7 +347,7 @@ impl World {
         let Some(position) = self.append(0, 100) else {
             return;
         };
-        self.settle();
+        self.run_until_idle();
         let after = World::open(self.files);
         assert!(
             after.log.ordinal(after.slots[0], position).is_some(),

@@ -179,14 +179,14 @@ def find_steps(cluster, operation):
 def check(cluster, attempts):
     """Returns the outcome of each."""
 
-    def settled():
+    def final_states():
         listing = cluster.nodes[1].get("/admin/v2/persistent/public/default")
         states = each(lambda it: it.state(listing), attempts)
         return all(states) and states
 
-    until("the operations are complete or undone, without another request", settled)
+    until("the operations are complete or undone, without another request", final_states)
     each(Attempt.wait_idle, attempts)
-    states = until("the counts match the partitions", settled)
+    states = until("the counts match the partitions", final_states)
     with connect(cluster.nodes) as client:
         return each(lambda it, state: it.check(client, *state), attempts, states)
 

@@ -123,7 +123,7 @@ class Trial:
         print(f"     {sum(event.kind == 'receipted' for event in events)} receipts checked")
 
     def stop_load(self, patience_s=PATIENCE_S):
-        def is_settled():
+        def is_drained():
             sent, stopped, receipted, refused, delivered = (
                 {(e.topic, e.producer, e.number) for e in self.history.events(kind)}
                 for kind in ("sent", "stopped", "receipted", "refused", "delivered")
@@ -134,7 +134,7 @@ class Trial:
         for load in self._loads:
             load.signal(signal.SIGTERM)
         try:
-            self._until("every message is receipted and delivered", is_settled, patience_s)
+            self._until("every message is receipted and delivered", is_drained, patience_s)
         finally:
             kill_all(self._loads)
             self._loads.clear()

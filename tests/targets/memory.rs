@@ -21,7 +21,7 @@ use pelton_wire::{MessageMetadata, encode_before, encode_entry_before};
 const CHILD: &str = "PELTON_TARGETS_MEMORY_CHILD";
 
 /// The time that dispatch has to fill what stalled consumers can hold.
-const SETTLE: Duration = Duration::from_secs(2);
+const FILL_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 struct Scene {
@@ -68,7 +68,7 @@ impl Scene {
             }
         });
         if self.has_consumers {
-            thread::sleep(SETTLE);
+            thread::sleep(FILL_TIME);
         }
         measure()
     }

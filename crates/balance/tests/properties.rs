@@ -168,7 +168,7 @@ fn small_units_converge_quickly_without_raising_the_maximum() {
 }
 
 #[test]
-fn lumpy_units_settle_and_every_gap_that_stays_is_reported() {
+fn lumpy_units_converge_and_every_gap_that_stays_is_reported() {
     let found = follow(Family::Lumpy);
     assert_eq!(
         (found.large_gaps, found.last_round),

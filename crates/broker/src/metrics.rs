@@ -3,7 +3,7 @@
 use pelton_metrics::{
     Counter, Counters, Histogram, Lapse, SHARD_DIGITS, ShardCounter, ShardMetrics, Warning,
 };
-use pelton_storage::Settled;
+use pelton_storage::Reconciled;
 
 use crate::ids::SubId;
 
@@ -55,7 +55,7 @@ impl Metrics {
     }
 
     /// Counts the entries of a shared tail, except for the shard's `own`, which it has counted.
-    pub(crate) fn count_appended(&mut self, all: Settled, own: Settled) {
+    pub(crate) fn count_appended(&mut self, all: Reconciled, own: Reconciled) {
         let (counters, entries) = (&mut self.counters, all.entries - own.entries);
         counters.add(Counter::EntriesIn, entries);
         counters.add(Counter::ReceiptsSent, entries);

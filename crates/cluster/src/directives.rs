@@ -43,7 +43,7 @@ pub(crate) async fn give(session: &Session, directive: &Directive) -> Result<boo
             Directive::Resume(name) => moving.iter().all(|it| is_on(view, *it, name)),
             Directive::Unpin(_) => true,
         };
-        is_placed && moving.iter().all(|it| view.lease(*it).0.is_settled())
+        is_placed && moving.iter().all(|it| view.lease(*it).0.is_stable())
     };
     let arrived = time::timeout(MOVE_TIMEOUT, view.wait_for(has_arrived)).await;
     Ok(matches!(arrived, Ok(Ok(_))))

@@ -97,7 +97,7 @@ impl Lease {
     }
 
     /// Returns whether the shard has started and is not being handed over.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(crate) fn is_stable(&self) -> bool {
         self.endpoints.is_some() && self.successor.is_none()
     }
 }
@@ -283,7 +283,7 @@ impl View {
     /// Returns whether the balancer may move a shard.
     pub(crate) fn is_movable(&self, shard: u32) -> bool {
         self.leases.get(&shard).is_some_and(|(lease, _)| {
-            lease.is_settled() && !lease.owner.iter().any(|id| self.is_pinned_to(shard, id))
+            lease.is_stable() && !lease.owner.iter().any(|id| self.is_pinned_to(shard, id))
         })
     }
 

@@ -62,7 +62,7 @@ pub struct Lease {
     /// Tokens granted.
     pub tokens: u64,
     /// Debt that was taken from the coordinator's bucket.
-    pub settled: u64,
+    pub debt_paid: u64,
 }
 
 /// The owner of a limit's central bucket.
@@ -78,7 +78,7 @@ pub struct Coordinator {
     leased_ns: Vec<u64>,
     /// The highest `served` at which a lease was granted.
     granted_at: f64,
-    /// Pending requests in the order of granting: the shard and the debt settled for it.
+    /// Pending requests in the order of granting: the shard and the debt paid for it.
     pending: VecDeque<(u32, u64)>,
 }
 
@@ -140,7 +140,7 @@ impl Coordinator {
 
     /// Grants the first pending request if there are enough tokens.
     pub fn poll(&mut self, now_ns: u64) -> Option<(u32, Lease)> {
-        let &(shard, settled) = self.pending.front()?;
+        let &(shard, debt_paid) = self.pending.front()?;
         self.bucket.refill(now_ns);
         let part = self.lease_size(shard);
         if part > 0 && self.bucket.tokens() < part.cast_signed() {
@@ -158,7 +158,7 @@ impl Coordinator {
             shard,
             Lease {
                 tokens: part,
-                settled,
+                debt_paid,
             },
         ))
     }
@@ -254,7 +254,7 @@ impl Lessee {
     pub fn on_lease(&mut self, bucket: &mut TokenBucket, lease: Lease) {
         self.asked = false;
         self.last_lease = lease.tokens;
-        bucket.credit(lease.tokens.saturating_add(lease.settled));
+        bucket.credit(lease.tokens.saturating_add(lease.debt_paid));
     }
 
     /// Returns when an idle lease is due to be returned, or `u64::MAX` if none is held.

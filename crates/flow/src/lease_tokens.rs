@@ -79,7 +79,7 @@ impl Limiter<'_> {
         let tokens = std::mem::take(tokens);
         for unit in Unit::ALL {
             let held = tokens.held[unit as usize];
-            self.for_each_bucket(&tokens, unit, |it| it.settle(now_ns, held, 0));
+            self.for_each_bucket(&tokens, unit, |it| it.end_reservation(now_ns, held, 0));
         }
     }
 

@@ -38,7 +38,7 @@
 //! if closed.again { /* reschedule the dispatcher at the back of the run queue */ }
 //!
 //! // Now, or when the reads are back; with zeros if nothing of it was sent.
-//! limiter.settle(now_ns, closed.reservation, Entries(2), Messages(20), Bytes(128));
+//! limiter.end_reservation(now_ns, closed.reservation, Entries(2), Messages(20), Bytes(128));
 //! for wake in limiter.wakes() {
 //!     // Arm the throttle timer of `wake.dispatcher` for `wake.at_ns`.
 //!     assert_eq!((wake.dispatcher, wake.at_ns), (id, 50_000_000));
@@ -119,10 +119,10 @@ pub(crate) struct Step {
     begun: bool,
 }
 
-/// Tokens held for entries that are not sent yet. Must be passed to [`Limiter::settle`]; dropping
-/// it leaks bucket capacity.
+/// Tokens held for entries that are not sent yet. Must be passed to [`Limiter::end_reservation`];
+/// dropping it leaks bucket capacity.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[must_use = "settle it, with zeros if nothing was sent"]
+#[must_use = "end it, with zeros if nothing was sent"]
 pub struct Reservation {
     buckets: Buckets,
     per_entry: bool,
@@ -215,7 +215,7 @@ impl Allowance {
         {
             // An exempt pass has no buckets.
             if scope.bucket(unit).is_on() && !self.buckets.is_empty() {
-                scope.bucket_mut(unit).settle(now_ns, 0, spent);
+                scope.bucket_mut(unit).end_reservation(now_ns, 0, spent);
             }
         }
     }
@@ -361,9 +361,9 @@ impl Limiter<'_> {
         PassOutcome { reservation, again }
     }
 
-    /// Settles a reservation against the amounts sent, refunding or debiting the difference.
+    /// Ends a reservation with the amounts sent, refunding or debiting the difference.
     /// `messages` is the cost in permits.
-    pub fn settle(
+    pub fn end_reservation(
         &mut self,
         now_ns: u64,
         reservation: Reservation,
@@ -382,11 +382,11 @@ impl Limiter<'_> {
                 Unit::Bytes => (reservation.bytes, bytes.0),
             };
             let bucket = self.scopes[kind as usize].bucket_mut(unit);
-            bucket.settle(now_ns, reserved, sent);
+            bucket.end_reservation(now_ns, reserved, sent);
         }
     }
 
-    /// Settles a reservation that was sent in full within the same turn.
+    /// Ends a reservation that was sent in full within the same turn.
     pub fn spent(&mut self, now_ns: u64, reservation: Reservation) {
         for (kind, unit) in reservation.buckets.iter() {
             let sent = match unit {
@@ -394,11 +394,11 @@ impl Limiter<'_> {
                 Unit::Bytes => reservation.bytes,
             };
             let bucket = self.scopes[kind as usize].bucket_mut(unit);
-            bucket.settle(now_ns, sent, sent);
+            bucket.end_reservation(now_ns, sent, sent);
         }
     }
 
-    /// Returns each scope's first waiter. Call this after every pass and settlement.
+    /// Returns each scope's first waiter. Call this after every pass and ended reservation.
     pub fn wakes(&self) -> impl Iterator<Item = Wake> + '_ {
         self.scopes.iter().filter_map(|scope| scope.wake())
     }

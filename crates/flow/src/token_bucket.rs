@@ -13,10 +13,10 @@ const MAX_CLOCK_JITTER_NS: u64 = 1_000_000_000;
 /// One limit of one scope, in messages or in bytes.
 ///
 /// Callers [`refill`](Self::refill), check the balance, [`reserve`](Self::reserve) before a read,
-/// and [`settle`](Self::settle) after sending or cancelling. One whole token admits an entry of any
-/// size, so debt stays below one entry. Refill never lifts `level + reserved` above the capacity,
-/// so slow reads accumulate no burst. Any window T admits at most `rate * T + capacity + largest
-/// entry - 1` (apache/pulsar#8599, #23930).
+/// and [`end_reservation`](Self::end_reservation) after sending or cancelling. One whole token
+/// admits an entry of any size, so debt stays below one entry. Refill never lifts `level +
+/// reserved` above the capacity, so slow reads accumulate no burst. Any window T admits at most
+/// `rate * T + capacity + largest entry - 1` (apache/pulsar#8599, #23930).
 #[derive(Clone, Debug, Default)]
 pub struct TokenBucket {
     /// The rate in force, or the last one while the bucket is off; `None` if it was never on.
@@ -24,7 +24,7 @@ pub struct TokenBucket {
     on: bool,
     /// The balance in token x period-ns. Negative values are debt.
     level: i128,
-    /// Tokens taken for reads that are not settled yet.
+    /// Tokens taken for reads whose reservations have not ended.
     reserved: u64,
     refilled_ns: u64,
 }
@@ -98,7 +98,7 @@ impl TokenBucket {
     }
 
     /// Ends a reservation, refunding or debiting the difference from `sent`.
-    pub fn settle(&mut self, now_ns: u64, reserved: u64, sent: u64) {
+    pub fn end_reservation(&mut self, now_ns: u64, reserved: u64, sent: u64) {
         // Refill first, while the reservation still lowers the ceiling.
         self.advance(now_ns);
         self.reserved = self.reserved.saturating_sub(reserved);
@@ -112,7 +112,7 @@ impl TokenBucket {
     /// Ends a reservation of `tokens` that were all spent by `by_ns`, which may be in the past. The
     /// bucket refills from then on as if they had been debited at that time.
     pub fn spend_reserved(&mut self, by_ns: u64, tokens: u64) {
-        self.settle(by_ns.max(self.refilled_ns), tokens, tokens);
+        self.end_reservation(by_ns.max(self.refilled_ns), tokens, tokens);
     }
 
     /// Returns the earliest nanosecond at which the balance reaches `tokens`. This is the last
@@ -171,7 +171,7 @@ impl TokenBucket {
         rate.map_or(0.0, |it| it.period_ns as f64 / it.nominal_tokens as f64)
     }
 
-    /// Returns the number of tokens taken and not settled yet.
+    /// Returns the number of tokens held by reservations that have not ended.
     #[must_use]
     pub fn reserved(&self) -> u64 {
         self.reserved

@@ -344,7 +344,7 @@ impl Shard {
             has_forwarded_all
                 && !(awaits_letters && awaits_peers)
                 && producers.is_drained()
-                && self.migrations.is_settled()
+                && self.migrations.none_in_transit()
         };
         let shutdown = self.shutdown.as_mut().expect("it was set above");
         shutdown.await_handlers(awaits_peers, now.mono_ns);
@@ -355,8 +355,8 @@ impl Shard {
             &self.outbox,
             now.mono_ns,
         );
-        let is_settled = self.broker.is_quiescent() && self.migrations.is_settled();
-        let has_stalled = shutdown.has_stalled(is_settled, self.observer.entries_total());
+        let is_idle = self.broker.is_quiescent() && self.migrations.none_in_transit();
+        let has_stalled = shutdown.has_stalled(is_idle, self.observer.entries_total());
         self.inbox.producers_mut().refuse_blocked(has_stalled);
     }
 

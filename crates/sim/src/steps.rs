@@ -94,7 +94,7 @@ pub(crate) enum Step {
     /// Completes one disk or metadata operation.
     Complete { shard: u8, pick: u8 },
     /// Runs a shard until it is idle.
-    Settle { shard: u8 },
+    RunUntilIdle { shard: u8 },
     /// Advances time.
     Pass { micros: u32 },
     /// Steps the wall clock.
@@ -184,7 +184,7 @@ fn decode(kind: usize, [a, b, c, d, e, f]: [u8; DETAIL]) -> Step {
         14 => Step::FlushAcks { consumer: a },
         15 => Step::Turn { shard: a },
         16 => Step::Complete { shard: a, pick: b },
-        17 => Step::Settle { shard: a },
+        17 => Step::RunUntilIdle { shard: a },
         18 => Step::Pass {
             micros: if b < 16 { 1_100_000 } else { u32::from(c) * 10 },
         },

@@ -81,4 +81,4 @@ pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::ids::ID_MEMORY_BYTES;
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
-pub use topic::{Opening, Settled, TailSize, TailView};
+pub use topic::{Opening, Reconciled, TailSize, TailView};

@@ -52,7 +52,7 @@ pub(super) fn collection(run: &Run) {
     let mut all_during = Vec::new();
     let mut ratios = Vec::new();
     for _ in 0..run.size.div_ceil(segment_bytes()) {
-        run.settle_for(300 * TICK);
+        run.wait_for_packs_unchanged(300 * TICK);
         let without = publish(&mut acked, bytes_per_s, ticks);
         let during = while_collecting(run, ticks, || publish(&mut unacked, bytes_per_s, ticks));
         all_without.extend(&without);

@@ -235,15 +235,15 @@ impl Run {
         }
         let messages = 4 * segment_bytes() / LARGE.len() as u64;
         send(&mut topic.producer().open().unwrap(), LARGE, messages);
-        self.settle();
+        self.wait_for_packs();
     }
 
     /// Waits until the packs stop changing.
-    pub(super) fn settle(&self) {
-        self.settle_for(Duration::from_millis(1_500));
+    pub(super) fn wait_for_packs(&self) {
+        self.wait_for_packs_unchanged(Duration::from_millis(1_500));
     }
 
-    pub(super) fn settle_for(&self, unchanged: Duration) {
+    pub(super) fn wait_for_packs_unchanged(&self, unchanged: Duration) {
         let mut before = None;
         while before.replace(self.disk_bytes("pack-")) != before {
             thread::sleep(unchanged);

@@ -76,7 +76,7 @@ fn send_and_ack(
         let receiver = scope.spawn(|| {
             ack(&mut consumer, ROUNDS * messages);
             consumer.flush_acks().unwrap();
-            run.settle();
+            run.wait_for_packs();
         });
         scope.spawn(|| {
             for _ in 0..ROUNDS {
@@ -158,7 +158,7 @@ pub(super) fn write_interleaved(run: &Run) {
 
 pub(super) fn cold_drain(run: &Run) {
     let engine = run.open(1);
-    run.settle();
+    run.wait_for_packs();
     // All topics are alike. Their stored bytes include entry headers and index pages.
     let stored = run.disk_bytes("pack-") / INTERLEAVED_TOPICS;
     let messages = run.size / INTERLEAVED_TOPICS;
@@ -184,7 +184,7 @@ pub(super) fn move_backlog(run: &Run) {
             .unwrap()
     };
     send(&mut producer, LARGE, messages);
-    run.settle();
+    run.wait_for_packs();
     take(&engine, Counter::BytesWritten);
     let first = move_topic();
     // It copies what is still in the log: the budget, a segment that is due, and the open one.
@@ -218,7 +218,7 @@ pub(super) fn small_engine(run: &Run) {
         let engine = Engine::builder(&data).open().unwrap();
         let mut producer = backlogged(&engine, "t");
         send(&mut producer, SMALL, 1);
-        run.settle();
+        run.wait_for_packs();
         (engine, producer)
     });
     run.target("disk_mib", mib(allocated_bytes(&data)), 16.0);

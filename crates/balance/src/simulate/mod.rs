@@ -15,8 +15,8 @@ pub use scenario::{LoadChanges, Scenario, scenarios};
 
 use cluster::Cluster;
 
-/// Rounds at the end of a run in which a settled cluster does not move.
-const SETTLED_TAIL: Round = 60;
+/// Rounds at the end of a run in which a converged cluster does not move.
+const QUIET_ROUNDS: Round = 60;
 
 /// The result of a simulation. Loads are in points.
 #[derive(Clone, Debug, PartialEq)]
@@ -77,7 +77,7 @@ impl Run {
     /// Returns whether the last 60 rounds are without a move.
     #[must_use]
     pub fn settled(&self) -> bool {
-        self.last_round() + SETTLED_TAIL <= self.rounds.len() as Round
+        self.last_round() + QUIET_ROUNDS <= self.rounds.len() as Round
     }
 
     /// Returns the final gap between the highest and lowest shards.

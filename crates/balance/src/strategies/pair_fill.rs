@@ -46,7 +46,7 @@ impl PairFill {
         }
         let mut picks = self.fill(view, &live);
         for ends in fired {
-            events.extend(self.settle(view, ends, &mut picks));
+            events.extend(self.relieve_with_one_unit(view, ends, &mut picks));
         }
         picks
     }
@@ -108,7 +108,7 @@ impl PairFill {
     }
 
     /// Prefers one unit that relieves the pair more than the fill did; else reports it as hot.
-    fn settle(
+    fn relieve_with_one_unit(
         &mut self,
         view: &View<'_>,
         [low, high]: [usize; 2],

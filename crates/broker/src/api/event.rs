@@ -96,7 +96,7 @@ pub enum Event<'a> {
         /// Its kind and its entries.
         how: &'a Settlement,
     },
-    /// A parked consumer has granted permits, or a leased one wants its takes settled.
+    /// A parked consumer has granted permits, or a leased one wants its takes reconciled.
     Granted {
         /// The consumer.
         consumer: ConsumerId,

@@ -173,7 +173,7 @@ impl CommitWaiters {
 
     /// Continues the requests whose commit is durable.
     #[inline(never)]
-    pub(super) fn settle(
+    pub(super) fn resume_durable(
         &mut self,
         metadata: &mut Metadata,
         topics: &mut Topics,
@@ -210,12 +210,12 @@ impl CommitWaiters {
                 self.imports.push(import);
             }
         }
-        self.settle_seeks(topics, subs, cx);
+        self.finish_seeks(topics, subs, cx);
         self.any =
             self.has_imports() || self.flushes.len() + self.seeks.len() + self.opens.len() > 0;
     }
 
-    fn settle_seeks(&mut self, topics: &mut Topics, subs: &mut Subscriptions, cx: &mut Ctx) {
+    fn finish_seeks(&mut self, topics: &mut Topics, subs: &mut Subscriptions, cx: &mut Ctx) {
         let done = self.seeks.extract_if(.., |seek| seek.is_done(&cx.log));
         for Waiter { id, then: seek, .. } in done.collect::<Vec<_>>() {
             let Some(topic) = seek.end(subs).map(|sub| sub.info().topic.id) else {
@@ -242,7 +242,7 @@ impl CommitWaiters {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
-        self.settle_seeks(topics, subs, cx);
+        self.finish_seeks(topics, subs, cx);
         for seek in self.seeks.drain(..) {
             if let Some(sub) = seek.then.end(subs) {
                 topics[sub.info().topic.id].schedule_trim(cx);

@@ -19,7 +19,7 @@ impl Broker {
     pub(super) fn on_request(&mut self, id: RequestId, request: Request) {
         // A scan reads the topic before the request is executed.
         if let Address::Topic(topic) = request.address() {
-            self.settle_topic(topic);
+            self.reconcile_topic(topic);
             self.prepare_view(&request);
         }
         let (topics, subs, log) = (&self.topics, &self.subs, &self.cx.log);

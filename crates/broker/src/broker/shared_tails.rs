@@ -78,34 +78,36 @@ impl Broker {
     #[inline(never)]
     pub(super) fn has_polled_appends(&self) -> bool {
         let mut polled = self.cx.scheduler.tails.polled.iter();
-        polled.any(|&id| (self.topics.get(id)).is_some_and(|it| it.has_unsettled_appends(&self.cx)))
+        polled.any(|&id| {
+            (self.topics.get(id)).is_some_and(|it| it.has_unreconciled_appends(&self.cx))
+        })
     }
 
     #[inline(never)]
-    pub(super) fn settle_polled_tails(&mut self) {
-        // Settling does not close a tail, so the list stays as it is.
+    pub(super) fn reconcile_polled_tails(&mut self) {
+        // Reconciling does not close a tail, so the list stays as it is.
         for index in 0..self.cx.scheduler.tails.polled.len() {
             let topic = self.topics.get_mut(self.cx.scheduler.tails.polled[index]);
-            if let Some(topic) = topic.filter(|it| it.has_unsettled_appends(&self.cx)) {
-                topic.settle_tail(&mut self.subs, &mut self.cx);
+            if let Some(topic) = topic.filter(|it| it.has_unreconciled_appends(&self.cx)) {
+                topic.reconcile_tail(&mut self.subs, &mut self.cx);
             }
         }
     }
 
-    /// Settles every open tail, and frees what was acked.
-    pub fn settle_tails(&mut self, now: Now) {
+    /// Reconciles every open tail, and frees what was acked.
+    pub fn reconcile_tails(&mut self, now: Now) {
         self.cx.now = now;
         self.for_each_open_tail(|broker, id| {
-            broker.settle_topic(id);
+            broker.reconcile_topic(id);
             broker.trim_now(id);
         });
     }
 
-    /// Settles the tails that are not dormant. The others notify the shard of their next entry.
-    pub fn settle_awake_tails(&mut self, now: Now) {
+    /// Reconciles the tails that are not dormant. The others notify the shard of their next entry.
+    pub fn reconcile_awake_tails(&mut self, now: Now) {
         self.cx.now = now;
         for id in self.cx.scheduler.tails.listed().to_vec() {
-            self.settle_topic(id);
+            self.reconcile_topic(id);
         }
     }
 
@@ -128,20 +130,20 @@ impl Broker {
             | Event::Limit { .. }
             | Event::Tick => return,
         };
-        self.settle_consumer(Port(slot), acks, revokes);
+        self.reconcile_consumer(Port(slot), acks, revokes);
     }
 
-    /// Settles a consumer's topic. The read leases of its subscription end if `revokes`, or if `how`
-    /// does anything but ack entries that were taken.
+    /// Reconciles a consumer's topic. The read leases of its subscription end if `revokes`, or if
+    /// `how` does anything but ack entries that were taken.
     #[inline(never)]
-    fn settle_consumer(&mut self, port: Port, how: Option<&Settlement>, revokes: bool) {
+    fn reconcile_consumer(&mut self, port: Port, how: Option<&Settlement>, revokes: bool) {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         let Some(id) = cx.consumers.get(port).map(|it| it.sub()) else {
             return;
         };
         let topic = &mut self.topics[subs[id].info().topic.id];
         let (slot, last) = (topic.info().slot, how.and_then(Settlement::last_acked));
-        // Without a lease, the ack of an entry that the log knows depends on nothing unsettled.
+        // Without a lease, the ack of an entry that the log knows depends on nothing unreconciled.
         let is_known = |at| cx.log.ordinal(slot, at).is_some();
         if !topic.has_open_tail() || (!subs[id].is_leased() && last.is_some_and(is_known)) {
             return;
@@ -149,7 +151,7 @@ impl Broker {
         if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {
             subs[id].revoke_leases(cx);
         }
-        topic.settle_tail(subs, cx);
+        topic.reconcile_tail(subs, cx);
         let Some(last) = last.filter(|_| subs[id].is_leased()) else {
             return;
         };
@@ -157,7 +159,7 @@ impl Broker {
         let first = first.map_or(0, |at| cx.log.ordinal_at_or_after(slot, at));
         if subs[id].has_unread(first..cx.log.ordinal_after(slot, last)) {
             subs[id].revoke_leases(cx);
-            topic.settle_tail(subs, cx);
+            topic.reconcile_tail(subs, cx);
         }
     }
 
@@ -168,20 +170,20 @@ impl Broker {
         let holders = self.rate_limits.holders(id);
         for &holder in &holders {
             self.subs[holder].revoke_leases(&mut self.cx);
-            self.settle_topic(self.subs[holder].info().topic.id);
+            self.reconcile_topic(self.subs[holder].info().topic.id);
         }
         !holders.is_empty()
     }
 
     pub(super) fn on_appended(&mut self, slot: u32) {
         if let Some(id) = self.producers.topic_at(slot) {
-            self.settle_topic(id);
+            self.reconcile_topic(id);
         }
     }
 
-    pub(super) fn settle_topic(&mut self, id: TopicId) {
+    pub(super) fn reconcile_topic(&mut self, id: TopicId) {
         if let Some(topic) = self.topics.get_mut(id) {
-            topic.settle_tail(&mut self.subs, &mut self.cx);
+            topic.reconcile_tail(&mut self.subs, &mut self.cx);
         }
     }
 
@@ -206,13 +208,13 @@ impl Broker {
         }
     }
 
-    /// The first page also has the shard's counters, which need every topic settled.
+    /// The first page also has the shard's counters, which need every topic reconciled.
     pub(super) fn catch_up_page(&mut self, after: &str) {
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
         if after.is_empty() {
-            self.settle_tails(self.cx.now);
+            self.reconcile_tails(self.cx.now);
         }
         for id in self.page_ids(after) {
             self.catch_up(id, Needs::Deliveries);

@@ -22,7 +22,7 @@ impl Broker {
     pub fn dispatch(&mut self, now: Now) {
         self.cx.now = now;
         if !self.cx.scheduler.tails.polled.is_empty() {
-            self.settle_polled_tails();
+            self.reconcile_polled_tails();
         }
         while let Some(timer) = self.cx.scheduler.timers.pop_due(self.cx.now.mono_ns) {
             self.on_timer(timer);
@@ -182,7 +182,7 @@ impl Broker {
         while let Some(id) = cx.scheduler.acked.pop() {
             if let Some(sub) = self.subs.get_mut(id) {
                 sub.record_acks(cx);
-                sub.settle_backlog_bytes(&cx.log);
+                sub.update_backlog_bytes(&cx.log);
                 let topic = &mut self.topics[sub.info().topic.id];
                 topic.notify_if_ended(sub, cx);
                 topic.on_released(&self.subs, cx);
@@ -234,13 +234,13 @@ impl Broker {
         let (topic, now_ns) = (self.subs[id].info().topic.id, self.cx.now.mono_ns);
         if self.subs[id].has_timed_out(now_ns) {
             // The entry has usually been acked without notice, and the leases can go on.
-            self.settle_topic(topic);
+            self.reconcile_topic(topic);
             self.subs.collect_all_acks(id, &mut self.cx);
             self.subs[id].update_stall(&self.cx);
         }
         if self.subs[id].has_timed_out(now_ns) {
             self.subs[id].revoke_leases(&mut self.cx);
-            self.settle_topic(topic);
+            self.reconcile_topic(topic);
             self.subs[id].nack_timed_out(&mut self.cx);
         }
     }
@@ -251,7 +251,7 @@ impl Broker {
         while let Some(event) = self.cx.log.poll_event() {
             self.on_log_event(event);
         }
-        self.settle_receipts();
+        self.release_receipts();
         if !self.writes.is_empty() {
             self.complete_writes();
         }
@@ -259,17 +259,17 @@ impl Broker {
         if !self.commits.is_empty() {
             let (subs, cx) = (&mut self.subs, &mut self.cx);
             self.commits
-                .settle(&mut self.metadata, &mut self.topics, subs, cx);
+                .resume_durable(&mut self.metadata, &mut self.topics, subs, cx);
             self.finish_opens();
         }
     }
 
     #[inline(always)]
-    fn settle_receipts(&mut self) {
+    fn release_receipts(&mut self) {
         let done_through = |durability| self.cx.log.done_through(durability);
         self.producers
             .receipts_mut()
-            .settle(done_through, &mut self.cx.effects);
+            .release(done_through, &mut self.cx.effects);
     }
 
     #[inline(never)]
@@ -317,7 +317,7 @@ impl Broker {
 
     #[cold]
     fn on_log_poisoned(&mut self, error: String) {
-        self.settle_receipts();
+        self.release_receipts();
         // Their entries stay in the tail file, for the next open.
         self.close_mapped_tails();
         let (subs, cx) = (&mut self.subs, &mut self.cx);

@@ -20,7 +20,7 @@ struct Needs<'a> {
 
 impl Needs<'_> {
     /// Returns the topic, unless it is moving or has a request that relies on what it has loaded.
-    fn settled(&self, slot: TopicSlot) -> Option<&Topic> {
+    fn undisturbed(&self, slot: TopicSlot) -> Option<&Topic> {
         let topic = self.topics.of_slot(slot)?;
         let info = topic.info();
         (!self.metadata.is_busy(&info.name) && !self.scans.is_scanning(info.id)).then_some(topic)
@@ -29,7 +29,7 @@ impl Needs<'_> {
 
 impl Readers for Needs<'_> {
     fn use_page(&self, slot: TopicSlot, ordinals: Range<u64>) -> bool {
-        self.settled(slot)
+        self.undisturbed(slot)
             .is_none_or(|topic| topic.uses_page(&ordinals, self.subs))
     }
 
@@ -39,7 +39,7 @@ impl Readers for Needs<'_> {
     }
 
     fn release(&self, extent: &AckedExtent) -> bool {
-        self.settled(extent.slot)
+        self.undisturbed(extent.slot)
             .is_some_and(|topic| topic.releases(extent, self.subs, self.now_ms))
     }
 }

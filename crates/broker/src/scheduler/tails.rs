@@ -1,11 +1,11 @@
-//! The topics whose shared tail is open, and when they are settled.
+//! The topics whose shared tail is open, and when they are reconciled.
 
 use std::collections::BTreeSet;
 
 use super::WorkList;
 use crate::api::TopicId;
 
-/// The interval at which a shared tail is settled if nothing else causes that.
+/// The interval at which a shared tail is reconciled if nothing else causes that.
 pub(super) const SWEEP_NS: u64 = 100_000_000;
 
 /// The most shared tails that a shard polls. Each lengthens its spin loop.
@@ -31,7 +31,7 @@ pub(crate) fn next_backoff(previous: u16, entries: u64, lasted_ns: u64) -> u16 {
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
     pub(crate) open: BTreeSet<TopicId>,
-    /// Topics that were settled or had a pass in this turn.
+    /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
     /// Topics for the next sweep, whose timer is set unless there are none, and the memory of the previous list.
     listed: Vec<TopicId>,

@@ -18,7 +18,7 @@ pub(crate) enum Timer {
     SharedLimit(LimitId),
     /// The periodic count of unacked messages.
     CountUnacked,
-    /// The periodic settling of shared tails.
+    /// The periodic reconciliation of shared tails.
     SweepTails,
     /// Another attempt at the atomic writes that wait for room.
     RetryWrites,

@@ -1,7 +1,7 @@
 //! Lossy subscriptions, which drop their oldest entries instead of holding up producers.
 //!
 //! Entries are dropped before each pass. Under a read lease there are no passes, so the limit is checked
-//! whenever the topic is settled, and a consumer that has fallen behind loses its lease.
+//! whenever the topic is reconciled, and a consumer that has fallen behind loses its lease.
 //!
 //! A consumer may have prefetched entries that are dropped. It is told so, skips them and counts them as
 //! missed itself, because only it knows which of them the application has received.

@@ -137,7 +137,7 @@ impl Subscription {
         }
         self.drains.reconcile(&self.selector, cx);
         let consumer = cx.consumers.remove(port).expect("consumer is attached");
-        let balanced = self.stats.settle(&consumer, is_last);
+        let balanced = self.stats.end_attachment(&consumer, is_last);
         consumer.close();
         if is_last {
             self.shrink(0);

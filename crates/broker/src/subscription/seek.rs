@@ -205,7 +205,7 @@ impl Subscription {
         for port in self.ports().to_vec() {
             self.resume_consumer(port, cx);
             let consumer = &mut cx.consumers[port];
-            violations += u64::from(!self.stats.settle(consumer, false));
+            violations += u64::from(!self.stats.end_attachment(consumer, false));
             cx.effects
                 .push_back(consumer.reset(serials.issue(), paused, now_ns));
             self.wake_consumer(port, cx);

@@ -17,7 +17,7 @@ impl World {
             subscription,
             SubscriptionOp::Skip(to),
         ));
-        self.settle();
+        self.run_until_idle();
         self.check();
         match done {
             Ok(Reply::Skipped { messages, more }) => (messages, more),
@@ -95,7 +95,7 @@ fn skip_by_time_keeps_entries_at_or_after_the_timestamp() {
     for ms in [10_000, 20_000, 30_000] {
         world.at_ms(ms);
         world.publish(2, 1);
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(
         world.skip(SkipTo::PublishedAt { unix_ms: 20_000 }),
@@ -116,7 +116,7 @@ fn a_long_backlog_is_skipped_in_parts() {
     let mut world = World::new();
     world.attach(0);
     world.publish(10_001, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.skip(SkipTo::End), (10_000, true));
     assert_eq!(world.skip(SkipTo::End), (1, false));
 }

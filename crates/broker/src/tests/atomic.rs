@@ -31,7 +31,7 @@ fn start(kind: SubscriptionKind) -> (World, ConsumerId, ProducerId) {
             None => world.publish(1, 1),
         }
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.flow(consumer, 5), 5);
     let Ok(Reply::Topic(topic)) =
         world.ask(Request::open_topic("v".to_owned(), Durability::Synced))
@@ -83,14 +83,14 @@ fn write(
         ConsumerId::NOBODY,
         Settlement::Write(SubmittedWrite::new(&write, &Arc::default())),
     );
-    world.settle();
+    world.run_until_idle();
     write
 }
 
 fn sync(world: &mut World, write: &AtomicWrite) {
     assert_eq!(write.outcome(), None);
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(write.outcome(), Some(&WriteOutcome::Stored));
 }
 
@@ -187,7 +187,7 @@ fn the_collector_may_remove_packed_inputs_before_their_sync() {
     world.disk.holds_syncs = true;
     let write = write(&mut world, consumer, producer, &[MESSAGE]);
     world.ack(consumer, world.got[4].1);
-    world.settle();
+    world.run_until_idle();
     world.pass_ns(3_000_000_000);
     assert_eq!(world.broker.log().live_from(TopicSlot(0), 2).start, 5);
     assert_eq!(world.stats().backlog_messages, 4);

@@ -49,7 +49,7 @@ fn permits_release_deferred_chunks_in_order() {
     }
     // The last chunk arrives while another is deferred.
     publish(&mut world, 7, 5, 6);
-    world.settle();
+    world.run_until_idle();
     world.flow(c[0], 100);
     let all = [0, 1, 2, 3, 4, 5].map(|entry| (0, entry));
     assert_eq!(world.take_entries(), all);
@@ -62,7 +62,7 @@ fn chunks_dispatch_normally_once_the_first_is_acked() {
     world.flow(c[0], 1);
     let first = world.got[0].1;
     world.ack(c[0], first);
-    world.settle();
+    world.run_until_idle();
     publish(&mut world, 7, 1, 3);
     world.flow(c[1], 100);
     assert_eq!(world.take_entries(), [(0, 0), (1, 1)]);
@@ -77,7 +77,7 @@ fn acked_deferred_chunks_are_not_delivered() {
     let mut third = world.got[0].1;
     third.entry += 2;
     world.ack(c[1], third);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().replay_entries, 2);
     world.flow(c[0], 100);
     assert_eq!(world.take_entries(), [(0, 0), (0, 1), (0, 3)]);
@@ -87,9 +87,9 @@ fn acked_deferred_chunks_are_not_delivered() {
 fn chunks_are_recognized_after_restart() {
     let mut before = World::with(Durability::Synced);
     before.attach(0);
-    before.settle();
+    before.run_until_idle();
     (0..4).for_each(|id| publish(&mut before, 7, id, 4));
-    before.settle();
+    before.run_until_idle();
     let mut world = World::reopen(before.disk, Durability::Synced);
     world.config.capped = true;
     let c = [0, 1].map(|slot| world.attach(slot));
@@ -171,7 +171,7 @@ fn confirm_letters(world: &mut World) -> Vec<u32> {
         let (token, _) = world.letters.remove(0);
         let stored = Ok(());
         world.send(Event::DeadLettered { token, stored });
-        world.settle();
+        world.run_until_idle();
     }
     ids
 }
@@ -187,7 +187,7 @@ fn with_dead_letters(mut world: World, more: &str) -> (World, ConsumerId) {
 fn reject(world: &mut World, index: usize) {
     let (consumer, position, ..) = world.got[index];
     world.send_from(consumer, Settlement::Reject(position));
-    world.settle();
+    world.run_until_idle();
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn no_chunk_is_acked_until_all_copies_are_stored() {
     for stored in [Ok(()), Ok(()), Err("no room".to_owned())] {
         let (token, _) = world.letters.remove(0);
         world.send(Event::DeadLettered { token, stored });
-        world.settle();
+        world.run_until_idle();
     }
     world.pass_ns(1_000_000_000);
     assert_eq!(world.stats().backlog_messages, 3);
@@ -230,7 +230,7 @@ fn a_dead_letter_waits_for_its_chunks_until_they_are_abandoned() {
     assert_eq!(confirm_letters(&mut world), [0, 1]);
 
     publish(&mut world, 8, 0, 2);
-    world.settle();
+    world.run_until_idle();
     reject(&mut world, 1);
     world.pass_until_ms(4_190_000);
     assert_eq!(letters(&world), []);
@@ -258,7 +258,7 @@ fn no_chunk_overtakes_the_backoff_of_an_earlier_one() {
     let (consumer, position, ..) = world.got.remove(0);
     world.send_from(consumer, Settlement::nack(&[position], Some(1_000_000)));
     publish(&mut world, 7, 1, 2);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     world.pass_ns(1_000_000);
     let got = world.got.iter().map(|it| (it.1.entry, it.3));
     assert_eq!(Vec::from_iter(got), [(0, 1), (1, 1)]);
@@ -298,7 +298,7 @@ fn acks_between_chunks_do_not_fill_the_limit_on_ack_ranges() {
             world.publish(1, 1);
             assert_eq!(world.pass_ns(3_000_000_000), 2);
             world.ack(c, world.got.last().unwrap().1);
-            world.settle();
+            world.run_until_idle();
             world.broker.run_watchdog(world.now);
         }
     }
@@ -383,7 +383,7 @@ proptest! {
                     c[who as usize] = world.attach(who);
                 }
             }
-            world.settle();
+            world.run_until_idle();
             clients.receive(&mut world);
             prop_assert!(clients.whole.len() <= per_subscription);
             for id in c {
@@ -400,7 +400,7 @@ proptest! {
         while let Some((consumer, _, chunks)) = clients.whole.pop() {
             chunks.into_iter().for_each(|it| world.ack(consumer, it));
             acked += 1;
-            world.settle();
+            world.run_until_idle();
             clients.receive(&mut world);
         }
         let dead = clients.entries.len() / CHUNKS as usize - acked;

@@ -27,7 +27,7 @@ fn the_event_applies_the_counter_once() {
     assert_eq!(world.stats().acked_messages, 0);
     for _ in 0..2 {
         world.send(Event::Acked { slot: 0 });
-        world.settle();
+        world.run_until_idle();
         let stats = world.stats();
         assert_eq!((stats.acked_messages, stats.unacked_messages), (6, 2));
     }
@@ -47,7 +47,7 @@ fn a_rewind_does_not_overtake_counted_acks() {
             true => world.send_from(consumer, Settlement::NackAll),
             false => world.nack(consumer, world.got[3].1),
         }
-        assert_eq!(world.settle(), 1);
+        assert_eq!(world.run_until_idle(), 1);
     }
 }
 

@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, Position};
 use proptest::prelude::*;
 
-use super::explain::{kinds, settle_all};
+use super::explain::{kinds, run_until_durable};
 use super::world::{DeadLetterMode, World};
 use crate::{
     Backoff, ConsumerId, ConsumerOp, DeadLetter, DeadlineAction, LastPosition, Policy, Properties,
@@ -34,7 +34,7 @@ fn policy(max_redeliver_count: u32, max_deliveries: u32) -> Policy {
 
 fn reject(world: &mut World, consumer: ConsumerId, position: Position) {
     world.send_from(consumer, Settlement::Reject(position));
-    world.settle();
+    world.run_until_idle();
 }
 
 /// Returns the properties and bodies of all entries in a topic's "dlq" subscription.
@@ -59,7 +59,7 @@ fn nack_all(world: &mut World, c: ConsumerId) -> Vec<u32> {
     while let Some((_, position, _, count)) = world.got.pop() {
         counts.push(count);
         world.nack(c, position);
-        world.settle();
+        world.run_until_idle();
     }
     counts
 }
@@ -71,7 +71,7 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
     let mut world = world(Durability::Synced, 0, 0);
     let c = world.attach(0);
     world.publish(5, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 5);
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     for n in [1, 2, 4] {
@@ -94,11 +94,11 @@ fn ack_queue_dropped_crash_redelivers_exactly_the_unacked_entries() {
     assert_eq!(floor(&mut world), Some(positions[2]));
     world.ack(c, positions[3]);
     assert_eq!(floor(&mut world), Some(positions[4]));
-    world.settle();
+    world.run_until_idle();
     world.got.clear();
 
     world.publish(10_000, 1);
-    world.settle();
+    world.run_until_idle();
     while world.flow(c, 10_000) > 0 {}
     assert_eq!(world.got.len(), 10_000);
     for (n, (_, position, ..)) in std::mem::take(&mut world.got).into_iter().enumerate() {
@@ -127,7 +127,7 @@ fn only_redelivery_requests_increment_the_count() {
     let position = world.got[0].1;
     for _ in 0..3 {
         world.nack(first, position);
-        world.settle();
+        world.run_until_idle();
     }
     world.close(first);
     let second = world.attach(1);
@@ -170,7 +170,7 @@ fn repeated_redeliver_all_loses_nothing() {
     for _ in 0..1_000 {
         world.got.clear();
         world.send_from(consumer, Settlement::NackAll);
-        assert_eq!(world.settle(), 1_000);
+        assert_eq!(world.run_until_idle(), 1_000);
         assert_eq!(world.stats().unacked_messages, 1_000);
     }
     world.ack_all();
@@ -186,7 +186,7 @@ fn entry_is_dead_lettered_once_after_its_last_redelivery() {
         world.config.kind = kind;
         let c = world.attach(0);
         world.publish_keyed(9, 4);
-        world.settle();
+        world.run_until_idle();
         world.flow(c, 100);
         assert_eq!(nack_all(&mut world, c), [0, 1, 2, 3]);
         let stats = world.stats();
@@ -217,7 +217,7 @@ fn consumer_crashes_count_towards_max_deliveries() {
     let first = world.attach(20);
     world.close(first);
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     for slot in 0..5 {
         let c = world.attach(slot);
         assert_eq!(world.flow(c, 1), 1, "delivery {slot}");
@@ -244,7 +244,7 @@ fn crash_at_any_step_leaves_one_or_two_dead_letters() {
             let mut world = world(Durability::Synced, 3, 0);
             let c = world.attach(0);
             world.publish(1, 1);
-            world.settle();
+            world.run_until_idle();
             world.flow(c, 100);
             world.dead_letter_mode = dead_letter_mode;
             world.disk.holds_syncs = holds_syncs;
@@ -275,7 +275,7 @@ fn the_original_is_acked_only_once_the_copy_is_durable() {
     let mut world = world(Durability::Synced, 0, 0);
     let c = world.attach(0);
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 10);
     let position = world.got[0].1;
     world.disk.holds_syncs = true;
@@ -289,8 +289,8 @@ fn the_original_is_acked_only_once_the_copy_is_durable() {
     assert_eq!(world.flow(c, 10), 0, "nor does it go to anybody");
     world.disk.holds_syncs = false;
     world.disk.let_go(true);
-    world.settle();
-    world.settle();
+    world.run_until_idle();
+    world.run_until_idle();
     let stats = world.stats();
     assert_eq!(
         (stats.dead_lettering_entries, stats.backlog_messages),
@@ -416,7 +416,7 @@ fn policy_can_dead_letter_late_entries() {
         ..policy(0, 0)
     });
     world.publish_with(|entry| entry.deadline_ms = 5_000);
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(6_000);
     let stats = world.stats();
     let counts = (
@@ -435,7 +435,7 @@ fn uncached_entry_is_dead_lettered_and_retained_for_the_first_subscription() {
     let mut world = world(Durability::Synced, 0, 1);
     world.attach(0);
     world.publish(300, 1);
-    world.settle();
+    world.run_until_idle();
     let mut again = World::reopen(world.disk, Durability::Synced);
     again.config.capped = true;
     let c = again.attach(0);
@@ -469,7 +469,7 @@ fn credit_double_grant_unacked_falls_once() {
     while let Some((_, position, ..)) = world.got.pop() {
         deliveries += 1;
         world.nack(c, position);
-        world.settle();
+        world.run_until_idle();
         assert!(world.stats().unacked_messages <= 10);
     }
     let stats = world.stats();
@@ -532,7 +532,7 @@ proptest! {
                 (7, _) => { world.close(c); world.got.clear(); c = world.attach(0); }
                 _ => {}
             }
-            world.settle();
+            world.run_until_idle();
         }
         world.close(keeper);
         world.flow(c, 1_000_000);
@@ -570,7 +570,7 @@ fn a_cumulative_ack_leaves_a_rejected_entry_until_it_is_copied() {
         world.send_from(consumer, Settlement::Reject(held[0]));
         for (position, backlog) in [(held[1], 2), (held[2], 1)] {
             world.send_from(consumer, Settlement::AckCumulative(position));
-            world.settle();
+            world.run_until_idle();
             assert_eq!(world.stats().backlog_messages, backlog);
         }
         world.dead_letter_mode = DeadLetterMode::Works;
@@ -598,10 +598,10 @@ fn a_seek_makes_no_dead_letters() {
     let c = world.attach(0);
     world.publish(3, 1);
     world.flow(c, 3);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     assert_eq!(world.got.len(), 3);
     world.seek_earliest();
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     assert_eq!(read(&mut world, DLQ, Durability::Synced), []);
 }
 

@@ -49,7 +49,7 @@ fn delayed_entry_is_delivered_exactly_when_due() {
         let c = world.attach(0);
         world.flow(c, 10);
         world.publish_with(at(1_234));
-        world.settle();
+        world.run_until_idle();
         assert_eq!(world.pass_until_ms(1_233), 0);
         assert_eq!(
             (world.stats().delayed_entries, world.permits("c0")),
@@ -67,7 +67,7 @@ fn entries_due_together_are_delivered_in_position_order() {
     for n in 0..5_000 {
         world.publish_with(at(1_234 - n % 3)); // the later ones are due earlier
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().delayed_entries, 5_000);
     world.pass_until_ms(2_000);
     world.flow(c, 10_000);
@@ -85,7 +85,7 @@ fn delayed_entry_blocks_neither_other_entries_nor_its_key() {
             entry.deliver_at_ms = deliver_at_ms;
         });
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(entries(&mut world), [1, 3]);
     world.pass_until_ms(4_999);
     assert_eq!(entries(&mut world), [2]);
@@ -100,9 +100,9 @@ fn a_step_of_the_wall_clock_is_noticed_within_a_second() {
     world.flow(c, 10);
     world.publish_with(at(10_000));
     world.publish_with(at(20_000));
-    world.settle();
+    world.run_until_idle();
     world.now.wall_ms = 15_000;
-    assert_eq!(world.settle(), 1, "in the first turn");
+    assert_eq!(world.run_until_idle(), 1, "in the first turn");
     world.now.wall_ms = 5_000;
     assert_eq!(
         world.pass_ns(14 * SECOND_NS),
@@ -112,7 +112,7 @@ fn a_step_of_the_wall_clock_is_noticed_within_a_second() {
     assert_eq!(world.pass_ns(SECOND_NS), 1);
     // An idle shard also rechecks the wall clock within a second.
     world.publish_with(at(1_000_000));
-    world.settle();
+    world.run_until_idle();
     let next_ns = world.broker.next_deadline().unwrap();
     assert!(next_ns <= world.now.mono_ns + SECOND_NS);
 }
@@ -136,7 +136,7 @@ fn disabling_delayed_delivery_releases_waiting_entries() {
     let c = world.attach(0);
     world.flow(c, 10);
     world.publish_with(at(9_000));
-    world.settle();
+    world.run_until_idle();
     let policy = Policy {
         delayed_delivery_enabled: false,
         ..Policy::default()
@@ -144,7 +144,7 @@ fn disabling_delayed_delivery_releases_waiting_entries() {
     assert_eq!(world.policy(policy), 1);
     world.policy(Policy::default());
     world.publish_with(at(9_000));
-    world.settle();
+    world.run_until_idle();
     world.close(c);
     let c = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.got.clear();
@@ -164,7 +164,7 @@ fn full_delay_index_does_not_stop_reading() {
     for deliver_at_ms in [2_000, 3_000, 4_000, 0] {
         world.publish_with(at(deliver_at_ms));
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().delayed_entries, 3);
     assert_eq!(entries(&mut world), [3]);
     world.pass_until_ms(2_000);
@@ -183,7 +183,7 @@ fn delay_above_the_policy_maximum_is_rejected() {
     let now_ms = world.now.wall_ms;
     world.publish_with(at(now_ms + 1_001));
     world.publish_with(at(now_ms + 1_000));
-    world.settle();
+    world.run_until_idle();
     let outcomes: Vec<Outcome> = world.receipts.iter().map(|r| r.outcome).collect();
     assert_eq!(outcomes[0], Outcome::Refused(Refusal::DelayTooLong));
     assert!(matches!(outcomes[1], Outcome::Stored(_)));
@@ -196,9 +196,9 @@ fn restart_restores_delayed_entries_without_reading_them() {
     for n in 0..1_000u64 {
         world.publish_with(at(if n == 500 { 0 } else { 50_000 + n }));
     }
-    world.settle();
+    world.run_until_idle();
     world.publish_with(until(60_000));
-    world.settle();
+    world.run_until_idle();
     let mut again = World::reopen(world.disk, Durability::Synced);
     again.config.capped = true;
     again.attach(0);
@@ -227,11 +227,11 @@ fn expiry_frees_capacity_without_acks() {
     });
     world.flow(c, 100);
     world.publish(10, 1);
-    assert_eq!(world.settle(), 10);
+    assert_eq!(world.run_until_idle(), 10);
     let first = world.got[0].1;
     assert_eq!(world.pass_until_ms(5_000), 0);
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.pass_until_ms(6_001), 10);
     let stats = world.stats();
     let counts = (
@@ -241,7 +241,7 @@ fn expiry_frees_capacity_without_acks() {
     );
     assert_eq!((counts, stats.expired_messages), ((10, 10, 0), 10));
     world.ack(c, first);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         world.stats().unacked_messages,
         10,
@@ -270,7 +270,7 @@ fn expired_entries_are_not_delivered() {
         world.now.wall_ms = published_ms + 5_000;
         assert_eq!(world.flow(c, 1_000), 0, "{kind:?}");
         world.publish(1, 1);
-        assert_eq!(world.settle(), 1);
+        assert_eq!(world.run_until_idle(), 1);
     }
 }
 
@@ -281,11 +281,11 @@ fn expired_entries_are_not_redelivered() {
     world.policy(ttl(5));
     world.flow(c, 10);
     world.publish(1, 3);
-    world.settle();
+    world.run_until_idle();
     let position = world.got[0].1;
     world.now.wall_ms += 5_000;
     world.nack(c, position);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     let stats = world.stats();
     assert_eq!((stats.expired_messages, stats.backlog_messages), (3, 0));
 }
@@ -320,7 +320,7 @@ fn entry_is_dropped_within_a_second_of_its_deadline_without_permits() {
         world.publish_with(until(5_000));
     }
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(4_999);
     assert_eq!(world.stats().backlog_messages, 11);
     let reads = world.broker.log().stats().reads;
@@ -345,7 +345,7 @@ fn unacked_entry_outlives_its_deadline_but_is_not_redelivered() {
     world.flow(c, 10);
     world.publish_with(until(2_000));
     world.publish_with(until(2_000));
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(9_000);
     let stats = world.stats();
     assert_eq!(
@@ -355,7 +355,7 @@ fn unacked_entry_outlives_its_deadline_but_is_not_redelivered() {
     let (first, second) = (world.got[0].1, world.got[1].1);
     world.ack(c, first);
     world.nack(c, second);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     let stats = world.stats();
     assert_eq!(
         (stats.acked_messages, stats.deadline_dropped_messages),
@@ -374,7 +374,7 @@ fn earlier_of_policy_and_entry_deadline_applies() {
     world.publish(1, 1);
     world.publish_with(until(1_000));
     world.publish_with(until(100_000));
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(2_000);
     assert_eq!(world.stats().deadline_dropped_messages, 1);
     world.publish(1, 1);
@@ -393,7 +393,7 @@ fn deadline_drops_a_delayed_entry() {
         entry.deliver_at_ms = 10_000;
         entry.deadline_ms = 2_000;
     });
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().delayed_entries, 1);
     world.pass_until_ms(3_000);
     let stats = world.stats();
@@ -426,7 +426,7 @@ fn seek_reapplies_delivery_times_and_deadlines() {
             SubscriptionOp::Seek(to),
         ))
         .unwrap();
-    world.settle();
+    world.run_until_idle();
     let again: ConsumerId = world.resets[0].1;
     world.flow(again, 10);
     assert_eq!(entries(&mut world), [1, 2], "the one that waits again");
@@ -443,12 +443,12 @@ fn sweeps_go_on_after_the_wall_clock_was_set_back() {
         world.at_ms(3_600_000);
         world.publish_with(|entry| entry.deadline_ms = 1);
         world.publish(1, 1); // dispatch stops at this entry
-        world.settle();
+        world.run_until_idle();
         if !is_armed_before {
             world.now.wall_ms = 1_000;
         }
         world.publish_with(|entry| entry.deadline_ms = 1_500);
-        world.settle();
+        world.run_until_idle();
         world.now.wall_ms = 1_000;
         world.pass_until_ms(2_500);
         assert_eq!(world.stats().deadline_dropped_messages, 2);

@@ -51,7 +51,7 @@ pub(super) fn grant_all(world: &mut World, consumers: &[ConsumerId]) -> usize {
         let consumer = *consumer;
         world.send(Event::Granted { consumer });
     }
-    world.settle()
+    world.run_until_idle()
 }
 
 /// Returns the deliveries as (milliseconds from now, entry count).
@@ -62,7 +62,7 @@ pub(super) fn leave(world: &mut World, seconds: u64) -> Vec<(u64, usize)> {
     while let Some(due_ns) = world.broker.next_deadline().filter(|&at| at <= end_ns) {
         world.now.mono_ns = world.now.mono_ns.max(due_ns - 1); // a turn adds one
         let before = world.now.mono_ns;
-        match world.settle() {
+        match world.run_until_idle() {
             0 => {}
             count => left.push(((before + 1 - start_ns + 500_000) / 1_000_000, count)),
         }
@@ -162,10 +162,14 @@ fn rate_refill_overflow_a_changed_limit_forgives_no_debt_and_grants_no_burst() {
     world.policy(topic_limit(PER_S(0)));
     assert_eq!(world.got.len(), 3, "nothing limits, and nobody waits");
     world.publish(3, 1);
-    assert_eq!(world.settle(), 3);
+    assert_eq!(world.run_until_idle(), 3);
     world.policy(topic_limit(PER_S(1)));
     world.publish(1, 1);
-    assert_eq!(world.settle(), 0, "switched on again, the debt is there");
+    assert_eq!(
+        world.run_until_idle(),
+        0,
+        "switched on again, the debt is there"
+    );
 }
 
 #[test]
@@ -176,10 +180,10 @@ fn rate_cap_before_debit_a_full_second_each_second_is_never_refused() {
     for second in 1..=5 {
         world.now.mono_ns = second * SECOND;
         world.publish(100, 1);
-        assert_eq!(world.settle(), 100, "after {second} s");
+        assert_eq!(world.run_until_idle(), 100, "after {second} s");
     }
     world.publish(1, 1);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(leave(&mut world, 1), [(10, 1)]);
 }
 
@@ -213,7 +217,7 @@ fn permits_nacks_and_a_higher_limit_do_not_wait_for_the_throttle_timer() {
     assert_eq!(world.flow(c, 100), 10, "a second's tokens at once");
     let first = world.got[0].1;
     world.nack(c, first);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(leave(&mut world, 1).len(), 10);
     assert_eq!(world.got[20].1, first, "it goes first when a token comes");
     world.policy(topic_limit(PER_S(0)));
@@ -227,11 +231,11 @@ fn drained_key_uses_the_available_tokens() {
     let c = world.attach(0);
     world.flow(c, AMPLE);
     (0..12).for_each(|_| world.publish_keyed(7, 1));
-    assert_eq!(world.settle(), 10);
+    assert_eq!(world.run_until_idle(), 10);
     assert_eq!(world.stats().throttled.withheld_messages, 2);
     let held = world.got[0].1;
     world.nack(c, held);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(leave(&mut world, 1), [(100, 1), (200, 1), (300, 1)]);
     assert_eq!(world.got[10].1, held);
 }
@@ -293,7 +297,7 @@ fn subscription_rate_override_applies_until_removed() {
             consumers = subscribe_all(&mut world, 2);
         }
         world.publish(100, 1);
-        world.settle();
+        world.run_until_idle();
         let share = |world: &World, id| world.got.iter().filter(|got| got.0 == id).count();
         grant_all(&mut world, &consumers);
         assert_eq!(
@@ -323,7 +327,7 @@ fn a_relative_rate_rises_with_the_publish_rate() {
     assert_eq!(world.flow(c, AMPLE), 0);
     for _ in 0..5 {
         world.publish(100, 1);
-        world.settle();
+        world.run_until_idle();
         leave(&mut world, 1);
     }
     let behind = world.stats().backlog_messages - world.stats().unacked_messages;
@@ -340,12 +344,12 @@ fn policy_can_exempt_caught_up_subscriptions() {
     let c = world.attach(0);
     world.flow(c, AMPLE);
     world.publish(1000, 1);
-    assert_eq!(world.settle(), 1000);
+    assert_eq!(world.run_until_idle(), 1000);
     world.publish(100, 1);
-    assert_eq!(world.settle(), 10, "1,100 are not acked");
+    assert_eq!(world.run_until_idle(), 10, "1,100 are not acked");
     let (consumer, first) = (c, world.got[0].1);
     world.ack(consumer, first);
-    assert_eq!(world.settle(), 0, "1,099 are not acked");
+    assert_eq!(world.run_until_idle(), 0, "1,099 are not acked");
     world.ack_all();
     assert_eq!(world.got.len(), 1100, "acks do not wait for the next token");
 }
@@ -370,14 +374,14 @@ fn non_persistent_topic_drops_throttled_entries() {
     let c = world.attach(0);
     world.flow(c, AMPLE);
     world.publish(30, 1);
-    assert_eq!(world.settle(), 10);
+    assert_eq!(world.run_until_idle(), 10);
     let stats = world.stats();
     assert_eq!(stats.dropped_messages, 20);
     assert_eq!(stats.throttled.events[1], [1, 0]);
     assert_eq!(stats.throttled.withheld_messages, 20);
     leave(&mut world, 1);
     world.publish(10, 1);
-    assert_eq!(world.settle(), 10);
+    assert_eq!(world.run_until_idle(), 10);
     assert!(world.stats().throttled.throttled_ns[1][0].abs_diff(SECOND / 10) < 1_000);
 }
 
@@ -447,7 +451,7 @@ fn subscriptions_that_read_from_disk_share_a_limit_as_equals() {
     world.config.capped = true;
     let consumers = subscribe_all(&mut world, 8);
     world.publish(5000, 1);
-    world.settle();
+    world.run_until_idle();
     for consumer in consumers {
         world.close(consumer);
     }

@@ -78,7 +78,7 @@ fn stats_show_current_tokens_and_debt() {
         (13, 0, 0, 5)
     );
     shards[1].now.mono_ns += SECOND;
-    shards[1].settle();
+    shards[1].run_until_idle();
     assert_eq!(shards[1].broker.stats().tokens[1][0].debt, 3);
 }
 
@@ -112,7 +112,7 @@ pub(super) fn carry_news(shards: &mut [World]) {
             let world = &mut shards[to as usize];
             let from = from as u32;
             world.send(Event::Limit { from, message });
-            world.settle();
+            world.run_until_idle();
         }
     }
 }
@@ -131,7 +131,7 @@ pub(super) fn run_all(shards: &mut [World], ns: u64) {
         };
         for world in &mut *shards {
             world.now.mono_ns = world.now.mono_ns.max(due_ns - 1);
-            world.settle();
+            world.run_until_idle();
         }
         carry_news(shards);
     }
@@ -184,7 +184,7 @@ proptest! {
             match step {
                 Step::Publish { shard, entries, messages } => {
                     shards[shard].publish(entries, messages);
-                    shards[shard].settle();
+                    shards[shard].run_until_idle();
                 }
                 Step::Replace { shard } => {
                     let world = &mut shards[shard];

@@ -40,7 +40,7 @@ fn caught_up_since_the_last_hand_over_with_the_last_position() {
     let position = Some(last);
     assert_eq!(world.why(), [(5, Why::CaughtUp { position })]);
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.why()[0].0, 9, "since without a break");
 }
 
@@ -51,11 +51,11 @@ fn no_consumer_since_the_last_one_left() {
     world.at_ms(7);
     world.close(c);
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     world.at_ms(11);
     assert_eq!(world.why(), [(7, Why::NoConsumer)]);
     world.attach(1);
-    world.settle();
+    world.run_until_idle();
     assert!(!whys(&mut world).contains(&Why::NoConsumer));
 }
 
@@ -64,7 +64,7 @@ fn no_permits_reports_the_debt() {
     let mut world = world(SubscriptionKind::Shared);
     let (c, other) = (world.attach(0), world.attach(1));
     world.publish(3, 100);
-    world.settle();
+    world.run_until_idle();
     world.at_ms(4);
     world.flow(c, 20);
     world.at_ms(6);
@@ -140,9 +140,9 @@ fn new_active_consumer_waits_for_outstanding_acks() {
 }
 
 /// Runs until all entries are durable. Creating the first segment takes a few turns.
-pub(super) fn settle_all(world: &mut World) {
+pub(super) fn run_until_durable(world: &mut World) {
     for _ in 0..5 {
-        world.settle();
+        world.run_until_idle();
     }
 }
 
@@ -152,7 +152,7 @@ fn pending_sync_is_reported() {
     world.config.capped = true;
     let c = world.attach(0);
     world.publish(1, 1);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     world.flow(c, 10);
     let next = pelton_storage::Position {
         entry: 1,
@@ -161,7 +161,7 @@ fn pending_sync_is_reported() {
     world.disk.holds_syncs = true;
     world.at_ms(5_000);
     world.publish(2, 1);
-    world.settle();
+    world.run_until_idle();
     world.at_ms(5_003);
     let (position, age_us) = (Some(next), 3_000);
     assert_eq!(
@@ -169,7 +169,7 @@ fn pending_sync_is_reported() {
         [(5_000, Why::AwaitDurable { position, age_us })]
     );
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
@@ -178,7 +178,7 @@ fn cold(holds_reads: bool) -> World {
     let mut world = World::with(Durability::Synced);
     world.attach(0);
     world.publish(3, 1);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     let mut world = World::reopen(world.disk, Durability::Synced);
     world.config.capped = true;
     world.disk.holds_reads = holds_reads;
@@ -198,7 +198,7 @@ fn pending_read_is_reported() {
         "{why:?}"
     );
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
@@ -212,21 +212,21 @@ fn unwritable_consumer_and_its_keys_are_reported() {
     world.send(way(false));
     world.at_ms(9);
     world.publish_keyed(5, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(kinds(&mut world), ["key_blocked", "unwritable"]);
     assert_eq!(world.why()[1].0, 7);
     world.send(way(true));
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
     assert_eq!(kinds(&mut world), ["caught_up"]);
 }
 
 #[test]
 fn nothing_is_delayed_since_before_it_was_published() {
     let (mut world, _) = delayed(&[]);
-    world.settle();
+    world.run_until_idle();
     world.at_ms(5_000);
     world.publish_with(|entry| entry.deliver_at_ms = 9_000);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.why()[0], (5_000, Why::Delayed { .. })));
 }
 
@@ -293,7 +293,7 @@ fn a_dead_letter_that_is_refused_names_its_topic_and_the_next_attempt() {
     world.at_ms(20);
     let position = world.got[0].1;
     world.send_from(consumer, Settlement::Reject(position));
-    world.settle();
+    world.run_until_idle();
     world.pass_ns(150_500_000);
     let blocked = Why::DeadLetterBlocked {
         topic: "t-s-DLQ".to_owned(),
@@ -331,7 +331,7 @@ fn redelivery_delay_reports_its_end() {
     world.at_ms(100);
     let position = world.got[0].1;
     world.nack(c, position);
-    world.settle();
+    world.run_until_idle();
     let delay = Why::RedeliveryDelay {
         entries: 1,
         next_due_unix_ms: 150,
@@ -356,11 +356,11 @@ fn a_seek_that_is_not_durable_and_a_log_that_failed() {
         SubscriptionOp::Seek(SeekTo::Start(crate::InitialPosition::Earliest)),
     );
     world.begin(seek);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.why()[0], (40, Why::Seeking { target: Some(at) }) if at.entry == 0));
     world.at_ms(50);
     world.disk.let_go(false);
-    world.settle();
+    world.run_until_idle();
     world.replies.clear();
     let why = world.why();
     assert!(
@@ -391,7 +391,7 @@ fn a_key_that_moved_waits_for_its_old_owner() {
     let c1 = world.attach(1); // takes the lower half
     world.flow(c1, 10);
     world.publish_keyed(100, 1);
-    world.settle();
+    world.run_until_idle();
     let draining = Why::KeyDraining {
         hash: 100,
         old_owner: "c0".to_owned(),
@@ -411,7 +411,7 @@ fn keys_of_an_owner_without_permits_fill_the_look_ahead() {
     for _ in 0..20 {
         world.publish_keyed(60_000, 1);
     }
-    world.settle();
+    world.run_until_idle();
     let why = whys(&mut world);
     let full = Why::KeyLookAheadFull {
         in_replay: 8,
@@ -445,7 +445,7 @@ fn key_outside_all_ranges_has_no_owner() {
     let c = world.attach(0);
     world.flow(c, 10);
     world.publish_keyed(150, 1);
-    world.settle();
+    world.run_until_idle();
     assert!(whys(&mut world).contains(&Why::KeyNoOwner { hash: 150 }));
     world.config.key_shared = range(100, 199);
     let other = world.attach(1);
@@ -512,7 +512,7 @@ fn reasons_have_the_expected_text() {
 #[track_caller]
 fn assert_survives_a_publish(world: &mut World, kind: &str) {
     let kind = kind.to_owned();
-    world.settle();
+    world.run_until_idle();
     assert!(kinds(world).contains(&kind), "at rest");
     world.publish(1, 1);
     assert!(kinds(world).contains(&kind), "after the publish");

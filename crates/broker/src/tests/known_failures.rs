@@ -14,7 +14,7 @@ fn capped(policy: Policy) -> World {
 
 fn ack_part(world: &mut World, consumer: ConsumerId, position: Position, still: &[u64]) -> u64 {
     world.send_from(consumer, Settlement::ack_part(position, still.to_vec()));
-    world.settle();
+    world.run_until_idle();
     world.stats().unacked_messages
 }
 
@@ -51,14 +51,14 @@ fn ack_unacked_owner_is_the_current_holder() {
     assert_eq!(ack_part(&mut world, c[0], position, &[!0b110]), 3);
     assert_eq!(held(&mut world), [0, 3]);
     world.nack(c[1], position);
-    world.settle();
+    world.run_until_idle();
     world.close(c[0]);
     assert_eq!(world.flow(c[1], 5), 1);
     assert_eq!(world.parts, [(position, vec![0b11001])]);
     assert_eq!(held(&mut world), [3]);
     world.ack(c[1], position);
-    world.settle();
-    assert_eq!((held(&mut world), world.settle()), (vec![0], 0));
+    world.run_until_idle();
+    assert_eq!((held(&mut world), world.run_until_idle()), (vec![0], 0));
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn ack_set_words_of_one_word_too_many_and_none() {
     assert_eq!(ack_part(&mut world, c, third, &[0; 4]), 127);
     world.send_from(c, Settlement::NackAll);
     assert_eq!(
-        world.settle(),
+        world.run_until_idle(),
         2,
         "what is acked whole is never sent with no message"
     );
@@ -117,7 +117,7 @@ fn credit_double_grant_restart_clears_consumer_state() {
     let mut world = World::with(Durability::Synced);
     let c = world.attach(0);
     world.publish(40, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.flow(c, 40), 40);
     let mut world = World::reopen(world.disk, Durability::Synced);
     assert_eq!(world.stats().unacked_messages, 0);
@@ -139,7 +139,7 @@ fn unacked_after_delete_expiry_frees_window_and_replay_set() {
     world.pass_until_ms(2_500);
     assert_eq!(world.stats().unacked_messages, 0);
     world.publish(10, 1);
-    assert_eq!(world.settle(), 10, "with no ack");
+    assert_eq!(world.run_until_idle(), 10, "with no ack");
     assert_eq!(world.stats().unacked_messages, 10);
     // These entries are queued for redelivery and expire before more permits arrive.
     world.publish(5, 1);
@@ -147,12 +147,12 @@ fn unacked_after_delete_expiry_frees_window_and_replay_set() {
     for position in five {
         world.nack(c, position);
     }
-    assert_eq!(world.settle(), 5);
+    assert_eq!(world.run_until_idle(), 5);
     let five: Vec<Position> = world.got[20..].iter().map(|got| got.1).collect();
     for position in five {
         world.nack(c, position);
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().replay_entries, 5);
     world.pass_until_ms(5_500);
     let stats = world.stats();

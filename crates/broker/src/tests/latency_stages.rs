@@ -11,7 +11,7 @@ const MS: u64 = 1_000_000;
 fn publish_now(world: &mut World) {
     let arrived_ns = world.now.mono_ns;
     world.publish_with(|entry| entry.arrived_ns = arrived_ns);
-    world.settle();
+    world.run_until_idle();
 }
 
 #[test]
@@ -35,10 +35,10 @@ fn stage_latencies_add_up_exactly() {
     world.pass_ns(2 * MS);
     world.disk.holds_syncs = true;
     world.publish_with(|entry| entry.arrived_ns = arrived_ns);
-    world.settle();
+    world.run_until_idle();
     world.now.mono_ns += 8 * MS;
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     world.pass_ns(90 * MS);
     assert_eq!(world.flow(consumer, 1), 0);
     assert_eq!(world.pass_ns(950 * MS), 1);
@@ -64,7 +64,7 @@ fn append_and_handover_time_is_excluded_from_later_stages() {
     world.at_ms(2);
     world.publish_with(|entry| entry.arrived_ns = MS);
     world.broker.record_stage_end(4 * MS);
-    world.settle();
+    world.run_until_idle();
     assert!(world.broker.is_timing_stage());
     world.broker.record_stage_end(7 * MS);
     world.now.mono_ns = 11 * MS - 1;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pelton_storage::Durability;
 
-use super::explain::settle_all;
+use super::explain::run_until_durable;
 use super::world::World;
 use crate::{
     BacklogQuota, ConsumerOp, Event, InitialPosition, LastPosition, NamedOp, OpenProducer, Outcome,
@@ -35,7 +35,7 @@ fn subscribe(world: &World, name: &str, slot: u32) -> Request {
 
 /// Returns the outcomes of the replies since the last call.
 fn answers(world: &mut World) -> Vec<&'static str> {
-    world.settle();
+    world.run_until_idle();
     let replies = std::mem::take(&mut world.replies);
     let name = |reply: Result<Reply, RequestError>| match reply {
         Ok(Reply::Topic(_)) => "topic",
@@ -78,7 +78,7 @@ impl World {
     /// Runs until everything is stored. An inline log writes one slice per turn.
     fn store(&mut self) {
         for _ in 0..4 {
-            self.settle();
+            self.run_until_idle();
         }
     }
 }
@@ -100,7 +100,7 @@ fn failed_removal_changes_nothing() {
     ] {
         let mut world = world();
         world.begin(ask(&world));
-        world.settle();
+        world.run_until_idle();
         assert_eq!(world.stats().backlog_messages, 6, "it is not made yet");
         world.disk.end_meta(false);
         assert_eq!(answers(&mut world), ["metadata"]);
@@ -178,7 +178,7 @@ fn stale_request_does_not_reach_a_recreated_topic() {
     world.begin(subscribe(&world, "s", 0));
     world.begin(open());
     world.begin(OpenProducer::shared(world.topic, "p").into());
-    world.settle();
+    world.run_until_idle();
     world.disk.end_meta(true);
     assert_eq!(answers(&mut world), ["done", "not found"]);
     world.disk.end_meta(true);
@@ -242,7 +242,7 @@ fn topic_accepts_entries_until_termination_is_stored() {
         }
     }
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     let outcome = world.receipts.pop().unwrap().outcome;
     assert_eq!(outcome, Outcome::Refused(Refusal::Terminated));
 }
@@ -264,7 +264,7 @@ fn failed_fence_leaves_producers_attached() {
     world.begin(waits);
     let [first, second] = fences;
     world.begin(first);
-    world.settle();
+    world.run_until_idle();
     world.disk.end_meta(false);
     assert_eq!(answers(&mut world), ["metadata"]);
     world.publish(1, 1);
@@ -289,7 +289,7 @@ fn failed_fence_leaves_producers_attached() {
 fn removal_survives_a_crash_before_the_log_records_it() {
     let mut world = world();
     world.begin(delete());
-    world.settle();
+    world.run_until_idle();
     world.disk.store_unheard();
     let mut world = World::reopen(world.disk, Durability::Synced);
     let stats = world.broker.stats();
@@ -299,11 +299,11 @@ fn removal_survives_a_crash_before_the_log_records_it() {
 
     let mut world = self::world();
     world.begin(unsubscribe(&world, "s"));
-    world.settle();
+    world.run_until_idle();
     world.disk.store_unheard();
     let mut world = World::reopen(world.disk, Durability::Synced);
     assert!(world.broker.stats().topics[0].subscriptions.is_empty());
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         world.broker.stats().topics[0].entries,
         0,
@@ -316,9 +316,9 @@ fn shutdown_waits_for_active_and_queued_changes() {
     let mut world = world();
     world.begin(unsubscribe(&world, "s"));
     world.begin(subscribe(&world, "s", 0));
-    world.settle();
+    world.run_until_idle();
     world.broker.close();
-    world.settle();
+    world.run_until_idle();
     assert!(!world.broker.is_quiescent());
     world.disk.end_meta(true);
     assert_eq!(answers(&mut world), ["done"]);
@@ -344,7 +344,7 @@ fn unavailable_key_ranges_are_rejected_before_any_write() {
         id: crate::RequestId(1),
         request: Request::Subscribe(asked),
     });
-    world.settle();
+    world.run_until_idle();
     let refused = world.replies.pop();
     assert!(matches!(refused, Some(Err(RequestError::KeyRanges { .. }))));
     assert_eq!(world.disk.metas_held(), 0);
@@ -356,7 +356,7 @@ fn latest() -> World {
     let mut world = World::with(Durability::Synced);
     world.subscribe("keeps", 1, |_| {}).unwrap();
     world.publish(5, 1);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     let latest = crate::InitialPosition::Latest;
     world
         .subscribe("s", 0, |asked| asked.initial = latest)
@@ -397,7 +397,7 @@ fn seek_before_the_start_survives_later_checkpoints() {
         // Several segments, each with its checkpoint.
         for _ in 0..200 {
             world.publish(1, 1);
-            settle_all(&mut world);
+            run_until_durable(&mut world);
         }
         world = World::reopen(world.disk, Durability::Synced);
         assert_eq!(backlog_of_latest(&world), 5 + life * 200);

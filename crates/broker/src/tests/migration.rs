@@ -100,12 +100,12 @@ fn run(
             _ => {}
         }
         world.now.mono_ns += rng.below(500);
-        world.settle();
+        world.run_until_idle();
         if rng.below(3) == 0 {
             if carries {
                 world.carry();
             }
-            world.settle();
+            world.run_until_idle();
         }
     }
     let mut numbers: BTreeMap<(u64, u64), u64> = BTreeMap::new();
@@ -166,7 +166,7 @@ fn migration_waits_for_operations_in_flight() {
         world.broker.release_topic("t"),
         Err(ReleaseError::Busy(_))
     ));
-    world.settle();
+    world.run_until_idle();
     world.carry();
     assert_eq!(world.broker.stats().topics.len(), 1);
     let mut stored = World::with(pelton_storage::Durability::Synced);
@@ -191,7 +191,7 @@ fn rate_limit_survives_migration() {
     assert_eq!(world.flow(c, 1000), 10);
     assert_eq!(leave(&mut world, 5).len(), 50);
     world.carry();
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     let left = leave(&mut world, 10);
     assert_eq!((left.len(), left.last()), (40, Some(&(4_000, 1))));
     let throttled = world.stats().throttled;

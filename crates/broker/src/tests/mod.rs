@@ -101,15 +101,15 @@ fn slow_socket_blocks_others_unwritable_consumer_is_skipped() {
     let writable = |consumer, writable| Event::Writable { consumer, writable };
     world.send(writable(ids[0], false));
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     assert!(world.got.iter().all(|got| got.0 == ids[1]));
     assert_eq!((world.got.len(), world.permits("c0")), (10, 100));
     world.send(writable(ids[1], false));
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got.len(), 10, "nobody is writable");
     world.send(writable(ids[0], true));
-    world.settle();
+    world.run_until_idle();
     assert!(world.got[10..].iter().all(|got| got.0 == ids[0]));
     assert_eq!(world.got.len(), 20);
 }
@@ -138,7 +138,7 @@ fn consumer_churn_leaks_no_permits() {
         assert_eq!(world.permits("c0"), 100);
     }
     world.publish(150, 1);
-    assert_eq!(world.settle(), 100);
+    assert_eq!(world.run_until_idle(), 100);
     assert_eq!(world.stats().backlog_messages, 150);
 }
 
@@ -151,7 +151,7 @@ fn single_messages_are_dispatched_round_robin() {
     }
     for _ in 0..1000 {
         world.publish(1, 1);
-        world.settle();
+        world.run_until_idle();
     }
     for id in ids {
         let got = world.got.iter().filter(|got| got.0 == id).count();
@@ -168,7 +168,7 @@ fn ack_unacked_owner() {
     let position = world.got[0].1;
     world.nack(c1, position);
     assert_eq!(world.stats().unacked_messages, 0);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got.len(), 1, "nobody has permits");
     assert_eq!(world.flow(c2, 5), 1);
     assert_eq!(world.got[1], (c2, position, 5, 1));
@@ -176,7 +176,7 @@ fn ack_unacked_owner() {
     for _ in 0..3 {
         world.ack(c1, position);
     }
-    world.settle();
+    world.run_until_idle();
     let stats = world.stats();
     assert_eq!(
         (
@@ -187,7 +187,7 @@ fn ack_unacked_owner() {
         (0, 0, 5)
     );
     world.nack(c2, position);
-    assert_eq!(world.settle(), 0, "an acked entry never comes back");
+    assert_eq!(world.run_until_idle(), 0, "an acked entry never comes back");
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn acks_and_redelivery_return_no_permits() {
     for round in 1..=3 {
         let position = world.got[0].1;
         world.nack(c, position);
-        world.settle();
+        world.run_until_idle();
         assert_eq!(world.permits("c0"), 999 - round);
         assert_eq!(world.got.last().unwrap().3, u32::try_from(round).unwrap());
     }
@@ -252,7 +252,7 @@ fn redeliver_clear_race() {
         for (_, position, ..) in std::mem::take(&mut world.got) {
             world.nack(c, position);
         }
-        assert_eq!(world.settle(), 100);
+        assert_eq!(world.run_until_idle(), 100);
     }
     world.ack_all();
     world.close(c);
@@ -271,7 +271,7 @@ fn cumulative_ack_covers_earlier_entries_and_never_regresses() {
     let (second, fifth) = (world.got[1].1, world.got[4].1);
     world.send_from(c, Settlement::AckCumulative(fifth));
     world.send_from(c, Settlement::AckCumulative(second));
-    world.settle();
+    world.run_until_idle();
     let stats = world.stats();
     assert_eq!((stats.backlog_messages, stats.unacked_messages), (15, 15));
 }
@@ -294,7 +294,7 @@ fn receipts_are_coalesced_per_turn() {
     let mut world = World::new();
     world.attach(0);
     world.publish(64, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.receipts.len(), 1);
     assert_eq!(
         (world.receipts[0].first_sequence, world.receipts[0].count),
@@ -354,7 +354,7 @@ proptest! {
                 (6, Some(id)) => { world.close(id); open.retain(|held| held.0 != id); ids[who as usize] = None; }
                 _ => {}
             }
-            world.settle();
+            world.run_until_idle();
             for (id, position, messages, _) in std::mem::take(&mut world.got) {
                 open.push((id, position));
                 let left = granted.get_mut(&id).unwrap();

@@ -40,7 +40,7 @@ fn published(edit: impl Fn(u64, &mut Publish<'_>)) -> (World, ConsumerId) {
             edit(entry, publish);
         });
     }
-    world.settle();
+    world.run_until_idle();
     (world, consumer)
 }
 
@@ -68,7 +68,7 @@ impl World {
         for _ in 0..4 {
             let producer = opened.id;
             self.send(Event::Publish { producer, entry });
-            self.settle();
+            self.run_until_idle();
             self.pass_ns(SECOND_NS / 2);
         }
         assert!(self.broker.log().stats().packs > 0);
@@ -247,7 +247,7 @@ fn acks_of_unread_entries_apply_and_the_backlog_becomes_exact_again() {
     world.disk.holds_reads = true;
     (2_100..2_110).for_each(|entry| world.ack(consumer, at(entry)));
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         world.backlog().1,
         messages_from(0) - (2_100..2_110).map(messages).sum::<u64>()
@@ -280,7 +280,7 @@ fn a_trim_that_a_missing_page_held_back_does_not_follow_a_seek() {
     world.pass_ns(SECOND_NS);
     world.seek_earliest();
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stored(), ENTRIES - first + 1);
 }
 

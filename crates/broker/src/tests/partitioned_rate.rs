@@ -109,9 +109,9 @@ impl Partitions {
     /// Migrates a topic to the next shard, which may be the same one.
     fn move_on(&mut self, at: usize) {
         let (name, from, _) = self.topics[at].clone();
-        self.shards[from].settle();
+        self.shards[from].run_until_idle();
         let carried = self.shards[from].broker.release_topic(&name).unwrap();
-        self.shards[from].settle();
+        self.shards[from].run_until_idle();
         self.topics[at].1 = (from + 1) % self.shards.len();
         let to = &mut self.shards[self.topics[at].1];
         to.broker.adopt(*carried, to.now);
@@ -120,7 +120,7 @@ impl Partitions {
     /// Advances time and returns each consumer's messages since the last call.
     fn run_each(&mut self, ns: u64) -> Vec<u64> {
         for world in &mut self.shards {
-            world.settle();
+            world.run_until_idle();
         }
         carry_news(&mut self.shards);
         run_all(&mut self.shards, ns);
@@ -282,7 +282,7 @@ fn byte_limits_are_leased_and_waits_are_reported() {
         ..whole(0)
     });
     parted.publish(1_000);
-    parted.at(1).settle();
+    parted.at(1).run_until_idle();
     parted.at(1).pass_ns(5 * MS);
     let why = parted.at(1).why().remove(0).1;
     assert!(

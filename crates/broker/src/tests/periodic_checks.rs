@@ -4,7 +4,7 @@ use pelton_flow::{Grant, Messages};
 use pelton_storage::Durability;
 
 use super::engine_rate::carry_news;
-use super::explain::{settle_all, whys};
+use super::explain::{run_until_durable, whys};
 use super::world::World;
 use crate::{
     CapScope, ConsumerId, ConsumerOp, Event, Faults, Options, Policy, Request, Settlement,
@@ -29,7 +29,7 @@ fn with_holes(durability: Durability) -> (World, ConsumerId) {
     });
     let consumer = world.attach(0);
     world.publish(6, 1);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     world.flow(consumer, 100);
     for at in [1, 3, 5] {
         world.ack(consumer, world.got[at].1);
@@ -45,7 +45,7 @@ fn with_holes(durability: Durability) -> (World, ConsumerId) {
 fn ack_range_limit_blocks_new_entries_but_not_replay() {
     let (mut world, c) = with_holes(Durability::Memory);
     world.publish(4, 1);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(
         whys(&mut world),
         [Why::AckRangesFull {
@@ -54,12 +54,12 @@ fn ack_range_limit_blocks_new_entries_but_not_replay() {
         }]
     );
     world.nack(c, world.got[2].1);
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
     world.close(c);
     let c = world.attach(1);
     assert_eq!(world.flow(c, 100), 3);
     world.ack(c, world.got[2].1);
-    assert_eq!(world.settle(), 4);
+    assert_eq!(world.run_until_idle(), 4);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
     });
     let consumer = world.attach(0);
     world.publish(4, 2);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     world.flow(consumer, 100);
     for (at, still) in [(1, 0b00), (2, 0b10), (3, 0b10)] {
         let (position, still) = (world.got[at].1, &[still]);
@@ -92,7 +92,7 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
         .unwrap();
     run_watchdog(&mut world);
     world.publish(1, 1);
-    settle_all(&mut world);
+    run_until_durable(&mut world);
     let (ranges, limit) = (3, 3);
     assert_eq!(whys(&mut world), [Why::AckRangesFull { ranges, limit }]);
 
@@ -104,7 +104,7 @@ fn partly_acked_batches_count_as_ack_ranges_and_are_not_kept_back_after_a_restar
         assert_eq!(world.flow(consumer, permits), entries);
     }
     world.ack(consumer, world.got[1].1);
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
 }
 
 #[test]
@@ -133,14 +133,18 @@ fn migration_does_not_change_the_engine_unacked_block() {
         count(&mut worlds);
         let [from, to] = &mut worlds;
         from.ack(c, from.got[0].1);
-        from.settle();
+        from.run_until_idle();
         to.broker.release_topic("t").unwrap();
         let carried = from.broker.release_topic("t").unwrap();
         to.topic = to.broker.adopt(*carried, to.now);
         to.got = std::mem::take(&mut from.got);
         count(&mut worlds);
         worlds[1].publish(1, 1);
-        assert_eq!(worlds[1].settle() == 0, unacked == 100, "{unacked} {first}");
+        assert_eq!(
+            worlds[1].run_until_idle() == 0,
+            unacked == 100,
+            "{unacked} {first}"
+        );
         // Acks on the new shard count against what was handed over on the old one.
         for at in 0..55 {
             worlds[1].ack(c, worlds[1].got[at].1);
@@ -175,7 +179,7 @@ fn engine_unacked_limit_blocks_large_subscriptions_until_below_half() {
         }
         worlds.each_mut().map(|world| {
             world.publish(1, 1);
-            world.settle() > 0
+            world.run_until_idle() > 0
         })
     };
     assert_eq!(goes_on(&mut worlds), [false, false, true]);

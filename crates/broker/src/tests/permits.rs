@@ -1,6 +1,6 @@
 //! Worked examples of permits, round-robin dispatch, unacked limits and acks.
 
-use super::explain::{kinds, settle_all, whys};
+use super::explain::{kinds, run_until_durable, whys};
 use super::reads_in_flight::{cold, numbers};
 use super::world::World;
 use crate::fake::Rng;
@@ -29,7 +29,7 @@ fn round_robin_resumes_after_a_pass() {
         let mut world = World::new();
         let all = attach(&mut world, &vec![(0, 1_000); consumers]);
         world.publish(600, 1);
-        world.settle();
+        world.run_until_idle();
         assert_eq!(shares(&world, &all), vec![600 / consumers; consumers]);
     }
 }
@@ -42,10 +42,10 @@ fn round_robin_resumes_after_a_read() {
         let all = attach(&mut world, &[(0, 100); 3]);
         for slot in 3..3 + passes {
             world.attach(slot);
-            world.settle();
+            world.run_until_idle();
         }
         world.disk.let_go(true);
-        world.settle();
+        world.run_until_idle();
         assert_eq!(shares(&world, &all), [20, 0, 0]);
     }
 }
@@ -59,7 +59,7 @@ fn round_robin_resumes_after_throttling() {
     );
     let all = attach(&mut world, &[(0, 100); 2]);
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     world.pass_ns(10_000_000_000);
     assert_eq!(shares(&world, &all), [5, 5]);
 }
@@ -88,7 +88,7 @@ fn entries_of_any_size_are_debited_exactly() {
     attach(&mut world, &[(0, 300); 2]);
     for messages in 1..=20 {
         world.publish(1, messages);
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(world.permits("c0") + world.permits("c1"), 600 - 210);
 }
@@ -104,7 +104,7 @@ fn one_permit_delivers_one_entry() {
     let mut world = World::new();
     let all = attach(&mut world, &[(0, 1); 2]);
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     world.ack_all();
     assert_eq!(shares(&world, &all), [1, 1]);
     assert_eq!(world.stats().backlog_messages, 8);
@@ -116,7 +116,7 @@ fn lower_priority_consumers_share_the_overflow() {
     let all = attach(&mut world, &[(0, 10), (0, 10), (1, 1_000), (1, 1_000)]);
     for _ in 0..1_000 {
         world.publish(1, 1);
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(shares(&world, &all), [10, 10, 490, 490]);
     assert!(world.got[..20].iter().all(|got| got.0.slot < 2));
@@ -133,7 +133,7 @@ fn priority_round_robin_skips_unwritable_consumers() {
         let consumer = attach(&mut world, &[(0, 2), (0, 1), (0, 1), (1, 2), (1, 1)])[1];
         world.send(Event::Writable { consumer, writable });
         world.publish(7, 1);
-        world.settle();
+        world.run_until_idle();
         world.got.iter().map(|got| got.0.slot + 1).collect()
     };
     assert_eq!(sequence(1, true), [1, 2, 3, 1, 4, 5, 4]);
@@ -162,7 +162,7 @@ fn pending_read_is_not_delivered_to_the_former_active() {
             held[100..200].iter().for_each(|got| world.ack(a, got.1));
         }
         world.disk.let_go(true);
-        world.settle();
+        world.run_until_idle();
         world.pass_ns(1_000_000_000);
         let first = if closes { 100 } else { 200 };
         assert!(numbers(&world).into_iter().eq(first..400));
@@ -177,14 +177,14 @@ fn twenty_consumers_never_exceed_the_unacked_limit() {
     world.policy_of(r#"{"maxUnackedMessagesPerSubscription":200}"#);
     attach(&mut world, &[(0, 10_000); 20]);
     world.publish(2_000, 1);
-    assert_eq!(world.settle(), 200);
+    assert_eq!(world.run_until_idle(), 200);
     while !world.got.is_empty() {
         let (c, position, ..) = world.got.swap_remove(rng.index(world.got.len()));
         match rng.index(3) {
             0 => world.nack(c, position),
             _ => world.ack(c, position),
         }
-        world.settle();
+        world.run_until_idle();
         assert!(world.got.len() <= 200);
     }
     assert_eq!(world.stats().acked_messages, 2_000);
@@ -195,14 +195,14 @@ fn ack_is_confirmed_only_after_a_successful_sync() {
     for well in [true, false] {
         let mut world = cold(SubscriptionKind::Shared, 2, |_| 0);
         let consumer = attach(&mut world, &[(0, 1)])[0];
-        settle_all(&mut world);
+        run_until_durable(&mut world);
         world.disk.holds_syncs = true;
         world.ack_all();
         world.begin(Request::Consumer(consumer, ConsumerOp::FlushAcks));
-        settle_all(&mut world);
+        run_until_durable(&mut world);
         assert!(world.replies.is_empty());
         world.disk.let_go(well);
-        settle_all(&mut world);
+        run_until_durable(&mut world);
         match (well, world.replies.pop()) {
             (true, Some(Ok(Reply::Done))) => {}
             (false, Some(Err(RequestError::Poisoned { .. }))) => {

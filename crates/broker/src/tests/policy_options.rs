@@ -78,7 +78,7 @@ fn dead_lettering_works_with_redelivery_counts_disabled() {
         let (_, position, _, count) = world.got.remove(0);
         assert_eq!(count, 0);
         world.nack(c, position);
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(world.stats().dead_lettered_messages, 1);
 }

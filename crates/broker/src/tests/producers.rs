@@ -34,13 +34,13 @@ impl World {
             ..OpenProducer::shared(self.topic, "p")
         };
         self.begin(asked.into());
-        self.settle();
+        self.run_until_idle();
         assert!(self.replies.is_empty(), "it waits");
     }
 
     fn close_producer(&mut self, producer: ProducerId) {
         self.begin(Request::CloseProducer { producer });
-        self.settle();
+        self.run_until_idle();
         let done = self.replies.remove(0);
         assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
     }
@@ -52,7 +52,7 @@ impl World {
         self.publish_with(|entry| entry.numbered = numbered);
         // An inline log writes one slice per turn.
         for _ in 0..4 {
-            self.settle();
+            self.run_until_idle();
         }
         let [receipts] = self.receipts[..] else {
             panic!("one receipt: {:?}", self.receipts)
@@ -107,7 +107,7 @@ fn exclusive_producer_blocks_others_until_it_closes() {
         )));
         world.wait_for_topic(2);
         world.begin(Request::CloseProducer { producer: shared });
-        world.settle();
+        world.run_until_idle();
         let replies = std::mem::take(&mut world.replies);
         let first = replies.into_iter().find_map(|reply| match reply {
             Ok(Reply::Producer(opened)) => Some(opened),
@@ -123,7 +123,7 @@ fn exclusive_producer_blocks_others_until_it_closes() {
         let in_use = world.ask(Request::Named(name, NamedOp::Delete));
         assert!(matches!(in_use, Err(RequestError::InUse { users: 2, .. })));
         world.begin(Request::CloseProducer { producer: first.id });
-        world.settle();
+        world.run_until_idle();
         let second = world.replies.iter().find_map(|reply| match reply {
             Ok(Reply::Producer(opened)) => Some(*opened),
             _ => None,
@@ -143,7 +143,7 @@ fn cancelled_waiting_producer_does_not_block_others() {
     // Cancelling a producer that is not waiting has no effect.
     assert!(matches!(world.ask(cancel("q")), Ok(Reply::Done)));
     world.begin(cancel("p"));
-    world.settle();
+    world.run_until_idle();
     let replies = std::mem::take(&mut world.replies);
     let [Err(RequestError::NotPossible { .. }), Ok(Reply::Done)] = &replies[..] else {
         panic!("{replies:?}")
@@ -168,7 +168,7 @@ fn fencing_closes_other_producers_and_discards_their_publishes() {
             ..OpenProducer::shared(world.topic, "p")
         };
         world.begin(asked.into());
-        world.settle();
+        world.run_until_idle();
         let mut replies = std::mem::take(&mut world.replies).into_iter();
         let waited = replies.next();
         assert!(matches!(
@@ -258,7 +258,7 @@ fn termination_rejects_waiting_producers() {
     world.wait_for_topic(1);
     let topic = world.topic;
     world.begin(Request::Topic(topic, TopicOp::Terminate));
-    world.settle();
+    world.run_until_idle();
     let refused = |reply| matches!(reply, &Err(RequestError::Terminated { .. }));
     assert!(world.replies.iter().any(refused), "{:?}", world.replies);
 }
@@ -317,11 +317,11 @@ fn duplicate_is_receipted_once_the_original_is_durable() {
     world.disk.holds_syncs = true;
     for _ in 0..2 {
         world.publish_with(|entry| entry.numbered = one(1));
-        world.settle();
+        world.run_until_idle();
     }
     assert!(world.receipts.is_empty(), "neither is durable");
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     let outcomes: Vec<_> = world.receipts.iter().map(|it| it.outcome).collect();
     assert!(matches!(
         outcomes[..],
@@ -469,7 +469,7 @@ fn a_producer_learns_that_its_name_is_forgotten_only_once_that_is_stored() {
             other => world.disk.carry_out(other),
         }
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         producer(world.replies.remove(0).unwrap()).last_sequence,
         None

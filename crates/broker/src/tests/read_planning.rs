@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use pelton_storage::{Durability, Position};
 
-use super::explain::{kinds, settle_all};
+use super::explain::{kinds, run_until_durable};
 use super::reads_in_flight::{cold, numbers};
 use super::world::World;
 use crate::SubscriptionKind::{self, Exclusive, KeyShared, Shared};
@@ -27,7 +27,7 @@ fn large(
             entry.body = &LARGE;
             with(n, entry);
         });
-        settle_all(&mut world);
+        run_until_durable(&mut world);
     }
     let mut world = World::reopen(world.disk, Durability::Synced);
     (world.config.kind, world.config.capped) = (kind, true);
@@ -109,7 +109,7 @@ fn scattered_replay_is_read_eight_ranges_at_a_time() {
     world.pass_until_ms(20);
     assert_eq!(world.broker.log().stats().reads_in_flight, 8);
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert!(numbers(&world).into_iter().eq((0..20).step_by(2)));
     assert_eq!(entries_read(&world), 10);
 }
@@ -156,7 +156,7 @@ fn acking_an_unreadable_entry_unblocks_its_successors() {
         let (mut world, c) = one_bad(kind, true);
         assert_eq!(world.stats().replay_entries, 3);
         world.ack(c, position(&world, 1));
-        assert_eq!(world.settle(), 2);
+        assert_eq!(world.run_until_idle(), 2);
         assert_eq!(kinds(&mut world), ["caught_up"]);
     }
 }
@@ -187,5 +187,5 @@ fn read_retry_due_during_migration_still_runs() {
     world.pass_ns(1_000_000_000);
     world.disk.bad_bytes = None;
     world.broker.adopt(*carried, world.now);
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
 }

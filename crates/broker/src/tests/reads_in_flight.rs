@@ -16,7 +16,7 @@ pub(super) fn cold(kind: SubscriptionKind, entries: u32, hash: impl Fn(u32) -> u
     for n in 0..entries {
         world.publish_keyed(hash(n), 1);
     }
-    world.settle();
+    world.run_until_idle();
     world.close(first);
     let hashes = std::mem::take(&mut world.hashes);
     let mut world = World::reopen(world.disk, Durability::Synced);
@@ -39,9 +39,9 @@ fn wake_lost_permits_during_send() {
     assert_eq!(world.flow(c, 50), 0, "the read is on its way");
     assert_eq!(world.flow(c, 100), 0);
     world.publish(10, 1);
-    world.settle();
+    world.run_until_idle();
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(numbers(&world), (0..150).collect::<Vec<_>>());
     assert_eq!(world.permits("c0"), 0);
 }
@@ -56,7 +56,7 @@ fn wake_lost_permits_during_send_with_a_replaced_consumer() {
     let c = world.attach(1);
     world.flow(c, 100);
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert!(world.got.iter().all(|got| got.0 == c));
     assert_eq!(numbers(&world), (0..100).collect::<Vec<_>>());
     world.flow(c, 100);
@@ -135,7 +135,7 @@ fn key_join_read_in_flight() {
         let mut here = vec![c1, world.attach(1)];
         world.flow(here[1], 2_000);
         world.disk.let_go(true);
-        world.settle();
+        world.run_until_idle();
         seen.look(&mut world, seed);
         let (mut slot, mut acks) = (2, 0);
         while seen.acked.len() < 1_000 {
@@ -157,11 +157,11 @@ fn key_join_read_in_flight() {
             } else {
                 // No delivery is unacked, so only a read can block the remaining entries.
                 world.disk.let_go(true);
-                world.settle();
+                world.run_until_idle();
                 seen.look(&mut world, seed);
                 assert!(!seen.held.is_empty(), "seed {seed}: a stall");
             }
-            world.settle();
+            world.run_until_idle();
             seen.look(&mut world, seed);
         }
         assert_eq!(world.stats().backlog_messages, 0, "seed {seed}");
@@ -180,7 +180,7 @@ fn key_join_order_map() {
     while let Some(at) = seen.held.keys().position(|at| at.entry < 100) {
         seen.ack_one(&mut world, at);
     }
-    world.settle();
+    world.run_until_idle();
     world.disk.holds_reads = true;
     for &who in &leaving {
         world.flow(who, 50);
@@ -192,7 +192,7 @@ fn key_join_order_map() {
     }
     let c4 = world.attach(3);
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     let c5 = world.attach(4);
     for who in [c4, c5] {
         world.flow(who, 1_000);
@@ -203,7 +203,7 @@ fn key_join_order_map() {
             break;
         }
         seen.ack_one(&mut world, 0);
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(seen.acked.len(), 600);
     assert_eq!(world.stats().backlog_messages, 0);

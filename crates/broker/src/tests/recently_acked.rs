@@ -31,7 +31,7 @@ fn acked_tail_is_seekable_but_not_backlog() {
         let newcomer = world.subscribe(name, 1, |_| {}).unwrap();
         assert_eq!(world.flow(newcomer, 100), 0);
         world = open(world.disk, 10);
-        world.settle();
+        world.run_until_idle();
     }
     world.seek_earliest();
     assert_eq!(world.stats().backlog_messages, 10);
@@ -54,7 +54,7 @@ fn fill_idle_topics(world: &mut World) -> u64 {
         };
         world.producer = opened.id;
         world.publish_with(|entry| entry.body = &BODY);
-        world.settle();
+        world.run_until_idle();
         world.pass_ns(200_000_000);
         let outcome = world.receipts.pop().unwrap().outcome;
         assert!(matches!(outcome, Outcome::Stored(_)), "{slot}: {outcome:?}");

@@ -125,7 +125,7 @@ fn a_run_of_acks_whose_start_is_trimmed_acks_the_rest() {
     world.flow(c, 8);
     let first = world.got[0].1;
     world.ack(c, first);
-    world.settle();
+    world.run_until_idle();
     let (consumer, entries) = (c, 4);
     world.send_from(consumer, Settlement::AckRun(first, entries));
     assert_eq!(world.stats().backlog_entries, 4);
@@ -143,7 +143,7 @@ fn redeliver_all_from_a_standby_does_not_rewind_the_active() {
     let active = world.got[0].0;
     let consumer = ids.into_iter().find(|&id| id != active).unwrap();
     world.send_from(consumer, Settlement::NackAll);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got.len(), 3, "each came once: {:?}", world.got);
 }
 
@@ -160,11 +160,11 @@ fn a_cap_that_resumes_at_its_limit_lets_nothing_through_at_it() {
     world.publish(5, 1);
     world.flow(c, 10);
     world.attach(1); // who is blocked is looked at again
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got.len(), 2);
     let first = world.got[0].1;
     world.ack(c, first);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got.len(), 3);
 }
 
@@ -300,7 +300,7 @@ fn entries_before_the_first_subscription_are_trimmed() {
     world.publish(3, 1);
     let latest = |asked: &mut Subscribe| asked.initial = InitialPosition::Latest;
     world.subscribe("s", 0, latest).unwrap();
-    world.settle();
+    world.run_until_idle();
     let Ok(Reply::Stats(stats)) = world.ask(Request::Shard(ShardOp::Stats)) else {
         panic!("no stats")
     };

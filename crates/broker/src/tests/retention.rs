@@ -58,7 +58,7 @@ impl World {
         }
         // An inline log writes one slice per turn.
         for _ in 0..4 {
-            self.settle();
+            self.run_until_idle();
         }
     }
 
@@ -86,7 +86,7 @@ impl World {
         self.sequence += 1;
         self.receipts.clear();
         for _ in 0..4 {
-            self.settle();
+            self.run_until_idle();
         }
         Some(self.receipts[0].outcome)
     }
@@ -145,7 +145,7 @@ fn acked_entries_are_trimmed_at_the_retention_time() {
         world.flow(consumer, 100);
         world.pass_until_ms(MINUTE_MS);
         world.publish(5, 1);
-        world.settle();
+        world.run_until_idle();
         world.ack_all();
         assert_eq!(world.stored(), 15);
         let reader = world.reader(1);
@@ -198,7 +198,7 @@ fn size_retention_trims_the_oldest_entries() {
             SubscriptionOp::Seek(SeekTo::Start(InitialPosition::Earliest)),
         ));
         assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
-        world.settle();
+        world.run_until_idle();
         assert_eq!(world.stats().backlog_entries, 16);
         let late = world.subscribe("late", 2, |_| {}).unwrap();
         world.got.clear();
@@ -213,11 +213,11 @@ fn retention_without_subscriptions_survives_restart() {
     world.policy(keeps(-1, -1));
     world.publish(10, 1);
     for _ in 0..4 {
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(world.stored(), 10);
     let mut world = World::reopen(world.disk, Durability::Synced);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stored(), 10);
     world.policy(Policy::default());
     assert_eq!(world.stored(), 0, "a policy holds for what is there");
@@ -232,7 +232,7 @@ fn entries_without_a_durable_subscription_are_kept_briefly() {
     let reader = world.reader(0);
     world.flow(reader, 100);
     world.publish(5, 1);
-    world.settle();
+    world.run_until_idle();
     world.ack_all();
     assert_eq!(world.stored(), 5);
     world.pass_until_ms(9 * MINUTE_MS);
@@ -248,7 +248,7 @@ fn entries_without_a_durable_subscription_are_kept_briefly() {
         ..Options::default()
     });
     world.publish(5, 1);
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(10 * MINUTE_MS + 2);
     assert_eq!(world.stored(), 0, "nobody came");
 }
@@ -265,7 +265,7 @@ fn new_entries_evict_entries_retained_in_memory() {
             Some(outcome) => assert!(matches!(outcome, Outcome::Stored(_))),
             None => {
                 most = world.stored();
-                world.settle();
+                world.run_until_idle();
                 assert!(world.offer_large().is_some());
                 break;
             }
@@ -311,7 +311,7 @@ fn size_quota_blocks_producers() {
     world.flow(consumer, 2);
     for at in [1, 0] {
         world.ack(consumer, world.got[at].1);
-        world.settle();
+        world.run_until_idle();
         assert!(matches!(world.offer_large(), Some(Outcome::Stored(_))));
         assert_eq!(world.offer_large(), None);
     }
@@ -418,10 +418,10 @@ fn age_quota_evicts_without_a_publish() {
     world.attach(0);
     world.policy(limits(-1, 60, BacklogPolicy::ConsumerBacklogEviction));
     world.publish(3, 5);
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(MINUTE_MS / 2);
     world.publish(1, 5);
-    world.settle();
+    world.run_until_idle();
     world.pass_until_ms(MINUTE_MS);
     assert_eq!(world.stats().backlog_messages, 20);
     world.pass_until_ms(MINUTE_MS + 1);
@@ -449,7 +449,7 @@ fn a_dead_letter_counts_towards_the_quota_of_its_topic() {
         };
         let stored = world.ask(Request::Shard(ShardOp::DeadLetter(Box::new(letter))));
         assert!(matches!(stored, Ok(Reply::Done)), "{stored:?}");
-        world.settle();
+        world.run_until_idle();
         let stats = world.stats();
         (stats.backlog_messages, stats.evicted_messages)
     };

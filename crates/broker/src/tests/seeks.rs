@@ -28,7 +28,7 @@ fn seek(to: SeekTo, world: &World) -> Request {
 fn sought(world: &mut World, to: SeekTo) -> ConsumerId {
     let done = world.ask(seek(to, world));
     assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
-    world.settle();
+    world.run_until_idle();
     world.resets.last().expect("it is attached").1
 }
 
@@ -57,7 +57,7 @@ fn backward_seek_redelivers_from_the_target() {
     world.ack(old, late);
     world.nack(old, late);
     world.send_from(old, Settlement::AckCumulative(late));
-    world.settle();
+    world.run_until_idle();
     let stats = world.stats();
     assert_eq!(
         (
@@ -83,7 +83,7 @@ fn forward_seek_skips_unacked_and_replay_entries() {
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     world.nack(a, positions[0]);
     world.send_from(a, Settlement::nack(&[positions[1]], Some(1_000_000)));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().replay_entries, 1);
     let last = Position {
         entry: 8,
@@ -155,7 +155,7 @@ fn seek_by_time_finds_the_lowest_matching_position() {
         world.now.wall_ms = time_ms;
         world.publish(1, 1);
     }
-    world.settle();
+    world.run_until_idle();
     for (time_ms, backlog) in [(5, 3), (1, 6), (2, 6), (3, 4), (6, 1), (7, 0)] {
         sought(&mut world, SeekTo::Start(InitialPosition::Since(time_ms)));
         assert_eq!(world.stats().backlog_messages, backlog, "since {time_ms}");
@@ -171,7 +171,7 @@ fn seek_to_earliest_clears_individual_acks() {
         let position = world.got[entry].1;
         world.ack(c, position);
     }
-    world.settle();
+    world.run_until_idle();
     world.got.clear();
     let c = sought(&mut world, EARLIEST);
     world.flow(c, 100);
@@ -243,18 +243,18 @@ fn close_accepts_a_consumer_id_from_before_a_seek() {
 fn seek_flow_race() {
     let (mut world, old) = kept(Durability::Synced);
     world.publish(1_000, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(old, 600);
     let (target, queued) = (world.got[100].1, world.got[599].1);
     for (_, position, ..) in std::mem::take(&mut world.got) {
         world.ack(old, position);
     }
-    world.settle();
+    world.run_until_idle();
     let _rung = world.granters.get_mut(&old).map(|g| g.grant(100)).unwrap();
     world.disk.holds_syncs = true;
     world.send_from(old, Settlement::AckCumulative(queued));
     world.begin(seek(at_entry(target), &world));
-    world.settle();
+    world.run_until_idle();
     assert!(world.stats().seeking && world.replies.is_empty());
     let new = world.resets[0].1;
     world.send_from(old, Settlement::AckCumulative(queued));
@@ -263,11 +263,11 @@ fn seek_flow_race() {
     let other = world.try_attach(1, SubscriptionKind::Exclusive);
     assert!(matches!(other, Err(RequestError::ConsumerBusy { .. })));
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.replies.pop(), Some(Ok(Reply::Done))));
     assert_eq!(entries(&mut world), (100..200).collect::<Vec<_>>());
     world.send_from(old, Settlement::AckCumulative(queued));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().backlog_messages, 900);
 
     let mut world = World::reopen(world.disk, Durability::Synced);
@@ -282,19 +282,19 @@ fn seek_flow_race() {
 fn a_seek_that_fails_moves_nothing() {
     let (mut world, c) = kept(Durability::Synced);
     world.publish(20, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 10);
     let target = world.got[2].1;
     for (_, position, ..) in world.got.drain(..5).collect::<Vec<_>>() {
         world.ack(c, position);
     }
-    world.settle();
+    world.run_until_idle();
     world.got.clear();
     world.disk.holds_syncs = true;
     world.begin(seek(at_entry(target), &world));
-    world.settle();
+    world.run_until_idle();
     world.disk.let_go(false);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(
         world.replies.pop(),
         Some(Err(RequestError::Poisoned { .. }))
@@ -312,16 +312,16 @@ fn a_seek_that_fails_moves_nothing() {
 fn last_queued_seek_wins() {
     let (mut world, c) = kept(Durability::Synced);
     world.publish(20, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 20);
     let positions: Vec<Position> = world.got.drain(..).map(|got| got.1).collect();
     world.disk.holds_syncs = true;
     for entry in [15, 3, 7] {
         world.begin(seek(at_entry(positions[entry]), &world));
-        world.settle();
+        world.run_until_idle();
     }
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.replies.drain(..).filter(Result::is_ok).count(), 3);
     let new = world.resets[2].1;
     world.flow(new, 100);
@@ -339,7 +339,7 @@ fn last_queued_seek_wins() {
 fn batch_index_of_a_seek_survives_restart() {
     let (mut world, c) = kept(Durability::Written);
     world.publish(3, 10);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 100);
     let position = world.got[1].1;
     sought(&mut world, SeekTo::Message { position, index: 4 });
@@ -356,7 +356,7 @@ fn batch_index_of_a_seek_survives_restart() {
 fn pending_seek_protects_its_target_from_trimming() {
     let (mut world, c) = kept(Durability::Synced);
     world.publish(20, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 20);
     let first = world.got[0].1;
     world.ack_all();
@@ -369,9 +369,9 @@ fn pending_seek_protects_its_target_from_trimming() {
     for (consumer, position, ..) in held {
         world.ack(consumer, position);
     }
-    world.settle();
+    world.run_until_idle();
     world.disk.let_go(true);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.replies.pop(), Some(Ok(Reply::Done))));
     assert_eq!(world.stats().backlog_messages, 20);
 }
@@ -418,14 +418,14 @@ fn start_position_after_trimmed_entries_survives_restart() {
         let mut world = World::with(Durability::Synced);
         let c = world.attach(0);
         world.publish(10, 1);
-        world.settle();
+        world.run_until_idle();
         world.flow(c, 10);
         world.ack_all();
         world
             .subscribe("later", 20, |asked| asked.initial = initial)
             .unwrap();
         world.publish(3, 1);
-        world.settle();
+        world.run_until_idle();
         let world = World::reopen(world.disk, Durability::Synced);
         let stats = world.broker.stats();
         let subs = &stats.topics[0].subscriptions;
@@ -562,7 +562,7 @@ fn sole_reader_receives_entries_up_to_its_permits() {
     let r = reader(&mut world, InitialPosition::Latest).unwrap();
     world.flow(r, 1_000);
     world.publish(1_500, 1);
-    assert_eq!(world.settle(), 1_000, "over many passes");
+    assert_eq!(world.run_until_idle(), 1_000, "over many passes");
     assert_eq!(entries(&mut world), (0..1_000).collect::<Vec<_>>());
     let stats = world.broker.stats();
     let topic = &stats.topics[0];
@@ -591,7 +591,7 @@ fn last_position_survives_trimming() {
     };
     assert_eq!(ask(&mut world), (None, None));
     world.publish(3, 1);
-    world.settle();
+    world.run_until_idle();
     world.flow(c, 10);
     let positions: Vec<Position> = world.got.iter().map(|got| got.1).collect();
     world.ack(c, positions[0]);
@@ -601,7 +601,7 @@ fn last_position_survives_trimming() {
     world.disk.holds_syncs = true;
     world.config.capped = true; // by the disk
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         ask(&mut world).0,
         Some(positions[2]),
@@ -639,7 +639,7 @@ proptest! {
                 }
                 _ => {}
             }
-            world.settle();
+            world.run_until_idle();
             let expected: u64 = model.iter().map(|&(_, left)| u64::from(left)).sum();
             prop_assert_eq!(world.stats().backlog_messages, expected);
         }
@@ -647,7 +647,7 @@ proptest! {
         world.got.clear();
         let c = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
         world.flow(c, 1_000_000);
-        world.settle();
+        world.run_until_idle();
         let expected: Vec<u64> = (0..).zip(&model).filter(|(_, m)| m.1 > 0).map(|(at, _)| at).collect();
         prop_assert_eq!(entries(&mut world), expected);
     }

@@ -61,7 +61,7 @@ fn event_timestamps_outlive_the_consumer() {
     let mut world = World::new();
     let c = world.attach(0);
     world.publish(3, 1);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().last, Timestamps::default());
     for (ms, permits) in [(10, 1), (20, 3)] {
         world.at_ms(ms);
@@ -69,11 +69,11 @@ fn event_timestamps_outlive_the_consumer() {
     }
     world.at_ms(30);
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     for (ms, entry) in [(40, 0), (50, 2)] {
         world.at_ms(ms);
         world.ack(c, world.got[entry].1);
-        world.settle();
+        world.run_until_idle();
     }
     world.at_ms(60);
     world.nack(c, world.got[1].1);
@@ -102,7 +102,7 @@ fn wait_times_separate_causes_and_add_up_to_the_age() {
     let born_ns = world.now.mono_ns;
     let c = world.attach(0);
     world.publish(3, 1);
-    world.settle();
+    world.run_until_idle();
     world.pass_ns(700 * MS);
     world.flow(c, 10);
     world.pass_ns(5_000 * MS);
@@ -151,7 +151,7 @@ fn key_drain_is_reported_until_acked_or_reassigned_back() {
     assert_eq!(drains.collect::<Vec<_>>(), [(5, 0, 3, 1), (6, 0, 1, 0)]);
     world.at_ms(130);
     world.ack(old, world.got[0].1);
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
     world.at_ms(600);
     world.close(new);
     let (sub, metrics) = (world.stats(), tally(&mut world));
@@ -188,12 +188,12 @@ fn stats_report_delayed_messages_and_timer_lateness() {
         world.publish_with(|entry| (entry.messages, entry.deliver_at_ms) = (messages, 100));
     }
     world.publish_with(|entry| entry.deadline_ms = 90);
-    world.settle();
+    world.run_until_idle();
     let sub = world.stats();
     assert_eq!((sub.delayed_messages, sub.delayed_index_bytes), (8, 176));
     assert_eq!(sub.read_position.map(|at| at.entry), Some(2));
     world.at_ms(103);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().delayed_messages, 0);
     let metrics = tally(&mut world);
     assert_eq!(lapses(&metrics, Lapse::DelayedLate), (2, 6));

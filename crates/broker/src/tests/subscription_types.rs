@@ -100,7 +100,7 @@ fn failover_flap() {
     world.close(told.0);
     world.told.clear();
     let back = named(&mut world, 5, "z", 0);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.told, [(back, true)]);
 }
 
@@ -114,7 +114,7 @@ fn failover_stale_read() {
         let position = entry(&world, n);
         world.ack(a, position);
     }
-    world.settle();
+    world.run_until_idle();
     let two_hundredth = entry(&world, 199);
     let ledger = world.got[0].1.ledger;
     world.got.clear();
@@ -130,7 +130,7 @@ fn failover_stale_read() {
         world.ack(a, Position { ledger, entry: n });
     }
     world.ack(a, two_hundredth);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(world.pass_ns(SECOND_NS), 200);
     let got = world.take_entries();
     assert!(got.iter().all(|&(slot, _)| slot == b.slot));
@@ -155,7 +155,7 @@ fn a_new_active_starts_as_soon_as_the_old_one_has_finished_or_gone() {
             for n in 0..10 {
                 world.ack(a, Position { ledger, entry: n });
             }
-            world.settle();
+            world.run_until_idle();
             assert_eq!(entries(&mut world), (10..20).collect::<Vec<_>>());
         }
     }
@@ -187,7 +187,7 @@ fn higher_priority_consumers_are_served_first() {
     world.flow(low, 1_000);
     world.flow(high, 10);
     world.publish(30, 1);
-    world.settle();
+    world.run_until_idle();
     let got = world.take_entries();
     assert!(got[..10].iter().all(|&(slot, _)| slot == 1));
     assert!(got[10..].iter().all(|&(slot, _)| slot == 0));
@@ -206,15 +206,18 @@ fn ack_blocked_never_cleared() {
     assert_eq!(world.flow(c, 1_000), 2);
     let (first, second) = (entry(&world, 0), entry(&world, 1));
     world.ack(c, first);
-    assert_eq!((world.settle(), world.stats().unacked_messages), (0, 36));
+    assert_eq!(
+        (world.run_until_idle(), world.stats().unacked_messages),
+        (0, 36)
+    );
     world.ack(c, second);
-    assert_eq!(world.settle(), 2);
+    assert_eq!(world.run_until_idle(), 2);
     // A nack, a higher limit or removing the limit each unblocks the consumer.
     let third = entry(&world, 2);
     world.nack(c, third);
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     world.send_from(c, Settlement::NackAll);
-    assert_eq!(world.settle(), 2);
+    assert_eq!(world.run_until_idle(), 2);
     assert_eq!(world.policy(Policy::default()), 6);
 }
 
@@ -233,7 +236,7 @@ fn unacked_limit_of_one_delivers_one_at_a_time() {
         assert_eq!(world.got.len(), n + 1);
         let position = world.got[n].1;
         world.ack(c, position);
-        world.settle();
+        world.run_until_idle();
     }
 }
 
@@ -253,7 +256,7 @@ fn ack_unblocks_a_subscription_in_the_same_turn() {
     // Replay continues below the limit.
     let held = world.got[7];
     world.nack(held.0, held.1);
-    assert_eq!(world.settle(), 1);
+    assert_eq!(world.run_until_idle(), 1);
     world.ack_all();
     assert_eq!(world.stats().unacked_messages, 200);
 }
@@ -269,7 +272,7 @@ fn ack_partial_redeliver_permits() {
     let e = entry(&world, 0);
     let part = |still: &[u64], world: &mut World| {
         world.send_from(c, Settlement::ack_part(e, still.to_vec()));
-        world.settle();
+        world.run_until_idle();
     };
     part(&[!0b11, u64::MAX], &mut world);
     assert_eq!(
@@ -277,7 +280,7 @@ fn ack_partial_redeliver_permits() {
         (98, 900)
     );
     world.nack(c, e);
-    world.settle();
+    world.run_until_idle();
     let expected = vec![0xFFFF_FFFF_FFFF_FFFC, 0x0000_000F_FFFF_FFFF];
     assert_eq!(world.parts, [(e, expected)]);
     assert_eq!(
@@ -285,7 +288,7 @@ fn ack_partial_redeliver_permits() {
         (98, 802)
     );
     world.ack(c, e);
-    world.settle();
+    world.run_until_idle();
     let stats = world.stats();
     assert_eq!((stats.unacked_messages, stats.acked_messages), (0, 100));
     world.flow(c, 198);
@@ -306,7 +309,7 @@ fn ack_set_words() {
         (&[!1; 3][..], 63),
     ] {
         world.send_from(c, Settlement::ack_part(e, still.to_vec()));
-        world.settle();
+        world.run_until_idle();
         let stats = world.stats();
         assert_eq!(
             (stats.unacked_messages, stats.backlog_messages),
@@ -314,7 +317,7 @@ fn ack_set_words() {
         );
     }
     world.send_from(c, Settlement::ack_part(e, []));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.stats().backlog_messages, 0);
 }
 
@@ -327,7 +330,7 @@ fn a_cumulative_ack_inside_a_batch_leaves_the_rest_of_it() {
     let (e1, e2) = (entry(&world, 0), entry(&world, 1));
     let cumulative = |position, still: &[u64], world: &mut World| {
         world.send_from(c, Settlement::ack_through(position, still.to_vec()));
-        world.settle();
+        world.run_until_idle();
     };
     cumulative(e2, &[0x3F0], &mut world);
     assert_eq!(world.stats().backlog_messages, 16);
@@ -393,7 +396,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     }
     world.got.clear();
     let start = world.now.mono_ns;
-    assert_eq!(world.settle(), 0);
+    assert_eq!(world.run_until_idle(), 0);
     assert_eq!(world.broker.next_deadline(), Some(start + 3_000));
     world.pass_ns(2_990);
     assert_eq!(world.got.len(), 0);
@@ -416,7 +419,7 @@ fn nack_redelivery_follows_delay_and_backoff() {
     });
     let start = world.now.mono_ns;
     world.nack(c, e2);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.broker.next_deadline(), Some(start + 2_000_000));
 }
 
@@ -430,7 +433,7 @@ fn release_does_not_increment_the_redelivery_count() {
     world.send_from(d, Settlement::Release(e));
     assert_eq!(world.flow(d, 1), 0, "it is not the sender's");
     world.send_from(c, Settlement::Release(e));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.got[1], (d, e, 1, 0));
 }
 
@@ -458,7 +461,7 @@ fn key_replay_wrong_consumer() {
     world.got.clear();
     assert_eq!(world.flow(c0, 100), 0, "nobody gets m2 while c0 holds m0");
     world.ack(c0, m0);
-    world.settle();
+    world.run_until_idle();
     let got = world.take_entries();
     assert!(got.iter().all(|&(slot, _)| slot == c2.slot), "{got:?}");
     assert!(got.into_iter().map(|(_, entry)| entry).eq(2..10));
@@ -534,7 +537,7 @@ fn sticky_ranges_are_disjoint_and_first_consumer_sets_the_mode() {
     for hash in [50, 150, 250] {
         world.publish_keyed(hash, 1);
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.take_entries(), [(0, 0), (1, 2)]);
     world.config.key_shared = range(100, 199);
     let c2 = world.attach(2);
@@ -616,7 +619,7 @@ fn random_walk(
             }
             _ => {}
         }
-        world.settle();
+        world.run_until_idle();
         observe(&mut world, &mut model, kind)?;
     }
     for id in ids.into_iter().flatten() {
@@ -638,7 +641,7 @@ fn random_walk(
         world.ack(last, Position { ledger, entry });
         model.held.remove(&entry);
         model.acked.insert(entry);
-        world.settle();
+        world.run_until_idle();
     }
     prop_assert_eq!(model.acked.len() as u64, published, "some were lost");
     prop_assert_eq!(world.stats().backlog_messages, 0);

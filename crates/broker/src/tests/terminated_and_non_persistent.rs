@@ -12,7 +12,7 @@ fn terminate(world: &mut World) {
     let topic = world.topic;
     let done = world.ask(Request::Topic(topic, TopicOp::Terminate));
     assert!(matches!(done, Ok(Reply::Done)), "{done:?}");
-    world.settle();
+    world.run_until_idle();
 }
 
 fn seek(world: &World, to: InitialPosition) -> Request {
@@ -28,7 +28,7 @@ fn terminated_topic_drains_then_reports_end_of_topic() {
     terminate(&mut world);
     world.receipts.clear();
     world.publish(1, 1);
-    world.settle();
+    world.run_until_idle();
     let outcome = world.receipts[0].outcome;
     assert_eq!(outcome, Outcome::Refused(Refusal::Terminated));
     let refused = world.ask(OpenProducer::shared(world.topic, "late").into());
@@ -44,7 +44,7 @@ fn terminated_topic_drains_then_reports_end_of_topic() {
     assert_eq!(world.ended[2..], [c]);
     // Each seek creates a new attachment, which is notified again.
     world.ask(seek(&world, InitialPosition::Earliest)).unwrap();
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.ended.len(), 3);
     world.ask(seek(&world, InitialPosition::Latest)).unwrap();
     assert_eq!(world.ended.len(), 6);
@@ -57,7 +57,7 @@ fn a_topic_stays_terminated_after_a_restart() {
     let mut world = World::with(Durability::Synced);
     let c = world.try_attach(0, SubscriptionKind::Exclusive).unwrap();
     world.publish(2, 1);
-    world.settle();
+    world.run_until_idle();
     terminate(&mut world);
     terminate(&mut world);
     assert!(world.ended.is_empty());
@@ -78,7 +78,7 @@ fn non_persistent_entry_is_dropped_without_a_ready_consumer() {
     let other = world.subscribe("other", 1, |_| {}).unwrap();
     world.flow(c, 3);
     world.publish(5, 1);
-    assert_eq!(world.settle(), 3);
+    assert_eq!(world.run_until_idle(), 3);
     assert_eq!(world.receipts.len(), 1);
     let receipts = world.receipts[0];
     assert_eq!((receipts.count, receipts.outcome), (5, Outcome::Unstored));
@@ -99,7 +99,7 @@ fn non_persistent_entry_is_dropped_without_a_ready_consumer() {
     world.flow(other, 100);
     assert_eq!(world.flow(c, 1), 0);
     world.publish(1, 10);
-    assert_eq!((world.settle(), world.permits("c0")), (2, -9));
+    assert_eq!((world.run_until_idle(), world.permits("c0")), (2, -9));
     let refused = world.ask(seek(&world, InitialPosition::Earliest));
     assert!(matches!(refused, Err(RequestError::NotPossible { .. })));
     let topic = world.topic;
@@ -122,7 +122,7 @@ fn non_persistent_dispatch_follows_subscription_kind() {
         }
         for entry in 0..100 {
             world.publish_keyed(1 + entry % 10, 1);
-            world.settle();
+            world.run_until_idle();
         }
         let mut entries: Vec<u64> = world.got.iter().map(|got| got.1.entry).collect();
         entries.sort_unstable();

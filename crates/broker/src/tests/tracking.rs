@@ -43,7 +43,7 @@ fn packed(kind: SubscriptionKind, edit: impl Fn(u64, &mut Publish<'_>)) -> (Worl
             edit(entry, publish);
         });
     }
-    world.settle();
+    world.run_until_idle();
     (world.pack(), consumer)
 }
 
@@ -55,7 +55,7 @@ fn consume(world: &mut World) -> Vec<u64> {
             world.ack(consumer, position);
             entries.push(position.entry);
         }
-        world.settle();
+        world.run_until_idle();
     }
     entries
 }
@@ -257,7 +257,7 @@ fn nacked_entries_that_wait_hold_a_subscription_until_they_are_acked() {
             _ => world.ack(consumer, at(entry)),
         }
     }
-    assert!(world.settle() == 0 && is_held(&mut world));
+    assert!(world.run_until_idle() == 0 && is_held(&mut world));
     assert_eq!(world.pass_ns(SECOND_NS), held.div_ceil(2));
     consume(&mut world);
     assert_eq!(world.stats().backlog_entries, 0);
@@ -282,7 +282,7 @@ fn the_table_of_key_hashes_is_allocated_on_first_use_and_reported() {
     world.attach(1);
     let unused = world.broker.topic_bytes();
     world.publish_with(|publish| publish.key_hash = 1);
-    world.settle();
+    world.run_until_idle();
     assert!(unused < 16 << 10 && world.broker.topic_bytes() > unused + (128 << 10));
 }
 

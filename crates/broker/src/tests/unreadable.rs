@@ -3,7 +3,7 @@
 use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
-use super::explain::{kinds, settle_all, whys};
+use super::explain::{kinds, run_until_durable, whys};
 use super::world::World;
 use crate::{
     ConsumerId, InitialPosition, Policy, Request, SkipTo, SubscriptionKind, SubscriptionOp, Why,
@@ -24,7 +24,7 @@ fn cold(kind: SubscriptionKind, change: impl FnOnce(&mut FakeDisk)) -> (World, C
     for sequence in (0..10).chain(ODD..ODD + 90) {
         world.sequence = sequence;
         world.publish(1, 1);
-        settle_all(&mut world);
+        run_until_durable(&mut world);
     }
     change(&mut world.disk);
     let mut world = World::reopen(world.disk, Durability::Synced);
@@ -84,7 +84,7 @@ fn acking_an_unreadable_entry_resumes_dispatch_immediately() {
     };
     world.disk.fails_reads = false;
     world.ack(c, position.unwrap());
-    assert_eq!(world.settle(), 5);
+    assert_eq!(world.run_until_idle(), 5);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn replay_waits_for_pending_reads_and_read_buffers() {
     assert_eq!(world.flow(c, 200), 100);
     world.disk.holds_reads = true;
     world.nack(c, world.got[0].1);
-    world.settle();
+    world.run_until_idle();
     for (slot, name, entry) in [(1, "same", 0), (2, "other", 50)] {
         let initial = InitialPosition::At(world.got[entry].1);
         let c = world.subscribe(name, slot, |asked| asked.initial = initial);
@@ -114,7 +114,7 @@ fn replay_waits_for_pending_reads_and_read_buffers() {
     };
     assert_eq!(firsts, [&awaits, &awaits, &full]);
     world.disk.let_go(true);
-    assert_eq!(world.settle(), 3);
+    assert_eq!(world.run_until_idle(), 3);
 }
 
 #[test]

@@ -300,7 +300,7 @@ impl World {
     }
 
     /// Runs until idle and returns the number of deliveries.
-    pub(super) fn settle(&mut self) -> usize {
+    pub(super) fn run_until_idle(&mut self) -> usize {
         let before = self.got.len();
         loop {
             self.now.mono_ns += 1;
@@ -392,7 +392,7 @@ impl World {
         if self.granters.get_mut(&consumer).unwrap().grant(permits) == Grant::Ring {
             self.send(Event::Granted { consumer });
         }
-        self.settle()
+        self.run_until_idle()
     }
 
     pub(super) fn ack(&mut self, consumer: ConsumerId, position: Position) {
@@ -407,13 +407,13 @@ impl World {
         for (consumer, position, ..) in self.got.clone() {
             self.ack(consumer, position);
         }
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn close(&mut self, consumer: ConsumerId) {
         let done = self.ask(Request::Consumer(consumer, ConsumerOp::Close));
         assert!(matches!(done, Ok(Reply::Done)));
-        self.settle();
+        self.run_until_idle();
     }
 
     pub(super) fn stats(&mut self) -> SubscriptionStats {
@@ -502,10 +502,10 @@ impl World {
             .filter(|&due_ns| due_ns <= until)
         {
             self.move_clocks(due_ns.saturating_sub(1));
-            self.settle();
+            self.run_until_idle();
         }
         self.move_clocks(until);
-        self.settle();
+        self.run_until_idle();
         self.got.len() - before
     }
 
@@ -527,7 +527,7 @@ impl World {
         let (topic, policy) = (self.topic, Box::new(policy));
         let done = self.ask(Request::Topic(topic, TopicOp::SetPolicy(policy)));
         assert!(matches!(done, Ok(Reply::Done)));
-        self.settle()
+        self.run_until_idle()
     }
 
     /// Sets the policy from JSON.

@@ -30,7 +30,7 @@ impl Topic {
             names: _,
             // An entry with an id always goes through the shard.
             ids: _,
-            // Settling updates these as publishes would.
+            // Reconciling updates these as publishes would.
             entries: _,
             expiry: _,
             retained: _,

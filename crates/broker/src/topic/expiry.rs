@@ -192,7 +192,7 @@ impl Topic {
     /// Registers entries that were appended to the shared tail. `hints` has the publish time of the
     /// first and the earliest deadline of any. The sweep reads their own deadlines only if they are
     /// still there by then.
-    pub(super) fn track_settled(&mut self, ordinals: Range<u64>, hints: &Hints, cx: &mut Ctx) {
+    pub(super) fn track_reconciled(&mut self, ordinals: Range<u64>, hints: &Hints, cx: &mut Ctx) {
         let Some(expiry) = &mut self.expiry else {
             return;
         };

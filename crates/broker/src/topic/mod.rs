@@ -409,7 +409,7 @@ impl Topic {
     pub(crate) fn wake(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.entries.wake_queued = false;
         if self.has_open_tail() {
-            self.settle_tail(subs, cx);
+            self.reconcile_tail(subs, cx);
         } else {
             self.schedule_subs(subs, cx);
         }
@@ -435,7 +435,7 @@ impl Topic {
     pub(crate) fn on_entries_ready(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.schedule_subs(subs, cx);
         if self.has_open_tail() {
-            self.settle_tail(subs, cx);
+            self.reconcile_tail(subs, cx);
         } else if self.tail.is_some() {
             self.open_mapped_tail_if_due(subs, cx);
         }

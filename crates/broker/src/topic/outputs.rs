@@ -1,6 +1,8 @@
 //! Checks and appends the sends of atomic writes.
 
-use pelton_storage::{AtomicAck, AtomicEntry, Log, NewEntry, Refused, Settled, Ticket, TopicSlot};
+use pelton_storage::{
+    AtomicAck, AtomicEntry, Log, NewEntry, Reconciled, Refused, Ticket, TopicSlot,
+};
 
 use super::producer::Producer;
 use super::publish::{Producers, Rejection, new_entry};
@@ -177,13 +179,13 @@ impl Producers {
         }
         let (entries, bytes) = (write.sends.len() as u64, write.bodies.len() as u64);
         cx.metrics.count_appended(
-            Settled {
+            Reconciled {
                 entries,
                 messages: entries,
                 bytes,
-                ..Settled::default()
+                ..Reconciled::default()
             },
-            Settled::default(),
+            Reconciled::default(),
         );
         Ok(ticket)
     }

@@ -247,7 +247,7 @@ impl Producers {
         if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
             if numbered.is_some() {
                 // That records the entry's sequence.
-                topic.settle_appends(subs, cx);
+                topic.reconcile_appends(subs, cx);
             }
         } else {
             let appended = self.append(id, entry.sequence, (&new, entry.id), topic, subs, cx);

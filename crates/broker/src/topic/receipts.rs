@@ -136,18 +136,18 @@ impl ReceiptQueue {
 
     /// Emits the receipts whose commits are durable.
     #[inline(always)]
-    pub(crate) fn settle(
+    pub(crate) fn release(
         &mut self,
         done_through: impl Fn(Durability) -> Ticket,
         effects: &mut VecDeque<Effect>,
     ) {
         if self.written.len() | self.synced.len() != 0 {
-            self.settle_pending(done_through, effects);
+            self.release_pending(done_through, effects);
         }
     }
 
     #[inline(never)]
-    fn settle_pending(
+    fn release_pending(
         &mut self,
         done_through: impl Fn(Durability) -> Ticket,
         effects: &mut VecDeque<Effect>,
@@ -245,7 +245,7 @@ mod tests {
             };
             queue.push(Durability::Synced, append, &mut effects);
         }
-        queue.settle(|_| Ticket(1), &mut effects);
+        queue.release(|_| Ticket(1), &mut effects);
         let Some(Effect::Receipts(receipts)) = effects.pop_front() else {
             panic!("the first commit is done")
         };

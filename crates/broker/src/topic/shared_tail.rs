@@ -1,15 +1,15 @@
-//! The shared tail of a memory topic, or the mapped one of a `Written` topic: opening, settling, read
-//! leases and closing.
+//! The shared tail of a memory topic, or the mapped one of a `Written` topic: opening, reconciling,
+//! read leases and closing.
 //!
 //! While the tail is open, producers append to it and leased consumers take from it without the
-//! shard. *Settling* counts all that, after which the topic is as publishes and passes would have
-//! left it. Whatever the tail cannot express closes it first.
+//! shard. *Reconciling* counts all that, after which the topic is as publishes and passes would
+//! have left it. Whatever the tail cannot express closes it first.
 
 use std::sync::Arc;
 
 use pelton_storage::{
     Appender, Durability, Encoding, Hints, Ids, Log, NewEntry, Opening, PlainEntry, Position,
-    SHARED_BODY_BYTES_MAX, Settled, SharedTail, TailSize, payload_offset,
+    Reconciled, SHARED_BODY_BYTES_MAX, SharedTail, TailSize, payload_offset,
 };
 
 use super::Topic;
@@ -34,7 +34,7 @@ pub(super) struct Tail {
     /// Why the tail is closed, unless the topic's present state has a reason.
     closed_for: SendFallback,
     renewal_queued: bool,
-    /// Whether the topic is in the scheduler's list of those that are settled periodically.
+    /// Whether the topic is in the scheduler's list of those that are reconciled periodically.
     is_listed: bool,
     /// When a dormant tail gives up its spare blocks.
     shrink_at: Deadline,
@@ -45,9 +45,9 @@ struct OpenState {
     opened_ns: u64,
     first: u64,
     leased: Vec<SubId>,
-    /// Unsettled entries from producer rings, which the metrics already include.
-    own: Settled,
-    /// A dormant tail is not settled periodically. Its next append or ack notifies the shard.
+    /// Unreconciled entries from producer rings, which the metrics already include.
+    own: Reconciled,
+    /// A dormant tail is not reconciled periodically. Its next append or ack notifies the shard.
     is_dormant: bool,
     /// Whether the last entry had to come through the shard, to have its sequence ids compared.
     compares_ids: bool,
@@ -83,8 +83,8 @@ impl Topic {
     }
 
     #[inline(always)]
-    pub(crate) fn has_unsettled_appends(&self, cx: &Ctx) -> bool {
-        cx.log.has_unsettled_appends(self.info.slot)
+    pub(crate) fn has_unreconciled_appends(&self, cx: &Ctx) -> bool {
+        cx.log.has_unreconciled_appends(self.info.slot)
     }
 
     /// Returns why sends go through the shard, or `None` if they do not.
@@ -144,7 +144,7 @@ impl Topic {
         let mut position = None;
         if is_plain(new) {
             position = self.try_append(&entry, new.body, cx).or_else(|| {
-                self.settle_appends(subs, cx);
+                self.reconcile_appends(subs, cx);
                 self.refill_tail(subs, cx);
                 self.try_append(&entry, new.body, cx)
             });
@@ -158,7 +158,7 @@ impl Topic {
     fn try_append(&mut self, entry: &PlainEntry, body: &[u8], cx: &mut Ctx) -> Option<Position> {
         let tail = self.tail.as_mut()?;
         let position = tail.appender.append(entry, |to| to.copy_from_slice(body));
-        // This turn settles the tail in any case.
+        // This turn reconciles the tail in any case.
         let _ = tail.appender.wake();
         let own = &mut position.and(tail.open.as_mut())?.own;
         own.entries += 1;
@@ -191,7 +191,7 @@ impl Topic {
         match cx.log.tail_view(self.info.slot) {
             // The age of the backlog has to be found again, which needs the acks too.
             Some(tail) if cx.now.wall_ms >= tail.credit.until_ms => self.close_tail(subs, cx),
-            Some(tail) if tail.credit.deduplicates => self.settle_appends(subs, cx),
+            Some(tail) if tail.credit.deduplicates => self.reconcile_appends(subs, cx),
             _ => {}
         }
     }
@@ -234,7 +234,7 @@ impl Topic {
             let body_bytes = std::mem::take(&mut tail.body_bytes);
             let has_deadlines = std::mem::take(&mut tail.has_deadlines);
             tail.plain = 0;
-            // While the tail is open, every settled entry has its subscriptions scheduled.
+            // While the tail is open, every reconciled entry has its subscriptions scheduled.
             self.schedule_subs(subs, cx);
             self.open_tail(body_bytes, has_deadlines, subs, cx);
         }
@@ -277,7 +277,7 @@ impl Topic {
             opened_ns: cx.now.mono_ns,
             first: cx.log.end(slot),
             leased: Vec::new(),
-            own: Settled::default(),
+            own: Reconciled::default(),
             is_dormant: true,
             compares_ids: false,
         });
@@ -306,24 +306,24 @@ impl Topic {
     }
 
     /// Counts the appends, takes and acks that have bypassed the shard, and ends revoked leases.
-    pub(crate) fn settle_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.settle(false, subs, cx);
+    pub(crate) fn reconcile_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.reconcile(false, subs, cx);
     }
 
-    /// Like [`Topic::settle_tail`], for the appends alone. The end of the turn does the rest.
-    pub(super) fn settle_appends(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        if self.has_unsettled_appends(cx) {
+    /// Like [`Topic::reconcile_tail`], for the appends alone. The end of the turn does the rest.
+    pub(super) fn reconcile_appends(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.has_unreconciled_appends(cx) {
             let first = cx.log.end(self.info.slot);
-            let settled = cx.log.settle_tail(self.info.slot);
-            self.on_settled(first, settled, subs, cx);
+            let reconciled = cx.log.reconcile_tail(self.info.slot);
+            self.on_reconciled(first, reconciled, subs, cx);
             (cx.scheduler.published).push(self.info.id, &mut self.entries.wake_queued);
         }
     }
 
-    /// Settles the tail, and ends its leases if a lessee has not taken all settled entries. The caller
-    /// can then deliver or remove any of those without racing a consumer.
+    /// Reconciles the tail, and ends its leases if a lessee has not taken all reconciled entries.
+    /// The caller can then deliver or remove any of those without racing a consumer.
     pub(crate) fn reclaim_untaken(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.settle_tail(subs, cx);
+        self.reconcile_tail(subs, cx);
         let end = cx.log.end(self.info.slot);
         if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
             self.reclaim_all(subs, cx);
@@ -338,10 +338,10 @@ impl Topic {
         }
     }
 
-    /// Settles the tail and ends its leases.
+    /// Reconciles the tail and ends its leases.
     pub(crate) fn reclaim_all(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         self.revoke_leases(subs, cx);
-        self.settle_tail(subs, cx);
+        self.reconcile_tail(subs, cx);
     }
 
     /// Revokes the leases and ends direct appends. Later entries come through the rings.
@@ -350,7 +350,7 @@ impl Topic {
             return;
         }
         self.revoke_leases(subs, cx);
-        self.settle(true, subs, cx);
+        self.reconcile(true, subs, cx);
         let Some(tail) = &mut self.tail else { return };
         let Some(open) = tail.open.take() else { return };
         tail.backoff = next_backoff(
@@ -377,23 +377,23 @@ impl Topic {
         open.map_or(&[], |it| &it.leased)
     }
 
-    /// The leases end when the tail is next settled.
+    /// The leases end when the tail is next reconciled.
     fn revoke_leases(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
         (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cx));
     }
 
-    fn settle(&mut self, closes: bool, subs: &mut Subscriptions, cx: &mut Ctx) {
+    fn reconcile(&mut self, closes: bool, subs: &mut Subscriptions, cx: &mut Ctx) {
         let Some(open) = self.tail.as_mut().and_then(|it| it.open.as_mut()) else {
             return;
         };
         let mut has_moved = false;
         (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_leases(cx));
         let first = cx.log.end(self.info.slot);
-        let settled = match closes {
+        let reconciled = match closes {
             true => cx.log.close_tail(self.info.slot),
-            false => cx.log.settle_tail(self.info.slot),
+            false => cx.log.reconcile_tail(self.info.slot),
         };
-        open.leased.retain(|&id| subs[id].settle_leases(cx));
+        open.leased.retain(|&id| subs[id].reconcile_leases(cx));
         if self.info.durability != Durability::Memory {
             let needed = open.leased.iter().map(|&id| subs[id].first_leased()).min();
             (cx.log).keep_blocks_from(self.info.slot, needed.unwrap_or(u64::MAX));
@@ -401,11 +401,17 @@ impl Topic {
         if has_moved {
             self.mark_active(cx);
         }
-        self.on_settled(first, settled, subs, cx);
+        self.on_reconciled(first, reconciled, subs, cx);
         self.queue_renewal(cx);
     }
 
-    fn on_settled(&mut self, first: u64, new: Settled, subs: &mut Subscriptions, cx: &mut Ctx) {
+    fn on_reconciled(
+        &mut self,
+        first: u64,
+        new: Reconciled,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         let open = self.tail.as_mut().and_then(|it| it.open.as_mut());
         let Some(open) = open.filter(|_| new.entries > 0) else {
             return;
@@ -424,7 +430,7 @@ impl Topic {
                 deadline_ms: new.deadline_ms.unwrap_or(0),
                 ..Hints::default()
             };
-            self.track_settled(first..first + new.entries, &hints, cx);
+            self.track_reconciled(first..first + new.entries, &hints, cx);
             if has_quota {
                 self.add_backlog(new.bytes, hints.publish_ms, cx);
             }
@@ -458,7 +464,7 @@ impl Topic {
         }
         if subs[id].lessees(cx).is_err() {
             subs[id].revoke_leases(cx);
-            self.settle_tail(subs, cx);
+            self.reconcile_tail(subs, cx);
         }
         subs[id].is_leased()
     }
@@ -496,7 +502,7 @@ impl Topic {
             } else if self.try_renew(tokens, subs, cx) {
                 break;
             } else {
-                self.settle_tail(subs, cx);
+                self.reconcile_tail(subs, cx);
             }
         }
         if let Some(tail) = &mut self.tail {
@@ -504,7 +510,7 @@ impl Topic {
         }
     }
 
-    /// Returns `false` if the tail has to be settled first.
+    /// Returns `false` if the tail has to be reconciled first.
     fn try_renew(
         &mut self,
         tokens: &mut impl TokenSource,
@@ -513,7 +519,8 @@ impl Topic {
     ) -> bool {
         let open = self.tail.as_ref().and_then(|it| it.open.as_ref());
         let is_dormant = open.is_some_and(|it| it.is_dormant);
-        let (end, mut must_watch, mut is_settled) = (cx.log.end(self.info.slot), is_dormant, true);
+        let (end, mut must_watch, mut is_reconciled) =
+            (cx.log.end(self.info.slot), is_dormant, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
             let sub = &subs[id];
@@ -526,9 +533,9 @@ impl Topic {
             must_watch |= sub.has_lower_levels();
             if sub.is_leased() && !sub.renew_terms(tokens, cx) {
                 sub.revoke_leases(cx);
-                is_settled = false;
+                is_reconciled = false;
             } else if sub.set_quiet_acks(!is_dormant, cx) {
-                is_settled = false;
+                is_reconciled = false;
             }
         }
         let tails = &mut cx.scheduler.tails;
@@ -536,7 +543,7 @@ impl Topic {
             // It makes room for a tail in use.
             tails.polled.retain(|&id| id != self.info.id);
         }
-        is_settled
+        is_reconciled
             && (!must_watch
                 || (!is_dormant && tails.poll(self.info.id))
                 || cx.log.watch_tail(self.info.slot))
@@ -544,7 +551,7 @@ impl Topic {
 
     /// The periodic check of a tail that is not dormant. Returns whether it needs another.
     pub(crate) fn sweep_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) -> bool {
-        self.settle_tail(subs, cx);
+        self.reconcile_tail(subs, cx);
         let (slot, mut has_stalled) = (self.info.slot, false);
         for &id in self.leased() {
             // Passes fill the consumer's window, and record what it then waits for.
@@ -554,7 +561,7 @@ impl Topic {
             }
         }
         if has_stalled {
-            self.settle_tail(subs, cx);
+            self.reconcile_tail(subs, cx);
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
         if size == TailSize::Oversized {

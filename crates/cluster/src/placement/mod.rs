@@ -133,7 +133,7 @@ impl Balancer {
             {
                 self.failures.insert(shard, (on.clone(), Instant::now()));
             }
-            let owner = view.live_owner(&lease).filter(|_| lease.is_settled())?;
+            let owner = view.live_owner(&lease).filter(|_| lease.is_stable())?;
             let must_leave = view.is_drained(owner);
             if !must_leave && view.pin(shard).is_none_or(|it| it == view.name(owner)) {
                 return None;
@@ -165,7 +165,7 @@ impl Balancer {
             let to = view.candidates().find(is_target)?;
             let held = (0..shards).filter(|it| view.lease(*it).0.owner.as_ref() == Some(to));
             // A shard that is leaving makes room by itself.
-            if held.clone().any(|it| !view.lease(it).0.is_settled()) {
+            if held.clone().any(|it| !view.lease(it).0.is_stable()) {
                 return None;
             }
             let other = held
@@ -223,7 +223,7 @@ impl Balancer {
     /// Counts a round. A node that has just taken busy shards looks idle, and would attract more.
     fn are_loads_measured(&mut self, view: &View, shards: u32) -> bool {
         let leases = (0..shards).map(|shard| view.lease(shard).0);
-        let epochs: u64 = leases.filter(Lease::is_settled).map(|it| it.epoch).sum();
+        let epochs: u64 = leases.filter(Lease::is_stable).map(|it| it.epoch).sum();
         self.unmeasured_rounds = match std::mem::replace(&mut self.epochs, epochs) == epochs {
             true => self.unmeasured_rounds.saturating_sub(1),
             false => UNMEASURED_ROUNDS,
@@ -295,7 +295,7 @@ impl Balancer {
                 .nodes
                 .iter()
                 .position(|id| lease.owner.as_ref() == Some(id));
-            match owner.filter(|_| lease.is_settled()) {
+            match owner.filter(|_| lease.is_stable()) {
                 Some(index) => {
                     let (unit, load) = (UnitId(shard.into()), points * weight(view, shard));
                     reports[index].score += load;
@@ -306,7 +306,7 @@ impl Balancer {
                 None if lease.failure.is_some()
                     || lease.owner.as_ref().is_some_and(|id| view.is_failing(id)) => {}
                 // A drained node keeps what the others cannot take.
-                None if lease.is_settled()
+                None if lease.is_stable()
                     && lease.owner.as_ref().is_some_and(|id| view.is_drained(id)) => {}
                 None => return None,
             }

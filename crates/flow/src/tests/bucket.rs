@@ -21,7 +21,7 @@ enum Step {
     Behind(u64),
     /// Reserves an entry if there is a whole token.
     Entry(u64),
-    /// Settles the oldest read, of which this percentage was sent.
+    /// Ends the oldest read, of which this percentage was sent.
     Back(u64),
     /// The limit changes: tokens per period, period in seconds, burst.
     Limit(u64, u32, Option<u64>),
@@ -189,7 +189,7 @@ impl Model {
         self.reserved += tokens;
     }
 
-    fn settle(&mut self, now_ns: u64, reserved: u64, sent: u64) {
+    fn end_reservation(&mut self, now_ns: u64, reserved: u64, sent: u64) {
         self.refill(now_ns);
         self.reserved -= i128::from(reserved);
         if self.fault == Fault::KeepsRefunds {
@@ -246,8 +246,8 @@ fn compare(steps: &[Step], fault: Fault) -> Result<(), String> {
             Step::Back(percent) => {
                 if let Some(tokens) = out.pop_front() {
                     let sent = tokens * percent / 100;
-                    bucket.settle(now_ns, tokens, sent);
-                    model.settle(now_ns, tokens, sent);
+                    bucket.end_reservation(now_ns, tokens, sent);
+                    model.end_reservation(now_ns, tokens, sent);
                 }
             }
             Step::Limit(tokens, period_s, burst) => {
@@ -309,7 +309,7 @@ proptest! {
                 Step::Back(percent) => {
                     if let Some(size) = out.pop_front() {
                         let sent = size * percent / 100;
-                        bucket.settle(now_ns, size, sent);
+                        bucket.end_reservation(now_ns, size, sent);
                         gone.push((latest_ns.max(now_ns), sent));
                     }
                 }

@@ -193,7 +193,7 @@ fn rate_refill_overflow_no_idle_time_is_too_long() {
         let mut bucket = TokenBucket::default();
         bucket.set(0, Rate::per_second(per_s));
         bucket.reserve(1 << 30);
-        bucket.settle(0, 1 << 30, 1 << 30);
+        bucket.end_reservation(0, 1 << 30, 1 << 30);
         bucket.refill(idle_ns);
         assert!(bucket.admits());
         bucket.reserve(1024);
@@ -212,11 +212,11 @@ fn rate_refill_overflow_a_lowered_limit_caps_the_level_and_underflows_nothing() 
         (1, 90),
         "with 90 on their way"
     );
-    bucket.settle(0, 90, 0);
+    bucket.end_reservation(0, 90, 0);
     assert_eq!(bucket.tokens(), 1, "and when they come back");
     bucket.reserve(1);
     assert_eq!(bucket.ready_at_ns(1), u64::MAX, "all is out for a read");
-    bucket.settle(0, 1, 1);
+    bucket.end_reservation(0, 1, 1);
     assert_eq!(bucket.ready_at_ns(1), SECOND);
 }
 
@@ -237,7 +237,7 @@ fn rate_refill_overflow_limits_change_while_reserved() {
             if bucket.admits() {
                 bucket.reserve(round);
                 now_ns = now_ns.wrapping_add(round << (round % 50));
-                bucket.settle(now_ns, round, round / 2);
+                bucket.end_reservation(now_ns, round, round / 2);
             }
             if bucket.is_on() {
                 assert!(i128::from(bucket.tokens()) <= i128::from(bucket.capacity()));
@@ -261,7 +261,7 @@ fn rate_cap_before_debit_cap_applies_after_consumption() {
     for second in 1..=5 {
         punctual.refill(second * SECOND);
         punctual.reserve(100);
-        punctual.settle(second * SECOND, 100, 100);
+        punctual.end_reservation(second * SECOND, 100, 100);
         assert_eq!(punctual.tokens(), 0, "after {second} s");
     }
     let mut late = full();
@@ -293,7 +293,7 @@ fn rate_cap_before_debit_a_clock_that_steps_back_or_differs_between_cores_adds_n
     let mut bucket = TokenBucket::default();
     bucket.set(10 * SECOND, Rate::per_second(100));
     bucket.reserve(100);
-    bucket.settle(10 * SECOND, 100, 100);
+    bucket.end_reservation(10 * SECOND, 100, 100);
     bucket.refill(8 * SECOND);
     assert_eq!(bucket.tokens(), 0, "no negative refill");
 
@@ -301,7 +301,7 @@ fn rate_cap_before_debit_a_clock_that_steps_back_or_differs_between_cores_adds_n
     let mut jittery = TokenBucket::default();
     jittery.set(0, Rate::new(1_000_000, 1, Some(10_000_000)));
     jittery.reserve(10_000_000);
-    jittery.settle(0, 10_000_000, 10_000_000);
+    jittery.end_reservation(0, 10_000_000, 10_000_000);
     for step in 1..=1000 {
         jittery.refill(step * MILLI + 5 * MILLI);
         jittery.refill(step * MILLI);
@@ -316,11 +316,11 @@ fn clock_backwards_a_jump_neither_stalls_a_limit_nor_gives_more_than_its_burst()
         let mut bucket = TokenBucket::default();
         bucket.set(10 * SECOND, Rate::per_second(100));
         bucket.reserve(150);
-        bucket.settle(10 * SECOND, 150, 150);
+        bucket.end_reservation(10 * SECOND, 150, 150);
         bucket.refill(far_ns);
         assert_eq!(bucket.tokens(), 100, "one burst");
         bucket.reserve(150);
-        bucket.settle(11 * SECOND, 150, 150);
+        bucket.end_reservation(11 * SECOND, 150, 150);
         assert_eq!(bucket.tokens(), -50, "the way back adds nothing");
         assert_eq!(
             bucket.ready_at_ns(1),
@@ -337,7 +337,7 @@ fn a_raised_limit_keeps_the_debt_and_works_it_off_faster() {
     let mut bucket = TokenBucket::default();
     bucket.set(0, Rate::per_second(100));
     bucket.reserve(1000);
-    bucket.settle(0, 1000, 1000);
+    bucket.end_reservation(0, 1000, 1000);
     bucket.set(0, Rate::per_second(1000));
     assert_eq!(
         (bucket.tokens(), bucket.ready_at_ns(1)),
@@ -357,7 +357,7 @@ fn a_limit_switched_off_and_on_again_resumes_its_level_with_the_refill_since() {
     let mut bucket = TokenBucket::default();
     bucket.set(0, Rate::per_second(100));
     bucket.reserve(1000);
-    bucket.settle(0, 1000, 1000);
+    bucket.end_reservation(0, 1000, 1000);
     bucket.set(SECOND, None);
     assert!(bucket.admits() && bucket.tokens() == i64::MAX);
     bucket.set(3 * SECOND, Rate::per_second(5000));

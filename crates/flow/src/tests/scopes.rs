@@ -179,9 +179,9 @@ fn a_limit_may_count_entries_instead_of_messages() {
     assert_eq!(world.subs[0].delivered.len(), 30);
 }
 
-/// With all tokens reserved, only a settlement can wake a waiter.
+/// With all tokens reserved, only the end of a reservation can wake a waiter.
 #[test]
-fn settlement_wakes_the_next_waiter_of_a_fully_reserved_bucket() {
+fn ending_a_reservation_wakes_the_next_waiter_of_a_fully_reserved_bucket() {
     let mut world = World::default();
     let limits = Limits {
         messages: Rate::new(100, 1, Some(1)),
@@ -213,7 +213,7 @@ fn unsent_tokens_are_refunded_at_every_scope() {
         (messages, subscription.bucket(Unit::Bytes).tokens())
     };
     assert_eq!(levels(&limiter), ([70, 20], 400));
-    limiter.settle(0, closed.reservation, Entries(1), Messages(10), Bytes(200));
+    limiter.end_reservation(0, closed.reservation, Entries(1), Messages(10), Bytes(200));
     assert_eq!(levels(&limiter), ([90, 40], 800), "two of three came back");
 }
 
@@ -291,7 +291,7 @@ fn pass(world: &mut World, index: usize, most: u64) -> (u64, Option<Stop>) {
     allowance.spend(Entries(taken), Messages(taken), Bytes(8 * taken));
     let refused = matches!(stop, Some(Stop::Tokens | Stop::Step)).then(Withheld::default);
     let closed = limiter.close(now_ns, &allowance, refused);
-    limiter.settle(
+    limiter.end_reservation(
         now_ns,
         closed.reservation,
         Entries(taken),

@@ -277,7 +277,7 @@ fn returned_tokens_are_refunded_up_to_the_burst() {
             0,
             Lease {
                 tokens: 20,
-                settled: 0
+                debt_paid: 0
             }
         ))
     );

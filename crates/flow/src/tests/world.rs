@@ -231,7 +231,7 @@ impl World {
         let messages = Messages(entries.iter().map(|entry| entry.0).sum());
         let bytes = Bytes(entries.iter().map(|entry| entry.1).sum());
         let mut limiter = self.limiter(index);
-        limiter.settle(
+        limiter.end_reservation(
             at_ns,
             reservation,
             Entries(entries.len() as u64),

@@ -41,10 +41,10 @@ fn run_minute(permits: u32, messages: i64) -> Result<SubscriptionStats, LoadErro
         consumer
             .grant(missing.max(0) as u32)
             .map_err(LoadError::engine)?;
-        harness.settle()?;
+        harness.run_until_idle()?;
         take(&mut consumer, |_| ())?;
     }
-    harness.settle()?;
+    harness.run_until_idle()?;
     harness.subscription(&consumer)
 }
 

@@ -131,7 +131,7 @@ impl Harness {
     }
 
     /// Drives the engine until it is idle and no disk read is in flight.
-    pub(super) fn settle(&mut self) -> Result<(), LoadError> {
+    pub(super) fn run_until_idle(&mut self) -> Result<(), LoadError> {
         loop {
             let work = self.driver.run_once();
             if work.items > 0 || work.more {

@@ -120,7 +120,7 @@ fn after(pauses: &[(u64, i64)]) -> Result<(Vec<f64>, Vec<f64>), LoadError> {
         harness.jump_wall(jump_hours * 3_600_000);
         harness.set(harness.now_ns + idle_ns);
         harness.publish(&topic, &batch)?;
-        harness.settle()?;
+        harness.run_until_idle()?;
         sent.push(take(&mut consumer, |_| ())?.messages as f64);
         let now_ns = harness.now_ns;
         let tokens = messages.entries(now_ns).min(bytes.entries(now_ns));

@@ -27,7 +27,7 @@ pub(super) fn large_entries(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let backlog = vec![entry(1_000); 600];
     let (mut harness, mut consumer) = Harness::with_backlog_on_disk(dir, &backlog, 1_000)?;
     consumer.grant(1_000).map_err(LoadError::engine)?;
-    harness.settle()?;
+    harness.run_until_idle()?;
     let received = take(&mut consumer, |_| ())?;
     let mut old = Reader::new(&backlog, 500);
     old.grant(1_000);
@@ -58,7 +58,7 @@ pub(super) fn debt(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let mut old_left = Vec::new();
     for permits in [20, 80, 1] {
         consumer.grant(permits).map_err(LoadError::engine)?;
-        harness.settle()?;
+        harness.run_until_idle()?;
         sent.push(take(&mut consumer, |_| ())?.messages as f64);
         let stats = harness.subscription(&consumer)?;
         left.push(stats.consumers[0].available_permits as f64);
@@ -112,7 +112,7 @@ pub(super) fn mixed(dir: PathBuf) -> Result<Vec<Figure>, LoadError> {
     let mut old_overrun = i64::MIN;
     for grant in grants {
         consumer.grant(grant).map_err(LoadError::engine)?;
-        harness.settle()?;
+        harness.run_until_idle()?;
         let received = take(&mut consumer, |_| ())?.messages;
         delivered += received;
         permits += i64::from(grant) - received.cast_signed();

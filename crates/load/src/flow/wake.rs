@@ -65,7 +65,7 @@ fn permits() -> Result<f64, LoadError> {
     let mut consumer = harness.attach(topic.subscribe("all").manual_permits())?;
     harness.publish(&topic, &[SINGLE; 20])?;
     consumer.grant(11).map_err(LoadError::engine)?;
-    harness.settle()?;
+    harness.run_until_idle()?;
     let mut received = take(&mut consumer, |_| ())?.messages;
     harness.advance_to(harness.now_ns + 50 * MS, |_| Ok(false))?;
     consumer.grant(5).map_err(LoadError::engine)?;
@@ -81,7 +81,7 @@ fn nack() -> Result<f64, LoadError> {
     let (mut harness, topic) = limited(&limit())?;
     let mut consumer = harness.attach(topic.subscribe("all").kind(SubscriptionKind::Shared))?;
     harness.publish(&topic, &[SINGLE; 20])?;
-    harness.settle()?;
+    harness.run_until_idle()?;
     let first = consumer.try_recv().map_err(LoadError::engine)?;
     let first = first.ok_or_else(|| LoadError::Engine("nothing was sent".into()))?;
     take(&mut consumer, |_| ())?;
@@ -105,7 +105,7 @@ fn key() -> Result<f64, LoadError> {
             let sent = producer.send_message(message).map_err(LoadError::engine)?;
             harness.wait(sent)?;
         }
-        harness.settle()
+        harness.run_until_idle()
     };
     let mut former = harness.attach(subscribe().name("former"))?;
     let keys: Vec<u8> = (0..PER_S as u8).collect();
@@ -114,7 +114,7 @@ fn key() -> Result<f64, LoadError> {
     // A consumer gets a part of the burst in each of the shard's turns.
     for _ in &keys {
         held.extend(former.try_recv().map_err(LoadError::engine)?);
-        harness.settle()?;
+        harness.run_until_idle()?;
     }
     let mut owner = harness.attach(subscribe().name("owner"))?;
     harness.advance_to(harness.now_ns + SECOND, |_| Ok(false))?;

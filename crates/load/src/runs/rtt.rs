@@ -20,7 +20,7 @@ use crate::units;
 use crate::verify::Verdict;
 use crate::workload::payload::Header;
 
-/// Warm-up messages, which let the shard's adaptive spin budget settle.
+/// Warm-up messages, which let the shard's adaptive spin budget converge.
 const WARM_UP: u64 = 20_000;
 /// Warm-up time limit. If both threads share a CPU, each message takes a time slice.
 const WARM_UP_NS: u64 = 500_000_000;

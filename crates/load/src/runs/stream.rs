@@ -15,7 +15,7 @@ use crate::runs::session::Session;
 use crate::scenario::{Options, Scenario, durability_name};
 use crate::units;
 
-/// Time to fault in memory, grow buffers and let moving averages settle.
+/// Time to fault in memory, grow buffers and let moving averages converge.
 const WARM_UP_NS: u64 = 200_000_000;
 
 /// A streaming workload and its report labels.

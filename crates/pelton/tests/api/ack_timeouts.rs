@@ -59,7 +59,7 @@ fn timeouts_make_a_dead_letter_and_a_late_ack_completes_a_job() {
         let mut first = f.take(&mut consumer);
         f.driver.run_for(TIMEOUT);
         first.remove(1).ack();
-        f.settle();
+        f.run_briefly();
         assert_eq!(f.next(&mut consumer).unwrap().payload(), b"a");
         first.remove(0).reject();
         assert_eq!(f.dead_letters(), "");

@@ -39,7 +39,7 @@ fn a_send_waits_for_room_and_is_woken_once_there_is_some() {
     let mut send = pin!(producer.send_async("c"));
     assert!(send.as_mut().poll(&mut context).is_pending());
     assert_eq!(wakes.take(), 0, "it waits without spinning");
-    fixture.settle();
+    fixture.run_briefly();
     assert_eq!(wakes.take(), 1);
     let Poll::Ready(Ok(receipt)) = send.poll(&mut context) else {
         panic!("the queue is empty")

@@ -145,7 +145,7 @@ fn a_write_waits_for_a_quota_and_is_checked_again() {
     out.allow_one_write(&mut f);
     let cancelled = inputs[1].position();
     let receipts = Vec::from_iter(inputs.into_iter().map(|it| out.double([it])));
-    f.settle();
+    f.run_briefly();
     assert!(
         matches!(f.why(), Why::DestinationBlocked { cause: Obstacle::BacklogQuota, topic, .. } if topic == "u")
     );

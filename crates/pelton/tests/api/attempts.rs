@@ -76,7 +76,7 @@ fn nacks_add_up_across_restarts_and_a_seek_erases_them() {
         let job = f.next(&mut consumer).unwrap();
         assert_eq!(job.redelivery_count(), count);
         job.nack();
-        f.settle();
+        f.run_briefly();
         if run == 1 {
             f.seek(pelton::InitialPosition::Earliest);
         }
@@ -141,7 +141,7 @@ fn prefetched_jobs_use_no_attempts() {
         for _ in 0..6 {
             let consumer = f.join(Shared, |it| it);
             f.send("a");
-            f.settle();
+            f.run_briefly();
             drop(consumer);
             f = restart(f);
         }

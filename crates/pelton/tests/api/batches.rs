@@ -18,7 +18,7 @@ fn take(fixture: &mut Fixture, consumer: &mut Consumer) -> Vec<ReceivedMessage> 
     let mut all = Vec::new();
     // A seek's reset and the grant that follows may each need a round.
     for _ in 0..3 {
-        fixture.settle();
+        fixture.run_briefly();
         all.extend(std::iter::from_fn(|| consumer.try_recv_message().unwrap()));
     }
     all
@@ -68,7 +68,7 @@ fn every_form_returns_each_message_of_a_batch() {
 fn an_ack_covers_one_message_and_survives_a_power_cut() {
     let (mut fixture, mut consumer) = joined(Durability::Synced);
     fixture.send_batch(&"abcd".repeat(40));
-    fixture.settle();
+    fixture.run_briefly();
     let mut held = Vec::new();
     for index in 0..150 {
         let message = consumer.try_recv_message().unwrap().unwrap();
@@ -132,11 +132,11 @@ fn the_rest_of_a_batch_returns_after_a_close_and_is_revoked_by_a_seek() {
     let mut consumer = fixture.join(Exclusive, |it| it);
     fixture.send_batch("abc");
     let later = fixture.send_batch("de");
-    fixture.settle();
+    fixture.run_briefly();
     consumer.try_recv_message().unwrap().unwrap().ack();
     drop(consumer);
     let mut consumer = fixture.join(Exclusive, |it| it);
-    fixture.settle();
+    fixture.run_briefly();
     let next = consumer.try_recv_message().unwrap().unwrap();
     assert_eq!(next.payload(), b"b");
     fixture.seek(InitialPosition::At(later));
@@ -182,7 +182,7 @@ fn only_the_rejected_messages_of_a_batch_are_received_as_dead_letters() {
 fn polling_yields_within_a_batch() {
     let (mut fixture, mut consumer) = joined(Durability::Memory);
     fixture.send_batch(&"a".repeat(1_000));
-    fixture.settle();
+    fixture.run_briefly();
     let mut context = Context::from_waker(Waker::noop());
     let polls = std::iter::repeat_with(|| consumer.poll_recv_message(&mut context));
     let in_one_go = polls.take_while(|it| it.is_ready()).count();

@@ -10,7 +10,7 @@ const ENTRIES: u32 = 10_000;
 
 impl Fixture {
     fn memory(&mut self) -> MemoryStats {
-        self.settle();
+        self.run_briefly();
         self.driver.run_until(self.engine.begin_memory()).unwrap()[0]
     }
 
@@ -41,7 +41,7 @@ fn a_subscription_returns_its_tracking_memory_when_its_consumer_closes() {
     let held = it.burst(&mut consumer, ENTRIES);
     assert!(it.memory().tracking >= 8 * u64::from(ENTRIES));
     held.into_iter().for_each(Delivery::ack);
-    it.settle();
+    it.run_briefly();
     drop(consumer);
     let memory = it.memory();
     assert!(memory.tracking <= 2_048, "{memory:?}");

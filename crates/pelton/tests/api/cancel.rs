@@ -48,7 +48,7 @@ fn a_prefetched_job_is_skipped() {
             let mut f = Fixture::new(durability);
             let mut consumer = f.join(kind, |it| it);
             let positions = f.send("abcde");
-            f.settle();
+            f.run_briefly();
             for _ in 0..2 {
                 consumer.try_recv_message().unwrap().unwrap().ack();
             }

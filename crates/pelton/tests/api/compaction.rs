@@ -118,7 +118,7 @@ fn a_late_consumer_returns_to_the_fast_path() {
         let receipt = fixture.producer.send_message(message("hot=live")).unwrap();
         assert!(receipt.try_get().is_some());
         assert_eq!(texts(&take_leased(&mut late)[0]), ["hot=live"]);
-        fixture.settle();
+        fixture.run_briefly();
     }
 }
 

@@ -113,7 +113,7 @@ fn a_size_quota_refuses_the_same_entry_as_without_credit() {
         let taken = fixture.take(&mut consumer);
         assert_eq!(taken.len(), entries);
         taken.into_iter().for_each(Delivery::ack);
-        fixture.settle();
+        fixture.run_briefly();
     }
 }
 

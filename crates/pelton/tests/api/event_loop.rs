@@ -84,7 +84,7 @@ impl Loop {
     }
 
     /// Runs turns while a level-triggered poller would, which must not be forever.
-    fn settle(&mut self) {
+    fn run_until_quiet(&mut self) {
         let is_quiet = (0..10_000).any(|_| {
             self.driver.run_once();
             !self.is_readable()
@@ -183,25 +183,25 @@ fn the_descriptor_is_readable_only_while_there_is_work() {
     let mut events = Loop::new(driver);
     let (_topic, mut producer, mut consumer) = events.open(&engine, Durability::Memory);
     for _ in 0..10 {
-        events.settle();
+        events.run_until_quiet();
         producer.send("x").unwrap();
         assert!(events.is_readable());
-        events.settle();
+        events.run_until_quiet();
         consumer.try_recv().unwrap().unwrap().ack();
         assert!(events.is_readable());
     }
     // These take wake-ups that the loop would otherwise get.
-    events.settle();
+    events.run_until_quiet();
     events.driver.park(Duration::ZERO);
     assert!(events.is_readable());
-    events.settle();
+    events.run_until_quiet();
     events.driver.run_for(Duration::from_millis(1));
     assert!(events.is_readable());
 
-    events.settle();
+    events.run_until_quiet();
     engine.shutdown(LONG);
     events.until(|| engine.is_closed().then_some(()));
-    events.settle();
+    events.run_until_quiet();
 }
 
 fn run_until_idle(driver: &mut Driver) -> Work {

@@ -141,7 +141,7 @@ fn a_subscription_names_its_consumers_its_order_or_its_limit() {
     consumer.grant(1).unwrap();
     fixture.send("a");
     (fixture.take(&mut consumer).into_iter()).for_each(Delivery::nack);
-    fixture.settle();
+    fixture.run_briefly();
     let fallback = fallbacks(&mut fixture);
     assert_eq!(fallback, (None, Some(ReceiveFallback::Order)));
 

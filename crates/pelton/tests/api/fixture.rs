@@ -10,7 +10,7 @@ use pelton::{
 };
 
 /// Longer than any operation that does not wait for a timer.
-const SETTLE_TIME: Duration = Duration::from_millis(50);
+const BRIEF_RUN: Duration = Duration::from_millis(50);
 
 pub(crate) struct Fixture {
     pub(crate) producer: Producer,
@@ -70,7 +70,7 @@ impl Fixture {
     pub(crate) fn next(&mut self, consumer: &mut Consumer) -> Option<Delivery> {
         (0..4).find_map(|_| {
             consumer.try_recv().unwrap().or_else(|| {
-                self.settle();
+                self.run_briefly();
                 None
             })
         })
@@ -78,7 +78,7 @@ impl Fixture {
 
     /// Returns the letters in the dead-letter topic.
     pub(crate) fn dead_letters(&mut self) -> String {
-        self.settle();
+        self.run_briefly();
         let topic = self
             .engine
             .topic("t-s-DLQ")
@@ -132,8 +132,8 @@ impl Fixture {
         self.driver.run_until(receipt).unwrap()
     }
 
-    pub(crate) fn settle(&mut self) {
-        self.driver.run_for(SETTLE_TIME);
+    pub(crate) fn run_briefly(&mut self) {
+        self.driver.run_for(BRIEF_RUN);
     }
 
     /// Receives all available entries.
@@ -141,7 +141,7 @@ impl Fixture {
         let (mut all, mut quiet) = (Vec::new(), 0);
         // A seek's reset and the grant that follows may each need a round.
         while quiet < 3 {
-            self.settle();
+            self.run_briefly();
             let before = (all.len(), consumer.resets());
             all.extend(std::iter::from_fn(|| consumer.try_recv().unwrap()));
             quiet += u32::from(before == (all.len(), consumer.resets()));
@@ -167,7 +167,7 @@ impl Fixture {
     }
 
     pub(crate) fn stats(&mut self) -> SubscriptionStats {
-        self.settle();
+        self.run_briefly();
         let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
         stats.subscription("t", "s").unwrap().clone()
     }

@@ -31,7 +31,7 @@ impl Fixture {
         let send = |number| {
             let receipt = self.producer.send(vec![number; 100_000]).unwrap();
             let position = self.driver.run_until(receipt).unwrap();
-            self.settle();
+            self.run_briefly();
             position
         };
         numbers.map(send).collect()
@@ -46,7 +46,7 @@ impl Fixture {
     fn replay(&mut self, reader: &mut Reader) -> (Vec<u8>, Option<RecvError>) {
         let (mut numbers, mut quiet) = (Vec::new(), 0);
         while quiet < 3 {
-            self.settle();
+            self.run_briefly();
             match reader.try_read() {
                 Ok(Some(delivery)) => numbers.push(delivery.payload()[0]),
                 Ok(None) => quiet += 1,
@@ -73,7 +73,7 @@ fn a_start_whose_entries_are_gone_is_a_warning_or_an_error() {
         positions.extend(it.send_large(1..20));
         if durability == Durability::Synced {
             it = it.after_power_cut();
-            it.settle();
+            it.run_briefly();
         }
         let starts = [
             (At(positions[0]), true),

@@ -27,7 +27,7 @@ fn lease_to_all(fixture: &mut Fixture, consumers: &mut [Consumer]) {
             fixture.take(consumer).into_iter().for_each(Delivery::ack);
         }
     }
-    fixture.settle();
+    fixture.run_briefly();
 }
 
 fn append_keyed(fixture: &mut Fixture, letters: &str) {
@@ -63,7 +63,7 @@ fn a_rate_that_is_not_reached_needs_no_pass_and_counts_no_throttling() {
         let taken = take_leased(&mut consumer);
         assert_eq!(letters(&taken), "0123456789");
         taken.into_iter().for_each(Delivery::ack);
-        fixture.settle();
+        fixture.run_briefly();
     }
     assert_eq!(fixture.stats().throttled.events, [[0; 2]; 3]);
 }
@@ -144,7 +144,7 @@ fn entries_that_were_appended_directly_expire_without_a_consumer_asking() {
     let mut consumer = fixture.join(Exclusive, |it| it.manual_permits());
     let deadline = |ms| Message::new(b"d").deadline_after(Duration::from_millis(ms));
     fixture.producer.send_message(deadline(2_000)).unwrap();
-    fixture.settle();
+    fixture.run_briefly();
     let receipt = fixture.producer.send_message(deadline(500)).unwrap();
     assert!(receipt.try_get().is_some());
     append(&mut fixture, "t");
@@ -310,6 +310,6 @@ fn sweeps_that_find_nothing_leave_a_lease_in_place() {
         let taken = take_leased(&mut consumer);
         assert_eq!(letters(&taken), "x");
         taken.into_iter().for_each(Delivery::ack);
-        fixture.settle();
+        fixture.run_briefly();
     }
 }

@@ -43,7 +43,7 @@ fn lone_messages_and_runs_arrive_in_order_and_are_acked() {
         };
         consumer.try_for_each(usize::MAX, each).unwrap();
     }
-    fixture.settle();
+    fixture.run_briefly();
     let sent = fixture.producer.sent();
     assert!(got.into_iter().eq(0..sent));
     let stats = fixture.stats();

@@ -64,7 +64,7 @@ fn the_limit_belongs_to_the_subscription_and_evades_quotas() {
         assert!(error.to_string().contains(cause), "{error}");
     }
     f.send("def");
-    f.settle();
+    f.run_briefly();
     drop(stalled);
     let mut next = f.join(Shared, |it| it.keep_newest(u64::MAX));
     assert_eq!(drain(&mut f, &mut next), "4ef");
@@ -77,7 +77,7 @@ fn a_consumer_that_polls_rarely_is_not_starved() {
     for _ in 0..5 {
         let tick = |_| {
             f.send("abcde");
-            f.settle();
+            f.run_briefly();
             std::iter::from_fn(|| consumer.try_recv().unwrap())
                 .map(|it| it.ack())
                 .count()
@@ -203,7 +203,7 @@ fn expired_messages_are_reported_in_their_place() {
             Verdict::Ack
         });
         let _guard = f.driver.run_until(handler).unwrap();
-        f.settle();
+        f.run_briefly();
         assert_eq!(Vec::from_iter(counts.try_iter()), [1, 2, 0, 1]);
     }
 }

@@ -38,9 +38,9 @@ fn a_seek_by_time_or_beyond_the_end_finds_the_next_entry() {
     let mut fixture = Fixture::new(Synced);
     let mut consumer = fixture.join(Exclusive, |it| it);
     fixture.send("ab");
-    fixture.settle();
+    fixture.run_briefly();
     let between_ms = fixture.engine.clock().wall_ms();
-    fixture.settle();
+    fixture.run_briefly();
     fixture.send("cd");
     fixture.seek(Since(between_ms));
     assert_eq!(fixture.read(&mut consumer), "cd");

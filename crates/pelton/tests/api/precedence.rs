@@ -12,7 +12,7 @@ use pelton::{
 use crate::common::LONG;
 use crate::fixture::{Fixture, letters};
 
-const SETTLE_TIME: Duration = Duration::from_millis(50);
+const BRIEF_RUN: Duration = Duration::from_millis(50);
 
 type Subscribing = Vec<Pending<Result<Consumer, SubscribeError>>>;
 
@@ -23,7 +23,7 @@ fn begin_subscriptions(topic: &Topic, numbers: std::ops::Range<usize>) -> Subscr
 /// Returns what each consumer receives.
 fn read_all(driver: &mut Driver, subscribing: Subscribing) -> Vec<String> {
     let mut consumers = Vec::from_iter(subscribing.into_iter().map(|it| driver.run_until(it)));
-    driver.run_for(SETTLE_TIME);
+    driver.run_for(BRIEF_RUN);
     let read = |consumer: &mut Consumer| {
         letters(&Vec::from_iter(std::iter::from_fn(|| {
             consumer.try_recv().unwrap()
@@ -39,7 +39,7 @@ fn a_send_follows_any_number_of_subscribes() {
         let mut fixture = Fixture::new(durability);
         let _first = fixture.join(Exclusive, |it| it);
         fixture.send("ab");
-        fixture.settle();
+        fixture.run_briefly();
         let subscribing = begin_subscriptions(&fixture.topic, 0..count);
         // The requests are not polled until the entry is stored.
         fixture.send("c");
@@ -151,7 +151,7 @@ fn a_refused_partitioned_consumer_takes_no_partition_from_one_that_knows_fewer()
         let second = four.begin_subscribe("s", |it| it);
         // Neither result is polled, and the send still completes.
         driver.run_until(producer.send("a").unwrap()).unwrap();
-        driver.run_for(SETTLE_TIME);
+        driver.run_for(BRIEF_RUN);
         let stats = driver.run_until(engine.begin_stats()).unwrap();
         assert!(stats.subscription("t-partition-1", "s").is_some());
         assert!(stats.subscription("t-partition-3", "s").is_none());

@@ -19,7 +19,7 @@ fn a_close_counts_against_the_running_job_and_not_an_older_prefetched_one() {
     f.send("b");
     assert_eq!(f.read(&mut second), "b");
     drop(first);
-    f.settle();
+    f.run_briefly();
     drop(second);
     assert_eq!(f.dead_letters(), "b");
 }

@@ -155,7 +155,7 @@ fn a_request_from_before_a_restart_is_delivered_but_its_reply_is_discarded() {
     drop(f.join(SubscriptionKind::Exclusive, |it| it));
     let message = Message::from("a").key(b"k").properties(&[("n", "v")]);
     let mut old = f.producer.try_request(message, LONG).unwrap();
-    f.settle();
+    f.run_briefly();
     let mut f = f.after_power_cut();
     let closed = ReplyError::Closed { topic: "t".into() };
     assert_eq!(old.try_take().unwrap().unwrap_err(), closed);

@@ -99,7 +99,7 @@ fn letters_return_with_fresh_attempts_to_their_own_subscription() {
 fn acked_messages_of_a_batch_do_not_return() {
     let (mut fixture, dead) = with_letters(Memory);
     let mut inspector = subscribe(&mut fixture, &dead, "dlq");
-    fixture.settle();
+    fixture.run_briefly();
     (0..3).for_each(|_| inspector.try_recv_message().unwrap().unwrap().ack());
     drop(inspector);
     assert_eq!(send_back(&mut fixture, &dead, Letters::All), Ok(1));

@@ -102,7 +102,7 @@ fn the_last_clone_flushes_the_sends_of_dropped_ones_and_reports_their_failures()
     let mut clone = shared.clone();
     assert!(clone.try_send("a").unwrap_err().is_full());
     assert!(matches!(clone.send("a"), Err(SendError::WouldBlock { .. })));
-    f.settle();
+    f.run_briefly();
     let receipt = clone.try_send("a").unwrap();
     assert_eq!(shared.flush(), Ok(()));
     drop(clone);
@@ -169,7 +169,7 @@ fn a_send_that_times_out_returns_its_payload_and_sends_nothing() {
         producer.sent()
     });
     assert_eq!(has_timed_out.recv(), Ok(TrySendError::Full(vec![b'y'])));
-    f.settle();
+    f.run_briefly();
     assert_eq!(sender.join().unwrap(), 3);
     assert_eq!(f.read(&mut consumer), "abc");
 }

@@ -28,7 +28,7 @@ pub(crate) fn open_tail(fixture: &mut Fixture, consumers: &mut [&mut Consumer]) 
         assert_eq!(letters(&taken), "-");
         taken.into_iter().for_each(Delivery::ack);
     }
-    fixture.settle();
+    fixture.run_briefly();
 }
 
 /// Sends each letter as an entry. Its receipt must not need a turn of the shard.
@@ -372,7 +372,7 @@ fn the_entry_that_opened_a_tail_is_freed_by_its_ack() {
     let held = fixture.take(&mut consumer);
     let before = backlog(&mut fixture);
     held.into_iter().for_each(Delivery::ack);
-    fixture.settle();
+    fixture.run_briefly();
     assert!(backlog(&mut fixture) + 1_000 <= before);
 }
 

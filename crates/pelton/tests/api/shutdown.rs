@@ -149,7 +149,7 @@ fn shut_down_at_a_quota(action: BacklogPolicy, is_held_before: bool, is_dropped:
     it.set_policy(&policy);
     let receipts = [(); 10].map(|()| it.producer.send([0; 1_000]).unwrap());
     if is_held_before {
-        it.settle();
+        it.run_briefly();
     }
     let _kept = (!is_dropped).then_some(it.producer);
     let report = it.driver.shutdown(LONG).unwrap();

@@ -208,7 +208,7 @@ fn read_and_create_faults_are_counted_and_lose_nothing() {
 /// Returns whether the message was stored.
 fn send_large(fixture: &mut Fixture) -> bool {
     let receipt = fixture.producer.send([7; 8 << 10]);
-    fixture.settle();
+    fixture.run_briefly();
     receipt.is_ok_and(|receipt| fixture.driver.run_until(receipt).is_ok())
 }
 
@@ -218,7 +218,7 @@ fn a_full_disk_is_unhealthy_until_there_is_room() {
         let mut fixture = Fixture::new(durability);
         drop(fixture.join(SubscriptionKind::Shared, |it| it));
         fixture.send("a");
-        fixture.settle();
+        fixture.run_briefly();
         fixture.world.fault(Fault::Full);
         assert!((0..10_000).any(|_| !send_large(&mut fixture)));
         let health = fixture.engine.health().remove(0);
@@ -237,7 +237,7 @@ fn a_handler_that_panics_is_counted_and_leaves_the_shard_healthy() {
     let handler = subscribe.begin_handler(|_| panic!("this panic is part of the test"));
     let _guard = fixture.driver.run_until(handler).unwrap();
     fixture.send("a");
-    fixture.settle();
+    fixture.run_briefly();
     let health = fixture.engine.health().remove(0);
     assert_eq!(health.failures(FailureKind::HandlerPanicked), 1);
     assert_eq!(health.problem(), None);

@@ -178,7 +178,7 @@ fn a_cumulative_ack_leaves_out_a_batch_that_is_partly_received() {
         fixture.send("a");
         fixture.send_batch("bcd");
         fixture.send("efg");
-        fixture.settle();
+        fixture.run_briefly();
         let first = consumer.try_recv().unwrap().unwrap();
         consumer.try_recv_message().unwrap().unwrap().ack();
         let later = fixture.take(&mut consumer);

@@ -22,7 +22,7 @@ fn with_backoff(subscribe: SubscribeBuilder) -> SubscribeBuilder {
 
 impl Fixture {
     pub(crate) fn warnings(&mut self, kind: Warning) -> u64 {
-        self.settle();
+        self.run_briefly();
         let metrics = self.driver.run_until(self.engine.begin_metrics());
         metrics.unwrap().merged().counters.warnings(kind)
     }
@@ -307,7 +307,7 @@ fn each_warning_is_logged_once_a_minute_and_a_blocked_log_blocks_no_shard() {
     fixture.drop_deliveries(&mut consumer, 1_000);
     fixture.driver.run_for(60 * SECOND);
     fixture.send_delayed(&["q"], LONG);
-    fixture.settle();
+    fixture.run_briefly();
 
     let subscription = r#"subscription "s" of topic "t""#;
     for expected in [

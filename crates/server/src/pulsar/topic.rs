@@ -30,7 +30,7 @@ pub(crate) struct Topic {
 /// A client's schema between the catalog's check and the client's attachment.
 pub(crate) enum CheckedSchema {
     /// There is nothing to register. The client uses this version, if any.
-    Settled(Option<u64>),
+    Known(Option<u64>),
     /// The schema is to be registered. Without a reservation, that can still be refused.
     New(TopicPath, StoredSchema, Role, Option<Reservation>),
 }
@@ -42,7 +42,7 @@ impl CheckedSchema {
             None if may_register => {
                 CheckedSchema::New(path.clone(), schema, role, checked.reservation)
             }
-            version => CheckedSchema::Settled(version),
+            version => CheckedSchema::Known(version),
         }
     }
 
@@ -77,7 +77,7 @@ impl CheckedSchema {
     /// once the client has attached: the schema of a refused client would lock others out.
     pub(crate) async fn register(self, shared: &Shared) -> Result<Option<u64>, Refusal> {
         match self {
-            CheckedSchema::Settled(version) => Ok(version),
+            CheckedSchema::Known(version) => Ok(version),
             CheckedSchema::New(path, schema, role, reservation) => {
                 match shared.remote(&path.name) {
                     Some(member) => admit_at_home(member, &path, &schema, role, false).await,
@@ -184,7 +184,7 @@ async fn admit(
 ) -> Result<CheckedSchema, Refusal> {
     let is_plain = path.partition.is_none() && !shared.catalog.any_partitioned();
     if exists && is_plain && applicant.is_plain() {
-        return Ok(CheckedSchema::Settled(None));
+        return Ok(CheckedSchema::Known(None));
     }
     let (home, role) = (shared.remote(&path.name), applicant.role);
     let schema = match home {
@@ -193,7 +193,7 @@ async fn admit(
     };
     let mut checked = (shared.catalog.admit(path.clone(), exists, applicant)).await?;
     let Some(schema) = schema else {
-        return Ok(CheckedSchema::Settled(None));
+        return Ok(CheckedSchema::Known(None));
     };
     if let Some(member) = home {
         checked.version = admit_at_home(member, path, &schema, role, true).await?;

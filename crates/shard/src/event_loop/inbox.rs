@@ -306,7 +306,7 @@ impl Inbox {
         self.shared.appends.any(self.producer_words())
     }
 
-    /// Passes the slots of the producers that want their topic's shared tail settled to `found`.
+    /// Passes the slots of the producers that want their topic's shared tail reconciled to `found`.
     #[inline(always)]
     pub(crate) fn take_appends(&self, found: impl FnMut(u32)) {
         self.shared.appends.take(self.producer_words(), found);

@@ -61,7 +61,7 @@ pub(crate) struct Shutdown {
     retry_ns: Option<u64>,
     entries_at_start: u64,
     /// The entries accepted up to the previous turn, if all of them had their receipts then.
-    settled_entries: Option<u64>,
+    idle_entries: Option<u64>,
     /// An upper bound of the requests and settlements that were queued at the start and still are.
     earlier_items: usize,
     clean: bool,
@@ -83,7 +83,7 @@ impl Shutdown {
             just_closed: false,
             retry_ns: None,
             entries_at_start,
-            settled_entries: None,
+            idle_entries: None,
             earlier_items: usize::MAX,
             clean: false,
         }
@@ -136,9 +136,9 @@ impl Shutdown {
     }
 
     /// Returns true if a whole turn has accepted no entry, although none awaited its receipt.
-    pub(crate) fn has_stalled(&mut self, is_settled: bool, entries_total: u64) -> bool {
-        let settled = is_settled.then_some(entries_total);
-        std::mem::replace(&mut self.settled_entries, settled) == settled && is_settled
+    pub(crate) fn has_stalled(&mut self, is_idle: bool, entries_total: u64) -> bool {
+        let entries = is_idle.then_some(entries_total);
+        std::mem::replace(&mut self.idle_entries, entries) == entries && is_idle
     }
 
     /// Returns true if the shutdown can progress without an external event.

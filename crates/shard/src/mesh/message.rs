@@ -117,7 +117,7 @@ pub(crate) enum AbortReason {
     #[error("the target shard has no memory left for the topic's backlog")]
     NoMemory,
     #[error("the topic's previous move has not finished")]
-    Settling,
+    StillArriving,
     #[error("the target shard is not accepting the topic's entries")]
     CopyStalled,
     #[error("an entry of the topic cannot be read")]

@@ -15,26 +15,26 @@ use crate::port::Control;
 pub(crate) enum Location {
     Local,
     /// Attached here, but items redirected by the previous owner must be handled first.
-    Settling,
+    Arriving,
     /// Removed from the broker while the outcome of its migration is unknown.
     Detached,
     /// Moved to that shard.
     Remote(u32),
 }
 
-/// The locations known to one shard. Everything that is `Settling` or `Detached` belongs to an
-/// element of `unsettled`.
+/// The locations known to one shard. Everything that is `Arriving` or `Detached` belongs to an
+/// element of `in_transit`.
 #[derive(Debug)]
 pub(crate) struct Locations {
     topics: TopicLocations,
     producers: PortLocations,
     consumers: PortLocations,
-    unsettled: Vec<Unsettled>,
+    in_transit: Vec<InTransit>,
 }
 
 /// A topic whose items are deferred, in arrival order.
 #[derive(Debug)]
-struct Unsettled {
+struct InTransit {
     id: TopicId,
     name: Box<str>,
     producers: Vec<u32>,
@@ -48,7 +48,7 @@ impl Locations {
             topics: TopicLocations::new(shard),
             producers: PortLocations::default(),
             consumers: PortLocations::default(),
-            unsettled: Vec::new(),
+            in_transit: Vec::new(),
         }
     }
 
@@ -97,18 +97,18 @@ impl Locations {
         self.topics.global_id(local)
     }
 
-    pub(super) fn is_settled(&self) -> bool {
-        self.unsettled.is_empty()
+    pub(super) fn none_in_transit(&self) -> bool {
+        self.in_transit.is_empty()
     }
 
     /// Returns true if the previous owner may still redirect items for the topic.
-    pub(crate) fn is_settling(&self, topic: &str) -> bool {
-        self.unsettled.iter().any(|it| *it.name == *topic)
+    pub(crate) fn is_arriving(&self, topic: &str) -> bool {
+        self.in_transit.iter().any(|it| *it.name == *topic)
     }
 
     /// Dissociates a slot from the topic that its previous consumer arrived with.
     pub(crate) fn reuse_consumer_slot(&mut self, slot: u32) {
-        for topic in &mut self.unsettled {
+        for topic in &mut self.in_transit {
             topic.consumers.retain(|&other| other != slot);
             self.consumers.set(slot, Location::Local);
         }
@@ -120,7 +120,7 @@ impl Locations {
         self.producers.set_all(topic.producers(), location);
         self.consumers.set_all(topic.consumers(), location);
         if location == Location::Detached {
-            self.unsettled.push(Unsettled {
+            self.in_transit.push(InTransit {
                 id: *id,
                 name: topic.name().into(),
                 producers: topic.producers().collect(),
@@ -138,13 +138,13 @@ impl Locations {
         producers: impl IntoIterator<Item = u32>,
         consumers: Vec<u32>,
     ) {
-        self.topics.set(id, name, Location::Settling, local);
+        self.topics.set(id, name, Location::Arriving, local);
         self.producers.set_all(producers, Location::Local);
         self.consumers
-            .set_all(consumers.iter().copied(), Location::Settling);
+            .set_all(consumers.iter().copied(), Location::Arriving);
         // A topic that is reattached after a failed migration is already listed.
-        if !self.unsettled.iter().any(|topic| topic.id == id) {
-            self.unsettled.push(Unsettled {
+        if !self.in_transit.iter().any(|topic| topic.id == id) {
+            self.in_transit.push(InTransit {
                 id,
                 name: name.into(),
                 producers: Vec::new(),
@@ -154,19 +154,19 @@ impl Locations {
         }
     }
 
-    /// Defers an item whose location is `Settling` or `Detached`.
+    /// Defers an item whose location is `Arriving` or `Detached`.
     pub(super) fn defer(&mut self, item: Redirected) {
         let address = address_of_item(&item);
-        let topic = self.unsettled.iter_mut().find(|it| it.matches(&address));
-        topic.expect("the topic is unsettled").deferred.push(item);
+        let topic = self.in_transit.iter_mut().find(|it| it.matches(&address));
+        topic.expect("the topic is in transit").deferred.push(item);
     }
 
     /// Records the final location of a topic and returns its deferred items.
-    pub(super) fn settle(&mut self, id: TopicId, location: Location) -> Vec<Redirected> {
-        let Some(index) = self.unsettled.iter().position(|topic| topic.id == id) else {
+    pub(super) fn finish_move(&mut self, id: TopicId, location: Location) -> Vec<Redirected> {
+        let Some(index) = self.in_transit.iter().position(|topic| topic.id == id) else {
             return Vec::new();
         };
-        let topic = self.unsettled.remove(index);
+        let topic = self.in_transit.remove(index);
         let (_, local) = self.topics.get(id);
         self.topics.set(id, &topic.name, location, local);
         self.producers.set_all(topic.producers, location);
@@ -175,7 +175,7 @@ impl Locations {
     }
 }
 
-impl Unsettled {
+impl InTransit {
     fn matches(&self, address: &Address<'_>) -> bool {
         match address {
             Address::Named(name) => **name == *self.name,
@@ -201,7 +201,7 @@ fn address_of_item(item: &Redirected) -> Address<'_> {
 struct PortLocations(Vec<u8>);
 
 const LOCAL: u8 = 0;
-const SETTLING: u8 = u8::MAX;
+const ARRIVING: u8 = u8::MAX;
 const DETACHED: u8 = u8::MAX - 1;
 const _: () = assert!(crate::SHARDS_MAX < DETACHED as usize);
 
@@ -210,7 +210,7 @@ impl PortLocations {
     fn get(&self, slot: u32) -> Location {
         match self.0.get(slot as usize) {
             None | Some(&LOCAL) => Location::Local,
-            Some(&SETTLING) => Location::Settling,
+            Some(&ARRIVING) => Location::Arriving,
             Some(&DETACHED) => Location::Detached,
             Some(&shard) => Location::Remote(u32::from(shard) - 1),
         }
@@ -229,7 +229,7 @@ impl PortLocations {
         }
         self.0[at] = match location {
             Location::Local => LOCAL,
-            Location::Settling => SETTLING,
+            Location::Arriving => ARRIVING,
             Location::Detached => DETACHED,
             Location::Remote(shard) => u8::try_from(shard + 1).expect("few shards"),
         };
@@ -285,7 +285,7 @@ impl TopicLocations {
         let mut moved = self.moved.iter();
         // The local id of a detached topic may already have been reused.
         let known = moved.find(|(_, (location, at))| {
-            matches!(location, Location::Local | Location::Settling) && *at == local
+            matches!(location, Location::Local | Location::Arriving) && *at == local
         });
         known.map_or(TopicId(self.shard << INDEX_BITS | local.0), |(&id, _)| id)
     }
@@ -319,12 +319,12 @@ mod tests {
         // Another topic reuses its local id, and it returns under a new one.
         let other = TopicId(9);
         topics.set(other, "u", Location::Local, TopicId(5));
-        topics.set(id, "t", Location::Settling, TopicId(6));
+        topics.set(id, "t", Location::Arriving, TopicId(6));
         assert_eq!(
             (topics.global_id(TopicId(5)), topics.global_id(TopicId(6))),
             (other, id)
         );
-        assert_eq!(topics.get(id), (Location::Settling, TopicId(6)));
+        assert_eq!(topics.get(id), (Location::Arriving, TopicId(6)));
         assert_eq!(topics.named("v"), None);
     }
 
@@ -332,12 +332,12 @@ mod tests {
     fn port_is_local_by_default() {
         let mut ports = PortLocations::default();
         ports.set(70, Location::Remote(63));
-        ports.set(3, Location::Settling);
+        ports.set(3, Location::Arriving);
         let at = [3, 4, 70, 71].map(|slot| ports.get(slot));
         assert_eq!(
             at,
             [
-                Location::Settling,
+                Location::Arriving,
                 Location::Local,
                 Location::Remote(63),
                 Location::Local
@@ -348,19 +348,19 @@ mod tests {
     }
 
     #[test]
-    fn items_are_deferred_in_order_until_the_topic_settles() {
+    fn items_are_deferred_in_order_until_the_move_ends() {
         let mut locations = Locations::new(1);
         locations.record_arrival(TopicId(9), TopicId(0), "t", [], vec![4]);
-        assert_eq!(locations.of_consumer(4), Location::Settling);
+        assert_eq!(locations.of_consumer(4), Location::Arriving);
         let nack = |serial| Data::new(ConsumerId { slot: 4, serial }, Settlement::NackAll);
         locations.defer(Redirected::Data(nack(1)));
         locations.defer(Redirected::Data(nack(2)));
-        let deferred = locations.settle(TopicId(9), Location::Local);
+        let deferred = locations.finish_move(TopicId(9), Location::Local);
         let [Redirected::Data(first), Redirected::Data(second)] = &deferred[..] else {
             panic!("{deferred:?}")
         };
         assert_eq!([first, second], [&nack(1), &nack(2)]);
         assert_eq!(locations.of_consumer(4), Location::Local);
-        assert!(locations.is_settled());
+        assert!(locations.none_in_transit());
     }
 }

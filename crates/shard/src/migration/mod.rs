@@ -65,8 +65,10 @@ impl Migrations {
     }
 
     /// Returns true if no topic or redirected item is in transit from or to this shard.
-    pub(crate) fn is_settled(&self) -> bool {
-        !self.outgoing.is_active() && !self.incoming.expects_topic() && self.locations.is_settled()
+    pub(crate) fn none_in_transit(&self) -> bool {
+        !self.outgoing.is_active()
+            && !self.incoming.expects_topic()
+            && self.locations.none_in_transit()
     }
 
     pub(crate) fn request(&mut self, request: MoveTopic, requested_ns: u64) {
@@ -112,7 +114,7 @@ impl Migrations {
             MoveMessage::Commit(end) => incoming.on_commit(cx, peer, end),
             MoveMessage::Cancel => incoming.on_cancel(cx, peer),
             MoveMessage::Transfer(transfer) => incoming.on_transfer(cx, locations, peer, *transfer),
-            MoveMessage::Drained(topic) => return locations.settle(topic, Location::Local),
+            MoveMessage::Drained(topic) => return locations.finish_move(topic, Location::Local),
 
             MoveMessage::Accepted => outgoing.on_accepted(id, cx.now),
             MoveMessage::Refused(reason) => return outgoing.on_refused(cx, locations, id, &reason),
@@ -136,7 +138,7 @@ impl Migrations {
         self.incoming.on_reply(cx, source, result);
     }
 
-    /// Sends `item` after its topic, or defers it until the topic has settled.
+    /// Sends `item` after its topic, or defers it until the move has ended.
     #[cold]
     pub(crate) fn redirect(&mut self, item: Redirected, location: Location, outbox: &mut Outbox) {
         let Location::Remote(shard) = location else {

@@ -220,7 +220,7 @@ impl Outgoing {
         if let Some(transfer) = active.detached.take() {
             let topic = transfer.id;
             cx.attach(locations, *transfer);
-            deferred = locations.settle(topic, Location::Local);
+            deferred = locations.finish_move(topic, Location::Local);
         }
         let error = active.error(reason);
         self.fail(cx, error);
@@ -245,7 +245,7 @@ impl Outgoing {
         cx.broker.discard_copy(transfer.topic.use_copy(copy));
         let paused_ns = active.paused_ns.unwrap_or(cx.now.mono_ns);
         active.send(cx, locations, transfer, paused_ns);
-        locations.settle(topic, Location::Remote(active.target.shard))
+        locations.finish_move(topic, Location::Remote(active.target.shard))
     }
 
     pub(super) fn on_adopted(&mut self, cx: &MoveCtx<'_>, id: MoveId, adoption: Adoption) {
@@ -388,8 +388,8 @@ impl Migration {
         if let Some(obstacle) = cx.broker.migration_blocker(topic) {
             return Err(self.error(&AbortReason::Broker(obstacle.to_string())));
         }
-        if locations.is_settling(topic) {
-            return self.retry(deadline_ns, now, &AbortReason::Settling);
+        if locations.is_arriving(topic) {
+            return self.retry(deadline_ns, now, &AbortReason::StillArriving);
         }
         let paused_ns = self.paused_ns.unwrap_or_else(|| cx.clock.now_ns());
         if let Some(export) = &mut self.export {

@@ -65,7 +65,7 @@ impl MoveCtx<'_> {
     }
 
     /// Adds a topic and its ports to this shard and returns its local id. Acks and requests for it
-    /// are deferred until [`Locations::settle`].
+    /// are deferred until [`Locations::finish_move`].
     pub(super) fn attach(&mut self, locations: &mut Locations, transfer: TopicTransfer) -> TopicId {
         let name = transfer.topic.name().to_owned();
         let local = self.broker.adopt(transfer.topic, self.now);

@@ -66,7 +66,7 @@ pub trait Volume: Debug + Send + Sync + RefUnwindSafe {
     /// Returns whether the volume takes no more changes, usually because another owner has fenced it.
     fn is_closed(&self) -> bool;
 
-    /// Blocks while another owner may have taken the volume, until that is settled.
+    /// Blocks while another owner may have taken the volume, until that is known.
     fn wait_for_lease(&self);
 
     /// Returns whether every node that may take the volume over reads log format 5.

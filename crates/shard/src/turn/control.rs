@@ -71,12 +71,12 @@ impl Shard {
             Control::Load { round, reply } => {
                 self.observer
                     .sample_load(now.mono_ns, self.inbox.data_depth());
-                self.broker.settle_awake_tails(now);
+                self.broker.reconcile_awake_tails(now);
                 let topics = self.broker.take_loads();
                 reply.send(self.observer.take_load(self.shared.index, round, topics));
             }
             Control::Memory(reply) => {
-                self.broker.settle_tails(now);
+                self.broker.reconcile_tails(now);
                 let handles = self.inbox.producers().memory_bytes() + self.consumers.memory_bytes();
                 reply.send(MemoryStats::new(
                     self.shared.index,
@@ -252,7 +252,7 @@ impl Shard {
                 change,
                 topic,
             }) => {
-                self.settle_name(topic);
+                self.update_name(topic);
                 change.apply(&result, self.inbox.producers_mut(), &mut self.consumers);
                 reply.send(result);
             }
@@ -275,7 +275,7 @@ impl Shard {
                 token,
                 topic,
             }) => {
-                self.settle_name(topic);
+                self.update_name(topic);
                 let stored = result.map(drop).map_err(|error| error.to_string());
                 self.outbox.reply_dead_letter(origin, token, stored);
             }

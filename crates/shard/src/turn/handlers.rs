@@ -105,7 +105,7 @@ impl Shard {
     /// those of this shard are done.
     pub(super) fn drain_handlers(&mut self) -> bool {
         if !self.shared.stop.has_forwarded_all() {
-            if !self.migrations.is_settled() || self.consumers.any_forwarding() {
+            if !self.migrations.none_in_transit() || self.consumers.any_forwarding() {
                 return false;
             }
             self.shared.stop.set_forwarded_all();

@@ -103,7 +103,7 @@ impl Shard {
     #[inline(always)]
     pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
         let appends = match self.inbox.has_appends() {
-            true => self.settle_appends(now),
+            true => self.reconcile_appends(now),
             false => 0,
         };
         let (mut budget, mut published) = (ITEMS_PER_TURN_MAX, Published::default());
@@ -150,9 +150,9 @@ impl Shard {
         );
     }
 
-    /// Settles the shared tails whose producers have asked for it. Returns their number.
+    /// Reconciles the shared tails whose producers have asked for it. Returns their number.
     #[inline(never)]
-    fn settle_appends(&mut self, now: Now) -> u32 {
+    fn reconcile_appends(&mut self, now: Now) -> u32 {
         let mut appends = 0;
         self.inbox.take_appends(|slot| {
             appends += 1;
@@ -253,7 +253,7 @@ impl Shard {
         }
     }
 
-    /// Handles an item that need not wait behind this shard's lanes or for a migration to settle.
+    /// Handles an item that need not wait behind this shard's lanes or for a migration to end.
     pub(super) fn on_redirected(&mut self, mut item: Redirected, now: Now) {
         self.respell_item(&mut item);
         let location = self.migrations.locations().of_item(&item);

@@ -6,7 +6,7 @@ use crate::turn::Shard;
 
 impl Shard {
     /// Takes the name of the topic that a request would create. Returns the name to pass to
-    /// [`Shard::settle_name`] with the reply.
+    /// [`Shard::update_name`] with the reply.
     pub(super) fn take_name(&self, request: &Request) -> Result<Option<String>, RequestError> {
         let (Some(change), Some(name)) = (request.handling().name_change, request.topic_name())
         else {
@@ -19,7 +19,7 @@ impl Shard {
     }
 
     /// Frees a name whose topic was deleted or could not be created.
-    pub(super) fn settle_name(&self, name: Option<String>) {
+    pub(super) fn update_name(&self, name: Option<String>) {
         if let Some(name) = name {
             self.routes
                 .set_name_taken(&name, self.broker.has_topic(&name));

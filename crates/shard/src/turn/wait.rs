@@ -23,7 +23,7 @@ impl Shard {
         self.has_urgent_work() || self.inbox.has_acks()
     }
 
-    /// Returns true if a producer has asked for its shared tail to be settled.
+    /// Returns true if a producer has asked for its shared tail to be reconciled.
     pub(crate) fn has_appends(&self) -> bool {
         self.inbox.has_appends()
     }

@@ -116,7 +116,7 @@ impl Election {
     }
 
     /// Ends the wait once the former active consumer has no unacked entries.
-    pub(crate) fn settle(&mut self, holds: impl Fn(usize) -> bool) {
+    pub(crate) fn end_wait(&mut self, holds: impl Fn(usize) -> bool) {
         self.wait = self.wait.filter(|&(old, _)| holds(old));
     }
 

@@ -131,7 +131,7 @@ impl Oracle {
     }
 
     /// Checks that an idle, healthy shard has sent all receipts and trimmed fully acked entries.
-    pub(crate) fn check_settled(&self, shard: usize) -> Check {
+    pub(crate) fn check_caught_up(&self, shard: usize) -> Check {
         for topic in self.topics.iter().filter(|topic| topic.shard == shard) {
             let Some(life) = &topic.life else { continue };
             if topic.durability == Durability::NonPersistent {

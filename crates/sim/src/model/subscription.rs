@@ -433,7 +433,7 @@ impl Subscription {
     pub(crate) fn update_blocking(&mut self, entries: &[Entry]) {
         if let Some(election) = &mut self.election {
             let states = &self.states;
-            election.settle(|old| states.values().any(|&state| state == State::Held(old)));
+            election.end_wait(|old| states.values().any(|&state| state == State::Held(old)));
         }
         if self.kind.is_single() {
             (self.full, self.at_cap) = (false, BTreeSet::new());

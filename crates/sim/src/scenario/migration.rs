@@ -96,7 +96,7 @@ impl World {
         }
         self.attach()?;
         self.grant(1 << 20)?;
-        self.settle()?;
+        self.run_until_idle()?;
         for (number, entry) in self.entries.iter_mut().enumerate() {
             let came = entry.held.is_some();
             ensure(
@@ -253,8 +253,8 @@ impl World {
         self.pump().map(|()| reply)
     }
 
-    fn settle(&mut self) -> Check {
-        self.shards.settle()?;
+    fn run_until_idle(&mut self) -> Check {
+        self.shards.run_until_idle()?;
         self.pump()
     }
 
@@ -343,7 +343,7 @@ impl World {
         self.pump()?;
         if self.shards.is_healthy() {
             self.grant(1 << 20)?;
-            self.settle()?;
+            self.run_until_idle()?;
             while let now = self.shards.now
                 && self
                     .shards
@@ -352,7 +352,7 @@ impl World {
                     .any(|core| core.waits_for_retry(now))
             {
                 self.shards.now.mono_ns += 1_000_000_000;
-                self.settle()?;
+                self.run_until_idle()?;
             }
             let mut entries = self.entries.iter().enumerate();
             let missing =

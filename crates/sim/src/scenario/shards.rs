@@ -116,7 +116,7 @@ impl Shards {
         let at = |shard| usize::from(shard) % SHARDS;
         match step {
             Step::Complete { shard, pick } => self.complete(at(shard), usize::from(pick)),
-            Step::Settle { .. } => self.settle()?,
+            Step::RunUntilIdle { .. } => self.run_until_idle()?,
             Step::Pass { micros } => {
                 self.now.mono_ns += u64::from(micros) * 1_000;
                 self.turn(0);
@@ -197,7 +197,7 @@ impl Shards {
     }
 
     /// Runs turns and completions until both shards are idle.
-    pub(crate) fn settle(&mut self) -> Check {
+    pub(crate) fn run_until_idle(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
             let mut rests = true;
             for shard in 0..SHARDS {
@@ -330,7 +330,7 @@ impl Shards {
     /// Completes the migration if the disks allow it.
     pub(crate) fn finish_migration(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
-            self.settle()?;
+            self.run_until_idle()?;
             let Some((topic, _)) = self.moving else {
                 break;
             };

@@ -458,7 +458,7 @@ impl Cache {
         events: &mut Events,
     ) -> Result<(), Refused> {
         self.pool.poll_lent();
-        self.settle(events);
+        self.credit_recycled(events);
         if self.backlog_admits(held, bytes) {
             return Ok(());
         }
@@ -477,7 +477,7 @@ impl Cache {
 
     /// Credits recycled buffers, and emits `Room` once a quarter of the backlog limit is free.
     #[inline]
-    pub(crate) fn settle(&mut self, events: &mut Events) {
+    pub(crate) fn credit_recycled(&mut self, events: &mut Events) {
         self.backlog_bytes -= self.pool.take_recycled_backlog();
         if self.starved && self.backlog_bytes < self.backlog_bytes_max / 4 * 3 {
             self.starved = false;
@@ -526,7 +526,7 @@ mod tests {
         );
         for (freed, reported) in [(200, 0), (1, 1), (100, 1)] {
             cache.credit_backlog(freed);
-            cache.settle(&mut events);
+            cache.credit_recycled(&mut events);
             assert_eq!(events.len(), reported);
         }
     }

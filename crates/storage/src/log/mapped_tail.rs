@@ -5,7 +5,7 @@ use pelton_rings::LentMemory;
 use crate::cache::mapped::MappedBlocks;
 use crate::entry::{Durability, TopicSlot};
 use crate::log::Log;
-use crate::topic::Settled;
+use crate::topic::Reconciled;
 
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
 /// most 22 bytes longer than its record, and a block has a cell for every 64 bytes.
@@ -43,7 +43,7 @@ impl Log {
         }
     }
 
-    /// Returns whether settled entries are in the tail file only.
+    /// Returns whether reconciled entries are in the tail file only.
     #[must_use]
     pub fn has_unwritten_appends(&self) -> bool {
         self.last_mapped > self.done_through(Durability::Written)
@@ -82,12 +82,12 @@ impl Log {
         }
     }
 
-    /// Appends the entries that settling has found in mapped blocks. They have their receipts, so they
-    /// cannot be refused.
+    /// Appends the entries that reconciling has found in mapped blocks. They have their receipts,
+    /// so they cannot be refused.
     #[inline(never)]
-    pub(super) fn copy_settled(&mut self, slot: TopicSlot, settled: &Settled) {
+    pub(super) fn copy_reconciled(&mut self, slot: TopicSlot, reconciled: &Reconciled) {
         let mut next = self.end(slot);
-        let end = next + settled.entries;
+        let end = next + reconciled.entries;
         while next < end {
             let run = self.tail_run(slot, next, u32::MAX);
             let (block, first, count) = run.expect("the entries are not written yet");

@@ -8,7 +8,7 @@ use crate::cache::buffer::EntryBuf;
 use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::shared_tail::{LeaseReader, SharedTail};
-use crate::topic::{Opening, Settled, TailSize, TailView};
+use crate::topic::{Opening, Reconciled, TailSize, TailView};
 
 impl Log {
     /// Lets the [appenders](crate::Appender) of `tail` add entries to a memory topic, or to one
@@ -32,41 +32,43 @@ impl Log {
     }
 
     /// Makes the entries that were appended to an open tail part of the topic.
-    pub fn settle_tail(&mut self, slot: TopicSlot) -> Settled {
-        self.settle(slot, false)
+    pub fn reconcile_tail(&mut self, slot: TopicSlot) -> Reconciled {
+        self.reconcile(slot, false)
     }
 
     #[inline(always)]
-    fn settle(&mut self, slot: TopicSlot, closes: bool) -> Settled {
+    fn reconcile(&mut self, slot: TopicSlot, closes: bool) -> Reconciled {
         let (state, cache) = self.topics.with_cache(slot);
-        let settled = state.settle_tail(closes, cache);
+        let reconciled = state.reconcile_tail(closes, cache);
         if state.mapped().is_some() {
-            self.copy_settled(slot, &settled);
+            self.copy_reconciled(slot, &reconciled);
         }
-        settled
+        reconciled
     }
 
-    /// Ends appends to a tail without waiting for any producer, and settles it. Its read leases
+    /// Ends appends to a tail without waiting for any producer, and reconciles it. Its read leases
     /// must be revoked.
-    pub fn close_tail(&mut self, slot: TopicSlot) -> Settled {
-        let settled = self.settle(slot, true);
-        self.topics.cache_mut().settle(&mut self.events);
-        settled
+    pub fn close_tail(&mut self, slot: TopicSlot) -> Reconciled {
+        let reconciled = self.reconcile(slot, true);
+        self.topics.cache_mut().credit_recycled(&mut self.events);
+        reconciled
     }
 
     /// Offers spare blocks, whose size and number follow the rate. Producers can append at most
-    /// `room_bytes` beyond what is settled. Returns `false` if there is no memory or room for a spare.
+    /// `room_bytes` beyond what is reconciled. Returns `false` if there is no memory or room for a
+    /// spare.
     pub fn refill_tail(&mut self, slot: TopicSlot, room_bytes: u64, now_ns: u64) -> bool {
         let room_bytes = room_bytes.min(self.tail_room(slot));
         let (state, cache) = self.topics.with_cache(slot);
         cache.pool_mut().poll_lent();
-        cache.settle(&mut self.events);
+        cache.credit_recycled(&mut self.events);
         let has_spare = (state.tail_buffers_mut()).refill_tail(room_bytes, now_ns, cache);
         self.reserve_for_blocks(slot);
         has_spare
     }
 
-    /// Like [`Log::run`], for settled entries of a tail that a lessee needs. The buffer is a block.
+    /// Like [`Log::run`], for reconciled entries of a tail that a lessee needs. The buffer is a
+    /// block.
     #[must_use]
     pub fn tail_run(
         &self,
@@ -84,7 +86,7 @@ impl Log {
     }
 
     /// Makes the next append to an open tail [tell the shard](crate::Appender::wake). Returns `false`
-    /// if the tail has to be settled first.
+    /// if the tail has to be reconciled first.
     #[must_use]
     pub fn watch_tail(&self, slot: TopicSlot) -> bool {
         self.topics
@@ -92,11 +94,11 @@ impl Log {
             .is_some_and(|it| it.tail_buffers().watch_tail())
     }
 
-    /// Returns whether an open tail has something to settle.
+    /// Returns whether an open tail has something to reconcile.
     #[inline]
     #[must_use]
-    pub fn has_unsettled_appends(&self, slot: TopicSlot) -> bool {
-        (self.topics.get(slot)).is_some_and(|it| it.tail_buffers().has_unsettled_appends())
+    pub fn has_unreconciled_appends(&self, slot: TopicSlot) -> bool {
+        (self.topics.get(slot)).is_some_and(|it| it.tail_buffers().has_unreconciled_appends())
     }
 
     /// Returns how much memory an open tail has for its rate.

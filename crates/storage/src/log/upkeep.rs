@@ -33,7 +33,7 @@ impl Log {
         if !self.topics.durability(removal.slot).is_stored() {
             let (topic, cache) = self.topics.with_cache(removal.slot);
             topic.make_holes(&removal.ordinals, removal.slot, cache);
-            return cache.settle(&mut self.events);
+            return cache.credit_recycled(&mut self.events);
         }
         if let (Some(topic), Some(store)) = (self.topics.get_mut(removal.slot), &mut self.store) {
             let (index, _) = topic.index_mut();

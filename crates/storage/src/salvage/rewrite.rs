@@ -83,7 +83,7 @@ impl<'a, 'b> Rewriter<'a, 'b> {
         loop {
             match self.log.append_at(slot, meta.position, &entry, self.now_ns) {
                 Ok(_) => return Ok(()),
-                Err(Refused::NoMemory) => self.settle()?,
+                Err(Refused::NoMemory) => self.run_until_idle()?,
                 Err(refused) => {
                     let text = refused.to_string();
                     return Err(DiskError { errno: 0, text });
@@ -132,17 +132,17 @@ impl<'a, 'b> Rewriter<'a, 'b> {
     /// Closes the log, and returns the sequence number of its last block.
     pub(super) fn close(mut self) -> Result<u64, DiskError> {
         self.log.commit_soon();
-        self.settle()?;
+        self.run_until_idle()?;
         // Only a checkpoint records the trimmed positions and producer sequences.
         self.log.checkpoint();
-        self.settle()?;
+        self.run_until_idle()?;
         self.log.begin_close();
-        self.settle()?;
+        self.run_until_idle()?;
         Ok(self.log.synced_sequence())
     }
 
     /// Runs the log until everything is committed and collected, which bounds its memory.
-    fn settle(&mut self) -> Result<(), DiskError> {
+    fn run_until_idle(&mut self) -> Result<(), DiskError> {
         loop {
             self.now_ns += TURN_NS;
             if self.log.is_maintenance_due(self.now_ns) {

@@ -11,9 +11,9 @@ use pelton_rings::Found;
 use super::ReadLease;
 use crate::cache::buffer::EntryBuf;
 
-/// The consumer has the shard settle its takes at every multiple of 2 to this power. That frees
+/// The consumer has the shard reconcile its takes at every multiple of 2 to this power. That frees
 /// memory, bounds the work of one turn, and keeps the ack counter from overflowing.
-const SETTLE_BITS: u32 = 13;
+const RECONCILE_BITS: u32 = 13;
 
 /// The consumer's side of a [`ReadLease`].
 #[derive(Debug)]
@@ -269,7 +269,7 @@ impl LeaseReader {
         if !self.lease.advance(from, to) {
             return None;
         }
-        if (from ^ to) >> SETTLE_BITS != 0 {
+        if (from ^ to) >> RECONCILE_BITS != 0 {
             self.has_notice = true;
         }
         (self.slot, self.ordinal) = (self.slot.wrapping_add(passed), to);
@@ -290,8 +290,8 @@ impl LeaseReader {
         }
     }
 
-    /// Has the shard settle the takes of a Key_Shared consumer that is out of permits. The others may
-    /// be waiting at the look-ahead limit for the room that those takes have made.
+    /// Has the shard reconcile the takes of a Key_Shared consumer that is out of permits. The
+    /// others may be waiting at the look-ahead limit for the room that those takes have made.
     #[cold]
     fn report_pause(&mut self) {
         if let (Some(usage), Filter::Hashes(_)) = (&mut self.usage, &self.lease.rules().filter) {

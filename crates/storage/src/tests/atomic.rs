@@ -25,7 +25,7 @@ fn the_start_of_a_cursor_does_not_erase_an_ack_in_its_block() {
     let [start, _, input] = [b"a", b"b", b"c"].map(|it| world.publish(slot, it));
     let opened = world.log.open_sub(slot, SUB, Some(start));
     assert_eq!(write_ack(&mut world, slot, 2), opened);
-    world.settle();
+    world.run_until_idle();
     let (_, recovered) = World::open(world.crash(&mut Rng(1)), small()).unwrap();
     assert_eq!(
         Vec::from_iter(recovered.cursors[0].acked_positions()),

@@ -38,7 +38,7 @@ fn check_seeds(side: Durability) {
         run.world.disk.fault(Fault::Room, 0);
         run.world.now_ns += 2_000_000_000;
         run.steps(200);
-        run.settle();
+        run.run_until_idle();
         assert!(run.synced == run.writes.len(), "seed {seed}: a write hangs");
         let stats = run.world.log.stats();
         assert!(
@@ -130,9 +130,9 @@ impl Run {
 
     /// The log accepts these writes before it finds the disk full. So they wait, and plain acks pass them.
     fn fill_disk(&mut self) {
-        self.settle();
+        self.run_until_idle();
         self.add_inputs(300);
-        self.settle();
+        self.run_until_idle();
         self.world.disk.fault(Fault::Full, 0);
         while self.world.log.stats().disk_full == 0 {
             for _ in 0..60 {
@@ -140,7 +140,7 @@ impl Run {
                 self.append_aside();
             }
             self.ack_plainly();
-            self.settle();
+            self.run_until_idle();
         }
     }
 
@@ -263,7 +263,7 @@ impl Run {
         self.check_power_cut();
     }
 
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         for _ in 0..100_000 {
             self.turn();
             let World {

@@ -25,7 +25,7 @@ fn a_block_written_after_a_sync_was_submitted_is_not_acknowledged_by_it() {
     assert!(world.log.done_through(Durability::Synced) >= second.ticket);
     assert!(world.log.done_through(Durability::Synced) < third.ticket);
     assert_eq!(world.log.ready_end(slot), 2);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 3);
 }
 
@@ -52,7 +52,7 @@ fn appends_during_a_sync_form_one_block_grouped_by_topic() {
     world.complete_sync();
     world.turn();
     assert_eq!(world.log.stats().blocks_written, blocks + 1);
-    world.settle();
+    world.run_until_idle();
     let infos = world.disk.infos();
     let disk = &world.disk;
     let mut topics = Vec::new();
@@ -93,7 +93,7 @@ fn a_full_slice_does_not_wait_for_the_sync_in_flight() {
         300_000 / 65_536,
         "full blocks are written, the rest is gathered"
     );
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 102);
 }
 
@@ -140,7 +140,7 @@ fn blocks_staged_during_a_commit_complete_with_the_next_one() {
     assert_eq!(world.log.ready_end(slot), 2, "in flight is not durable");
     world.complete_sync();
     assert!(world.log.ready_end(slot) > 60);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(commits(&world).len(), 2);
     assert_eq!(world.log.ready_end(slot), 102);
     assert_eq!(world.log.stats().syncs, 4);
@@ -191,7 +191,7 @@ fn the_first_receipt_of_a_log_waits_for_no_zeros() {
     assert_eq!(world.log.ready_end(slot), 1, "receipted");
     assert_eq!(prewritten(&world), 0);
     assert!(world.disk.pending().any(is_prewrite), "they follow");
-    world.settle();
+    world.run_until_idle();
     assert_eq!(prewritten(&world), 256 << 10);
     assert_eq!(world.log.stats().spares_ready, 2);
     assert_eq!(world.log.next_deadline(), None);
@@ -221,7 +221,7 @@ fn a_block_waits_for_at_most_one_chunk_of_zeros() {
     }
     assert_eq!(waits, 1);
     assert_eq!(prewritten(&world), 256 << 10, "the tail was faster");
-    world.settle();
+    world.run_until_idle();
     let options = world.options.clone();
     let (mut world, _) = World::open(world.kill(), options).unwrap();
     let slot = world.topic(1);
@@ -267,14 +267,14 @@ fn commit_steadily(world: &mut World, body: &[u8], segments: u64) -> usize {
 #[test]
 fn zeros_stay_just_ahead_of_small_commits_across_segments_and_restarts() {
     let mut world = with_long_segments();
-    world.settle();
+    world.run_until_idle();
     for _ in 0..2 {
         world.trace.clear();
         let unzeroed = commit_steadily(&mut world, &[7; 3_000], 2);
         // The chunk at open, and the first 64 KiB of each segment.
         assert!(unzeroed <= 64 + 3 * 16, "{unzeroed} of about 2,000");
         assert!(prewritten(&world) <= 9 << 20, "{}", prewritten(&world));
-        world.settle();
+        world.run_until_idle();
         let options = world.options.clone();
         world = World::open(world.kill(), options).unwrap().0;
         let slot = world.topic(1);
@@ -286,7 +286,7 @@ fn zeros_stay_just_ahead_of_small_commits_across_segments_and_restarts() {
 /// chunks of zeros started in a pause, and how many during a commit.
 fn chunks_between_and_during_commits(pauses: bool) -> [u32; 2] {
     let mut world = with_long_segments();
-    world.settle();
+    world.run_until_idle();
     let (slot, mut chunks) = (world.topic_slot(), [0; 2]);
     let mut turn = |world: &mut World| {
         world.turn();
@@ -320,7 +320,7 @@ fn zeros_start_during_a_commit_only_if_commits_never_pause() {
 #[test]
 fn large_commits_are_not_preceded_by_zeros() {
     let mut world = with_long_segments();
-    world.settle();
+    world.run_until_idle();
     commit_steadily(&mut world, &[7; 200_000], 2);
     assert_eq!(prewritten(&world), 256 << 10, "only the chunk at open");
 }
@@ -335,7 +335,7 @@ fn a_buffered_write_waits_for_zeros_in_flight_and_ends_zeroing() {
     world.append(slot, b"w").unwrap();
     turn_except_zeroing(&mut world);
     assert_eq!(world.log.ready_end(slot), 0);
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 1);
     world.now_ns += 1_000_000_000;
     world.turn();
@@ -404,7 +404,7 @@ fn a_written_topic_opened_during_a_commit_waits_for_it() {
     world.turn();
     assert_eq!(world.log.ready_end(other), 1, "the write is its receipt");
     world.append(slot, b"3").unwrap();
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 3);
     let (mut world, _) = World::open(world.kill(), small()).unwrap();
     let slot = world.topic(1);
@@ -464,7 +464,7 @@ fn acks_commit_with_entries_after_the_delay_or_on_request() {
     let deadline = world.log.next_deadline().expect("a deadline for the acks");
     assert!(deadline > world.now_ns && deadline <= world.now_ns + 100_000_000);
     world.now_ns = deadline;
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.done_through(Durability::Synced) >= ticket);
     assert_eq!(world.log.next_deadline(), None);
     let again = world
@@ -475,7 +475,7 @@ fn acks_commit_with_entries_after_the_delay_or_on_request() {
         .log
         .ack_record(slot, SubKey(1), AckDelta::MarkDelete(second));
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.done_through(Durability::Synced) >= ticket);
     assert!(world.log.idle());
 }
@@ -505,7 +505,7 @@ fn appends_over_the_unsynced_limit_are_refused_until_room_is_reported() {
         "no such subscription: nothing to wait for"
     );
     assert!(!world.events.contains(&LogEvent::Room));
-    world.settle();
+    world.run_until_idle();
     assert!(world.events.contains(&LogEvent::Room));
     assert!(world.append(slot, &[1; 1000]).is_ok());
 }
@@ -515,7 +515,7 @@ fn written_entries_wait_until_the_new_epoch_is_synced() {
     let mut world = World::new(small());
     let slot = world.log.open_topic(TopicKey(1), Durability::Written);
     world.append(slot, b"1").unwrap();
-    world.settle();
+    world.run_until_idle();
     let (mut world, _) = World::open(world.kill(), small()).unwrap();
     let slot = world.log.open_topic(TopicKey(1), Durability::Written);
     world.append(slot, b"2").unwrap();
@@ -525,7 +525,7 @@ fn written_entries_wait_until_the_new_epoch_is_synced() {
         1,
         "a power cut might give its position to another"
     );
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 2);
     world.append(slot, b"3").unwrap();
     world.turn();
@@ -543,7 +543,7 @@ fn damage_before_the_shutdown_barrier_is_detected() {
     world.append(slot, b"last").unwrap();
     world.log.begin_close();
     assert!(!world.log.idle());
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.idle());
     let disk = world.kill();
     let (world, recovered) = World::open(disk.snapshot(), small()).unwrap();
@@ -604,7 +604,7 @@ fn opening_a_durable_topic_creates_spares_and_appends_wait_for_the_first() {
         world.turn();
     }
     assert_eq!((created(&world), world.log.ready_end(slot)), (1, 0));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), 1);
     assert_eq!(world.log.stats().spares_ready, 2);
 }
@@ -622,7 +622,7 @@ fn a_first_block_without_room_for_a_checkpoint_is_still_synced() {
         world.append(slot, &[7; 4_000]).unwrap();
     }
     for _ in 0..5 {
-        world.settle();
+        world.run_until_idle();
     }
     let ready = world.log.ready_end(slot);
     assert!(ready > 0, "{:?}", world.log.stats());
@@ -667,7 +667,7 @@ fn acks_of_a_written_topic_share_one_sync_within_the_ack_delay() {
     for _ in 0..20 {
         ticket = (world.log).ack_record(slot, SubKey(1), AckDelta::MarkDelete(last));
         last = world.append(slot, b"next").unwrap().position;
-        world.settle();
+        world.run_until_idle();
         assert!(world.log.done_through(Durability::Written) >= ticket);
     }
     assert_eq!(world.log.stats().syncs, syncs);
@@ -675,7 +675,7 @@ fn acks_of_a_written_topic_share_one_sync_within_the_ack_delay() {
     let due_ns = world.log.next_deadline().expect("the acks are not synced");
     assert!(due_ns <= acked_ns + world.options.ack_delay_ns);
     world.now_ns = due_ns;
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.done_through(Durability::Synced) >= ticket);
     assert_eq!(world.log.stats().syncs, syncs + 1);
     assert_eq!(world.log.next_deadline(), None);
@@ -692,6 +692,6 @@ fn an_ack_of_a_synced_topic_is_synced_with_the_block_of_a_written_entry() {
     let ack = AckDelta::MarkDelete(world.publish(slot, b"1"));
     let ticket = world.log.ack_record(slot, SubKey(1), ack);
     world.append(other, b"w").unwrap();
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.done_through(Durability::Synced) >= ticket);
 }

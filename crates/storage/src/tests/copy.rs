@@ -29,12 +29,12 @@ fn copy(from: &mut World, slot: TopicSlot, to: &mut World, copied: TopicSlot) {
             for at in first..first + count {
                 let now_ns = to.now_ns;
                 while to.log.copy(copied, (&buf, at), now_ns).is_err() {
-                    to.settle();
+                    to.run_until_idle();
                 }
             }
         } else if next < from.log.ready_end(slot) {
             let _started = from.log.fetch(slot, next, 16, 100_000);
-            from.settle();
+            from.run_until_idle();
         } else {
             return;
         }
@@ -57,10 +57,10 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
         for number in 0..before {
             append_numbered(&mut from, slot, number, &vec![7; rng.below(300) as usize]);
             if rng.below(8) == 0 {
-                from.settle();
+                from.run_until_idle();
             }
         }
-        from.settle();
+        from.run_until_idle();
         let trimmed = rng.below(before + 1);
         if let Some(at) = from.log.position_before(slot, trimmed) {
             from.log.ack_record(slot, SUB, AckDelta::MarkDelete(at));
@@ -79,7 +79,7 @@ fn a_synced_copy_keeps_entries_cursors_and_sequences_across_a_crash() {
             append_numbered(&mut from, slot, number, b"while it is copied");
             to.append(other, b"other").unwrap();
         }
-        from.settle();
+        from.run_until_idle();
         for acked in (trimmed..before + 20).filter(|at| at % 3 == 0) {
             let at = from.log.position(slot, acked).unwrap();
             let delta = match acked % 2 {
@@ -139,7 +139,7 @@ fn positions_increase_after_an_empty_copy() {
     let start = from.log.copy_start(slot, 0);
     let copied = to.log.open_copy(TopicKey(9), Durability::Synced, &start);
     to.log.end_copy(copied, &from.log.copy_state(slot));
-    to.settle();
+    to.run_until_idle();
     let (mut to, _) = World::open(to.crash(&mut Rng(1)), small()).unwrap();
     let copied = to.topic(9);
     assert!(to.publish(copied, b"next") > consumed);

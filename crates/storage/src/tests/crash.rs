@@ -186,7 +186,7 @@ impl Model {
                     self.world.complete(index);
                 }
             }
-            97 => self.world.settle(),
+            97 => self.world.run_until_idle(),
             98 => self.read_some(),
             _ => self.inject_faults(),
         }
@@ -386,7 +386,7 @@ impl Model {
             self.world.log.begin_close();
             self.world.disk.files_max = None;
             self.world.now_ns += 2_000_000_000;
-            self.world.settle();
+            self.world.run_until_idle();
             assert!(self.world.log.idle(), "a clean shutdown becomes idle");
             self.note_receipts();
         }

@@ -19,7 +19,7 @@ fn consume(world: &mut World, slot: TopicSlot) {
         world.log.trim(slot, ready);
     }
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
 }
 
 #[test]
@@ -33,19 +33,19 @@ fn segment_delete_panic_eager_trimming_and_restarts_keep_positions_rising() {
         assert!(position > last);
         last = position;
         if number % 50 == 0 {
-            world.settle();
+            world.run_until_idle();
             consume(&mut world, slot);
             assert_eq!(world.log.first(slot), world.log.end(slot));
         }
         if number % 500 == 499 {
-            world.settle();
+            world.run_until_idle();
             let before = world.log.cursor(slot, SUB).unwrap().mark_delete;
             world = World::open(world.kill(), small()).unwrap().0;
             slot = world.topic(1);
             world.log.open_sub(slot, SUB, None);
             world.log.forget_unopened();
             assert_eq!(world.log.cursor(slot, SUB).unwrap().mark_delete, before);
-            world.settle();
+            world.run_until_idle();
             assert!(world.log.stats().segments_in_use >= 1);
         }
     }
@@ -63,7 +63,7 @@ fn consumed_segments_are_recycled_and_surplus_ones_unlinked() {
     assert!(in_use > 10);
     consume(&mut world, slot);
     world.now_ns += 1_000_000_000;
-    world.settle();
+    world.run_until_idle();
     let stats = world.log.stats();
     assert!(stats.segments_in_use <= 2, "{stats:?}");
     assert!(
@@ -124,7 +124,7 @@ fn a_log_with_enough_spares_is_idle_after_a_failed_creation() {
         }
     }
     assert!(world.log.stats().spares_ready >= 2);
-    world.settle();
+    world.run_until_idle();
     world.now_ns += 2_000_000_000;
     world.turn();
     assert!(world.disk.in_flight() == 0);
@@ -144,11 +144,11 @@ fn a_full_disk_stops_publishing_until_acks_free_space() {
             Ok(_) => count += 1,
             Err(refused) => break refused,
         }
-        world.settle();
+        world.run_until_idle();
         assert!(count < 200, "the disk never fills");
     };
     assert_eq!(refused, Refused::DiskFull);
-    world.settle();
+    world.run_until_idle();
     assert!(world.events.contains(&LogEvent::DiskFull(true)));
     assert_eq!(
         world.log.ready_end(slot),
@@ -162,7 +162,7 @@ fn a_full_disk_stops_publishing_until_acks_free_space() {
     world.log.trim(slot, count / 2 + 1);
     world.log.commit_soon();
     for _ in 0..3 {
-        world.settle();
+        world.run_until_idle();
     }
     assert!(world.log.done_through(Durability::Synced) >= ticket);
     assert!(
@@ -199,12 +199,12 @@ fn fill_with_large_entries(world: &mut World, slot: TopicSlot) {
     world.events.clear();
     world.publish(slot, &[1; 60_000]);
     while world.append(slot, &[1; 60_000]).is_ok() {
-        world.settle();
+        world.run_until_idle();
     }
     for _ in 0..3 {
         assert_eq!(world.append(slot, &[1; 60_000]), Err(Refused::DiskFull));
         world.now_ns += 2_000_000_000;
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(disk_full_events(world), [true]);
 }
@@ -238,7 +238,7 @@ fn the_disk_stays_full_until_space_returns() {
     let (mut world, slot) = filled_with_large_entries(2);
     world.disk.files_max = None;
     world.now_ns += 2_000_000_000;
-    world.settle();
+    world.run_until_idle();
     assert_eq!(disk_full_events(&world), [true, false]);
     world.publish(slot, &[1; 60_000]);
 }
@@ -262,7 +262,7 @@ fn appends_fail_if_the_first_segment_cannot_be_created() {
     assert_eq!(world.append(slot, b"early"), Err(Refused::DiskFull));
     world.disk.files_max = None;
     world.now_ns += 2_000_000_000;
-    world.settle();
+    world.run_until_idle();
     world.publish(slot, b"1");
 
     // Detected after an append: the entry could wait indefinitely, so the log is poisoned.
@@ -270,7 +270,7 @@ fn appends_fail_if_the_first_segment_cannot_be_created() {
     world.disk.files_max = Some(0);
     let slot = world.topic(1);
     world.append(slot, b"early").unwrap();
-    world.settle();
+    world.run_until_idle();
     let error = world.log.poisoned().expect("it does not wait for room");
     assert!(error.is_full(), "{error}");
     assert_eq!(world.append(slot, b"late"), Err(Refused::Poisoned));
@@ -296,7 +296,7 @@ fn a_full_disk_publishes_again_once_everything_is_acked_at_any_pace() {
         for cycle in 0..3 {
             while world.append(slot, &[3; 2000]).is_ok() {
                 world.now_ns += 1_000_000;
-                world.settle();
+                world.run_until_idle();
             }
             let end = world.log.ready_end(slot);
             assert_eq!(end, world.log.end(slot), "every entry is receipted");
@@ -313,7 +313,7 @@ fn a_full_disk_publishes_again_once_everything_is_acked_at_any_pace() {
             for _ in 0..10 {
                 world.now_ns += 1_000_000_000;
                 world.log.commit_soon();
-                world.settle();
+                world.run_until_idle();
             }
             let stats = world.log.stats();
             assert_eq!(
@@ -348,10 +348,10 @@ fn a_disk_found_full_only_when_the_segment_is_used_up_still_takes_acks() {
                 world.complete(index);
             }
             if world.log.ready_end(slot) + 50 < world.log.end(slot) {
-                world.settle();
+                world.run_until_idle();
             }
         }
-        world.settle();
+        world.run_until_idle();
         for _ in 0..20 {
             world.now_ns += 2_000_000_000;
             consume(&mut world, slot);
@@ -444,7 +444,7 @@ fn a_disk_that_fills_while_data_waits_for_its_segment_still_takes_acks() {
         }
         for _ in 0..20 {
             world.now_ns += 2_000_000_000;
-            world.settle();
+            world.run_until_idle();
             let ready = world.log.ready_end(slot);
             if let Some(at) = ready
                 .checked_sub(1)
@@ -478,7 +478,7 @@ fn unacked_after_delete_a_lost_segment_is_named_and_can_be_accepted_as_lost() {
     let touching = [(positions[8], 1), (positions[20], 5), (positions[40], 2)];
     world.log.ack_record(slot, SUB, AckDelta::Ranges(&touching));
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let mut disk = world.kill();
     disk.files.remove(&SegmentId(2));
     let missing = RecoverError::Missing {
@@ -513,7 +513,7 @@ fn unacked_after_delete_a_lost_segment_is_named_and_can_be_accepted_as_lost() {
         there.len() as u64,
         "only what exists"
     );
-    world.settle();
+    world.run_until_idle();
     let again = World::open(world.kill(), small()).unwrap().1;
     assert!(
         again.report.lost_segments.is_empty(),
@@ -546,7 +546,7 @@ fn a_checkpoint_larger_than_a_segment_spans_several_and_keeps_them() {
     for sub in 0..3000 {
         world.log.open_sub(slot, SubKey(sub), Some(first));
         if sub % 100 == 0 {
-            world.settle();
+            world.run_until_idle();
         }
     }
     for number in 0..300u32 {
@@ -556,13 +556,13 @@ fn a_checkpoint_larger_than_a_segment_spans_several_and_keeps_them() {
             .log
             .ack_record(slot, sub, AckDelta::MarkDelete(position));
     }
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.stats().checkpoints >= 2);
     let expected: Vec<_> = (0..3000)
         .map(|sub| world.log.cursor(slot, SubKey(sub)).unwrap())
         .collect();
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let recovered = World::open(world.kill(), small()).unwrap().1;
     assert_eq!(recovered.cursors, expected);
 }
@@ -581,7 +581,7 @@ fn an_unopened_cursor_survives_checkpoints_until_it_is_discarded() {
             .ack_record(slot, SUB, AckDelta::Ranges(&[(*at, 1)]));
     }
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let (mut world, recovered) = World::open(world.kill(), small()).unwrap();
     let expected = recovered.cursors;
     assert_eq!(expected.len(), 1);
@@ -624,7 +624,7 @@ fn a_reset_replaces_only_earlier_acks() {
         (Some(at[2]), &[(at[4], 2)][..])
     );
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let recovered = World::open(world.kill(), small()).unwrap().1;
     assert_eq!(recovered.cursors, [expected]);
 }

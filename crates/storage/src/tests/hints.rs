@@ -94,7 +94,7 @@ fn check_buffers(world: &mut World, slot: TopicSlot, entries: &[Entry]) {
     for (ordinal, entry) in (world.log.first(slot)..).zip(entries) {
         if let Place::OnDisk = world.log.locate(slot, ordinal) {
             world.log.fetch(slot, ordinal, 16, 100_000);
-            world.settle();
+            world.run_until_idle();
         }
         let Place::Memory(buf, at) = world.log.locate(slot, ordinal) else {
             panic!("{ordinal} cannot be read");
@@ -119,18 +119,18 @@ fn hints_and_properties_are_recovered_from_sealed_and_active_segments() {
                 world.log.append(slot, &entry.as_new(), 1).unwrap();
                 entries.push(entry);
                 if rng.one_in(5) {
-                    world.settle();
+                    world.run_until_idle();
                 }
                 if rng.one_in(50) {
                     let before = world.log.first(slot) + rng.below(40).min(entries.len() as u64);
-                    world.settle();
+                    world.run_until_idle();
                     world.log.trim(slot, before);
                     let gone = entries.len() as u64 - (world.log.end(slot) - before);
                     entries.drain(..gone as usize);
                     check(&world.log, slot, &entries);
                 }
             }
-            world.settle();
+            world.run_until_idle();
             check(&world.log, slot, &entries);
             assert!(world.log.stats().segments_sealed > 0);
             let (again, recovered) = World::open(world.kill(), small()).unwrap();
@@ -184,7 +184,7 @@ fn neighbours_of_an_unreadable_entry_keep_their_properties() {
     for entry in &entries {
         world.log.append(slot, &entry.as_new(), 1).unwrap();
     }
-    world.settle();
+    world.run_until_idle();
     let (mut world, _) = World::open(world.kill(), small()).unwrap();
     let slot = world.topic(1);
     let body = &entries[7].body;
@@ -196,7 +196,7 @@ fn neighbours_of_an_unreadable_entry_keep_their_properties() {
     file.cached[at.unwrap()] ^= 1;
     file.sync_all();
     world.log.fetch(slot, 0, 20, 0);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.log.locate(slot, 7), Place::Damaged));
     for (ordinal, entry) in (0..).zip(&entries).filter(|&(ordinal, _)| ordinal != 7) {
         let Place::Memory(buf, at) = world.log.locate(slot, ordinal) else {
@@ -243,7 +243,7 @@ fn times_and_properties_are_stored_unchanged() {
     for entry in &entries {
         world.log.append(slot, &entry.as_new(), 1).unwrap();
     }
-    world.settle();
+    world.run_until_idle();
     let (disk, mut shown) = (world.kill(), entries.iter());
     dump(
         &disk.infos(),

@@ -22,13 +22,13 @@ fn filled(options: &Options, entries: u64) -> (World, TopicSlot, Position) {
     let first = world.append(slot, b"").unwrap().position;
     for number in 1..entries {
         while world.append(slot, b"").is_err() {
-            world.settle();
+            world.run_until_idle();
         }
         if number % 20_000 == 0 {
-            world.settle();
+            world.run_until_idle();
         }
     }
-    world.settle();
+    world.run_until_idle();
     (world, slot, first)
 }
 
@@ -44,7 +44,7 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
         world.log.ack_record(slot, SUB, AckDelta::Ranges(&range));
     }
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let records = world.log.stats().cursor_bytes_written - before;
     let topic = world.log.topic_state(slot);
     let memory = topic.cursors().get(SUB).unwrap().bitmap_bytes();
@@ -52,7 +52,7 @@ fn storm_ack_ranges_a_million_holes_cost_a_bit_each() {
 
     world.log.start_checkpoint();
     let before = world.log.stats().cursor_bytes_written;
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.stats().checkpoints > checkpoints);
     let checkpoint = world.log.stats().cursor_bytes_written - before;
 
@@ -91,7 +91,7 @@ fn storm_ack_ranges_acked_to_the_end_in_reverse_leave_nothing_behind() {
             .ack_record(slot, SUB, AckDelta::Ranges(&[(at(entry), 1)]));
     }
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let bytes = world.log.stats().cursor_bytes_written - before;
     assert!(bytes < 10 * N / 2, "{bytes} bytes for {} acks", N / 2);
     let (mut world, _) = World::open(world.kill(), options.clone()).unwrap();
@@ -115,7 +115,7 @@ fn storm_ack_ranges_acked_to_the_end_in_reverse_leave_nothing_behind() {
             .ack_record(slot, SUB, AckDelta::Ranges(&[(at(entry), 1)]));
     }
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let (mut world, _) = World::open(world.kill(), options).unwrap();
     let slot = world.topic(1);
     world.log.open_sub(slot, SUB, None);

@@ -57,7 +57,7 @@ impl Queue {
         let mut world = World::new(options());
         let slot = world.topic(TOPIC.0);
         world.log.open_sub(slot, SUB, None);
-        world.settle();
+        world.run_until_idle();
         Queue {
             seed,
             rng: Rng(seed),
@@ -154,7 +154,7 @@ impl Queue {
 
     fn commit(&mut self) {
         self.world.log.commit_soon();
-        self.world.settle();
+        self.world.run_until_idle();
         self.cut_power();
     }
 
@@ -313,7 +313,7 @@ fn a_repair_keeps_both_except_the_id_of_a_lost_job() {
     queue.consume_through(49);
     queue.commit();
     queue.world.log.begin_close();
-    queue.world.settle();
+    queue.world.run_until_idle();
     // Job 120 was acked, so its resend is still a duplicate.
     for destroyed in [None, Some(120), Some(121)] {
         let (mut disk, mut new) = (queue.world.disk.snapshot(), Disk::default());

@@ -30,7 +30,7 @@ fn backlog(log_index_bytes: u64) -> (World, TopicSlot, u64) {
 fn rest(world: &mut World, turns: u32) {
     for _ in 0..turns {
         world.now_ns += 100_000_000;
-        world.settle();
+        world.run_until_idle();
     }
 }
 
@@ -59,7 +59,7 @@ fn only_long_gaps_are_made_once_memory_is_short() {
 fn a_read_of_one_small_entry_takes_a_small_buffer() {
     let (mut world, slot, _) = backlog(48 << 20);
     world.log.fetch(slot, 30_000, 1, 0);
-    world.settle();
+    world.run_until_idle();
     let place = world.log.locate(slot, 30_000);
     assert!(matches!(place, Place::Memory(buffer, _) if buffer.capacity() <= 12 << 10));
 }

@@ -85,7 +85,7 @@ impl Run {
         }
     }
 
-    /// Opens the tail if the log allows it, settles it and offers spare blocks.
+    /// Opens the tail if the log allows it, reconciles it and offers spare blocks.
     fn renew(&mut self) {
         let (log, slot, now_ns) = (&mut self.world.log, self.slot, self.world.now_ns);
         let opening = Opening {
@@ -98,7 +98,7 @@ impl Run {
         };
         let tail = self.appenders[0].tail();
         if log.tail_view(slot).is_some() || log.open_tail(slot, tail, opening, now_ns) {
-            log.settle_tail(slot);
+            log.reconcile_tail(slot);
             log.keep_blocks_from(slot, u64::MAX);
             log.refill_tail(slot, u64::MAX, now_ns);
         }
@@ -111,7 +111,7 @@ impl Run {
             4..8 => self.renew(),
             8..11 => self.world.turn(),
             11..13 => self.world.complete(rng.index(2)),
-            13 => self.world.settle(),
+            13 => self.world.run_until_idle(),
             14 => self.close(),
             _ => {
                 let written = self.world.log.written_end(self.slot);
@@ -134,7 +134,7 @@ impl Run {
     fn fill_segments(&mut self) {
         let other = self.world.topic(self.world.now_ns);
         for end in 1..10 {
-            self.world.settle();
+            self.world.run_until_idle();
             self.world.publish(other, &[0; 40_000]);
             self.world.log.trim(other, end);
         }

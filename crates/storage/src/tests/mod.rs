@@ -160,7 +160,7 @@ impl World {
     }
 
     /// Executes turns and completions until the log is idle.
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         for _ in 0..100_000 {
             self.turn();
             if self.disk.in_flight() == 0 {
@@ -179,7 +179,7 @@ impl World {
     /// Appends an entry in a block of its own and waits for the receipt.
     pub(crate) fn publish(&mut self, slot: TopicSlot, body: &[u8]) -> Position {
         let appended = self.append(slot, body).unwrap();
-        self.settle();
+        self.run_until_idle();
         assert!(
             self.log.ready_end(slot) > appended.ordinal,
             "no receipt: {:?}",
@@ -216,7 +216,7 @@ impl World {
                 Place::OnDisk => {
                     let fetch = self.log.fetch(slot, next, 16, 100_000);
                     assert_eq!(fetch, Fetch::Started);
-                    self.settle();
+                    self.run_until_idle();
                 }
                 place => panic!("{next} is {place:?}"),
             }

@@ -12,7 +12,7 @@ fn batch(world: &mut World, slot: TopicSlot, messages: u32) -> Position {
         ..NewEntry::default()
     };
     let at = world.log.append(slot, &entry, 1).unwrap().position;
-    world.settle();
+    world.run_until_idle();
     at
 }
 
@@ -21,7 +21,7 @@ fn ack(world: &mut World, slot: TopicSlot, at: Position, words: &[u64]) {
         .log
         .ack_record(slot, SUB, AckDelta::Batch(&[(at, words)]));
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.done_through(Durability::Synced) >= ticket);
 }
 
@@ -95,12 +95,12 @@ fn ack_set_words_survive_a_restart_until_a_full_ack_mark_delete_or_reset() {
     assert_eq!(state.partial, left);
     world.log.ack_record(slot, SUB, AckDelta::MarkDelete(at[3]));
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let (mut world, slot, state) = reopen(world, &small());
     assert_eq!(state.partial, &left[2..]);
     world.log.ack_record(slot, SUB, AckDelta::Reset(None));
     world.log.commit_soon();
-    world.settle();
+    world.run_until_idle();
     let (_, _, state) = reopen(world, &small());
     assert_eq!((state.partial, state.mark_delete), (Vec::new(), None));
 }
@@ -145,7 +145,7 @@ fn large_ack_sets_are_checkpointed_in_fragments() {
                 .ack_record(slot, SUB, AckDelta::Ranges(&[(at, 1)]));
         }
         world.log.commit_soon();
-        world.settle();
+        world.run_until_idle();
         now = world.log.cursor(slot, SUB).unwrap();
         assert_eq!(now.partial, state.partial);
     }
@@ -176,13 +176,13 @@ fn an_incomplete_checkpoint_loses_no_acks() {
     let first = batch(&mut world, slot, 100_000);
     for number in 0..40_000_u64 {
         while world.append(slot, b"").is_err() {
-            world.settle();
+            world.run_until_idle();
         }
         if number % 100 == 99 {
-            world.settle();
+            world.run_until_idle();
         }
     }
-    world.settle();
+    world.run_until_idle();
     ack(&mut world, slot, first, &[5; 1500]);
     let at = |entry| Position {
         ledger: first.ledger,
@@ -191,7 +191,7 @@ fn an_incomplete_checkpoint_loses_no_acks() {
     let holes: Vec<_> = (1..40_000).step_by(2).map(|entry| (at(entry), 1)).collect();
     for holes in holes.chunks(100) {
         world.log.ack_record(slot, SUB, AckDelta::Ranges(holes));
-        world.settle();
+        world.run_until_idle();
     }
     let state = world.log.cursor(slot, SUB).unwrap();
     assert_eq!(state.acked.ranges().count(), 20_000);

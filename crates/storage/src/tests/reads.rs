@@ -15,18 +15,18 @@ fn cold(count: usize, options: Options) -> (World, TopicSlot) {
     let slot = world.topic(1);
     for number in 0..count {
         if world.append(slot, &body(number)).is_err() {
-            world.settle();
+            world.run_until_idle();
             world.append(slot, &body(number)).unwrap();
         }
         if number % 10 == 0 {
-            world.settle();
+            world.run_until_idle();
         }
     }
-    world.settle();
+    world.run_until_idle();
     let (mut world, _) = World::open(world.kill(), options).unwrap();
     let slot = world.topic(1);
     world.log.open_sub(slot, crate::SubKey(1), None);
-    world.settle();
+    world.run_until_idle();
     (world, slot)
 }
 
@@ -98,8 +98,8 @@ fn a_flipped_bit_fails_that_entry_alone_and_quarantines_its_segment() {
     let end = world.log.end(slot);
     world.log.trim(slot, end);
     world.log.commit_soon();
-    world.settle();
-    world.settle();
+    world.run_until_idle();
+    world.run_until_idle();
     assert!(world.disk.files.contains_key(&segment));
     assert_eq!(world.log.stats().segments_quarantined, 1);
 }
@@ -146,7 +146,7 @@ fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
     assert!(matches!(world.log.locate(slot, 0), Place::Reading));
     assert_eq!(world.log.fetch(slot, 0, 1, 0), Fetch::AlreadyReading);
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
-    world.settle();
+    world.run_until_idle();
     world.events.clear();
     // Read, but not accessed yet.
     world.turn();
@@ -166,7 +166,7 @@ fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
         Fetch::NoBuffer,
         "one at a time"
     );
-    world.settle();
+    world.run_until_idle();
     assert_eq!(buf.body(first), body(0), "a lent buffer is unchanged");
     assert!(matches!(world.log.locate(slot, 50), Place::Memory(..)));
 }
@@ -181,7 +181,7 @@ fn starved_during_appends(fail: bool) -> World {
     };
     let (mut world, slot) = cold(100, options);
     assert_eq!(world.log.fetch(slot, 0, 1, 0), Fetch::Started);
-    world.settle();
+    world.run_until_idle();
     for _ in 0..20 {
         world.append(slot, &body(0)).unwrap();
     }
@@ -272,10 +272,10 @@ fn read_ahead_refills_its_window_and_no_more() {
         world.log.read_ahead(slot, 0, 4 * 4096);
         assert_eq!(reads_in_flight(&mut world), [true; 4]);
     }
-    world.settle();
+    world.run_until_idle();
     world.log.read_ahead(slot, 2, 4 * 4096);
     assert_eq!(reads_in_flight(&mut world), [true; 2]);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.log.locate(slot, 5), Place::Memory(..)));
     assert!(matches!(world.log.locate(slot, 6), Place::OnDisk));
 
@@ -316,7 +316,7 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
     assert_eq!(world.log.fetch(slot, 0, 100, 1 << 20), Fetch::Started);
     world.turn();
     world.log.trim(slot, 5);
-    world.settle();
+    world.run_until_idle();
     assert!(matches!(world.log.locate(slot, 4), Place::Absent));
     let (buf, first, _) = world.log.run(slot, 5, 1).unwrap();
     assert_eq!(buf.body(first), body(5));
@@ -325,7 +325,7 @@ fn trimming_and_dropping_while_a_read_is_in_flight_is_harmless() {
     assert_eq!(world.log.fetch(slot, 0, 10, 0), Fetch::Started);
     world.turn();
     world.log.drop_topic(slot);
-    world.settle();
+    world.run_until_idle();
     let other = world
         .log
         .open_topic(crate::TopicKey(9), crate::Durability::Synced);
@@ -348,7 +348,7 @@ fn the_limit_on_bytes_in_flight_always_admits_one_read() {
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::NoBuffer);
     assert!(matches!(world.log.read_memory(), (9_000.., 8_192)));
     world.events.clear();
-    world.settle();
+    world.run_until_idle();
     world.turn();
     assert!(world.events.contains(&LogEvent::Room));
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);

@@ -110,11 +110,11 @@ impl Model {
                 world.now_ns += 2_000_000_000;
                 for _ in 0..30 {
                     world.now_ns += 100_000;
-                    world.settle();
+                    world.run_until_idle();
                 }
             }
             world.log.begin_close();
-            world.settle();
+            world.run_until_idle();
             reached = world.log.synced_sequence();
             disk = world.kill();
         }
@@ -484,7 +484,7 @@ fn publish_numbered(world: &mut World, slot: TopicSlot, producer: u64, sequence:
         ..NewEntry::default()
     };
     let _ticket = world.log.append(slot, &entry, world.now_ns).unwrap();
-    world.settle();
+    world.run_until_idle();
 }
 
 #[test]
@@ -503,7 +503,7 @@ fn old_entries_do_not_bring_back_a_forgotten_sequence() {
             world.publish(slot, b"filler");
         }
         world.log.begin_close();
-        world.settle();
+        world.run_until_idle();
         let reached = world.log.synced_sequence();
         let (_, new) = salvage(&world.kill(), reached, usize::MAX).unwrap();
         let mut world = World::open(new, options()).unwrap().0;
@@ -526,7 +526,7 @@ fn a_lost_erasure_does_not_bring_back_a_sequence() {
         publish_numbered(&mut world, slot, 1, sequence);
     }
     world.log.begin_close();
-    world.settle();
+    world.run_until_idle();
     let (reached, sound) = (world.log.synced_sequence(), world.kill());
     let sequences_without = |pages: usize| {
         let (mut disk, mut new) = (sound.snapshot(), Disk::default());

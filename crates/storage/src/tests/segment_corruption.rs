@@ -184,7 +184,7 @@ fn seg_torn_tail_stale_record_2_both_torn_then_a_new_third_of_any_length() {
         world.turn();
         let mut rng = Rng(len as u64);
         let disk = world.disk.snapshot();
-        world.settle();
+        world.run_until_idle();
         let (_, _, bodies) = open_both(world.crash(&mut rng));
         assert_eq!(bodies, [&[1; 64][..], &[2; 64], &new], "receipted");
         let (_, _, bodies) = open_both(disk);
@@ -295,7 +295,7 @@ fn seg_torn_tail_stale_record_4_blocks_from_before_recycling_are_ignored() {
             let end = world.log.end(slot);
             world.log.trim(slot, end);
             world.log.commit_soon();
-            world.settle();
+            world.run_until_idle();
         }
     }
     assert!(
@@ -412,7 +412,7 @@ fn seg_zero_region_crc_2_appends_resume_where_the_zeros_start() {
     let end = first_free_page(&disk);
     let (mut world, bodies) = open(disk);
     assert_eq!(bodies, [b"1", b"2", b"3"]);
-    world.settle();
+    world.run_until_idle();
     let offset = (end * PAGE_BYTES) as u64;
     let written =
         |event: &&Trace| matches!(event, Trace::CommitStart(FIRST, at, _) if *at == offset);
@@ -534,7 +534,7 @@ fn seg_failed_append_remnant_a_write_that_stops_twice_poisons_and_hides_nothing(
     world.log.on_done(done);
     // Continued once, from the page it stopped in; it stops again.
     world.disk.fault(Fault::ShortWrite, 1000);
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.poisoned().is_some());
     assert!(
         world
@@ -543,7 +543,7 @@ fn seg_failed_append_remnant_a_write_that_stops_twice_poisons_and_hides_nothing(
             .any(|event| matches!(event, LogEvent::Poisoned { .. }))
     );
     assert_eq!(world.append(slot, b"12"), Err(Refused::Poisoned));
-    world.settle();
+    world.run_until_idle();
     assert_eq!(
         world.log.ready_end(slot),
         10,
@@ -585,7 +585,7 @@ fn seg_failed_append_remnant_a_failed_sync_is_never_retried() {
     let slot = world.topic_slot();
     let appended = world.append(slot, b"2").unwrap();
     world.disk.fault(Fault::Sync, 0);
-    world.settle();
+    world.run_until_idle();
     assert!(world.log.poisoned().is_some());
     let syncs = |world: &World| {
         world
@@ -598,7 +598,7 @@ fn seg_failed_append_remnant_a_failed_sync_is_never_retried() {
     for _ in 0..50 {
         world.now_ns += 1_000_000_000;
         world.log.commit_soon();
-        world.settle();
+        world.run_until_idle();
     }
     assert_eq!(syncs(&world), count, "fsync is not repeated");
     assert_eq!(world.log.ready_end(slot), appended.ordinal);
@@ -626,15 +626,15 @@ fn check_order_of_segments(inline: bool) {
     for number in 0..1500u32 {
         let body = vec![number as u8; 1 + rng.below(5000) as usize];
         if world.append(slot, &body).is_err() {
-            world.settle();
+            world.run_until_idle();
         }
         if rng.one_in(40) {
-            world.settle();
+            world.run_until_idle();
         } else {
             world.turn();
         }
         if rng.one_in(10) {
-            world.settle();
+            world.run_until_idle();
             let ready = world.log.ready_end(slot);
             let at = world.log.position(slot, ready - 1).unwrap();
             world
@@ -643,7 +643,7 @@ fn check_order_of_segments(inline: bool) {
             world.log.trim(slot, ready);
         }
     }
-    world.settle();
+    world.run_until_idle();
     let mut made = Vec::new();
     let mut dirty: Vec<SegmentId> = Vec::new();
     let mut rolls = 0;

@@ -76,14 +76,14 @@ fn a_large_entry_waits_for_larger_spares_or_is_refused_without_losing_the_small_
         world.disk.files_max = Some(files_max);
         for refusal in [Refused::NoMemory, Refused::DiskFull] {
             assert_eq!(world.append(slot, &[1; FIRST]), Err(refusal));
-            world.settle();
+            world.run_until_idle();
         }
         assert!(sizes(&world).starts_with(&[FIRST; 4]));
         world.publish(slot, b"small");
         world.disk.files_max = None;
         world.now_ns += 2_000_000_000;
         assert_eq!(world.append(slot, &[1; FIRST]), Err(Refused::NoMemory));
-        world.settle();
+        world.run_until_idle();
         world.publish(slot, &[1; FIRST]);
         assert_eq!(sizes(&world)[1..], [4 * FIRST; 4]);
     }
@@ -104,7 +104,7 @@ fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
             Err(refused) => break assert_eq!(refused, Refused::DiskFull),
         }
     }
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.log.ready_end(slot), world.log.end(slot));
     assert_eq!(world.log.stats().spares_ready, 2);
 }
@@ -114,9 +114,9 @@ fn written_entries_are_synced_when_an_append_waits_for_them() {
     let (mut world, _) = started(growing());
     let slot = world.log.open_topic(TopicKey(2), Durability::Written);
     world.append(slot, b"small").unwrap();
-    world.settle();
+    world.run_until_idle();
     assert_eq!(world.append(slot, &[1; FIRST / 2]), Err(Refused::NoMemory));
-    world.settle();
+    world.run_until_idle();
     world.append(slot, &[1; FIRST / 2]).unwrap();
 }
 
@@ -157,9 +157,9 @@ fn a_crash_at_any_step_of_growing_loses_nothing() {
         world.topic(1);
         let body = vec![2; sizes(&world).last().unwrap() / 2];
         while world.append(slot, &body) == Err(Refused::NoMemory) {
-            world.settle();
+            world.run_until_idle();
         }
-        world.settle();
+        world.run_until_idle();
         world.publish(slot, b"last");
         let bodies = world.bodies(slot, 0);
         assert!(bodies.len() as u64 >= receipts + 2);

@@ -98,10 +98,10 @@ fn a_sequence_outlives_its_entry_and_its_segment() {
         for at in 0..20 {
             producers.append(6, round * 20 + at, true);
         }
-        producers.world.settle();
+        producers.world.run_until_idle();
         producers.consume();
         producers.world.now_ns += 1_000_000_000;
-        producers.world.settle();
+        producers.world.run_until_idle();
     }
     let stats = producers.world.log.stats();
     assert!(stats.segments_recycled > 1, "{stats:?}");
@@ -138,7 +138,7 @@ fn after_a_power_cut_a_sequence_counts_if_and_only_if_its_entry_is_stored() {
                         *sequence += 1 + rng.below(3);
                     }
                     6 => producers.consume(),
-                    7 => producers.world.settle(),
+                    7 => producers.world.run_until_idle(),
                     8 => producers.world.turn(),
                     _ if producers.world.disk.in_flight() > 0 => producers.world.complete(0),
                     _ => {}

@@ -15,7 +15,7 @@ use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
 use crate::topic::index::Totals;
 
-pub use shared::{Opening, Settled, TailSize, TailView};
+pub use shared::{Opening, Reconciled, TailSize, TailView};
 
 /// The list of buffers keeps room for this many, so that light traffic never allocates.
 const LIST_CAPACITY_MIN: usize = 4;

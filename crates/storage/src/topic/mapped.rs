@@ -1,9 +1,9 @@
 //! The shared tail of a `Written` topic, whose blocks lie in the mapped tail file.
 //!
-//! An entry in such a block survives the death of the process, so it is ready at once. Settling copies
-//! it to the topic's ordinary buffers and to the next commit, as if it had been published. Passes,
-//! eviction and trimming therefore never see the blocks. A block is kept only until its entries are
-//! written to the log and no lessee needs it.
+//! An entry in such a block survives the death of the process, so it is ready at once. Reconciling
+//! copies it to the topic's ordinary buffers and to the next commit, as if it had been published.
+//! Passes, eviction and trimming therefore never see the blocks. A block is kept only until its
+//! entries are written to the log and no lessee needs it.
 
 use crate::cache::Cache;
 use crate::entry::TopicKey;

@@ -29,7 +29,7 @@ use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::mapped::MappedTail;
 use crate::topic::reads::ReadState;
 
-pub use buffers::{Opening, Settled, TailSize, TailView};
+pub use buffers::{Opening, Reconciled, TailSize, TailView};
 
 /// Remembers an item's index in a batch, so that it can be updated without a search.
 #[derive(Clone, Copy, Debug, Default)]
@@ -255,23 +255,23 @@ impl TopicState {
 
     /// Counts the entries that were appended to the shared tail, after closing it if `closes`. Those
     /// of a mapped tail become part of the topic only when the caller copies them.
-    pub(crate) fn settle_tail(&mut self, closes: bool, cache: &mut Cache) -> Settled {
+    pub(crate) fn reconcile_tail(&mut self, closes: bool, cache: &mut Cache) -> Reconciled {
         let blocks = (self.mapped.as_mut()).map_or(&mut self.buffers, |it| &mut it.blocks);
-        let settled = match closes {
+        let reconciled = match closes {
             true => blocks.close_tail(self.totals, &mut self.sequences, cache),
-            false => blocks.settle_tail(self.totals, &mut self.sequences, cache),
+            false => blocks.reconcile_tail(self.totals, &mut self.sequences, cache),
         };
         if self.mapped.is_some() {
-            return settled;
+            return reconciled;
         }
-        self.end += settled.entries;
-        self.next = self.next.nth(settled.entries);
-        self.totals.messages = self.totals.messages.wrapping_add(settled.messages);
-        self.totals.bytes = self.totals.bytes.wrapping_add(settled.bytes);
+        self.end += reconciled.entries;
+        self.next = self.next.nth(reconciled.entries);
+        self.totals.messages = self.totals.messages.wrapping_add(reconciled.messages);
+        self.totals.bytes = self.totals.bytes.wrapping_add(reconciled.bytes);
         if closes {
             self.buffers.trim(self.first, cache);
         }
-        settled
+        reconciled
     }
 
     /// Returns the buffers that include the blocks of the shared tail.

@@ -144,7 +144,7 @@ impl Topics {
             }
             state.buffers.discard_open(durable, self.cache.pool_mut());
         }
-        self.cache.settle(events);
+        self.cache.credit_recycled(events);
     }
 
     /// Removes a memory topic and returns its state, to be imported by another log.
@@ -154,7 +154,7 @@ impl Topics {
         state.buffers.shrink(self.cache.pool_mut());
         state.close_ledger();
         self.cache.credit_backlog(state.backlog_charge());
-        self.cache.settle(events);
+        self.cache.credit_recycled(events);
         state
     }
 
@@ -404,7 +404,7 @@ impl Topics {
             // Its entries are trimmed at once and live on in deliveries, so it never seems to hold
             // any. It must not fill the reserve of the topics that really hold nothing.
             cache.pool_mut().poll_lent();
-            cache.settle(events);
+            cache.credit_recycled(events);
             held += cache.lent_bytes_if_in_reserve();
         }
         if held > 0 && cache.backlog_admits(held, class_charge(class)) {
@@ -575,7 +575,7 @@ impl Topics {
             if before == state.end && self.emptied != Some(slot) {
                 self.set_emptied(Some(slot));
             }
-            self.cache.settle(events);
+            self.cache.credit_recycled(events);
         } else if let Some(segments) = segments {
             state.trim_stored(before, &mut self.cache, segments);
         }
@@ -618,7 +618,7 @@ impl Topics {
                 events.push_back(LogEvent::Ready(topic.slot));
             }
         } else if state.mapped.is_some() {
-            // `Ready` would have the shard settle the tail and write again, without end.
+            // `Ready` would have the shard reconcile the tail and write again, without end.
             events.push_back(LogEvent::Written(topic.slot));
         }
         if state.trim_target > state.first {

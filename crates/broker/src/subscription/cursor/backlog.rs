@@ -46,7 +46,7 @@ impl Backlog {
 
     /// Takes the reported acks out of the size, which is dropped if the log alone can tell it.
     #[cold]
-    fn settle(&self, window: &Window, slot: TopicSlot, log: &Log) {
+    fn apply_acks(&self, window: &Window, slot: TopicSlot, log: &Log) {
         self.size.borrow_mut().take_if(|size| {
             !size.acked.is_empty()
                 && (window.acked_entries() == 0 || size.subtract_acked(window, slot, log).is_none())
@@ -57,7 +57,7 @@ impl Backlog {
         if window.acked_entries() == 0 && log.unloaded(slot, window.floor()).is_none() {
             return (log.bytes_from(slot, window.floor()), None);
         }
-        self.settle(window, slot, log);
+        self.apply_acks(window, slot, log);
         let mut size = self.size.borrow_mut();
         let size = size.get_or_insert_with(|| Box::new(Size::count(window, slot, log)));
         let page = size.estimates.values().next();
@@ -69,7 +69,7 @@ impl Backlog {
 
     /// Replaces the estimates of the pages that have been loaded.
     fn correct(&self, window: &Window, slot: TopicSlot, log: &Log) {
-        self.settle(window, slot, log);
+        self.apply_acks(window, slot, log);
         if let Some(size) = &mut *self.size.borrow_mut() {
             size.correct(window, slot, log);
         }
@@ -306,9 +306,9 @@ impl Cursor {
     }
 
     #[inline(always)]
-    fn settle_backlog_bytes(&mut self, slot: TopicSlot, log: &Log) {
+    fn update_backlog_bytes(&mut self, slot: TopicSlot, log: &Log) {
         if self.backlog.tracks_acks() {
-            self.backlog.settle(&self.window, slot, log);
+            self.backlog.apply_acks(&self.window, slot, log);
         }
     }
 
@@ -325,8 +325,8 @@ impl Cursor {
 impl Subscription {
     /// Updates the size for this turn's acks, before their entries are trimmed.
     #[inline(always)]
-    pub(crate) fn settle_backlog_bytes(&mut self, log: &Log) {
-        self.cursor.settle_backlog_bytes(self.slot(), log);
+    pub(crate) fn update_backlog_bytes(&mut self, log: &Log) {
+        self.cursor.update_backlog_bytes(self.slot(), log);
     }
 
     /// Returns the oldest unacked entry if `is_old` accepts its time, and otherwise a time before which

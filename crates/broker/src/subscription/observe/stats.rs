@@ -211,7 +211,7 @@ impl Stats {
 
     /// Adds the totals of an attachment that ends, and returns whether its permits add up: its debt
     /// is less than one entry, and all attachments together were debited what was delivered.
-    pub(crate) fn settle(&mut self, consumer: &Consumer, is_last: bool) -> bool {
+    pub(crate) fn end_attachment(&mut self, consumer: &Consumer, is_last: bool) -> bool {
         let (history, account) = (&mut self.history, consumer.account());
         let (flow_ns, acked_ns) = consumer.last_active_ns();
         history.flow_ns = history.flow_ns.max(flow_ns);

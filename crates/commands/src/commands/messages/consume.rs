@@ -89,7 +89,7 @@ pub(crate) fn run(args: &Consume) -> Result<(), CliError> {
             break;
         }
         check_stdout(written)?;
-        printer.settle(&mut client);
+        printer.ack_and_grant(&mut client);
         match is_active {
             true => active_ns = clock.now_ns(),
             false => {
@@ -240,7 +240,7 @@ impl Printer {
     }
 
     /// Acks what was written, and grants the permits that were used.
-    fn settle(&mut self, client: &mut Client) {
+    fn ack_and_grant(&mut self, client: &mut Client) {
         for (index, partition) in self.partitions.iter_mut().enumerate() {
             let ids = Vec::from_iter(partition.acks.iter().map(|(position, unacked)| MessageId {
                 ack_set: Values::new(unacked),

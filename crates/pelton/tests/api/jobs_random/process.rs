@@ -131,7 +131,7 @@ impl<'w> Process<'w> {
     }
 
     /// Runs until moves and dead letters are complete, and all acks and nacks are stored.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn run_until_stored(&mut self) {
         self.driver.run_for(Duration::from_millis(300));
         self.moves.retain_mut(|has_ended| !has_ended());
         assert!(self.moves.is_empty(), "a move does not end");
@@ -139,7 +139,7 @@ impl<'w> Process<'w> {
 
     /// Consumes the dead letters, and returns their numbers in order.
     pub(super) fn take_dead_letters(&mut self) -> Vec<usize> {
-        self.settle();
+        self.run_until_stored();
         let mut numbers = Vec::new();
         while let Some(letter) = self.dead.try_recv().unwrap() {
             numbers.push(number_of(&letter));
@@ -152,7 +152,7 @@ impl<'w> Process<'w> {
 
     /// Returns the statistics of a subscription on each partition.
     pub(super) fn stats(&mut self, name: &str) -> Vec<SubscriptionStats> {
-        self.settle();
+        self.run_until_stored();
         let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
         let partitions = self.topic.partitions().iter();
         partitions

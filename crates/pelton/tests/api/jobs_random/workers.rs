@@ -89,7 +89,7 @@ impl Worker {
             _ => {
                 // A stale ack races with a dead letter and with other consumers, so those are kept apart.
                 if model.jobs[attempt.job].state == State::Dead {
-                    process.settle();
+                    process.run_until_stored();
                 }
                 model.ack(attempt);
                 delivery.ack();
@@ -114,7 +114,7 @@ impl Worker {
     pub(super) fn redeliver_unacked(&mut self, process: &mut Process<'_>, model: &mut Model) {
         let mut quiet = 0;
         while quiet < 3 {
-            process.settle();
+            process.run_until_stored();
             quiet += 1;
             while self.receive(model) {
                 quiet = 0;
@@ -124,7 +124,7 @@ impl Worker {
         self.held
             .iter()
             .for_each(|it| model.fail(it.0, Failure::Nack { ticks: 0 }));
-        process.settle();
+        process.run_until_stored();
     }
 
     pub(super) fn close(mut self, model: &mut Model) {

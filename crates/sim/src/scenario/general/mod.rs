@@ -140,7 +140,7 @@ impl World {
                 self.complete(shard, usize::from(pick))?;
                 self.pump(shard)
             }
-            Step::Settle { shard } => self.settle(self.shard(shard)),
+            Step::RunUntilIdle { shard } => self.run_until_idle(self.shard(shard)),
             Step::Pass { micros } => {
                 self.now.mono_ns += u64::from(micros) * 1_000;
                 self.now.wall_ms += u64::from(micros) / 1_000;
@@ -233,7 +233,7 @@ impl World {
     }
 
     /// Runs until the shard is idle, then checks that nothing is stalled.
-    pub(crate) fn settle(&mut self, at: usize) -> Check {
+    pub(crate) fn run_until_idle(&mut self, at: usize) -> Check {
         let mut idle = 0;
         for _ in 0..ROUNDS_MAX {
             let (completions, delivered) = (self.in_flight(at), self.totals.delivered);
@@ -266,13 +266,13 @@ impl World {
                     let least = if idle > 4 { 300_000_000 } else { 1_000 };
                     self.now.mono_ns = due.max(self.now.mono_ns + least);
                 }
-                _ => return self.check_settled(at),
+                _ => return self.check_idle(at),
             }
         }
         ensure("idle", false, || format!("shard {at} never becomes idle"))
     }
 
-    fn check_settled(&mut self, at: usize) -> Check {
+    fn check_idle(&mut self, at: usize) -> Check {
         let shard = &self.shards[at];
         if !shard.disk.sync_failed {
             let rest = (shard.poisoned, shard.core.next_deadline());
@@ -291,7 +291,7 @@ impl World {
         }
         self.oracle
             .check_ends(at, &self.consumers, &self.producers)?;
-        self.oracle.check_settled(at)
+        self.oracle.check_caught_up(at)
     }
 
     /// Executes and checks the broker's effects.
@@ -447,7 +447,7 @@ impl World {
                 self.shards[at].disk.heal();
                 self.shards[at].core.close();
                 self.pump(at)?;
-                self.settle_stop(at)?;
+                self.run_until_stopped(at)?;
                 *orderly = !self.shards[at].poisoned;
                 let quiet = self.shards[at].core.is_quiescent();
                 ensure("stop", quiet, || {
@@ -483,7 +483,7 @@ impl World {
     }
 
     /// Runs turns until the broker has shut down.
-    fn settle_stop(&mut self, at: usize) -> Check {
+    fn run_until_stopped(&mut self, at: usize) -> Check {
         for round in 0..ROUNDS_MAX {
             self.turn(at)?;
             while self.in_flight(at) {
@@ -508,7 +508,7 @@ impl World {
             self.meta.heal();
             for at in 0..self.shards.len() {
                 self.shards[at].disk.heal();
-                self.settle(at)?;
+                self.run_until_idle(at)?;
             }
             if round == 0 && self.shards.iter().any(|shard| shard.poisoned) {
                 self.crash(End::Kill, round)?;
@@ -543,7 +543,7 @@ impl World {
             return Ok(Vec::new());
         }
         self.open_topic(topic, false)?;
-        self.settle(at)?;
+        self.run_until_idle(at)?;
         let subs = self
             .oracle
             .life(topic)
@@ -555,7 +555,7 @@ impl World {
             let consumer = self.consumers.len();
             let shared = subscribe_options((0, false), u8::MAX, 0);
             self.subscribe(topic, name, (shared, InitialPosition::Earliest), 1 << 30)?;
-            self.settle(at)?;
+            self.run_until_idle(at)?;
             // Unacked limits, delays and rate limits may each require several rounds.
             loop {
                 let held = self.holds(consumer);
@@ -574,10 +574,10 @@ impl World {
                 for index in held {
                     self.ack(consumer, index)?;
                 }
-                self.settle(at)?;
+                self.run_until_idle(at)?;
             }
             self.flush_acks(consumer)?;
-            self.settle(at)?;
+            self.run_until_idle(at)?;
         }
         Ok(subs.into_iter().map(|(key, _)| key).collect())
     }

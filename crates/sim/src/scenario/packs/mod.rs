@@ -298,7 +298,7 @@ impl World {
     fn pass_ms(&mut self, ms: u64) -> Check {
         self.shards.now.mono_ns += ms * 1_000_000;
         self.shards.now.wall_ms += ms;
-        self.shards.settle()?;
+        self.shards.run_until_idle()?;
         self.pump()
     }
 

@@ -6,7 +6,8 @@
 use super::entry::Entry;
 use super::rules::{Model, State, Sub};
 
-/// The interval between sweeps for expired entries, plus two of those at which a tail is settled.
+/// The interval between sweeps for expired entries, plus two of those at which a tail is
+/// reconciled.
 const REMOVAL_MS: u64 = 1_200;
 
 impl Model {

@@ -1,4 +1,4 @@
-//! The shared tail of one memory topic: direct appends, read leases and settling.
+//! The shared tail of one memory topic: direct appends, read leases and reconciliation.
 //!
 //! Clients act between the shard's turns and in the middle of them, and their notices arrive late.
 //! Steps that this scenario has no other use for, such as disk completions, make a consumer receive.
@@ -111,7 +111,7 @@ impl World {
         let slot = |pick: u8| usize::from(pick) % consumers;
         match step {
             _ if self.habits.avoids(step) && !self.model.entries.len().is_multiple_of(4) => {
-                self.settle()?;
+                self.run_until_idle()?;
                 (0..consumers).try_for_each(|at| self.receive_if_woken(at))
             }
             Step::Publish {
@@ -130,7 +130,7 @@ impl World {
             }
             Step::CloseProducer { producer } if !self.model.is_terminated => {
                 let at = usize::from(producer) % PRODUCERS;
-                self.settle()?;
+                self.run_until_idle()?;
                 // Some take the name of another producer.
                 let name = if producer < 64 { 0 } else { at };
                 self.replace_producer(at, NAMES[name])
@@ -171,7 +171,7 @@ impl World {
                 self.count_acks(slot(consumer), usize::MAX)
             }
             // Each nack ends a lease.
-            Step::Nack { delay: 100.., .. } => self.settle(),
+            Step::Nack { delay: 100.., .. } => self.run_until_idle(),
             Step::Ack { consumer, pick }
             | Step::AckCumulative { consumer, pick, .. }
             | Step::InvalidAck { consumer, pick, .. }
@@ -192,8 +192,8 @@ impl World {
                 Ok(())
             }
             Step::LastPosition { .. } | Step::FlushAcks { .. } => self.check_stats(),
-            Step::Settle { .. } | Step::OpenTopic { .. } | Step::OpenProducer { .. } => {
-                self.settle()
+            Step::RunUntilIdle { .. } | Step::OpenTopic { .. } | Step::OpenProducer { .. } => {
+                self.run_until_idle()
             }
             Step::Pass { micros } => self.pass(u64::from(micros.min(11_000)) * 100_000),
             Step::Crash { .. } => self.move_topic(),
@@ -224,7 +224,7 @@ impl World {
         let end = self.model.entries.len();
         // Each round acks an entry or more, unless it lets the shard grant a lease.
         for _ in 0..2 * end + 2 {
-            self.settle()?;
+            self.run_until_idle()?;
             for at in 0..self.consumers.len() {
                 self.receive_all(at)?;
                 self.count_acks(at, usize::MAX)?;

@@ -148,7 +148,8 @@ impl World {
     /// Sends the ack or nack of `step` through the shard's lane.
     pub(super) fn command(&mut self, at: usize, pick: u8, step: Step) -> Check {
         let ordinal = match step {
-            // Possibly an entry that the consumer has not taken, or that the shard has not settled.
+            // Possibly an entry that the consumer has not taken, or that the shard has not
+            // reconciled.
             Step::InvalidAck { .. } => {
                 (self.model.entries.len()).checked_sub(1 + usize::from(pick % 8))
             }

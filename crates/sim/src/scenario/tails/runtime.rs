@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Runs until the shard would sleep, and checks that nobody who sleeps has anything to do.
-    pub(super) fn settle(&mut self) -> Check {
+    pub(super) fn run_until_idle(&mut self) -> Check {
         (0..self.producers.len()).for_each(|at| self.wake_readers(at));
         for _ in 0..ROUNDS_MAX {
             self.turn(0)?;
@@ -105,7 +105,7 @@ impl World {
     pub(super) fn pass(&mut self, ns: u64) -> Check {
         let until_ns = self.now.mono_ns + ns;
         while self.now.mono_ns < until_ns {
-            self.settle()?;
+            self.run_until_idle()?;
             let due_ns = self.core.next_deadline().unwrap_or(until_ns).min(until_ns);
             let ns = due_ns.saturating_sub(self.now.mono_ns);
             self.advance(ns);

@@ -188,7 +188,7 @@ impl World {
                 Ok(())
             }
             Step::Complete { pick, .. } => self.complete(usize::from(pick)),
-            Step::Settle { .. } => self.settle(),
+            Step::RunUntilIdle { .. } => self.run_until_idle(),
             Step::Pass { micros } => self.pass(u64::from(micros.min(11_000)) / 10),
             // Only step forward. Stepping back would revive entries that may already have been
             // dropped.
@@ -370,14 +370,14 @@ impl World {
     fn pass(&mut self, ms: u64) -> Check {
         let until_ns = self.now.mono_ns + ms * 1_000_000;
         for _ in 0..ROUNDS_MAX {
-            self.settle()?;
+            self.run_until_idle()?;
             let due_ns = self
                 .core
                 .next_deadline()
                 .filter(|&due_ns| due_ns < until_ns);
             let Some(due_ns) = due_ns else {
                 self.move_clocks(until_ns);
-                return self.settle();
+                return self.run_until_idle();
             };
             self.move_clocks(due_ns);
         }
@@ -391,7 +391,7 @@ impl World {
     }
 
     /// Runs until the shard is idle, then checks that nothing is stalled.
-    fn settle(&mut self) -> Check {
+    fn run_until_idle(&mut self) -> Check {
         for _ in 0..ROUNDS_MAX {
             while self.in_flight() {
                 self.complete(0)?;
@@ -401,7 +401,7 @@ impl World {
             let is_due = due.is_some_and(|due_ns| due_ns <= self.now.mono_ns);
             if !self.in_flight() && !self.core.has_work() && !is_due {
                 self.core.check_reasons()?;
-                self.rules.settled(self.now, log_options().ack_delay_ns);
+                self.rules.on_idle(self.now, log_options().ack_delay_ns);
                 return self.rules.check_idle(&self.consumers, (self.now, due));
             }
         }
@@ -459,7 +459,7 @@ impl World {
     /// Simulates a process crash or power cut, then recovers.
     fn crash(&mut self, end: End, rng: u64) -> Check {
         if self.durability == Durability::Memory {
-            return self.settle();
+            return self.run_until_idle();
         }
         let mut rng = Rng(rng);
         self.meta.crash(&mut rng);
@@ -484,13 +484,13 @@ impl World {
         self.attach(0)?;
         self.grant(0, 1 << 20)?;
         for _ in 0..ROUNDS_MAX {
-            self.settle()?;
+            self.run_until_idle()?;
             for at in 0..CONSUMERS as u8 {
                 while self.rules.held(usize::from(at), 0).is_some() {
                     self.send(at, 0, &Settlement::Ack)?;
                 }
             }
-            self.settle()?;
+            self.run_until_idle()?;
             let Some(due_ns) = self.core.next_deadline() else {
                 break;
             };
@@ -504,7 +504,7 @@ impl World {
             {
                 self.core.granted(id, self.now);
             }
-            self.settle()?;
+            self.run_until_idle()?;
         }
         self.rules.check_end(&self.read, self.now)
     }

@@ -175,7 +175,7 @@ impl TimingModel {
     }
 
     /// Records that the shard is idle, and so has committed every record that has waited long enough.
-    pub(super) fn settled(&mut self, now: Now, ack_delay_ns: u64) {
+    pub(super) fn on_idle(&mut self, now: Now, ack_delay_ns: u64) {
         // The delay starts with the turn after the nack, which comes within a millisecond.
         self.promised_ns = now.mono_ns.saturating_sub(ack_delay_ns + 1_000_000);
     }

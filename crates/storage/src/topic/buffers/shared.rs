@@ -69,7 +69,7 @@ pub struct Opening {
     pub room_bytes: u64,
 }
 
-/// The state of an open tail, as of the last settling.
+/// The state of an open tail, as of the last reconciliation.
 #[derive(Clone, Copy, Debug)]
 pub struct TailView {
     /// Identifies this opening. See [`Ids::credit`](crate::Ids::credit).
@@ -84,7 +84,7 @@ pub struct TailView {
 
 /// The entries that one call has counted into the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Settled {
+pub struct Reconciled {
     /// The number of entries.
     pub entries: u64,
     /// The number of their messages.
@@ -235,28 +235,28 @@ impl Buffers {
     }
 
     /// Counts the entries that were appended after those in `totals`.
-    pub(in crate::topic) fn settle_tail(
+    pub(in crate::topic) fn reconcile_tail(
         &mut self,
         totals: Totals,
         sequences: &mut Sequences,
         cache: &mut Cache,
-    ) -> Settled {
-        let mut settled = Settled::default();
+    ) -> Reconciled {
+        let mut reconciled = Reconciled::default();
         let mut has_advanced = false;
         while self.tail.is_some() {
             let (buffer, start) = self.current();
             let block = buffer.shared_block();
             let end = start + block.count_records(start);
             let (messages, bytes) = block.totals(start..end);
-            settled.messages += messages;
-            settled.bytes += bytes;
+            reconciled.messages += messages;
+            reconciled.bytes += bytes;
             record_ids(buffer, start..end, sequences);
             let deadline_ms = block.header().summary.deadline_ms();
-            if start < end && deadline_ms < settled.deadline_ms.unwrap_or(u64::MAX) {
-                settled.deadline_ms = Some(deadline_ms);
+            if start < end && deadline_ms < reconciled.deadline_ms.unwrap_or(u64::MAX) {
+                reconciled.deadline_ms = Some(deadline_ms);
             }
             let is_sealed = block.find(end) == Found::Seal;
-            settled.entries += u64::from(end - start);
+            reconciled.entries += u64::from(end - start);
             let buf = &mut self.frozen.back_mut().expect("it was just read").buf;
             buf.grow(end - start);
             let next = buf.end();
@@ -265,8 +265,8 @@ impl Buffers {
                 break;
             };
             let before = Totals {
-                messages: totals.messages.wrapping_add(settled.messages),
-                bytes: totals.bytes.wrapping_add(settled.bytes),
+                messages: totals.messages.wrapping_add(reconciled.messages),
+                bytes: totals.bytes.wrapping_add(reconciled.bytes),
             };
             self.enter(spare, next, before, cache);
             has_advanced = true;
@@ -278,7 +278,7 @@ impl Buffers {
         {
             tail.shared.set_current(Some(self.current().0));
         }
-        settled
+        reconciled
     }
 
     /// Links new spares in place of those that were used, as long as all blocks that producers can
@@ -338,14 +338,14 @@ impl Buffers {
             .for_each(|label| label.set_synced_end(owner.synced_end));
     }
 
-    /// Makes the next append tell the shard. Returns `false` if there is something to settle.
+    /// Makes the next append tell the shard. Returns `false` if there is something to reconcile.
     pub(crate) fn watch_tail(&self) -> bool {
         let (buffer, end) = self.current();
         buffer.shared_block().sleep(end, SHARD)
     }
 
     #[inline]
-    pub(crate) fn has_unsettled_appends(&self) -> bool {
+    pub(crate) fn has_unreconciled_appends(&self) -> bool {
         let (buffer, end) = self.current();
         buffer.shared_block().find(end) != Found::Empty
     }
@@ -409,16 +409,16 @@ impl Buffers {
         totals: Totals,
         sequences: &mut Sequences,
         cache: &mut Cache,
-    ) -> Settled {
+    ) -> Reconciled {
         let Some(tail) = &self.tail else {
-            return Settled::default();
+            return Reconciled::default();
         };
         tail.shared.set_current(None);
         let sleepers = self.seal_blocks();
         // A consumer that wakes lets go of its block.
         tail.shared.wake(sleepers);
         tail.shared.clear_leases();
-        let settled = self.settle_tail(totals, sequences, cache);
+        let reconciled = self.reconcile_tail(totals, sequences, cache);
         self.tail = None;
         cache.count_tails(-1);
         while let Some(empty) = self.frozen.pop_back_if(|it| it.buf.first() == it.buf.end()) {
@@ -428,7 +428,7 @@ impl Buffers {
         if let Some(last) = self.frozen.back() {
             last.buf.entries().link(None);
         }
-        settled
+        reconciled
     }
 }
 

@@ -87,7 +87,7 @@ impl Subscription {
             // The backlog of a memory topic already limits what lessees can hold. On a durable topic,
             // too many unacked entries block the subscription.
             tracked: _,
-            // Settling updates these as a pass would.
+            // Reconciling updates these as a pass would.
             stats: _,
             samples: _,
             warnings: _,

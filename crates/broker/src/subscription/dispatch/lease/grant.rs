@@ -248,7 +248,7 @@ impl Subscription {
             Leased {
                 lease,
                 port,
-                settled: start,
+                reconciled: start,
                 taken: Amounts::default(),
                 observed: start,
                 acked: 0..0,

@@ -4,19 +4,20 @@
 //! Each lease has a filter that selects the entries which a pass would have given that consumer, and
 //! terms that hold the subscription's limits. While they last, no pass delivers anything.
 //!
-//! The subscription learns of takes and acks afterwards, when the topic is *settled*, and accounts
-//! for them as a pass and an ack would have. Only settling reads a lessee's ack counter.
+//! The subscription learns of takes and acks afterwards, when the topic is *reconciled*, and
+//! accounts for them as a pass and an ack would have. Only reconciling reads a lessee's ack
+//! counter.
 //!
 //! | file | job |
 //! |---|---|
 //! | `eligibility` | whether the subscription's present state allows leases, and for whom |
 //! | `grant` | the filters and the starting points of new leases |
 //! | `terms` | widens the terms, and answers a consumer that has stopped |
-//! | `settle` | applies takes and acks, and ends revoked leases |
+//! | `reconcile` | applies takes and acks, and ends revoked leases |
 
 mod eligibility;
 mod grant;
-mod settle;
+mod reconcile;
 mod terms;
 
 use std::ops::Range;
@@ -90,10 +91,10 @@ struct Leases {
 struct Leased {
     lease: Arc<ReadLease>,
     port: Port,
-    /// The lease's cursor and the sum of its takes, as of the last settling.
-    settled: u64,
+    /// The lease's cursor and the sum of its takes, as of the last reconciliation.
+    reconciled: u64,
     taken: Amounts,
-    /// A snapshot of the consumer's cursor and acks, which settling applies.
+    /// A snapshot of the consumer's cursor and acks, which reconciling applies.
     observed: u64,
     acked: Range<u64>,
     more_acked: Vec<Range<u64>>,
@@ -176,9 +177,9 @@ impl Subscription {
         self.leasing.open.is_some()
     }
 
-    /// Returns the first ordinal that a lessee has not got past, as of the last settling.
+    /// Returns the first ordinal that a lessee has not got past, as of the last reconciliation.
     pub(crate) fn first_leased(&self) -> u64 {
-        (self.leasing.each().iter().map(|it| it.settled)).fold(u64::MAX, u64::min)
+        (self.leasing.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 
     /// Returns whether the consumer at `port` has a lease.
@@ -225,7 +226,7 @@ impl Subscription {
         self.leasing.count_pass();
     }
 
-    /// Stops further takes. The leases end when the topic is next settled.
+    /// Stops further takes. The leases end when the topic is next reconciled.
     pub(crate) fn revoke_leases(&mut self, cx: &mut Ctx) {
         for leased in self.leasing.each() {
             leased.lease.revoke();
@@ -258,8 +259,8 @@ impl Subscription {
         };
         let block_first = cx.log.tail_view(slot).map_or(0, |it| it.block_first);
         for leased in &mut leases.each {
-            let is_due = leased.settled < block_first || leased.has_untaken(slot, &cx.log);
-            let waiting = is_due.then_some(leased.settled);
+            let is_due = leased.reconciled < block_first || leased.has_untaken(slot, &cx.log);
+            let waiting = is_due.then_some(leased.reconciled);
             is_stalled |= std::mem::replace(&mut leased.waiting, waiting) == waiting && is_due;
         }
         is_stalled

@@ -12,7 +12,7 @@ use crate::subscription::Subscription;
 use crate::subscription::dispatch::backpressure::Backpressure;
 
 impl Leased {
-    /// Returns what the terms still allow the consumer to take, as of the last settling.
+    /// Returns what the terms still allow the consumer to take, as of the last reconciliation.
     fn room(&self) -> Amounts {
         let totals = self.lease.terms().load().totals;
         totals.zip(self.taken, u64::saturating_sub)
@@ -20,8 +20,8 @@ impl Leased {
 
     /// Judges the entry at the cursor by the present terms.
     fn judge_next(&self, slot: TopicSlot, log: &Log) -> Option<Judgement> {
-        let (block, first_slot, _) = log.tail_run(slot, self.settled, 1)?;
-        let entry = block.appended_from(first_slot, self.settled).next()?;
+        let (block, first_slot, _) = log.tail_run(slot, self.reconciled, 1)?;
+        let entry = block.appended_from(first_slot, self.reconciled).next()?;
         let mut judge = Judge::new(Unlimited)
             .with_filter(&self.lease.rules().filter)
             .with_end(self.lease.terms().load().end)
@@ -32,7 +32,7 @@ impl Leased {
     /// Returns the first ordinal that a consumer which takes turns has no permit or headroom for.
     fn end_of_permits(&self, consumers: u32, turn: u32, caps: &Backpressure, cx: &Ctx) -> u64 {
         let (consumers, turn) = (u64::from(consumers), u64::from(turn));
-        let next = self.settled + (consumers + turn - self.settled % consumers) % consumers;
+        let next = self.reconciled + (consumers + turn - self.reconciled % consumers) % consumers;
         let consumer = &cx.consumers[self.port];
         let headroom = caps.own_headroom(consumer.capped_unacked());
         let permits = consumer.account().available().min(headroom).max(0);

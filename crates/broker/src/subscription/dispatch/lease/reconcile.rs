@@ -25,13 +25,13 @@ impl Leased {
         self.acked = account.take_acks(&mut self.more_acked);
         self.need = self.need.max(self.lease.terms().take_need());
         self.observed = self.lease.taken();
-        self.settled < self.observed || !self.acked.is_empty() || !self.more_acked.is_empty()
+        self.reconciled < self.observed || !self.acked.is_empty() || !self.more_acked.is_empty()
     }
 
     /// Returns whether the log has an entry after the cursor that the consumer would not skip.
     pub(super) fn has_untaken(&self, slot: TopicSlot, log: &Log) -> bool {
         let mut judge = Judge::new(Unlimited).with_filter(&self.lease.rules().filter);
-        let mut next = self.settled.max(log.first(slot));
+        let mut next = self.reconciled.max(log.first(slot));
         while let Some((block, first_slot, count)) = log.tail_run(slot, next, u32::MAX) {
             let mut entries = block.appended_from(first_slot, next).take(count as usize);
             if entries.any(|entry| judge.judge(&entry) != Judgement::Skip) {
@@ -49,7 +49,7 @@ impl Leases {
     pub(super) fn update_kept_from(&mut self, slot: TopicSlot, log: &Log) {
         if self.each[0].is_filtered() {
             let block_first = log.tail_view(slot).map_or(0, |it| it.block_first);
-            let last = self.each.iter().map(|it| it.settled).min();
+            let last = self.each.iter().map(|it| it.reconciled).min();
             self.kept_from = last.filter(|&it| it <= block_first).unwrap_or(u64::MAX);
         }
     }
@@ -72,7 +72,7 @@ impl Subscription {
     }
 
     /// Applies what [`Self::observe_leases`] has read. Returns `false` if the leases have ended.
-    pub(crate) fn settle_leases(&mut self, cx: &mut Ctx) -> bool {
+    pub(crate) fn reconcile_leases(&mut self, cx: &mut Ctx) -> bool {
         let Some(leases) = &mut self.leasing.open else {
             return false;
         };
@@ -89,11 +89,11 @@ impl Subscription {
         }
         let taken = sum_taken(&each).zip(taken_before, u64::wrapping_sub);
         let taken_ns = each.iter().map(|it| it.lease.taken_ns()).fold(0, u64::max);
-        let front = each.iter().map(|it| it.settled).fold(0, u64::max);
+        let front = each.iter().map(|it| it.reconciled).fold(0, u64::max);
         self.cursor.next_unread(front);
         for leased in &mut each {
             let port = leased.port;
-            while let Some(timing) = cx.consumers[port].account().take_timing(leased.settled) {
+            while let Some(timing) = cx.consumers[port].account().take_timing(leased.reconciled) {
                 self.samples.adopt(timing, &self.cursor, cx);
             }
             self.apply_counted_acks(port, std::mem::take(&mut leased.acked), cx);
@@ -129,24 +129,24 @@ impl Subscription {
 
     /// Accounts for everything before the observed cursor as delivered, a block at a time.
     fn hold_all(&mut self, leased: &mut Leased, cx: &mut Ctx) {
-        while leased.settled < leased.observed {
-            let (block, first_slot, count) = self.run_of(leased.settled..leased.observed, cx);
+        while leased.reconciled < leased.observed {
+            let (block, first_slot, count) = self.run_of(leased.reconciled..leased.observed, cx);
             let taken = Taken::whole(&block, first_slot..first_slot + count);
             taken.hold(
                 &mut self.cursor,
-                leased.settled,
+                leased.reconciled,
                 leased.port,
                 &block,
                 first_slot,
             );
-            leased.settled += u64::from(count);
-            self.cursor.read_to(leased.settled);
+            leased.reconciled += u64::from(count);
+            self.cursor.read_to(leased.reconciled);
             self.debit_lease(leased, &taken, taken.messages, cx);
         }
     }
 
-    /// Accounts for the entries that were both taken and acked since the last settling, and leaves the
-    /// other acks in `leased`.
+    /// Accounts for the entries that were both taken and acked since the last reconciliation, and
+    /// leaves the other acks in `leased`.
     ///
     /// In a stream those are most entries. An ack shows whose entry it was, and an entry that is never
     /// recorded as held needs no state for its key. So its record does not have to be read at all.
@@ -158,12 +158,12 @@ impl Subscription {
         // while it owned other keys.
         let mut older = Vec::new();
         for range in ranges {
-            let mut new =
-                range.start.max(leased.settled).max(self.floor())..range.end.min(leased.observed);
+            let mut new = range.start.max(leased.reconciled).max(self.floor())
+                ..range.end.min(leased.observed);
             if range.end > leased.observed {
                 older.push(range.start.max(leased.observed)..range.end);
             }
-            range.end = range.end.min(leased.settled);
+            range.end = range.end.min(leased.reconciled);
             while !new.is_empty() {
                 block.take_if(|(.., ordinals)| !ordinals.contains(&new.start));
                 let (block, first_slot, ordinals) = block.get_or_insert_with(|| {
@@ -201,7 +201,7 @@ impl Subscription {
         let (port, mut taken) = (leased.port, Taken::default());
         let mut judge = Judge::new(Unlimited).with_filter(&leased.lease.rules().filter);
         // A consumer that is behind may have skipped entries that others have acked, and that are gone.
-        let mut next = leased.settled.max(self.floor());
+        let mut next = leased.reconciled.max(self.floor());
         while next < leased.observed {
             let (block, first_slot, count) = self.run_of(next..leased.observed, cx);
             for entry in block.appended_from(first_slot, next).take(count as usize) {
@@ -219,7 +219,7 @@ impl Subscription {
             }
             next += u64::from(count);
         }
-        leased.settled = leased.observed;
+        leased.reconciled = leased.observed;
         if taken.count > 0 {
             self.debit_lease(leased, &taken, taken.messages, cx);
         }
@@ -229,7 +229,7 @@ impl Subscription {
     fn run_of(&self, ordinals: Range<u64>, cx: &Ctx) -> (Arc<EntryBuf>, u32, u32) {
         let most = u32::try_from(ordinals.end - ordinals.start).unwrap_or(u32::MAX);
         let run = cx.log.tail_run(self.slot(), ordinals.start, most);
-        run.expect("taken entries are settled and not trimmed")
+        run.expect("taken entries are reconciled and not trimmed")
     }
 
     /// Charges taken entries like a delivery of a pass, of which `unacked` messages are still held.
@@ -246,7 +246,7 @@ impl Subscription {
         leased.taken.bytes += taken.bytes;
     }
 
-    /// Returns to passes after the last settling of revoked leases.
+    /// Returns to passes after the last reconciliation of revoked leases.
     #[inline(never)]
     fn end_leases(&mut self, cx: &mut Ctx) {
         let leases = self.leasing.open.take().expect("it is leased");

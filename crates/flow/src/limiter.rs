@@ -473,16 +473,23 @@ impl Limiter<'_> {
             || self.throttle.saved_turns.contains(kind)
     }
 
-    /// Moves the dispatcher to the queue of the scope it has to wait for, if any. True if it need
-    /// not wait and was only stopped by its step.
+    /// Decides where a dispatcher waits after a pass that the rate limits have stopped. Returns
+    /// `true` if it need not wait, because only its step was used up. The caller then schedules it
+    /// again.
+    ///
+    /// There are two questions. Is its turn over, so that it goes to the back of the queue, or was
+    /// it only interrupted? And which scope stops it now? It waits in that scope's queue alone.
     fn requeue(&mut self, allowance: &Allowance) -> bool {
         self.claim();
         let had_turn_at = self.throttle.queued.filter(|&kind| self.is_its_turn(kind));
-        // A turn that ran out of tokens resumes after the refill. Otherwise the dispatcher served
-        // at the end of a token lease or refill would get less in every round.
+        // A turn is over when the step has ended it. One that ran out of tokens in the middle of
+        // its step resumes after the refill. Otherwise the dispatcher that is served at the end of
+        // a token lease or refill would get less in every round.
         let tokens_left = self.refusing(allowance).is_empty();
         let used_up = allowance.step.is_some_and(|step| step.is_used_up());
-        // A resumed turn admits nothing if the next entry exceeds the rest of its step.
+        // A resumed turn admits nothing if the next entry exceeds the rest of its step. It still
+        // counts as a turn, or the dispatcher would stay at the front with a rest that it cannot
+        // use.
         let had_turn = allowance.entries.0 > 0 || allowance.is_cut_short();
         let turn_is_over = had_turn && (tokens_left || used_up);
         if turn_is_over {
@@ -492,11 +499,14 @@ impl Limiter<'_> {
         } else if let Some(step) = allowance.step.filter(|step| step.begun) {
             self.throttle.step_left = Some((step.messages, step.bytes));
         }
+        // It waits at the nearest scope that has no tokens, or at which others are ahead of it.
         let place = NEAREST_FIRST.into_iter().find(|&kind| {
             allowance.buckets.limits(kind)
                 && (!self.scopes[kind as usize].admits() || !self.is_its_turn(kind))
         });
-        // Only a queue lets the others catch up with an entry that is larger than a step.
+        // No scope stops it, but the first entry of a turn is admitted whatever its size. If that
+        // was more than a step, running again at once would favour dispatchers with large entries.
+        // The queue is ordered by what each has taken, so it lets the others catch up.
         let place = place.or_else(|| {
             NEAREST_FIRST.into_iter().find(|&kind| {
                 let (messages, bytes) = self.scopes[kind as usize].step();
@@ -504,8 +514,10 @@ impl Limiter<'_> {
                     && (allowance.spent_messages > messages || allowance.spent_bytes > bytes)
             })
         });
+        // If it waits at the same scope as before, it keeps its place there.
         if place != self.throttle.queued {
             self.leave_queue();
+            // It was first in the queue that it leaves, and has not finished that turn.
             if let Some(kind) = had_turn_at.filter(|_| !turn_is_over) {
                 self.throttle.saved_turns.insert(kind);
             }

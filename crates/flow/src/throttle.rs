@@ -1,4 +1,9 @@
-//! Per-subscription throttling state and counters.
+//! The throttling state of one subscription: its place in the queues of the rate limits, and its
+//! counters.
+//!
+//! A dispatcher is limited by up to three *scopes* (engine, topic and subscription), each with one
+//! token bucket for messages and one for bytes. `Limiter` makes the decisions, and keeps here what
+//! has to last from one pass to the next.
 
 use crate::scope::{ScopeKind, Share, Unit};
 use crate::{Bytes, Entries, Messages};
@@ -35,19 +40,28 @@ pub struct Withheld {
 #[derive(Clone, Debug, Default)]
 pub struct Throttle {
     counts: ThrottleCounts,
-    /// Buckets that counted an event and have admitted nothing of this dispatcher since.
+    /// The buckets whose present refusal has been counted as an event. A bucket leaves the set when
+    /// it admits an entry of this dispatcher, so repeated passes that get nothing count only once.
     counted: Buckets,
-    /// Start of each bucket's current refusal.
+    /// When each bucket's present refusal began, by `scope * 2 + unit`.
     since_ns: [Option<u64>; 6],
-    /// The scope at which the dispatcher is queued.
+    /// The scope in whose queue the dispatcher waits. It is in at most one queue at a time.
     pub(crate) queued: Option<ScopeKind>,
-    /// Scopes where its turn came while another scope refused: it need not queue there again.
+    /// The scopes at which the dispatcher reached the front of the queue, but could not use its
+    /// turn because another scope refused it.
+    ///
+    /// It has to leave such a queue while it waits at the other scope, or it would block those
+    /// behind it. If it then had to start at the back again, it could go from queue to queue
+    /// without ever being first in both. So it keeps the turn until it has used it.
     pub(crate) saved_turns: Scopes,
-    /// Remaining messages and bytes of a step that ran out of tokens.
+    /// The messages and bytes that are left of an interrupted step. A *step* is the most that one
+    /// turn may take from a bucket that others want too. If the tokens run out first, the
+    /// dispatcher takes this rest after the refill.
     pub(crate) step_left: Option<(u64, u64)>,
-    /// The tokens that it has taken from each scope while others wanted some too.
+    /// Its virtual time in each scope, which orders the queue so that all dispatchers get the same
+    /// rate whatever the size of their entries.
     pub(crate) shares: [Share; 3],
-    /// Scopes that count it as a claimant.
+    /// The scopes that count it among the dispatchers that want tokens.
     pub(crate) claimed: Scopes,
 }
 
@@ -92,7 +106,14 @@ impl Throttle {
         !buckets.without(self.counted).is_empty()
     }
 
-    /// Records a pass in which `admitted_by` admitted entries and `refusing` ran out of tokens.
+    /// Updates the counters after a pass. `admitted_by` are the buckets that have paid for its
+    /// entries, and `refusing` those that were empty when it stopped. A bucket is in both if the
+    /// pass has delivered some entries and then run out.
+    ///
+    /// A throttled dispatcher can run any number of passes that deliver nothing, because appends
+    /// and grants schedule passes too. Counting each would measure that activity and not the limit.
+    /// So a bucket counts one event when it begins to refuse, and no other until it has admitted
+    /// something.
     pub(crate) fn note(
         &mut self,
         now_ns: u64,
@@ -101,6 +122,8 @@ impl Throttle {
         withheld: Withheld,
     ) {
         self.counted = self.counted.without(admitted_by);
+        // A refusal goes on only if the bucket has admitted nothing and still refuses. Any other
+        // has ended, and its duration is added to the throttled time.
         let lasting = refusing.without(admitted_by);
         for (index, since_ns) in self.since_ns.iter_mut().enumerate() {
             if !lasting.has(index)
@@ -114,6 +137,8 @@ impl Throttle {
             }
         }
         let events = refusing.without(self.counted);
+        // If nothing was withheld, another limit, such as the permits, would have stopped the pass
+        // at the same entry. The rate limit is then not to blame.
         if withheld.entries.0 == 0 || events.is_empty() {
             return;
         }

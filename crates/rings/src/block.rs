@@ -259,7 +259,10 @@ impl<H> Block<H> {
         self.cells()[end].load() == SEAL
     }
 
-    /// Loading a cell, unlike trying to fill it, leaves its cache line with the readers.
+    /// Returns the first cell from `index` on that holds no record.
+    ///
+    /// It only loads the cells. Even a failed compare-exchange would take their cache lines away
+    /// from the readers.
     fn skip_records(&self, index: u32) -> u32 {
         index + self.count_records(index)
     }
@@ -325,18 +328,29 @@ impl<H> BlockWriter<H> {
         &self.block
     }
 
-    /// Appends a record. `fill` gets its head and body, which hold zeros or bytes of earlier records.
+    /// Appends a record. `fill` gets its head and body, which hold zeros or bytes of earlier
+    /// records.
+    ///
+    /// Writers compete twice, and never wait for each other. First a writer reserves bytes, which
+    /// are then its own to write. Then it publishes their offset in the first empty cell, whose
+    /// index becomes the record's place in the order. Taking the cell first would let a preempted
+    /// writer leave a hole at which every reader has to stop. In this order it only wastes some
+    /// bytes.
     ///
     /// # Errors
-    /// Returns the seal if the block has ended, or was ended by this call for lack of room.
+    /// Returns the seal if the block has ended, or was ended by this call for lack of room. The
+    /// caller has to write the record again in another block.
     #[inline(always)]
     pub fn append(
         &mut self,
         shape: Shape,
         fill: impl FnOnce(&mut [u8], &mut [u8]),
     ) -> Result<Filled, Filled> {
-        // Never 0, so that the offset lies within the block.
+        // Round up to 8, so that the next record is aligned. An empty record also takes 8 bytes, or
+        // else its offset could lie outside the block.
         let bytes = shape.len().max(1).wrapping_add(7) & !7;
+        // Other writers may still have reserved bytes when this one finds none. The seal ends the
+        // block for them too, so that all writers and readers agree on where the next one starts.
         if self.end.wrapping_sub(self.offset) < bytes && !self.reserve(bytes) {
             return Err(self.seal());
         }
@@ -348,6 +362,9 @@ impl<H> BlockWriter<H> {
         let (head, body) = record.split_at_mut(shape.head.into());
         fill(head, body);
         let (word, index) = (shape.to_word(offset), self.index);
+        // The fast path: no other writer has appended since this one did, so the cell after its
+        // last record is still empty. The pattern needs two cells, because the block's last cell is
+        // kept for the seal.
         if let [cell, _, ..] = &self.block.cells()[index as usize..]
             && let Ok(sleepers) = cell.fill(word)
         {
@@ -373,11 +390,16 @@ impl<H> BlockWriter<H> {
         }
     }
 
-    /// Publishes a record whose cell another writer has taken, or that needs a stamp.
+    /// Publishes a record that `append` has written but could not place, because another writer has
+    /// taken the cell, only the seal's cell is left, or this writer stamps its records.
+    ///
+    /// Each round finds the first cell without a record and tries to fill it. A round fails only if
+    /// another writer has succeeded, so the loop ends after at most one round for each cell.
     #[inline(never)]
     fn publish_later(&mut self, word: u64) -> Result<Filled, Filled> {
+        // The checksum does not depend on the cell, so it is computed once.
         let stamp = self.stamping.map(|(stamper, _)| {
-            // The next record's stamp needs room too.
+            // A stamp lies just before its record. Leave room for that of the next record.
             self.offset = self.end.min(self.offset + STAMP_BYTES);
             let (shape, start) = (Shape::of(word), self.block.at(offset_of(word)));
             // SAFETY: `append` has just written these bytes, which are not published.
@@ -389,10 +411,14 @@ impl<H> BlockWriter<H> {
             let from = *self.index_mut();
             let index = self.block.skip_records(from);
             *self.index_mut() = index;
+            // Many small records can use up the cells before the bytes.
             let [cell, _, ..] = &self.block.cells()[index as usize..] else {
                 return Err(self.seal());
             };
-            // The stamp precedes the cell, because the process can die at any time after that.
+            // Recovery stops at the first record whose stamp does not match its bytes and its cell.
+            // Once the cell is filled, other writers can append after it, and the process can die
+            // before this thread runs again. So the stamp has to be in place first, and is
+            // rewritten for each cell that is tried.
             if let Some(stamp) = stamp {
                 let place = self.block.at(offset_of(word) - STAMP_BYTES).cast::<u64>();
                 // SAFETY: a writer that stamps leaves this aligned word of its own before each record.
@@ -403,27 +429,34 @@ impl<H> BlockWriter<H> {
                     *self.index_mut() += 1;
                     return Ok(Filled { index, sleepers });
                 }
+                // Whoever stored the seal has got its sleepers.
                 Err(SEAL) => return Err(Filled { index, sleepers: 0 }),
+                // Another writer has taken the cell since `skip_records` saw it empty.
                 Err(_) => {}
             }
         }
     }
 
-    /// Returns `false` if the block has no room for `bytes`.
+    /// Reserves more bytes for this writer. Returns `false` if the block has no room for `bytes`.
+    ///
+    /// It takes a sixteenth of the block or more, so that writers seldom touch the shared counter.
     #[inline(never)]
     fn reserve(&mut self, bytes: usize) -> bool {
         let capacity = self.block.capacity();
         let gap = self.stamping.map_or(0, |_| STAMP_BYTES);
         let wanted = (gap + bytes).max(capacity / RESERVATIONS);
+        // Relaxed is enough: the counter only divides the bytes, and a cell publishes them.
         let start = self.block.reserved.fetch_add(wanted, Ordering::Relaxed);
         if start >= capacity {
             return false;
         }
-        // Bytes that are left are kept if the new ones follow them. They start after a stamp's room.
+        // If no other writer has reserved in between, the new bytes extend those that are left, and
+        // `offset` stays. Otherwise the writer starts afresh, after the room for a stamp.
         if start != self.end || self.offset == self.end {
             self.offset = start + gap;
         }
         self.end = capacity.min(start + wanted);
+        // `append` hands the bytes out as a slice, so they must be initialised.
         let mut fresh = start.max(self.block.initialised);
         while fresh < self.end {
             let len = ZEROED_BYTES_MAX.min(self.end - fresh);

@@ -65,21 +65,31 @@ impl Cell {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Stores a record or the seal. Returns the sleepers to wake, or the word that came first.
+    /// Stores a record or the seal in an empty cell, and returns the bits of the readers that were
+    /// sleeping on it. Fails with the cell's word if another thread has filled it first.
+    ///
+    /// Publishing and collecting the sleepers are one atomic operation, so no wake-up can be lost.
+    /// Either [`Cell::sleep`] comes first and its bit is returned here, or it comes second, sees
+    /// the filled cell, and the reader does not park.
     #[inline(always)]
     pub(crate) fn fill(&self, word: u64) -> Result<u64, u64> {
+        // Usually nobody sleeps, so the first attempt expects 0 instead of loading the cell.
         let mut sleepers = 0;
         loop {
-            // Acquire: makes visible what a sleeper has registered.
+            // Release publishes the record's bytes to `Cell::load`. Acquire makes visible what a
+            // sleeper wrote before it set its bit, such as its waker.
             match (self.0).compare_exchange(sleepers, word, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) => return Ok(sleepers),
+                // A record or the seal. A filled cell never changes while the block is shared.
                 Err(found @ SEAL..) => return Err(found),
+                // Still empty, but with other sleepers than expected.
                 Err(found) => sleepers = found,
             }
         }
     }
 
-    /// Registers waiter bits, which must be below [`SEAL`]. Returns `true` if the cell is still empty, so the reader may park.
+    /// Adds a reader's bits, which must be below [`SEAL`], to an empty cell. Returns `true` if the
+    /// cell was still empty: whoever fills it will get the bits, so the reader may park.
     #[inline]
     pub(crate) fn sleep(&self, sleepers: u64) -> bool {
         let mark = |word| (word < SEAL).then_some(word | sleepers);

@@ -141,6 +141,8 @@ impl<S: Slots> Writer<S> {
     fn find_room(&mut self, publish: impl FnOnce(&S, usize)) -> bool {
         let free = self.refresh();
         if free > 0 && self.next == self.limit {
+            // The ring is below its capacity, but this buffer is full. The consumer takes the link
+            // to mean that the buffer is complete, so a batch that is still unpublished goes first.
             publish(&self.buffer.slots, self.next);
             self.grow();
         }
@@ -254,8 +256,11 @@ impl<S> Reader<S> {
         (&buffer.slots, position)
     }
 
-    /// Returns whether the slot at `next` is published. If that is not known, `poll` must return the
-    /// end of what the given slots have published from the given position on, if anything.
+    /// Returns whether the slot at `next` is published. If that is not known, `poll` must return
+    /// the end of what the given slots have published from the given position on, if anything.
+    ///
+    /// It tries the cheapest source first: the cached tail, which needs no shared memory, then the
+    /// current buffer, and only then the link to a newer buffer.
     #[inline(always)]
     pub(crate) fn has_value(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
         self.cached_tail != self.next
@@ -272,11 +277,20 @@ impl<S> Reader<S> {
         true
     }
 
-    /// Moves to the next buffer, unless this one has received values since it was polled.
+    /// Continues in the next buffer, after the current one was found empty and the producer has
+    /// linked another. Returns whether there is a value.
+    ///
+    /// Those two facts were read at different times. In between, the producer may have filled the
+    /// current buffer and left it, so moving on at once would skip values. The next buffer's
+    /// `start` decides the question: the current one is finished only if the consumer has reached
+    /// that position. If it has not, polling again finds the values, because the producer published
+    /// them before it set the link.
     #[cold]
     fn follow(&mut self, poll: impl Fn(&S, usize) -> Option<usize>) -> bool {
         if let Some(next) = self.buffer.next().filter(|it| it.start == self.next) {
-            // Dropping a buffer drops its values from head on.
+            // The assignment below drops the old buffer, which drops its values from the shared
+            // head on. Advance the head first, or values that were already taken would be dropped
+            // again.
             self.release();
             self.buffer = Arc::clone(next);
         }

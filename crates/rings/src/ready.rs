@@ -64,18 +64,31 @@ impl ReadyWords {
     }
 
     /// Like [`set_and_ring`](ReadyWords::set_and_ring), for work of any urgency.
+    ///
+    /// The caller has just published an item, and two things could strand it. The shard could take
+    /// the source's bit and drain the source without seeing the item. Or it could go to sleep
+    /// without seeing the bit. In both races each side writes one location and then reads the
+    /// other, so each needs a `SeqCst` fence in between for at least one of them to see the other's
+    /// write.
     #[inline]
     pub fn set_and_ring_with(&self, urgency: Urgency, bit: usize, doorbell: &Doorbell) -> Wake {
         let (word, mask) = self.word_of(bit);
+        // In a stream the bit is usually still set. Not writing it again spares a read-modify-write
+        // on a cache line that other sources use too.
         if word.load(Ordering::Relaxed) & mask != 0 {
-            // Pairs with the fence in `take`, and of `Doorbell::announce`.
+            // The load above may be stale, so repeat it after a fence, which pairs with those in
+            // `take` and `clear`. If the bit is still set, the shard clears it later and then sees
+            // the item. The same fence serves the doorbell, where it pairs with that of
+            // `Doorbell::announce`.
             fence(Ordering::SeqCst);
             if word.load(Ordering::Relaxed) & mask != 0 {
                 return doorbell.ring_fenced(urgency);
             }
         }
+        // Release: the shard that takes the bit also sees the item.
         word.fetch_or(mask, Ordering::Release);
-        // Pairs with the fence of `Doorbell::announce`.
+        // Pairs with the fence of `Doorbell::announce`: either the shard's last check before it
+        // sleeps sees the bit, or the doorbell shows that it sleeps.
         fence(Ordering::SeqCst);
         doorbell.ring_fenced(urgency)
     }

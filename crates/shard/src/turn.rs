@@ -77,7 +77,8 @@ pub(crate) struct Shard {
     requests: Requests,
     after_close: Vec<Stamped>,
     backend: Backend,
-    /// The high-water mark is that from before a loss; see [`high_water::awaits_erasure`].
+    /// Set if the log was opened although it ends before its high-water mark, and that mark has to
+    /// stay until the recovery is durable; see [`high_water::awaits_erasure`].
     has_stale_mark: bool,
     /// A backup that waits until the entries of the mapped tails are written.
     pending_freeze: Option<ReplyTo<()>>,
@@ -157,7 +158,12 @@ impl Shard {
         self
     }
 
-    /// On failure the last mark remains: a valid lower bound, or a loss that must be accepted again.
+    /// Stores how far the log is synced as its high-water mark, by which the next open detects a
+    /// log that has lost its end.
+    ///
+    /// A failure is ignored, because the previous mark then remains, which is safe. Normally it is
+    /// lower, and only detects less. After an accepted loss it is higher, so the next open reports
+    /// that loss again.
     #[cold]
     fn store_mark(&mut self) {
         self.has_stale_mark = false;
@@ -179,7 +185,8 @@ impl Shard {
         }
         while !self.is_stopped() {
             let work = self.turn();
-            // Cheaper than an empty turn, which would delay the next message.
+            // Work may have arrived during the turn. Asking is cheaper than running an empty turn
+            // to find out, which would delay the next message.
             if !work.more && !self.has_urgent_work() {
                 self.idle(work.next_deadline_ns);
             }
@@ -187,11 +194,19 @@ impl Shard {
     }
 
     /// Runs one turn. Blocks only in a cluster, while the shard has no ownership lease.
+    ///
+    /// A turn takes a bounded amount of input, and then does the work that follows from all of it
+    /// at once. So one pass, one commit and one wake-up of each handle serve many messages under
+    /// load, while a lone message gets through in a single turn. The steps are ordered for the
+    /// latency of that message: whatever it does not depend on comes after its delivery.
     pub(crate) fn turn(&mut self) -> Work {
         let now = self.begin_turn();
         let credit = self.inbox.credit();
         let mut work = TurnWork::default();
 
+        // Input. Completions make entries durable or readable, which lets this turn deliver them.
+        // The sockets of Pulsar clients feed the same rings and lanes as the library's handles, so
+        // they are read before the inbox is drained.
         self.poll_backend(now, &mut work);
         if self.frontend.is_installed() {
             self.poll_frontend(now, &mut work);
@@ -201,10 +216,15 @@ impl Shard {
 
         // Deliveries go out first. The rest of the turn then overlaps with the consumers' work.
         self.dispatch(now, &mut work);
+        // Acks are collected after the deliveries, so that a message does not wait for the previous
+        // one's ack, and before the commit, so that it can store them and trim their entries.
         self.collect_acks(now, &mut work);
         self.commit(now, &mut work);
         self.flush_effects(now, &mut work);
+        // Only now are all deliveries and receipts in place, so each handle is woken once.
         self.notify_handles();
+        // Senders wait for memory that any thread can free without a signal, so each turn retries
+        // them.
         if self.reservations.has_waiters() {
             self.may_await_space = true;
             self.reservations.call_waiters(now.mono_ns);
@@ -214,6 +234,7 @@ impl Shard {
         if !self.migrations.is_idle() {
             self.advance_migrations(now);
         }
+        // Sockets are written last, so that one write carries all of a connection's output.
         if self.frontend.is_installed() {
             self.flush_frontend(now, &mut work);
         }
@@ -312,10 +333,18 @@ impl Shard {
         (&mut self.migrations, cx)
     }
 
+    /// Takes the next step of a shutdown. The shard keeps running turns meanwhile.
+    ///
+    /// An orderly shutdown stores everything that was sent before it began. Handlers produce
+    /// further entries as they finish, so the input is stopped in stages: first the ordinary
+    /// producers, and the handlers' forwarders only once no shard has outputs in flight. When the
+    /// rings are empty the broker is closed, and the shard stops after the last commit or at the
+    /// deadline.
     #[cold]
     fn advance_shutdown(&mut self, request: StopRequest, now: Now) {
         if self.shutdown.is_none() {
-            // Migrations first, so that the publishes they hold back are drained and not refused.
+            // A move holds back the publishes of its topic. End the moves before the producers are
+            // stopped, so that those publishes are drained and not refused.
             let (migrations, mut cx) = self.split_migrations(now);
             migrations.stop(&mut cx);
             let stopped = match request.abort {
@@ -338,7 +367,8 @@ impl Shard {
             && !(awaits_letters && self.broker.is_copying_dead_letters())
             && self.drain_handlers();
         let producers = self.inbox.producers();
-        // Until all shards are that far, another one may send a dead letter here.
+        // The forwarders stop when every shard has finished forwarding. Until then another shard
+        // may still send a dead letter here, which a closed broker could not store.
         let awaits_peers = producers.stopped() != Stopped::All;
         let drained = || {
             has_forwarded_all
@@ -355,6 +385,9 @@ impl Shard {
             &self.outbox,
             now.mono_ns,
         );
+        // An entry may be waiting for room that only a consumer's ack would make. If a whole turn
+        // has accepted nothing although nothing was in flight, refuse such entries instead of
+        // waiting for the deadline.
         let is_idle = self.broker.is_quiescent() && self.migrations.none_in_transit();
         let has_stalled = shutdown.has_stalled(is_idle, self.observer.entries_total());
         self.inbox.producers_mut().refuse_blocked(has_stalled);

@@ -1,4 +1,16 @@
 //! The publish path: admission checks, deduplication, the append and its receipt.
+//!
+//! An entry from a producer's ring takes one of three ways, so that it pays only for what it uses:
+//!
+//! | Method | For |
+//! |---|---|
+//! | `publish` | A plain entry, on a topic without conditions or a shared tail |
+//! | `publish_shared` | A plain entry, on a topic with a shared tail |
+//! | `publish_checked` | All others |
+//!
+//! Each ends in one of two results. The entry is *taken*, and gets a receipt that says whether it
+//! was stored, was a duplicate or was refused. Or it is *held*: it stays in the ring, and the shard
+//! offers it again later. Dead letters have no producer, and enter through `append_letter`.
 
 use pelton_metrics::ShardCounter;
 use pelton_storage::{Durability, Encoding, IdHash, Log, NewEntry, Refused, Ticket};
@@ -27,8 +39,11 @@ pub(crate) struct Producers {
     closed: bool,
 }
 
-/// The last entry that the backlog of memory topics had no room for. The next append makes it
-/// stale, which spares a plain publish from clearing it.
+/// The last entry that was held because the backlog of memory topics had no room for it. It lets
+/// `explain` say since when publishes have waited.
+///
+/// It applies only while `ordinal` is still the end of the topic. The next append thus makes it
+/// stale, and the hot path never has to clear it.
 #[derive(Debug, Default)]
 pub(super) struct Starved {
     since_ns: u64,
@@ -39,8 +54,11 @@ pub(super) struct Starved {
 
 /// Why a publish is not appended.
 pub(super) enum Rejection {
+    /// It stays in the ring, and is offered again.
     Held,
+    /// Like `Held`, for a forwarder whose destination is over its backlog quota.
     HeldByQuota,
+    /// It is stored already. Its receipt has this outcome.
     Duplicate(Outcome),
     Refused(Refusal),
 }
@@ -184,8 +202,11 @@ impl Producers {
         true
     }
 
-    /// Publishes an entry that is invalid, timed, a chunk, idempotent or a stage's output, or whose topic has
-    /// conditions to check.
+    /// Publishes an entry that is invalid, timed, a chunk, idempotent or a stage's output, or whose
+    /// topic has conditions to check.
+    ///
+    /// Producers may be appending to the shared tail at the same time. The checks must not miss
+    /// those entries, so the tail is first reconciled as far as they need, or else closed.
     #[cold]
     #[inline(never)]
     fn publish_checked(
@@ -205,7 +226,8 @@ impl Producers {
         }
         let checked = topic.check_publish(producer, entry, subs, cx);
         if !matches!(checked, Ok(_) | Err(Rejection::Duplicate(_))) {
-            // No later entry may overtake this one unchecked.
+            // The entry is held or refused. With the tail open, later entries could be appended
+            // directly and overtake it. Closing the tail sends them through the same checks.
             topic.bypass_tail(subs, cx);
         }
         let chunk = match checked {
@@ -234,7 +256,8 @@ impl Producers {
             deadline_ms: entry.deadline_ms,
             ..new_entry(entry, producer, cx.now.wall_ms)
         };
-        // The chunks of a message share one sequence, which is stored with the last.
+        // The chunks of a message share one sequence id. Only the last chunk stores it, or the
+        // others would look like duplicates of the first.
         let is_last = entry.chunk.is_none_or(|it| it.id >= it.count.get() - 1);
         let numbered = topic.dedup_sequences(entry).filter(|_| is_last);
         if let Some(numbered) = numbered {
@@ -246,7 +269,8 @@ impl Producers {
         }
         if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
             if numbered.is_some() {
-                // That records the entry's sequence.
+                // The log learns the sequence ids in a tail only when it reconciles, and
+                // `credit_sequences` below needs this one.
                 topic.reconcile_appends(subs, cx);
             }
         } else {
@@ -314,6 +338,7 @@ impl Producers {
     ) -> Handled {
         let topic = &mut topics[self.by_port[id].topic()];
         let why = match error {
+            // A non-persistent topic never makes a producer wait. It drops the entry instead.
             Refused::NoMemory if topic.info.durability == Durability::NonPersistent => {
                 for &sub in &topic.subs {
                     subs[sub].count_dropped(entry.messages);
@@ -323,8 +348,9 @@ impl Producers {
                 return Handled::Taken;
             }
             Refused::NoMemory => {
-                // A stage frees its input only after its output is stored. If the inputs fill the
-                // backlog, nothing else makes room, so an empty destination takes one entry anyway.
+                // A pipeline stage acks its input only after its output is stored. If the inputs
+                // fill the backlog, holding the output would be a deadlock. So a destination that
+                // is empty may exceed the limit by one entry.
                 let is_output = self.by_port[id].stop_on() == StopOn::Permanent;
                 if is_output
                     && entry.chunk.is_none()
@@ -332,6 +358,8 @@ impl Producers {
                 {
                     return self.publish_checked(id, entry, topics, subs, cx);
                 }
+                // Free what can be freed before the retry: the spare blocks of all shared tails,
+                // and the backlogs of this topic's lossy subscriptions.
                 if !topic.is_stored() {
                     topic.record_starved(entry.body.len(), cx);
                     topics.close_tails(subs, cx);
@@ -342,6 +370,7 @@ impl Producers {
             }
             // `NoDisk` cannot occur: a durable topic is never opened without a directory.
             Refused::TooLarge | Refused::NoDisk => Refusal::Invalid,
+            // A refusal would stop a forwarder for good, and a full disk can pass.
             Refused::DiskFull if self.by_port[id].stop_on() == StopOn::Permanent => {
                 return Handled::Held;
             }
@@ -445,7 +474,9 @@ impl Topic {
                 return refuse(Refusal::PartlyDuplicate);
             }
         }
-        // No consumer could ack the stored chunks of a message that a quota has cut off.
+        // The quota applies only to the first chunk of a message. If it cut a message off, no
+        // consumer could reassemble and ack the chunks that are stored, so they would stay in the
+        // backlog.
         let continues = entry.chunk.is_some_and(|it| it.id > 0)
             && matches!(chunk, Some(ChunkAction::Track { .. }));
         let exceeded = self.check_quota(subs, cx).filter(|_| !continues);
@@ -464,8 +495,11 @@ impl Topic {
         Ok(chunk)
     }
 
+    /// Returns whether the topic accepts an entry that is to be delivered after `delay_ms`.
+    ///
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
-    /// that is due. Pulsar accepts such entries, and its clients keep that rule.
+    /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
+    /// clients are accepted here too.
     fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
         /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
         /// usually expires before the shard's timer has fired.
@@ -482,7 +516,14 @@ impl Topic {
         entry.numbered.filter(|_| self.policy.deduplication_enabled)
     }
 
-    /// Keeps later entries from overtaking a refused one, and its resend from being dropped.
+    /// Makes sure that a refused entry can be sent again.
+    ///
+    /// The producer may have sent later entries before it learns of the refusal. Storing those
+    /// would change the order. With deduplication they would also raise the highest sequence id,
+    /// and the resend would be dropped as a duplicate. So a producer is stopped if its [`StopOn`]
+    /// asks for that. With deduplication, the refused ids are remembered so that the resend is
+    /// recognized, and after a refusal that can pass, a [`Barrier`] refuses the entries that were
+    /// already on their way.
     fn prepare_for_resend(
         &mut self,
         producer: &mut Producer,
@@ -523,7 +564,8 @@ impl Topic {
     ) {
         self.entries.messages = self.entries.messages.wrapping_add(new.messages.into());
         self.load.count_published(1, new.body.len() as u64);
-        // A durable topic is woken by the commit instead.
+        // An entry of a memory topic can be delivered at once, so this turn's dispatch wakes the
+        // subscriptions. That of a durable topic has to wait for its commit, which wakes them.
         if !self.entries.wake_queued && !self.is_stored() {
             self.writes.set_written(new.publish_ms);
             cx.scheduler
@@ -590,7 +632,9 @@ impl Topic {
             ..NewEntry::default()
         };
         let mut appended = cx.log.append(self.info.slot, &entry, cx.now.mono_ns);
-        // A body can fill the largest buffer. The message then matters more than its origin.
+        // A letter adds properties that name its origin, so the copy of a very large entry may not
+        // fit. It is then stored without them rather than not at all, unless they are needed to
+        // reassemble chunks or to tell which messages of a batch are acked.
         if matches!(appended, Err(Refused::TooLarge))
             && chunk.is_none()
             && AckSet::of_letter(letter.messages, &letter.properties).is_none()

@@ -2,8 +2,53 @@
 //! read leases and closing.
 //!
 //! While the tail is open, producers append to it and leased consumers take from it without the
-//! shard. *Reconciling* counts all that, after which the topic is as publishes and passes would
-//! have left it. Whatever the tail cannot express closes it first.
+//! shard. The topic's own state then lags behind. *Reconciling* reads what those threads have done
+//! and counts it, after which the topic is as publishes and passes would have left it. Whatever the
+//! tail cannot express closes it first.
+//!
+//! # Life cycle
+//!
+//! ```text
+//!               enough plain publishes             a sweep finds it idle
+//!    +--------+ ---------------------> +---------+ --------------------> +---------+
+//!    | closed |                        |  awake  |                       | dormant |
+//!    +--------+ <--------------------- +---------+ <-------------------- +---------+
+//!         ^           close_tail                        new entries           |
+//!         +-------------------------------------------------------------------+
+//!                                      close_tail
+//! ```
+//!
+//! A topic gets a [`Tail`] when the first producer of the library attaches, and it starts closed.
+//!
+//! - **Closed** (`Tail::open` is `None`). Entries come through the producers' rings. The topic
+//!   counts the consecutive publishes that the tail could have taken, and opens it after
+//!   `Tail::backoff` of them, provided that there is credit and memory. A mapped tail also waits
+//!   until those entries are written.
+//! - **Awake** (open and `Tail::is_listed`). A *sweep* reconciles the tail every 100 ms, so the
+//!   lessees' acks need not notify the shard, and appends only if a pass may have to deliver them.
+//!   The tail stays awake as long as it needs refills of blocks that have grown, or a lessee has
+//!   entries waiting.
+//! - **Dormant** (open and `OpenState::is_dormant`). The sweeps have stopped, so an idle topic
+//!   costs no CPU time. Instead, the next append or ack notifies the shard. If the blocks have
+//!   grown, a timer brings the tail back for one sweep after a second without a refill, which
+//!   reopens it with the smallest blocks.
+//!
+//! A move, a policy change, a producer that opens or closes, a refusal, a lack of memory or an
+//! entry that the tail cannot take closes it. Opening and closing cost more than a few appends
+//! save, so `backoff` doubles after each short-lived opening, up to 256, and returns to 1 after one
+//! that was worthwhile.
+//!
+//! # Between turns
+//!
+//! A turn that opens or reconciles the tail, or runs a pass over it, ends with a *renewal*
+//! ([`Topic::renew_tail`]). That refills the spare blocks, grants or widens leases, and chooses how
+//! the shard learns of the next append:
+//!
+//! | Mode | When | How |
+//! |---|---|---|
+//! | unwatched | The append needs no pass | By the next sweep, refill or notice of a lessee |
+//! | watched | It may need one, or the tail is dormant | By its bit in the first empty cell |
+//! | polled | It may need one, and the shard never sleeps | By reading that cell as it spins |
 
 use std::sync::Arc;
 
@@ -25,14 +70,17 @@ pub(super) struct Tail {
     /// For the entries that still come through a producer's ring.
     appender: Appender,
     open: Option<OpenState>,
-    /// The consecutive publishes since the tail closed that it could have taken, and how many open it.
+    /// The consecutive publishes since the tail closed that it could have taken.
     plain: u16,
+    /// The number of such publishes that opens the tail.
     backoff: u16,
-    /// The largest body among them, and whether any had a deadline. The next opening allows for both.
+    /// The largest body among those publishes, and whether any had a deadline. The next opening
+    /// allows for both.
     body_bytes: usize,
     has_deadlines: bool,
     /// Why the tail is closed, unless the topic's present state has a reason.
     closed_for: SendFallback,
+    /// Whether [`Topic::renew_tail`] is due at the end of this turn.
     renewal_queued: bool,
     /// Whether the topic is in the scheduler's list of those that are reconciled periodically.
     is_listed: bool,
@@ -42,8 +90,10 @@ pub(super) struct Tail {
 
 #[derive(Debug)]
 struct OpenState {
+    /// The time and the first ordinal of this opening. They tell at its close whether it paid off.
     opened_ns: u64,
     first: u64,
+    /// The subscriptions whose consumers have read leases.
     leased: Vec<SubId>,
     /// Unreconciled entries from producer rings, which the metrics already include.
     own: Reconciled,
@@ -116,7 +166,11 @@ impl Topic {
         }
     }
 
-    /// Appends an entry from a ring to the open tail, or else closes that.
+    /// Appends an entry that came through a producer's ring to the open tail. Returns `None` if the
+    /// tail is closed, or had to be closed because it cannot take the entry.
+    ///
+    /// While the tail is open, its cells decide the order of the topic. So the shard has to append
+    /// like any other producer, or else close the tail before it appends to the log.
     pub(super) fn append_to_tail(
         &mut self,
         new: &NewEntry<'_>,
@@ -135,7 +189,7 @@ impl Topic {
             arrived_ns: new.arrived_ns,
             appended_ns: cx.now.mono_ns,
             deadline_ms: new.deadline_ms,
-            // The shard has compared them, so it has credit.
+            // The shard has already checked the ids for duplicates, so it gives itself credit.
             ids: new.is_numbered.then_some(Ids {
                 highest: new.sequence,
                 credit: opening,
@@ -143,6 +197,8 @@ impl Topic {
         };
         let mut position = None;
         if is_plain(new) {
+            // Producers often fall back to their ring because the spare blocks have run out.
+            // Replace those and try once more, before giving up on the tail.
             position = self.try_append(&entry, new.body, cx).or_else(|| {
                 self.reconcile_appends(subs, cx);
                 self.refill_tail(subs, cx);
@@ -158,7 +214,8 @@ impl Topic {
     fn try_append(&mut self, entry: &PlainEntry, body: &[u8], cx: &mut Ctx) -> Option<Position> {
         let tail = self.tail.as_mut()?;
         let position = tail.appender.append(entry, |to| to.copy_from_slice(body));
-        // This turn reconciles the tail in any case.
+        // The result asks for the shard to be notified. This is the shard, and it reconciles the
+        // tail in this turn in any case.
         let _ = tail.appender.wake();
         let own = &mut position.and(tail.open.as_mut())?.own;
         own.entries += 1;
@@ -382,18 +439,32 @@ impl Topic {
         (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cx));
     }
 
+    /// Brings the topic up to date with the appends, takes and acks that have bypassed the shard.
+    /// With `closes`, it seals the blocks before it reads the appends, so that none can follow.
+    ///
+    /// Producers and consumers keep running meanwhile, so there is no consistent snapshot to read.
+    /// But an entry is always appended, then taken, then acked. Reading in the opposite order
+    /// therefore gives a state that makes sense: every ack that we have read belongs to a take that
+    /// we read afterwards, and every take to an append. Had we read the appends first, a consumer
+    /// could have taken and acked an entry that the log does not know. The three are then applied
+    /// in their natural order. What happens after a read is left for the next call.
     fn reconcile(&mut self, closes: bool, subs: &mut Subscriptions, cx: &mut Ctx) {
         let Some(open) = self.tail.as_mut().and_then(|it| it.open.as_mut()) else {
             return;
         };
         let mut has_moved = false;
+        // Read the acks and then the takes, without applying them.
         (open.leased.iter()).for_each(|&id| has_moved |= subs[id].observe_leases(cx));
+        // Read the appends, and add them to the log.
         let first = cx.log.end(self.info.slot);
         let reconciled = match closes {
             true => cx.log.close_tail(self.info.slot),
             false => cx.log.reconcile_tail(self.info.slot),
         };
+        // Apply the takes and then the acks. Subscriptions with revoked leases return to passes.
         open.leased.retain(|&id| subs[id].reconcile_leases(cx));
+        // The entries of a mapped tail have just been copied to the log, so its blocks can be
+        // reused once those are written. But lessees still read the blocks themselves.
         if self.info.durability != Durability::Memory {
             let needed = open.leased.iter().map(|&id| subs[id].first_leased()).min();
             (cx.log).keep_blocks_from(self.info.slot, needed.unwrap_or(u64::MAX));
@@ -405,6 +476,8 @@ impl Topic {
         self.queue_renewal(cx);
     }
 
+    /// Does for the `new` entries, which start at the ordinal `first`, what a publish does for one:
+    /// updates the statistics, the expiry and the quota, and schedules the passes.
     fn on_reconciled(
         &mut self,
         first: u64,
@@ -416,6 +489,7 @@ impl Topic {
         let Some(open) = open.filter(|_| new.entries > 0) else {
             return;
         };
+        // If the shard has not appended all of them itself, a producer is appending directly again.
         open.compares_ids &= new.entries <= open.own.entries;
         (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
         self.mark_active(cx);
@@ -435,7 +509,9 @@ impl Topic {
                 self.add_backlog(new.bytes, hints.publish_ms, cx);
             }
         }
-        // At once, because a trim spares a reader's entries only if it is scheduled.
+        // A publish leaves this to the dispatch step, but a trim can follow a reconciliation at
+        // once. A non-durable subscription protects its entries from that only while it has a pass
+        // scheduled.
         self.schedule_subs(subs, cx);
         self.set_tail_awake(cx);
         if cx.sampler.is_due(cx.now.mono_ns)
@@ -490,6 +566,9 @@ impl Topic {
 
     /// Prepares the tail for the time between turns: offers blocks, updates the leases, and asks to
     /// be told of the next append if a pass would deliver it.
+    ///
+    /// Producers and consumers do not pause for this. If they have done something that the shard
+    /// would otherwise sleep through, the tail is reconciled and the renewal starts again.
     pub(crate) fn renew_tail(
         &mut self,
         tokens: &mut impl TokenSource,
@@ -498,6 +577,8 @@ impl Topic {
     ) {
         while self.has_open_tail() {
             if !self.refill_tail(subs, cx) {
+                // There is no memory or quota for a spare block. Entries go through the rings,
+                // where the shard can hold or refuse each one.
                 self.close_tail(subs, cx);
             } else if self.try_renew(tokens, subs, cx) {
                 break;
@@ -510,7 +591,13 @@ impl Topic {
         }
     }
 
-    /// Returns `false` if the tail has to be reconciled first.
+    /// Updates the leases, and makes sure that the shard learns of the next append if it has to.
+    /// Returns `false` if the tail has to be reconciled first, after which the caller tries again.
+    ///
+    /// The shard may sleep after this turn, and appends do not wake it unless it asks for that.
+    /// Asking costs the producer a notification, so the loop finds out whether anything depends on
+    /// the shard seeing the next append (`must_watch`). It also finds out whether something is
+    /// already waiting to be applied (`is_reconciled` is false).
     fn try_renew(
         &mut self,
         tokens: &mut impl TokenSource,
@@ -519,30 +606,45 @@ impl Topic {
     ) -> bool {
         let open = self.tail.as_ref().and_then(|it| it.open.as_ref());
         let is_dormant = open.is_some_and(|it| it.is_dormant);
+        // A dormant tail has no sweeps, so nothing else would ever find its next append.
         let (end, mut must_watch, mut is_reconciled) =
             (cx.log.end(self.info.slot), is_dormant, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
             let sub = &subs[id];
+            // Its consumers have everything so far, and would get the next entry from a pass. A
+            // subscription that is behind waits for something else, such as permits, and an append
+            // changes nothing for it.
             let awaits_append =
                 !sub.is_leased() && !sub.ports().is_empty() && sub.has_read_all(end);
+            // Leases would let them take that entry themselves. If a pass is queued, the grant is
+            // left to it.
             if awaits_append && (sub.is_scheduled() || !self.grant_leases(id, tokens, subs, cx)) {
                 must_watch = true;
             }
             let sub = &mut subs[id];
+            // Shared consumers of a lower priority get what the lessees have no permits for. Only
+            // the shard can notice such an entry while the lessees are busy.
             must_watch |= sub.has_lower_levels();
             if sub.is_leased() && !sub.renew_terms(tokens, cx) {
+                // The subscription needs passes again. Revoking only stops the takes. Reconciling
+                // counts the last of them and schedules the pass.
                 sub.revoke_leases(cx);
                 is_reconciled = false;
             } else if sub.set_quiet_acks(!is_dormant, cx) {
+                // Acks have to notify the shard from now on, but some were counted without notice
+                // since we last looked. Nobody would report those.
                 is_reconciled = false;
             }
         }
         let tails = &mut cx.scheduler.tails;
         if is_dormant {
-            // It makes room for a tail in use.
+            // The shard polls only a few tails. Leave the place to one that is in use.
             tails.polled.retain(|&id| id != self.info.id);
         }
+        // Polling is preferred, because it costs producers nothing. Otherwise `watch_tail` sets the
+        // shard's bit in the first empty cell. That fails if a producer has filled the cell since
+        // the last reconciliation, and then that entry has to be counted first.
         is_reconciled
             && (!must_watch
                 || (!is_dormant && tails.poll(self.info.id))
@@ -554,7 +656,8 @@ impl Topic {
         self.reconcile_tail(subs, cx);
         let (slot, mut has_stalled) = (self.info.slot, false);
         for &id in self.leased() {
-            // Passes fill the consumer's window, and record what it then waits for.
+            // The lessee has left entries waiting for a whole interval. Passes take over: they fill
+            // the consumer's window, and record what it then waits for.
             if subs[id].is_lease_stalled(cx) {
                 subs[id].revoke_leases(cx);
                 has_stalled = true;
@@ -564,6 +667,7 @@ impl Topic {
             self.reconcile_tail(subs, cx);
         }
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
+        // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
         if size == TailSize::Oversized {
             let takes_deadlines =
                 (cx.log.tail_view(slot)).is_some_and(|it| it.credit.takes_deadlines);

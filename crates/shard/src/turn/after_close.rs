@@ -10,11 +10,14 @@ use crate::mesh::message::Redirected;
 use crate::port::{Control, Precedence, Stamped};
 use crate::turn::Shard;
 
-/// The entries may wait for room that only the request's sender would make.
+/// How long a request waits for a closing producer. The producer's entries may be held for lack of
+/// room that only the sender of the request would make, so an unlimited wait could be a deadlock.
 const WAIT_MAX_NS: u64 = 5_000_000_000;
 
 impl Shard {
-    /// Returns the item if it need not wait.
+    /// Returns the item if it can be handled now. Otherwise keeps it for
+    /// [`Shard::retry_after_close`], because it depends on a close that is under way, or is itself
+    /// the close of a handler with outputs in flight.
     pub(super) fn wait_for_close(&mut self, mut item: Stamped, now: Now) -> Option<Stamped> {
         let must_wait = self.follows_close(&item, now)
             || closed_consumer(&item).is_some_and(|id| self.begin_handler_close(id, now));

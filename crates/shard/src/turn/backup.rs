@@ -30,7 +30,8 @@ impl Shard {
     pub(super) fn freeze_if_written(&mut self, now: Now) {
         let is_written = !self.broker.log().has_unwritten_appends();
         if !is_written && self.broker.log().poisoned().is_some() {
-            // They never will be. Dropping the reply fails the backup, which lets the other shards go on.
+            // The log has failed, so those entries will never be written. Dropping the reply fails
+            // the backup, which lets the other shards go on.
             self.pending_freeze = None;
         }
         if let Some(drained) = self.pending_freeze.take_if(|_| is_written) {

@@ -213,7 +213,8 @@ impl Shard {
             }
             (Request::Shard(ShardOp::ExplainPage { after }), _) => {
                 let page = self.explain(Selection::Page { after }, now);
-                // An immediate reply could bring the request for the next page into this turn.
+                // Pages exist to keep turns short. If the reply went out at once, the request for
+                // the next page could arrive while this turn is still taking its input.
                 let page = Reply::ExplainPage(page);
                 return self.requests.reply_as_effect(&mut self.broker, reply, page);
             }

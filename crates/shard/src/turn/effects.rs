@@ -107,8 +107,9 @@ impl Shard {
     pub(super) fn notify_handles(&mut self) {
         let producers = self.inbox.producers_mut();
         if self.consumers.needs_notify() || producers.needs_notify() {
-            // Pairs with the fence after a handle registers its waker, and covers every push, pop
-            // and receipt of this turn: either we see the waker, or the handle sees our writes.
+            // A handle registers its waker, fences, and looks at its ring once more before it
+            // sleeps. With this fence, either we see the waker, or the handle sees our writes. One
+            // fence covers every push, pop and receipt of the turn.
             fence(Ordering::SeqCst);
             self.consumers.notify();
             producers.notify();

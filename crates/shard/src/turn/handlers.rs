@@ -15,7 +15,8 @@ use crate::turn::Shard;
 pub(super) struct Handlers {
     /// Empty between runs.
     verdicts: Verdicts,
-    /// When to resume which slot. A handler that has left may still have one.
+    /// The times at which to resume handlers, with their slots. A timer is not removed when its
+    /// handler leaves, so a slot may have no handler any more.
     timers: BTreeSet<(u64, u32)>,
     /// The first of those times.
     next_due_ns: Option<u64>,
@@ -76,7 +77,9 @@ impl Shard {
         if !(self.consumers.handler(slot)).is_some_and(|it| it.is_closing()) {
             return;
         }
-        // A destination is also full for a moment, while its entries wait for the disk.
+        // A closing handler waits for its outputs, unless their destination is blocked for a reason
+        // that waiting does not cure. `Full` is not one: a destination is also full for a moment
+        // while its entries wait for the disk.
         let is_pointless = matches!(
             self.consumers.stall(slot),
             Some(Stall::Destination { cause: Some(cause), .. }) if cause != Obstacle::Full

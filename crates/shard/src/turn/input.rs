@@ -100,6 +100,10 @@ impl Shard {
         }
     }
 
+    /// Passes up to [`ITEMS_PER_TURN_MAX`] items to the broker.
+    ///
+    /// Often the only input is from a few busy producers, whose rings the inbox polls directly. The
+    /// scheduling among lanes, peers and rings runs only if there is anything else.
     #[inline(always)]
     pub(super) fn drain_inbox(&mut self, now: Now, work: &mut TurnWork) {
         let appends = match self.inbox.has_appends() {
@@ -144,6 +148,8 @@ impl Shard {
                     self.migrations.locations().of_consumer(slot)
                     && let Some(peer) = self.outbox.peer(shard)
                 {
+                    // The topic has moved, and the consumer still signals this shard. Its counter
+                    // is shared, so the new owner needs only the signal.
                     peer.acked(slot);
                 }
             },
@@ -199,6 +205,8 @@ impl Shard {
             work.control += control;
             work.data += before - budget - control;
             match item {
+                // More input is likely waiting, so the log may let its block wait for the next
+                // turn.
                 None if budget == 0 => return self.broker.expect_more_input(),
                 None => return,
                 Some(Item::Control(item)) => self.on_control(item, now),

@@ -31,12 +31,16 @@ impl Shard {
                 Err(error) => self.on_letter_reply(token, Err(error), now),
             }
         }
-        // The turn may have flushed it already.
+        // This also runs at the end of a turn, after the outbox has had its regular flush.
         self.flush_outbox(now, work);
     }
 
-    /// A letter tries the first partition first, because a topic of the plain name would be hidden
-    /// from the subscribers of partitions. All letters take the same hops, which keeps their order.
+    /// Sends a letter towards the shard of its topic.
+    ///
+    /// The dead-letter topic may be partitioned. Creating a topic with the plain name would then
+    /// hide the letter from the subscribers of the partitions. So a letter first visits the shard
+    /// of partition 0, and goes on to the plain name only if that partition does not exist. All
+    /// letters take the same hops, which keeps their order.
     fn route_letter(&mut self, token: u64, letter: Box<Letter>) {
         if let Some(mut letter) = self.backend.send_letter(token, letter) {
             letter.topic.push_str(FIRST_PARTITION);

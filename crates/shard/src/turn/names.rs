@@ -18,7 +18,8 @@ impl Shard {
         Ok(Some(name.to_owned()))
     }
 
-    /// Frees a name whose topic was deleted or could not be created.
+    /// Records whether the topic of a finished request exists. That frees the name if the topic was
+    /// deleted or could not be created.
     pub(super) fn update_name(&self, name: Option<String>) {
         if let Some(name) = name {
             self.routes

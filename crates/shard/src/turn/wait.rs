@@ -91,6 +91,10 @@ impl Shard {
     }
 
     /// Waits until there is work or `deadline_ns` has passed.
+    ///
+    /// Parking costs the next sender a system call, and its message the time in which a CPU wakes
+    /// up. Spinning avoids both, but wastes the CPU if nothing comes. So the shard first spins for
+    /// as long as its recent idle periods suggest, which may be not at all, and then parks.
     pub(super) fn idle(&mut self, deadline_ns: Option<u64>) {
         let start_ns = self.clock.now_ns();
         self.observer.close_turn(start_ns);
@@ -102,8 +106,9 @@ impl Shard {
         self.observer.begin_idle(start_ns, self.inbox.stalled());
         let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, in_flight.commit);
         if !spun {
-            // Deferrable work is entries of `Synced` topics. They cannot be committed before the
-            // commit in flight has completed, and that completion wakes the shard.
+            // Deferrable work is new entries of `Synced` topics. They cannot be committed before
+            // the sync or commit in flight has completed, and that completion wakes the shard
+            // anyway. So their senders need not wake it meanwhile.
             let least = match in_flight.sync || in_flight.commit {
                 true => Urgency::Immediate,
                 false => Urgency::Deferrable,
@@ -113,11 +118,13 @@ impl Shard {
         self.parker.record_gap(start_ns, spun, in_flight);
     }
 
-    /// Returns true if work or the deadline arrived before `end_ns`. With `yields`, yields the CPU
-    /// between polls.
+    /// Polls for work until `end_ns`. Returns true if a turn is due, because work or the deadline
+    /// has arrived, and false if the shard should park. With `yields`, yields the CPU between
+    /// polls.
     fn spin(&mut self, start_ns: u64, end_ns: u64, deadline_ns: Option<u64>, yields: bool) -> bool {
         let until_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
-        // The kernel worker that completes a commit may be waiting for this CPU.
+        // The caller sets `yields` while a commit is in flight, because the kernel worker that
+        // completes it may be waiting for this very CPU.
         let polls = if yields { 1 } else { POLLS_PER_CLOCK_READ };
         loop {
             for _ in 0..polls {
@@ -129,6 +136,8 @@ impl Shard {
                 }
                 std::hint::spin_loop();
             }
+            // Acks are checked only once a round. A publish often follows an ack closely, and would
+            // have to wait for a turn that only collects the ack.
             if self.inbox.has_acks() {
                 self.parker.record_hit();
                 return true;
@@ -141,11 +150,13 @@ impl Shard {
             if let Some(recorder) = self.observer.recorder() {
                 recorder.record_spin(now_ns);
             }
-            // A shard that spins without end would otherwise never call them.
+            // Nothing signals that memory has become free, so turns retry the handles that wait for
+            // it. A parked shard has a timeout for that. One that spins without end needs this.
             if self.reservations.has_waiters() && now_ns >= start_ns + RETRY_NS {
                 return true;
             }
             if now_ns >= until_ns {
+                // The deadline has cut the spin short, which does not count as a spin in vain.
                 if until_ns < end_ns {
                     return true;
                 }
@@ -185,6 +196,14 @@ impl Shard {
         self.arm_for(Urgency::Deferrable, deadline_ns, max_ns)
     }
 
+    /// Prepares to sleep until there is work of the `least` urgency or more. Returns the timeout,
+    /// which is 0 if the shard must not sleep, and `None` for no limit.
+    ///
+    /// Senders wake the shard only if its doorbell says that it sleeps. If the shard checked for
+    /// work first and announced its sleep afterwards, an item that arrived in between would wake
+    /// nobody. So it announces first and checks afterwards, while a sender publishes first and
+    /// reads the doorbell afterwards. One of them is then sure to see the other. Disk completions
+    /// are armed before the check for the same reason.
     fn arm_for(
         &mut self,
         least: Urgency,
@@ -209,11 +228,18 @@ impl Shard {
         self.has_work() || self.backend.world().is_some_and(|world| world.sleep(ns))
     }
 
+    /// Blocks in the poller until a wake-up or the timeout, and checks that no wake-up was lost.
+    ///
+    /// A lost wake-up would be hard to notice, because the next timeout finds the work and only the
+    /// latency suffers. So a timeout that finds work which should have woken the shard is counted
+    /// as a *rescue*.
     fn sleep(&mut self, least: Urgency, timeout_ns: Option<u64>) {
         self.observer.counters().increment(Counter::Sleeps);
         let mut woken = self.wait(timeout_ns);
-        // Work after a timeout is normal if the shard has slept through it on purpose. And the short
-        // timeouts of a stream often end while a sender is in a burst; what is due then must not wait.
+        // Two kinds of timeout are not examined. If the shard has chosen to sleep through
+        // deferrable work, finding some is normal. And the short timeouts of a stream often end
+        // while a sender is in the middle of a burst. Waiting for its wake-up would delay whatever
+        // the timeout was for.
         let expects_wake =
             least == Urgency::Deferrable && timeout_ns.is_none_or(|ns| ns >= RETRY_NS);
         if !woken
@@ -221,8 +247,8 @@ impl Shard {
             && (self.inbox.has_work() || self.inbox.has_acks())
             && self.shared.doorbell().is_announced()
         {
-            // Work arrived without a wake-up. The sender may be between its push and the doorbell;
-            // if the wake-up never comes, it was lost.
+            // There is work, and nobody has rung the doorbell. The sender may just be between its
+            // push and the doorbell, so give it time. If the wake-up never comes, it was lost.
             woken = self.wait(Some(LATE_WAKE_NS));
             if !woken {
                 self.observer.counters().increment(Counter::Rescues);

@@ -163,7 +163,18 @@ impl ScannedFiles {
         Ok(())
     }
 
-    /// Follows the chain across the files. Fails if a synced block is damaged or missing.
+    /// Follows the chain across the files, which are in the order of their blocks, and returns
+    /// where it ends. Fails if a synced block is damaged or missing.
+    ///
+    /// A crash can leave the unsynced blocks in any state: the disk may have stored a later one and
+    /// not an earlier one. Such a *torn tail* looks just like damage, but needs the opposite
+    /// treatment. It is to be expected and is discarded, while discarding everything from a damaged
+    /// block on would silently lose synced entries.
+    ///
+    /// Each block's header records how far the log was synced when it was written, and `synced` is
+    /// the highest such number in any intact block, even one beyond a gap. So wherever the chain
+    /// breaks, the question is the same: is the first bad block's sequence number at most `synced`?
+    /// If so it is damage, and otherwise the log ends there.
     fn find_end(&self, synced: u64) -> Result<ChainEnd, RecoverError> {
         let with_blocks = self
             .list
@@ -172,9 +183,14 @@ impl ScannedFiles {
             .count();
         let mut last: Option<&ScannedFile> = None;
         for (index, file) in self.list[..with_blocks].iter().enumerate() {
+            // The footer of the previous file, which names its successor, and that file's last
+            // block.
             let next = last.and_then(|last| Some((last.scan.sealed.as_ref()?, last.scan.last?)));
             let Some(first) = file.scan.first else {
-                // The first block is bad, but its sequence number may follow from its predecessor.
+                // The file has intact blocks, but its first is bad, so that block's sequence number
+                // has to be inferred. It is taken to be 1 in the first file, and follows the
+                // predecessor's last if that names this file. Otherwise only the lowest intact
+                // block is known.
                 let seq = match (last, next) {
                     (None, _) => 1,
                     (Some(_), Some((sealed, end))) if sealed.next_segment == file.info.id.0 => {
@@ -194,7 +210,8 @@ impl ScannedFiles {
                 && sealed.next_segment != file.info.id.0
                 && let Some(empty) = self.without_blocks(sealed.next_segment)
             {
-                // The successor lost all its blocks, so this file's are past the torn tail.
+                // The predecessor names another file, which exists but has no blocks. So the chain
+                // breaks at that file's first block, and this file lies beyond the break.
                 if synced > end.seq {
                     return Err(empty.damaged("synced blocks are missing"));
                 }
@@ -204,6 +221,9 @@ impl ScannedFiles {
                 });
             }
             if let Some((sealed, end)) = next {
+                // A direct successor must continue both the numbers and the checksums. Any other
+                // file may follow after a gap, because the segments in between can have been freed.
+                // `find_records` checks later whether they were.
                 let follows = first.seq == end.seq + 1 && first.prev_crc == end.crc;
                 if sealed.next_segment == file.info.id.0 && !follows {
                     return Err(file.damaged("its first block does not continue the log"));
@@ -213,6 +233,8 @@ impl ScannedFiles {
                 }
             }
             last = Some(file);
+            // The scan of this file has ended without reaching a footer. Either it was the active
+            // segment, or one of its blocks is bad. In both cases no later file can continue it.
             if file.scan.sealed.is_none() {
                 let end = file.scan.last.map_or(0, |last| last.seq);
                 if synced > end {

@@ -15,7 +15,9 @@ use crate::position::Position;
 pub struct Appender {
     tail: Arc<SharedTail>,
     place: Option<Place>,
-    /// The readers to wake. One that slept on a seal is woken after the entry that follows it.
+    /// The bits of the readers that [`Appender::wake`] has to wake. A reader that slept on the cell
+    /// which became a seal is woken only after the entry is in the next block, so that it finds
+    /// something to take.
     sleepers: u64,
 }
 
@@ -77,10 +79,13 @@ impl Appender {
     pub fn append(&mut self, entry: &PlainEntry, fill: impl Fn(&mut [u8])) -> Option<Position> {
         loop {
             let seal = match &mut self.place {
+                // The block decides what it takes: its size limits the body, and it carries the
+                // credit of the opening that it belongs to.
                 Some(place)
                     if entry.bytes <= place.body_bytes_max
                         && let Some(entry) = entry.within(&place.credit, place.opening) =>
                 {
+                    // Before the append, because filling the cell publishes the summary too.
                     place.summarize(&entry);
                     let appended = place.writer.append(
                         entry.shape(),
@@ -97,9 +102,12 @@ impl Appender {
                             }
                             return Some(place.writer.block().header().position(index));
                         }
+                        // The block is full, or the shard has closed the tail.
                         Err(seal) => Some(seal),
                     }
                 }
+                // There is no block yet, or this one does not take the entry. A later one may, if
+                // the blocks have grown or the tail has opened again with other credit.
                 _ => None,
             };
             if !self.advance(seal) {
@@ -128,31 +136,49 @@ impl Appender {
         self.place = None;
     }
 
-    /// Enters a later block. Returns `false` if there is none.
+    /// Enters a later block, after an append has failed. `seal` is the end of the present block, if
+    /// the append has run into that. Returns `false` if there is no later block, and the entry has
+    /// to go through the producer's ring.
+    ///
+    /// There are two ways forward. Each block links to a spare, which lets producers move on while
+    /// the shard sleeps. And `SharedTail::current` is the last block that the shard knows to be in
+    /// use, which lets a new or idle producer catch up: the block that it holds may be long gone
+    /// from the log, and its link cut.
     #[cold]
     #[inline(never)]
     fn advance(&mut self, seal: Option<Filled>) -> bool {
         self.sleepers |= seal.map_or(0, |seal| seal.sleepers);
         let left = self.place.as_ref().map(|it| it.writer.block().header());
-        // The link is read first: the log ends it only after it has entered a later block.
+        // Read the link before `current`. The log cuts a link only after it has moved `current` on,
+        // so if the link is gone, the load below sees that. In the other order we could see the old
+        // `current` and then the cut link, and give up although there is a block.
         let linked = seal
             .and(self.place.as_ref())
             .and_then(|it| it.buffer.next());
         let Some(current) = self.tail.current.load_full() else {
+            // The tail is closed. Holding on to the block would keep it from being reused.
             self.leave();
             return false;
         };
         let number = current.shared_block().header().number;
         let next = match (left, seal.zip(linked)) {
+            // The first append, or the first since the appender has let go of its block.
             (None, _) => current,
+            // The shard is ahead. All blocks before `current` are sealed, so they can be skipped.
             (Some(left), _) if left.number < number => current,
+            // The shard has not seen the seal yet, so the spare does not know its first ordinal,
+            // from which positions are computed. Every producer that follows the link stores it,
+            // and they cannot disagree, since a block has only one seal.
             (Some(left), Some((seal, next))) => {
                 let first = left.first.load(Ordering::Relaxed) + u64::from(seal.index);
                 set_first(next.shared_block(), first);
                 let origin = next.shared_block().header();
+                // Some spares are marked, so that the shard is asked for more when about half are
+                // used.
                 self.sleepers |= if origin.is_refill_due { SHARD } else { 0 };
                 next
             }
+            // The spares have run out, or the block is open but does not take this entry.
             (Some(_), None) => return false,
         };
         let (block, origin) = (

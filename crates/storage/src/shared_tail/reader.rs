@@ -131,6 +131,8 @@ impl LeaseReader {
         will_sleep: bool,
         now: impl FnMut() -> (u64, u64),
     ) -> Taken {
+        // Two limits apply to every lease: the permits, which the application grants, and the cap
+        // on unacked messages. Only the shard can raise that cap, once it has seen the acks.
         let limit = self.lease.terms().received();
         let headroom = limit.saturating_sub(granter.received_total());
         let permits = headroom.min(granter.outstanding().max(0).cast_unsigned());
@@ -141,6 +143,7 @@ impl LeaseReader {
         let run = if self.usage.is_some() {
             self.take_within_terms(permits, limit, will_sleep, now)
         } else if self.find_entry(will_sleep) && permits > 0 {
+            // The usual lease has no filter, rate or expiry, and takes whatever the permits cover.
             let scanned = self.scan(Judge::new(PermitsLeft::new(permits)));
             self.advance(&scanned).unwrap_or_default()
         } else {
@@ -171,6 +174,13 @@ impl LeaseReader {
         std::mem::take(&mut self.has_notice)
     }
 
+    /// Takes a run under a lease that has a filter, a rate limit or an age limit. `limit` is the
+    /// cap on received messages that the caller has read.
+    ///
+    /// Each round scans past the entries of other consumers, and then over as many of this
+    /// consumer's as the terms allow. Nothing is delivered until the shared cursor has moved, which
+    /// fails if the shard has revoked the lease meanwhile. If a round takes nothing, the reason for
+    /// the stop decides whether the shard has to hear of it.
     #[inline(never)]
     fn take_within_terms(
         &mut self,
@@ -182,10 +192,13 @@ impl LeaseReader {
         while self.find_entry(will_sleep) {
             let (rules, terms) = (self.lease.rules(), self.lease.terms().load());
             let usage = self.usage.as_mut().expect("the rules are not plain");
+            // The shard has changed the terms. If they stop us again, that is news to it, even at
+            // the same entry.
             if usage.terms != terms {
                 usage.adopt(terms, self.ordinal);
                 self.reported = None;
             }
+            // Reading the clock is expensive, so it is done only if the rules need the time.
             let now = (rules.is_rated || rules.max_age_ms.is_some()).then(&mut now);
             let now_ms = rules.max_age_ms.and(now).map(|(_, now_ms)| now_ms);
             let judge = Judge::new(PermitsLeft::new(permits))
@@ -194,11 +207,16 @@ impl LeaseReader {
                 .with_room(terms.totals.zip(usage.taken, u64::saturating_sub))
                 .with_time(now_ms, rules.max_age_ms.unwrap_or(0));
             let scanned = self.scan(judge);
+            // The shard debits the rate limit later, as of the time of the take. Moving the cursor
+            // publishes that time, so it is stored first.
             if let Some((now_ns, _)) = now.filter(|_| scanned.count > 0) {
                 self.lease.set_taken_ns(now_ns);
             }
+            // Skipped entries move the cursor too. Otherwise they would be scanned again, and the
+            // shard would have to keep their blocks.
             if scanned.skipped + scanned.count > 0 {
                 let Some(run) = self.advance(&scanned) else {
+                    // The lease is revoked. A pass will deliver the scanned entries.
                     break;
                 };
                 let usage = self.usage.as_mut().expect("the rules are not plain");
@@ -208,13 +226,18 @@ impl LeaseReader {
                 }
             }
             match scanned.next {
+                // The terms are used up, and the shard may be able to widen them.
                 Some(Judgement::Stop(Halt::End | Halt::Room)) => self.report(Need::Terms, limit),
+                // No terms help here. Only a pass can remove an expired entry, or assign a batch
+                // among consumers that take turns.
                 Some(Judgement::Stop(Halt::Batch | Halt::Expired)) => {
                     self.report(Need::Pass, limit)
                 }
-                // The application grants permits itself, and polls again when it does.
+                // The shard cannot help. The application grants permits itself, and polls again
+                // then.
                 Some(Judgement::Stop(Halt::Permits)) => self.report_pause(),
-                // It has skipped to the end of the entries.
+                // All entries so far belonged to others. Look at the next cell again, which enters
+                // the next block or registers the sleep.
                 _ => continue,
             }
             break;
@@ -222,16 +245,23 @@ impl LeaseReader {
         RunSize::default()
     }
 
-    /// Moves on to the next block if this one has ended. Returns whether there is an entry to judge.
+    /// Returns whether there is an entry to judge, after moving on to the next block if this one
+    /// has ended. If there is none and `will_sleep` is set, the next append wakes the consumer.
     #[inline(always)]
     fn find_entry(&mut self, will_sleep: bool) -> bool {
         loop {
             let block = self.block.shared_block();
             match block.find(self.slot) {
                 Found::Record(_) => return true,
+                // The holder of a revoked lease must neither sleep on a cell nor enter another
+                // block.
                 _ if self.lease.is_revoked() => return false,
+                // Registering fails if the cell was filled after `find`. Nobody would wake us for
+                // that entry, so look again.
                 Found::Empty if will_sleep && !block.sleep(self.slot, self.bit) => {}
                 Found::Seal if self.enter_next_block() => {}
+                // The cell is empty, or the block has ended and has no successor yet. In the second
+                // case the log wakes all leases when it links one.
                 _ => return false,
             }
         }
@@ -269,6 +299,7 @@ impl LeaseReader {
         if !self.lease.advance(from, to) {
             return None;
         }
+        // The cursor has crossed a multiple of 2^RECONCILE_BITS.
         if (from ^ to) >> RECONCILE_BITS != 0 {
             self.has_notice = true;
         }
@@ -300,11 +331,16 @@ impl LeaseReader {
         }
     }
 
+    /// Follows the link of a sealed block. Returns `false` if there is none yet.
+    ///
+    /// A reader cannot sleep on a seal, since that cell is filled. Instead, the log checks for the
+    /// seal after it has linked a block, and then wakes every lease (`Buffers::refill_tail`).
     #[inline(never)]
     fn enter_next_block(&mut self) -> bool {
         let next = self.block.next().or_else(|| {
-            // Pairs with the fence after the log links a block: either we see the link, or the log
-            // sees the seal and wakes us.
+            // We have read the seal and now read the link, while the log writes the link and then
+            // reads the seal. With a fence on both sides, either we see the link, or the log sees
+            // the seal and wakes us.
             fence(Ordering::SeqCst);
             self.block.next()
         });

@@ -333,8 +333,18 @@ impl Writer {
         }
     }
 
-    /// Encodes the batches that are due, then submits at most one slice and one sync or commit.
-    /// Returns true if a block found the disk full.
+    /// Runs the group commit at the end of a turn: encodes the batches that are due, then submits
+    /// at most one slice and one sync or commit. Returns true if a block found the disk full.
+    ///
+    /// Appends and acks of all topics collect in the open batch. A closed batch becomes one block,
+    /// which reaches the disk in one of two ways. The direct writer stages several blocks and makes
+    /// them durable with a single write, a *commit*. The buffered writer takes one block at a time,
+    /// writes it to the page cache in *slices*, and leaves it to a later sync. Only one sync or
+    /// commit is in flight, and whatever arrives meanwhile shares the next. So the groups grow with
+    /// the load, and a lone entry waits for no timer.
+    ///
+    /// Nothing here blocks. When a block cannot be written yet, the reason is kept in `schedule`,
+    /// so that [`Writer::next_deadline`] does not ask for turns that could do nothing.
     pub(crate) fn flush(
         &mut self,
         allocator: &mut Allocator,
@@ -347,6 +357,7 @@ impl Writer {
         self.schedule.stalled = false;
         let mut disk_full = false;
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
+        // Blocks go out in chain order, so none is encoded while the buffered writer has one.
         let mut more =
             self.buffered.is_idle() && (self.batches.has_closed() || self.needs_empty_block(io));
         while more {
@@ -357,16 +368,24 @@ impl Writer {
                         && self.batches.has_closed()
                         && self.direct.staged_bytes() < limit
                 }
+                // The segment was full, and its footer is now with the buffered writer. The batch
+                // follows in the next segment once that is written.
                 Err(Wait::Seal) => false,
+                // An operation in flight is in the way. Its completion ends the stall.
                 Err(Wait::Completion) => {
                     self.schedule.stalled = true;
                     false
                 }
+                // The disk is full, and only acks can free a segment. They may be queued behind
+                // entries that do not fit, so move them ahead and try again: records may use the
+                // segment's reserve. They still wait for the ack delay, because every block takes
+                // at least a page of that reserve.
                 Err(Wait::Segment) if allocator.is_full() => {
                     (self.schedule.needs_segment, disk_full) = (true, true);
                     (self.schedule.ack_delay_elapsed(io.now_ns) || self.batches.is_urgent())
                         && self.batches.hoist_records()
                 }
+                // The disk has room, but the next segment is not ready yet.
                 Err(Wait::Segment) => {
                     self.schedule.needs_segment = true;
                     allocator.allocate_now(io, events);
@@ -375,10 +394,13 @@ impl Writer {
             };
         }
         self.buffered.submit(io);
-        // A block that is about to be complete can share the next sync.
+        // A sync covers only the blocks that are fully written. If the last slice of one is in
+        // flight, its completion starts the sync instead, which then covers that block too.
         if !self.buffered.is_finishing() {
             self.syncs.submit(self.schedule.sync_bytes, io);
         }
+        // A commit makes only its own blocks durable, but the synced blocks must be a prefix of the
+        // chain. So it waits until all earlier blocks, such as a buffered footer, are synced.
         if self.syncs.is_all_synced()
             && self.buffered.is_idle()
             && let Some(through) = self.direct.submit(io)
@@ -547,8 +569,10 @@ impl Writer {
         if !self.can_stage(size.pages * PAGE_BYTES, io) {
             return Err(Wait::Completion);
         }
-        // Acks may use only half of the reserve, and freed packs a little more. Arriving one by one,
-        // they would otherwise leave no room for the records and checkpoints that free a segment.
+        // The end of a segment is a reserve that entries may not use, so that a full disk can still
+        // record what frees it. Acks may use only half of it, and freed packs a little more.
+        // Arriving one by one, they would otherwise leave no room for the records and checkpoints
+        // that free a segment.
         let reserve = reserve_pages(&io.segments);
         let reserve = match batch.freed() {
             _ if batch.has_entries() => reserve,
@@ -567,6 +591,8 @@ impl Writer {
             && allocator.has_spare_for_entries(&io.segments);
         let fits = !rolls_early && self.chain.fits(size, reserve, &io.segments);
         let writable = allocator.writable_pages(self.position(), io);
+        // Zeros are being written ahead in this segment. Neither the block nor a footer may overlap
+        // them.
         if writable.is_some_and(|pages| !fits || size.pages > pages) {
             return Err(Wait::Completion);
         }
@@ -622,7 +648,9 @@ impl Writer {
         if self.checkpoint.is_active() {
             self.fill_part(size, bytes, allocator, topics, io);
         }
-        // The batch's acks have arrived since the previous block, or else are late already.
+        // The batch's acks have to be synced within the ack delay. Their arrival times are not
+        // kept, so it counts from the previous block: they arrived after that, or else are late
+        // already.
         let acks_due_ns = self.schedule.acks_due_ns();
         (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
         let force_sync =

@@ -116,7 +116,11 @@ impl Backpressure {
         self.paused_by_operator
     }
 
-    /// A hold latches the cap, so dispatch needs no separate check for it.
+    /// Starts or ends a hold.
+    ///
+    /// A hold sets the same `blocked` flag as the cap, and latches the cap so that acks do not
+    /// clear it. Dispatch therefore tests one flag for both. Since that flag no longer tells
+    /// whether the cap itself is reached, `was_at_cap` keeps that for the end of the hold.
     fn change_holds(&mut self, change: impl FnOnce(&mut Holds)) {
         self.holds.was_at_cap = self.is_at_cap();
         change(&mut self.holds);

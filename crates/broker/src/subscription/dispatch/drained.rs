@@ -19,7 +19,9 @@ impl Subscriptions {
         if let Some(consumer) = cx.consumers.current(id) {
             let sub = &mut self[consumer.sub()];
             sub.questions.push((id, received));
-            // The question may have overtaken the notice of a grant.
+            // The consumer may have granted permits just before it asked, and the notice of that
+            // can arrive after the question. Look at them now, or the answer could wrongly be
+            // "drained".
             sub.check_demand(Port(id.slot), cx);
             sub.wake_consumer(Port(id.slot), cx);
         }
@@ -27,7 +29,11 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    /// Follows a pass.
+    /// Answers the open questions after a pass.
+    ///
+    /// A question lapses if the consumer has been given more since it asked. It stays open if
+    /// another pass is sure to come and could serve that consumer. Otherwise the consumer is told
+    /// that it has drained the subscription.
     #[cold]
     #[inline(never)]
     pub(super) fn answer_if_drained(&mut self, cx: &mut Ctx) {

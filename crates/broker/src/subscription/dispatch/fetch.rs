@@ -112,7 +112,8 @@ impl Subscription {
         }
     }
 
-    /// `ordinals` ascend from `next`, which is always read.
+    /// Chooses the ranges to read among `ordinals`, which ascend from `next`. That entry is always
+    /// read, and later ones if a pass could deliver them within `budget`.
     fn plan(
         &self,
         next: Candidate,

@@ -24,19 +24,33 @@ pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
 }
 
 impl Subscription {
-    /// Delivers waiting entries, oldest first, then unread ones up to the look-ahead limit.
+    /// Runs a Key_Shared pass: delivers waiting entries, oldest first, then unread ones up to the
+    /// look-ahead limit.
+    ///
+    /// An entry can go only to the owner of its key's hash, and only after the earlier entries of
+    /// that hash. Stopping at the first entry that cannot go would let one slow consumer stall all
+    /// others. So the pass sets such an entry aside in the replay set and reads on. [`KeyOrder`]
+    /// keeps later entries of the hash behind it, and offers it again once its owner can take it.
+    /// The look-ahead limit bounds how many entries are set aside.
+    ///
+    /// Neighbouring entries usually have different owners, so each is offered on its own.
     #[inline(never)]
     pub(in crate::subscription) fn dispatch_by_key(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let look_ahead = self.look_ahead();
         let ready_end = cx.log.ready_end(self.slot());
         let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some((next, known_hash)) = self.next_keyed_candidate(ready_end, look_ahead) {
+            // The key of an entry in a pack is in an index page, which may have to be loaded first.
+            // That schedules another pass.
             if next.ordinal < unpacked_start && self.with_page(next, cx).is_none() {
                 return;
             }
+            // There is more to do, but other subscriptions get their turn first.
             if pass.is_exhausted() {
                 return self.schedule(cx);
             }
+            // An entry that is early or has expired must not wait for a consumer, or hold up its
+            // key.
             if self.is_timed {
                 match self.screen(next, pass, cx) {
                     Screened::Due => {}
@@ -49,11 +63,16 @@ impl Subscription {
                 return;
             };
             let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
+                // The owner has no permits, the previous owner still holds entries of the hash, or
+                // an earlier entry of it waits. An unread entry is set aside. One from the replay
+                // set is there already, and is not offered again because `ready_owner` has just
+                // marked its owner as ineligible.
                 if next.state == State::Unread {
                     order.insert_replay(next.ordinal, hash);
                     self.cursor.read_to(next.ordinal + 1);
                     self.mark_for_replay(next.ordinal);
                     cx.metrics.count(Counter::PlanReturned);
+                    // Setting entries aside spends none of the delivery budget, so it has its own.
                     if pass.examine() {
                         return self.schedule(cx);
                     }
@@ -62,6 +81,8 @@ impl Subscription {
             };
             match self.offer(next, port, 1, pass, cx) {
                 OfferOutcome::Delivered(_) => {
+                    // If the hash changes owners, the new one gets none of its entries until this
+                    // consumer has acked or returned these messages.
                     let messages = self.cursor.window().messages(next.ordinal);
                     if let Selector::KeyShared(order) = &mut self.selector {
                         order.hold(hash, port.0, messages.into());
@@ -69,10 +90,12 @@ impl Subscription {
                     }
                 }
                 OfferOutcome::Damaged => {
+                    // It can never be delivered, so later entries of its key must not wait for it.
                     self.update_key(&cx.log, next.ordinal, KeyOrder::remove);
                     self.skip_damaged(cx);
                 }
-                // Only Shared subscriptions route chunks.
+                // A read, a commit or a timer schedules the next pass. `ChunkOf` does not occur,
+                // because only Shared subscriptions route chunks.
                 OfferOutcome::Pending | OfferOutcome::ChunkOf(_) => return,
                 OfferOutcome::Parked => {}
                 OfferOutcome::OnDisk => return self.fetch(next, port, pass.allowance.as_ref(), cx),
@@ -105,6 +128,8 @@ impl Subscription {
         if let Some((ordinal, hash, _)) = order.next_ready() {
             return Some((candidate(ordinal, State::Replay), Some(hash)));
         }
+        // Both limits stop only new entries. Waiting ones were offered above, since delivering them
+        // is what gets the subscription below the look-ahead limit again.
         if self.backpressure.blocked() || order.in_replay() >= look_ahead {
             return None;
         }

@@ -21,7 +21,8 @@ const RETRY_NS: u64 = 5_000_000;
 
 /// Sets a timer that schedules a topic's subscriptions, and returns its time.
 pub(super) fn retry_soon(slot: TopicSlot, cx: &mut Ctx) -> u64 {
-    // Rounded, so that the subscriptions of a topic share a timer. No read has that ordinal.
+    // The time is rounded, so that the subscriptions of a topic share a timer. The timer for read
+    // retries schedules them all, so it is used here, with an ordinal that no read has.
     let retry_ns = (cx.now.mono_ns + 1).next_multiple_of(RETRY_NS);
     let timer = Timer::ReadRetry(slot, u64::MAX);
     cx.scheduler.timers.insert(timer, retry_ns);

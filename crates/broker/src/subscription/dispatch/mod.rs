@@ -220,6 +220,9 @@ impl Subscription {
         consumer.observe_batches(Messages(taken.whole_messages), Entries(entries));
     }
 
+    /// Runs the pass of an Exclusive, Failover or Shared subscription: finds the next entry, lets
+    /// the selector pick a consumer, and delivers a run, until entries, consumers or the budget run
+    /// out.
     #[inline(always)]
     fn dispatch_in_turn(&mut self, pass: &mut Pass, cx: &mut Ctx) {
         let entries_per_turn = entries_per_turn(&self.policy);
@@ -227,6 +230,7 @@ impl Subscription {
         let ready_end = self.gaps.limit(cx.log.ready_end(self.slot()));
         let unpacked_start = cx.log.unpacked_start(self.slot());
         while let Some(mut candidate) = self.next_candidate(ready_end) {
+            // The index of an entry in a pack may have to be loaded first, which schedules a pass.
             if candidate.ordinal < unpacked_start {
                 let Some(paged) = self.with_page(candidate, cx) else {
                     break;
@@ -240,6 +244,9 @@ impl Subscription {
                     Screened::EndOfPass => break,
                 }
             }
+            // Two kinds of entry are not the selector's to assign: a chunk goes to the consumer
+            // that has the rest of its message, and an entry that a read lease has left behind goes
+            // to the consumer whose turn it was.
             let owner = match chunk_owner.take() {
                 None => self.leasing.dealt_to(candidate, &self.members, cx),
                 owner => owner,
@@ -251,6 +258,7 @@ impl Subscription {
             let Some((port, turn_left)) = picked else {
                 break;
             };
+            // There is an entry and a consumer for it, so continue in the next turn.
             if pass.is_exhausted() {
                 self.schedule(cx);
                 break;
@@ -282,6 +290,10 @@ impl Subscription {
         }
     }
 
+    /// Returns the oldest entry that is due for redelivery, or else the next unread one.
+    ///
+    /// A blocked subscription still redelivers, as long as its cap has room. Those entries may be
+    /// the very ones whose acks would unblock it.
     #[inline(always)]
     fn next_candidate(&mut self, ready_end: u64) -> Option<Candidate> {
         if self.backpressure.is_full() {
@@ -366,9 +378,12 @@ impl Subscription {
         let Some((block, first_slot, mut found)) = cx.log.run(self.slot(), ordinal, most) else {
             return self.on_cache_miss(candidate, &mut cx.log, cx.now.mono_ns);
         };
+        // The pass enters a buffer that came from the disk, so start reading the next ones.
         if block.was_read() && first_slot == 0 {
             self.read_ahead(candidate, block.len(), port, pass.allowance.as_ref(), cx);
         }
+        // These features need work before and after each run. Most subscriptions use none of them,
+        // and pay for one test.
         let is_special = !self.redeliveries.is_empty()
             || self.has_ack_timeouts
             || self.policy.dead_letter.is_some()
@@ -467,7 +482,9 @@ impl Subscription {
             pass.examine();
             return Err(OfferOutcome::Parked);
         }
-        // The application sees nothing of a message before its last chunk.
+        // The application sees nothing of a message before its last chunk, so an earlier one cannot
+        // crash it, and needs no clearance. On probation it is delivered alone, so that the run
+        // does not include the last chunk.
         if chunk.is_some_and(|it| it.id + 1 < it.count.get()) {
             return Ok(self.probation.is_some().then_some(1));
         }
@@ -482,7 +499,8 @@ impl Subscription {
         }
     }
 
-    /// Follows the delivery of a run. Returns the missed messages that it has to report.
+    /// Does the bookkeeping for redeliveries, ack timeouts, lossy subscriptions and probation after
+    /// the delivery of a run. Returns the missed messages that the run has to report.
     #[inline(never)]
     fn after_special_run(
         &mut self,
@@ -492,7 +510,10 @@ impl Subscription {
         (is_on_probation, state): (bool, State),
         cx: &mut Ctx,
     ) -> u64 {
-        // A replay can follow later entries, so only its number tells at a close whether it was received.
+        // When a consumer closes, `max_deliveries` counts only the entries that its application has
+        // received, and not those that were merely prefetched. First deliveries ascend, so their
+        // ordinals tell which is which. A redelivery can follow later entries, so it needs its
+        // delivery number recorded.
         let limits = self.policy.dead_letter.as_ref();
         let needs_numbers =
             state == State::Replay && limits.is_some_and(|it| it.max_deliveries > 0);
@@ -541,7 +562,8 @@ impl Subscription {
             |size| {
                 if size.has_properties {
                     taken.has_properties = true;
-                    // `offer` has to examine a chunk, and a batch that may have inherited acks.
+                    // `offer` examines only the first entry of a run. So a chunk, or a batch that
+                    // may have inherited acks, has to start a run of its own.
                     let is_chunk = || Chunk::at(block, first_slot + taken.count).is_some();
                     if taken.count > 0 && (size.messages > 1 || is_chunk()) {
                         return false;

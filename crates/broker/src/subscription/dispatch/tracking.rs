@@ -61,7 +61,8 @@ impl Tracked {
 }
 
 impl Subscription {
-    /// Follows anything that can add entries.
+    /// Updates the estimate if the window is long enough to matter. Call this after anything that
+    /// can add unacked entries.
     #[inline(always)]
     pub(in crate::subscription) fn check_tracking(&mut self, cx: &mut Ctx) {
         if self.cursor.window().end().wrapping_sub(self.floor()) >= self.tracked.window_min {
@@ -69,7 +70,8 @@ impl Subscription {
         }
     }
 
-    /// Follows anything that can remove entries.
+    /// Updates the estimate if the subscription has a charge. Call this after anything that can
+    /// remove unacked entries.
     #[inline(always)]
     pub(in crate::subscription) fn update_charged_tracking(&mut self, cx: &mut Ctx) {
         if self.tracked.window_min == 0 {
@@ -116,7 +118,8 @@ impl Subscription {
     fn active_entries(&self) -> u64 {
         let window = self.cursor.window();
         let unacked = window.end() - window.floor() - window.acked_entries();
-        // The first bound counts the messages of batches, and the second unread entries between acks.
+        // Both are upper bounds. The first is too high for batches, since it counts messages. The
+        // second is too high if there are unread entries between acked ones.
         (self.unacked() + self.replay_entries() + self.redeliveries.delayed_entries())
             .min(unacked - self.delayed.entries())
     }

@@ -172,6 +172,11 @@ impl Subscription {
         self.arm_timer(cx);
     }
 
+    /// Ends the trial if its suspect no longer runs alone, and forgets it once that is stored.
+    ///
+    /// The trial holds the engine's isolation, which keeps other subscriptions on probation
+    /// waiting. It is released only after the commit: until then the log still says that the
+    /// suspect runs alone, and a crash that another entry causes would count against it.
     fn update_trial(&mut self, probation: &mut Probation, cx: &mut Ctx) {
         let Some(trial) = &probation.trial else {
             return;
@@ -181,17 +186,23 @@ impl Subscription {
             trial.until_ns <= cx.now.mono_ns,
         );
         match (trial.step, state) {
+            // It has already ended, and only waits for the commit.
             (TrialStep::Clearing, _) => {}
+            // The suspect hangs, or the program wants more entries before it acks. The others go
+            // on, so from now on it is only one of several entries that may be running.
             (TrialStep::Running, State::Held(_)) if is_late => {
                 probation.overruns += 1;
                 self.end_trial(probation, Running::InGroup, cx);
             }
+            // The consumer is still working on it.
             (TrialStep::Running, State::Held(_)) => return,
+            // It has yet to be delivered, and there is a consumer and time left for that.
             (TrialStep::Recording, State::Unread | State::Replay)
                 if !is_late && !self.ports().is_empty() =>
             {
                 return;
             }
+            // It was acked, returned or removed without a crash, or could not be delivered.
             _ => self.end_trial(probation, Running::Unrecorded, cx),
         }
         if self.is_recorded(probation, cx) {
@@ -263,7 +274,12 @@ impl Subscription {
         clearance
     }
 
-    /// Returns `None` after it has written a record, which the delivery has to wait for.
+    /// Takes one step towards delivering the entry `ordinal`. All earlier records must be stored.
+    ///
+    /// A crash can be blamed on an entry only if the log said beforehand that it was running. So an
+    /// entry usually comes here twice. The first call writes that record and returns `None`, and
+    /// the caller waits for the commit. The second finds the record and lets the entry go. `None`
+    /// always means that the state has changed and the caller should ask again.
     fn try_clear(
         &mut self,
         probation: &mut Probation,
@@ -275,13 +291,18 @@ impl Subscription {
         let until_ns = now_ns + ALONE_SECONDS[level - 1] * 1_000_000_000;
         if let Some(trial) = &mut probation.trial {
             match trial.step {
+                // A suspect is running, and must be the only entry that does.
                 TrialStep::Running => return Some(Clearance::Wait),
+                // The suspect's record is stored. Its time alone starts now.
                 TrialStep::Recording if trial.ordinal == ordinal => {
                     (trial.step, trial.until_ns) = (TrialStep::Running, until_ns);
                     return Some(Clearance::Recorded(1));
                 }
-                // Another entry has come first meanwhile, and passes would never get past it.
+                // The pass has chosen another entry, such as a redelivery that became due during
+                // the commit. If that had to wait, every pass would stop at it and never reach the
+                // suspect. So the trial is called off, and starts again when the suspect is next.
                 TrialStep::Recording => self.end_trial(probation, Running::Unrecorded, cx),
+                // The end of the trial is stored, so the isolation can be released.
                 TrialStep::Clearing => probation.trial = None,
             }
             return None;
@@ -290,10 +311,13 @@ impl Subscription {
         if let Some(reason) = policy.and_then(|it| exceeded_limit(attempts, it)) {
             return Some(Clearance::Dead(reason));
         }
+        // Another subscription is trying a suspect, which would be blamed if this entry crashed the
+        // process. That may be on another shard, and nothing signals its end, so poll.
         if cx.isolation.is_taken() {
             probation.retry_ns = Some(now_ns + RETRY_NS);
             return Some(Clearance::Wait);
         }
+        // The entry's group is stored. A consumer gets up to its share of that group as one run.
         if attempts.running == Running::InGroup {
             probation.stored_ns.get_or_insert(now_ns);
             let is_recorded =
@@ -302,6 +326,8 @@ impl Subscription {
             return Some(Clearance::Recorded(run.count() as u32));
         }
         if probation.is_suspect(attempts) {
+            // It may have been running at an earlier crash, so it runs alone. If another shard has
+            // taken the isolation since the check above, the next call waits for it.
             probation.trial = Some(Trial {
                 ordinal,
                 step: TrialStep::Recording,
@@ -310,8 +336,12 @@ impl Subscription {
             });
             self.record_running(probation, &[ordinal], Running::Alone, cx);
         } else if probation.follows_crash() && ordinal < probation.end {
+            // It existed at the crash and could be the cause, but nothing points to it yet.
             self.record_group(probation, ordinal, cx);
         } else if probation.ticket.is_none() && cx.log.can_record_attempts() {
+            // The entry needs no record, but this run has not written anything yet. If the entry
+            // crashed the process, the log would still end with the previous clean shutdown, and
+            // the next run would not know of the crash.
             probation.ticket = Some(cx.log.mark_in_use(self.slot()));
             cx.log.commit_soon();
         } else {

@@ -255,11 +255,13 @@ impl Buffers {
             if start < end && deadline_ms < reconciled.deadline_ms.unwrap_or(u64::MAX) {
                 reconciled.deadline_ms = Some(deadline_ms);
             }
+            // If another record has arrived at `end` since the count, the next call finds it.
             let is_sealed = block.find(end) == Found::Seal;
             reconciled.entries += u64::from(end - start);
             let buf = &mut self.frozen.back_mut().expect("it was just read").buf;
             buf.grow(end - start);
             let next = buf.end();
+            // Producers continue in the next spare after a seal, so follow them there.
             let tail = self.tail.as_mut().filter(|_| is_sealed);
             let Some(spare) = tail.and_then(|it| it.use_spare()) else {
                 break;
@@ -308,12 +310,15 @@ impl Buffers {
                 .back()
                 .map_or(current.buf.entries(), Spare::entries);
             last.link(Some(spare.entries()));
-            // Pairs with the fence of a consumer that has found the seal and no link.
+            // A consumer that reaches a seal without a link cannot register in any cell, so nobody
+            // else would wake it. This fence pairs with the one in `LeaseReader::enter_next_block`:
+            // either the consumer sees the link, or we see the seal.
             fence(Ordering::SeqCst);
             is_awaited |= last.shared_block().is_sealed();
             tail.spares.push_back(spare);
             room_bytes = left;
         }
+        // The seal does not record who is waiting, so wake every lease.
         if is_awaited {
             tail.shared.wake(u64::MAX);
         }
@@ -404,6 +409,11 @@ impl Buffers {
 
     /// Seals every block, and counts what producers have appended until then. The leases must be
     /// revoked.
+    ///
+    /// A producer may be in the middle of an append, and the shard does not wait for it. The append
+    /// and the seal compete for the same cell. If the append wins, its entry is counted here. If
+    /// the seal wins, the append fails and the entry goes through the ring. The spares are sealed
+    /// too, because producers can reach them by their links.
     pub(in crate::topic) fn close_tail(
         &mut self,
         totals: Totals,
@@ -415,7 +425,8 @@ impl Buffers {
         };
         tail.shared.set_current(None);
         let sleepers = self.seal_blocks();
-        // A consumer that wakes lets go of its block.
+        // A sleeping consumer keeps its block alive. Once woken, it finds its lease revoked and
+        // lets go of the block.
         tail.shared.wake(sleepers);
         tail.shared.clear_leases();
         let reconciled = self.reconcile_tail(totals, sequences, cache);

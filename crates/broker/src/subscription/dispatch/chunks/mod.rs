@@ -89,7 +89,8 @@ impl Chunks {
             .map(|&(_, ordinal)| ordinal)
     }
 
-    /// A grant can arrive while earlier chunks are parked. Those go first.
+    /// Returns whether `owner` has a parked chunk before `ordinal`. A grant can make a consumer
+    /// ready while its earlier chunks are still parked, and those have to go first.
     fn follows_parked(&self, ordinal: u64, owner: Port) -> bool {
         self.first_of(owner).is_some_and(|first| first < ordinal)
     }

@@ -71,20 +71,29 @@ impl Subscription {
         has_moved
     }
 
-    /// Applies what [`Self::observe_leases`] has read. Returns `false` if the leases have ended.
+    /// Applies the takes and acks that [`Self::observe_leases`] has read, as if passes had
+    /// delivered the entries and the acks had arrived one by one. Returns `false` if the leases
+    /// have ended.
+    ///
+    /// The log must have counted its appends in between, so that it knows every taken entry. Takes
+    /// are applied before acks, because only a held entry can be acked.
     pub(crate) fn reconcile_leases(&mut self, cx: &mut Ctx) -> bool {
         let Some(leases) = &mut self.leasing.open else {
             return false;
         };
-        // Acks go through the subscription's other parts, so the list cannot stay borrowed.
+        // The methods below borrow the whole subscription, so the list is moved out meanwhile.
         let mut each = std::mem::take(&mut leases.each);
         let can_hold = |it: &Leased| cx.consumers[it.port].can_hold_lease();
         let was_free = !self.backpressure.blocked() && each.iter().all(can_hold);
         let taken_before = sum_taken(&each);
         if each[0].is_filtered() || matches!(self.selector, Selector::KeyShared(_)) {
+            // A cursor with a filter has also passed the entries of other consumers, and Key_Shared
+            // tracks the holder of each key. Either way the entries have to be examined one by one.
+            // Those that are already acked can skip most of that work, so they are removed first.
             each.iter_mut().for_each(|it| self.finish_acked(it, cx));
             each.iter_mut().for_each(|it| self.hold_own(it, cx));
         } else {
+            // A sole consumer has taken everything before its cursor.
             self.hold_all(&mut each[0], cx);
         }
         let taken = sum_taken(&each).zip(taken_before, u64::wrapping_sub);
@@ -93,6 +102,7 @@ impl Subscription {
         self.cursor.next_unread(front);
         for leased in &mut each {
             let port = leased.port;
+            // An ack ends a latency sample, so the consumer's samples are adopted before its acks.
             while let Some(timing) = cx.consumers[port].account().take_timing(leased.reconciled) {
                 self.samples.adopt(timing, &self.cursor, cx);
             }
@@ -100,7 +110,10 @@ impl Subscription {
             self.apply_ack_ranges(port, &mut leased.more_acked, cx);
         }
         if was_free {
-            // The acks may have come before the takes, and then no limit was reached.
+            // Applying all takes before all acks makes the unacked count peak, although the
+            // consumer may have acked each entry before it took the next. A cap that was reached
+            // stays in force until the count has fallen well below it, so that peak could block a
+            // consumer which never was at its cap. Judge the caps by the final count alone.
             let forget = |it: &Leased| self.backpressure.forget_peak(&mut cx.consumers[it.port]);
             each.iter().for_each(forget);
         }
@@ -109,15 +122,19 @@ impl Subscription {
         leases.each = each;
         leases.spent.amounts = leases.spent.amounts.zip(taken, u64::wrapping_add);
         leases.spent.by_ns = taken_ns.min(cx.now.mono_ns);
+        // Every entry that the front has passed is left behind until its own consumer takes it.
         let passed = front.saturating_sub(leases.front);
         leases.left_behind = leases.left_behind + passed - taken.entries;
         leases.front += passed;
         let kept_from = leases.kept_from;
         leases.update_kept_from(slot, &cx.log);
         if kept_from < leases.kept_from || (is_revoked && kept_from != u64::MAX) {
-            // The end of the turn trims the topics of these subscriptions.
+            // The slowest lessee no longer needs some blocks, which may be fully acked already. No
+            // later ack need come to trigger their trim, so join the subscriptions whose topics are
+            // trimmed at the end of the turn.
             self.wakeup.queue_acks(self.info.id, &mut cx.scheduler);
         }
+        // The shard revokes before it observes, so the cursors that were just applied are final.
         if is_revoked {
             self.end_leases(cx);
         }
@@ -154,8 +171,9 @@ impl Subscription {
         let ranges = &mut leased.more_acked;
         ranges.push(std::mem::take(&mut leased.acked));
         let (mut taken, mut block) = (Taken::default(), None::<(Arc<EntryBuf>, u32, Range<u64>)>);
-        // A consumer can hold entries from before its lease that lie after its cursor, if it got them
-        // while it owned other keys.
+        // The acks that have to take the ordinary path. Most are of entries before `reconciled`,
+        // which are recorded as held. But a consumer can also hold entries from before its lease
+        // that lie after its cursor, if it got them while it owned other keys.
         let mut older = Vec::new();
         for range in ranges {
             let mut new = range.start.max(leased.reconciled).max(self.floor())
@@ -247,12 +265,17 @@ impl Subscription {
     }
 
     /// Returns to passes after the last reconciliation of revoked leases.
+    ///
+    /// Consumers with filters advance at their own pace, so the slower ones leave unread entries
+    /// before the front. Passes have to give those to the same consumers, or a consumer that is
+    /// further ahead would receive them out of order.
     #[inline(never)]
     fn end_leases(&mut self, cx: &mut Ctx) {
         let leases = self.leasing.open.take().expect("it is leased");
         if self.rate.is_limited() {
             release_tokens(self.info.id, leases.spent, cx);
         }
+        // Delay the next grant if these leases did not pay for themselves.
         if !leases.each[0].lease.rules().is_plain() {
             let taken = sum_taken(&leases.each).entries;
             self.leasing.back_off(
@@ -267,6 +290,7 @@ impl Subscription {
         let mut turns = Vec::from_iter(leases.each.iter().filter_map(turn_of));
         turns.sort_unstable_by_key(|&(turn, _)| turn);
         let turns = Vec::from_iter(turns.into_iter().map(|(_, port)| port));
+        // The round robin continues with the consumer whose turn the entry at the front was.
         if let (Selector::Shared(rotation), false) = (&mut self.selector, turns.is_empty()) {
             rotation.resume_with(turns[(leases.front % turns.len() as u64) as usize].0);
         }

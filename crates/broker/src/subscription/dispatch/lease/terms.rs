@@ -74,7 +74,12 @@ impl Subscription {
 
     /// Brings the terms up to date at the end of a turn. Returns `false` if the leases have to be
     /// revoked instead.
+    ///
+    /// A consumer that has reached its terms reports that once and then sleeps. So this must either
+    /// let it go on and wake it, or hand the subscription back to passes.
     pub(crate) fn renew_terms(&mut self, tokens: &mut impl TokenSource, cx: &mut Ctx) -> bool {
+        // Something may have happened in this turn that only a pass can handle, such as a
+        // redelivery that has become due.
         if self.lessees(cx).is_err() {
             return false;
         }
@@ -82,20 +87,31 @@ impl Subscription {
         let is_rated = leases.each[0].lease.rules().is_rated;
         let spent = std::mem::take(&mut leases.spent);
         let room = self.reserve_tokens(spent, tokens, cx);
+        // Either the rate limits cannot spare tokens for a lease, or a limit now applies to leases
+        // that were granted without one. Their rules are fixed, and their consumers do not record
+        // the times of their takes.
         let Some(room) = room.filter(|&room| is_rated || room == Amounts::UNLIMITED) else {
             return false;
         };
         self.widen_terms(room, cx);
+        // The terms end where a lessee's permits do. If an entry lies beyond even the widened ones,
+        // a pass would give it to a consumer of a lower priority, which has no lease.
         let overflows = |it: &Leased| it.lease.terms().load().end < cx.log.end(self.slot());
         let lower_level_is_due = self.has_lower_levels() && overflows(&self.leasing.each()[0]);
         !lower_level_is_due && self.answer_needs(cx)
     }
 
     /// Gives the leases all that the limits allow. `room` is what their rate tokens still pay for.
+    ///
+    /// A consumer may be acting on its old terms at this moment, so an amount that was once granted
+    /// cannot be moved to another consumer. Each lease is therefore topped up towards an equal
+    /// `share` of the room, but only from the part that no lease holds yet (`free`). Together they
+    /// then never get more than the room.
     pub(super) fn widen_terms(&self, mut room: Amounts, cx: &Ctx) {
         let leases = self.leasing.open.as_ref().expect("it is leased");
         let lessees = leases.each.len() as u64;
-        // Several consumers divide the subscription's headroom. One needs no count of its own for it.
+        // The cap on the subscription's unacked messages is common to all consumers. Several have
+        // to divide it like the tokens. For a sole consumer it is simply part of `received` below.
         let headroom = self.backpressure.total_headroom();
         if lessees > 1 && headroom < i64::MAX {
             room.messages = room.messages.min(headroom.cast_unsigned());
@@ -123,6 +139,7 @@ impl Subscription {
                 end: end.max(old.end),
                 totals: old.totals.zip(added, u64::saturating_add),
             });
+            // Each lessee takes its own latency samples, so with several each takes fewer.
             let interval_ns = cx.sampler.interval_ns(tails).saturating_mul(lessees);
             leased.lease.set_sample_interval_ns(interval_ns);
         }
@@ -135,11 +152,16 @@ impl Subscription {
         for leased in &mut leases.each {
             let next = match leased.need {
                 Need::Nothing => continue,
+                // Find out whether the widened terms get it past the entry that stopped it.
                 Need::Terms => leased.judge_next(slot, &cx.log),
                 Need::Pass => return false,
             };
             match (next, &leased.lease.rules().filter) {
+                // At the look-ahead limit of Key_Shared, where a pass would stop too. The need
+                // stays, and is examined again when the slower consumers have moved.
                 (Some(Judgement::Stop(Halt::End)), Filter::Hashes(_)) => {}
+                // The limit really binds. A pass can give the entry to another consumer, overdraw
+                // the limit by one entry, or wait for it with a timer.
                 (Some(Judgement::Stop(_)), _) => return false,
                 _ => {
                     leased.need = Need::Nothing;

@@ -289,7 +289,7 @@ impl Metadata {
     }
 
     /// Checks the restored keys against the log, and drops deleted topics from it.
-    pub(crate) fn reconcile(
+    pub(crate) fn finish_restore(
         &mut self,
         cursors: &[CursorState],
         log: &mut Log,

@@ -28,7 +28,7 @@ pub struct RebuiltMetadata {
 }
 
 impl RebuiltMetadata {
-    /// Reconciles the `stored` records, if there are any, with what each shard's log says.
+    /// Merges the `stored` records, if there are any, with what each shard's log says.
     ///
     /// Records that an engine would accept are kept. Otherwise the logs' descriptions take their
     /// place. A topic with entries and without a name gets one that starts with `prefix`.

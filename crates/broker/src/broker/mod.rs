@@ -117,7 +117,7 @@ impl Broker {
                 None => {}
             }
         }
-        self.metadata.reconcile(cursors, &mut self.cx.log)
+        self.metadata.finish_restore(cursors, &mut self.cx.log)
     }
 
     /// Handles one event. Publishes, acks, nacks and grants defer their follow-up work to the next

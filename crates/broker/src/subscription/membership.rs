@@ -114,7 +114,7 @@ impl Subscription {
             .join(&cx.consumers[port], rank, cx.now.mono_ns);
         self.wake_consumer(port, cx);
         self.apply_election(step, cx);
-        self.drains.reconcile(&self.selector, cx);
+        self.drains.update(&self.selector, cx);
         Ok(cx.consumers[port].id())
     }
 
@@ -135,7 +135,7 @@ impl Subscription {
             let step = election.leave(port.0, cx.now.mono_ns);
             self.apply_election(step, cx);
         }
-        self.drains.reconcile(&self.selector, cx);
+        self.drains.update(&self.selector, cx);
         let consumer = cx.consumers.remove(port).expect("consumer is attached");
         let balanced = self.stats.end_attachment(&consumer, is_last);
         consumer.close();
@@ -175,7 +175,7 @@ impl Subscription {
             Selector::KeyShared(order) => {
                 if !matches!(order.owners(), Owners::Sticky(_)) && consumer.set_suspended(true) {
                     self.selector.remove(port, consumer);
-                    self.drains.reconcile(&self.selector, cx);
+                    self.drains.update(&self.selector, cx);
                 }
             }
             Selector::Failover(election) => {
@@ -209,7 +209,7 @@ impl Subscription {
         consumer.set_listed(false);
         let step = self.selector.join(consumer, None, cx.now.mono_ns);
         self.apply_election(step, cx);
-        self.drains.reconcile(&self.selector, cx);
+        self.drains.update(&self.selector, cx);
     }
 
     pub(crate) fn wake_consumers(&mut self, cx: &mut Ctx) {

@@ -221,7 +221,7 @@ impl Drains {
     }
 
     /// Starts and ends drains after hashes have changed owners.
-    pub(crate) fn reconcile(&mut self, selector: &Selector, cx: &mut Ctx) {
+    pub(crate) fn update(&mut self, selector: &Selector, cx: &mut Ctx) {
         self.count_finished(cx);
         let Selector::KeyShared(order) = selector else {
             return;

@@ -42,6 +42,8 @@ pub(crate) struct Scheduler {
     pub(crate) to_evict: WorkList<TopicId>,
     /// Topics with load to report. Without a balancer this is every topic, so removal must not scan.
     pub(crate) active: BTreeSet<TopicId>,
+    /// Topics with a lossy subscription, whose backlog can be dropped when memory is short.
+    pub(crate) lossy_topics: BTreeSet<TopicId>,
     pub(crate) tails: Tails,
     pub(crate) timers: TimerSet<Timer>,
     pub(crate) wall_timers: TimerSet<WallTimer>,

@@ -13,9 +13,6 @@ use super::{Pass, Removal, SWEEP_ENTRIES_MAX, Subscription};
 use crate::api::KeepNewest;
 use crate::context::Ctx;
 
-/// A smaller backlog is not what makes a shard short of memory.
-const SHED_BYTES_MIN: u64 = 64 << 10;
-
 const PREFETCH_BYTES_MAX: u64 = 1 << 20;
 
 impl Subscription {
@@ -33,7 +30,15 @@ impl Subscription {
 
     pub(crate) fn set_keep_newest(&mut self, limit: KeepNewest, cx: &mut Ctx) {
         self.keep_newest = limit.if_lossy().map(Box::new);
+        self.register_if_lossy(cx);
         self.schedule(cx);
+    }
+
+    /// Lets the shard find this subscription when it runs out of memory.
+    pub(super) fn register_if_lossy(&self, cx: &mut Ctx) {
+        if self.is_lossy() {
+            cx.scheduler.lossy_topics.insert(self.info.topic.id);
+        }
     }
 
     /// Returns whether the entries after `ordinal` fill the limit, so that it is not among the newest.
@@ -87,10 +92,8 @@ impl Subscription {
     /// Drops the older half of a lossy backlog for which the shard has no memory, as far as that frees
     /// any: other subscriptions keep the entries from `needed` on.
     pub(crate) fn shed_backlog(&mut self, needed: u64, cx: &mut Ctx) {
-        let (slot, floor) = (self.slot(), self.floor());
-        if self.is_lossy() && cx.log.bytes_from(slot, floor) >= SHED_BYTES_MIN {
-            self.drop_before(floor.midpoint(cx.log.ready_end(slot) + 1).min(needed), cx);
-        }
+        let middle = self.floor().midpoint(cx.log.ready_end(self.slot()) + 1);
+        self.drop_before(middle.min(needed), cx);
     }
 
     fn drop_before(&mut self, end: u64, cx: &mut Ctx) {

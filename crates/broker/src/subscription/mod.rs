@@ -423,6 +423,7 @@ impl Subscription {
             }
             self.check_demand(port, cx);
         }
+        self.register_if_lossy(cx);
         self.arm_timer(cx);
         self.release_delayed(cx);
         self.schedule(cx);

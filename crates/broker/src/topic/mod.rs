@@ -25,6 +25,7 @@ mod refusals;
 mod release;
 mod retention;
 mod shared_tail;
+mod shedding;
 mod shrink;
 mod table;
 mod time_index;

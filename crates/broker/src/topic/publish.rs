@@ -358,14 +358,12 @@ impl Producers {
                 {
                     return self.publish_checked(id, entry, topics, subs, cx);
                 }
-                // Free what can be freed before the retry: the spare blocks of all shared tails,
-                // and the backlogs of this topic's lossy subscriptions.
-                if !topic.is_stored() {
+                if topic.is_stored() {
+                    topics.reclaim_memory(subs, cx);
+                } else {
                     topic.record_starved(entry.body.len(), cx);
-                    topics.close_tails(subs, cx);
-                    topics[self.by_port[id].topic()].shed_lossy_backlogs(subs, cx);
+                    topics.make_room(self.by_port[id].topic(), subs, cx);
                 }
-                topics.reclaim_memory(subs, cx);
                 return Handled::Held;
             }
             // `NoDisk` cannot occur: a durable topic is never opened without a directory.

@@ -260,20 +260,6 @@ impl Topic {
         }
     }
 
-    /// Makes room for a publish that lacks memory, if only lossy subscriptions keep the oldest entries.
-    pub(super) fn shed_lossy_backlogs(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        let lossless = self
-            .subs_in(subs)
-            .filter(|it| !it.is_lossy() && !it.info().is_compaction());
-        let needed = lossless
-            .filter_map(|it| it.kept_from())
-            .min()
-            .unwrap_or(u64::MAX);
-        for &id in &self.subs {
-            subs[id].shed_backlog(needed, cx);
-        }
-    }
-
     /// Exempts the current messages from the warning about discarded ones.
     pub(super) fn account_for_messages(&mut self) {
         self.retained.accounted = self.messages();

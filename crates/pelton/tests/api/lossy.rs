@@ -5,7 +5,7 @@ use std::time::Duration;
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{
     BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, InitialPosition, Message, Policy,
-    Verdict,
+    Producer, Verdict,
 };
 
 use crate::common::{LONG, memory, receive, until};
@@ -89,10 +89,7 @@ fn a_consumer_that_polls_rarely_is_not_starved() {
 #[test]
 fn a_limit_above_the_memory_holds_up_no_producer() {
     for (bytes, count) in [(1_000, 40_000), (100_000, 400)] {
-        let engine = Engine::in_memory()
-            .memory_backlog_bytes(4 << 20)
-            .open()
-            .unwrap();
+        let engine = small_memory();
         let topic = engine.topic("t").open().unwrap();
         let mut stalled = topic.subscribe("s").keep_newest(1 << 30).open().unwrap();
         let (mut producer, payload) = (topic.producer().open().unwrap(), vec![0; bytes]);
@@ -115,6 +112,70 @@ fn a_limit_above_the_memory_holds_up_no_producer() {
             assert_eq!(message.payload() == b"end", seen == count + 1);
             message.ack();
         }
+    }
+}
+
+/// Opens an engine whose backlog has 4 MiB.
+fn small_memory() -> Engine {
+    let builder = Engine::in_memory().shards(1).memory_backlog_bytes(4 << 20);
+    builder.open().unwrap()
+}
+
+/// Sends `count` messages of 1,000 bytes, and waits until the topic has taken them.
+fn send_kilobytes(producer: &mut Producer, count: usize) {
+    let send = |_| producer.send_timeout([0; 1_000], LONG).unwrap();
+    let last = (0..count).map(send).last().unwrap();
+    assert!(last.wait_timeout(LONG).unwrap().is_some(), "it is held up");
+}
+
+/// Fills most of [`small_memory`] with the backlog of a lossy subscription.
+fn stall_on_most_of_the_memory(engine: &Engine) -> Consumer {
+    let feed = engine.topic("feed").open().unwrap();
+    let stalled = feed.subscribe("s").keep_newest(1 << 30).open().unwrap();
+    let mut producer = feed.producer().open().unwrap();
+    // Ids keep the topic off the fast path, whose spare blocks would fill the rest of the memory.
+    for id in (0..1_700_u32).map(u32::to_le_bytes) {
+        producer
+            .send_message(Message::new(&[0; 1_000]).id(&id))
+            .unwrap();
+    }
+    producer.flush().unwrap();
+    let stats = engine.stats().unwrap();
+    assert_eq!(
+        stats.subscription("feed", "s").unwrap().backlog_messages,
+        1_700
+    );
+    stalled
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
+    let engine = small_memory();
+    let mut stalled = stall_on_most_of_the_memory(&engine);
+    let orders = engine.topic("orders").open().unwrap();
+    let mut consumer = orders.subscribe("s").open().unwrap();
+    send_kilobytes(&mut orders.producer().open().unwrap(), 700);
+    assert_eq!(receive(&mut consumer, 700).len(), 700);
+
+    let (mut received, mut missed) = (0, 0);
+    while received + missed < 1_700 {
+        let message = stalled.recv_message().unwrap();
+        (received, missed) = (received + 1, missed + message.missed());
+        message.ack();
+    }
+    assert!(received + missed == 1_700 && missed > 0);
+}
+
+#[test]
+fn many_small_lossy_backlogs_hold_up_no_producer() {
+    let engine = small_memory();
+    let mut producers = Vec::from_iter((0..128).map(|index| {
+        let topic = engine.topic(format!("t{index}")).open().unwrap();
+        drop(topic.subscribe("s").keep_newest(1 << 30).open().unwrap());
+        topic.producer().open().unwrap()
+    }));
+    for _ in 0..10 {
+        producers.iter_mut().for_each(|it| send_kilobytes(it, 10));
     }
 }
 

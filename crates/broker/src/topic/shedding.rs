@@ -1,0 +1,72 @@
+//! Makes room in the backlog that the memory topics of a shard share.
+//!
+//! A lossy subscription must not hold up a producer. Its backlog can take the memory that another topic
+//! needs, so a publish that lacks memory considers the lossy subscriptions of all memory topics.
+
+use super::{Topic, Topics};
+use crate::api::TopicId;
+use crate::context::Ctx;
+use crate::ids::SubId;
+use crate::subscription::Subscriptions;
+
+/// Lossy backlogs that add up to less are not what makes a shard short of memory.
+const SHED_BYTES_MIN: u64 = 64 << 10;
+
+/// The entries that only lossy subscriptions keep, from the oldest of one such subscription on.
+struct LossyBacklog {
+    topic: TopicId,
+    sub: SubId,
+    /// The first ordinal that a lossless subscription keeps. Dropping later entries would free nothing.
+    end: u64,
+    bytes: u64,
+}
+
+impl Topics {
+    /// Frees memory after the memory topic `starved` could not take an entry. The caller retries later.
+    #[cold]
+    pub(super) fn make_room(&mut self, starved: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        self.close_tails(subs, cx);
+        self.shed_lossy_backlogs(starved, subs, cx);
+        self.reclaim_memory(subs, cx);
+    }
+
+    /// Halves the largest lossy backlogs. Smaller ones belong to consumers that keep up better.
+    fn shed_lossy_backlogs(&self, starved: TopicId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let has_lossy = |topic: &Topic| topic.subs_in(subs).any(|it| it.is_lossy());
+        (cx.scheduler.lossy_topics).retain(|&id| self.get(id).is_some_and(has_lossy));
+        let topics = cx.scheduler.lossy_topics.iter().map(|&id| &self[id]);
+        let topics = topics.filter(|it| !it.is_stored() && !it.is_frozen());
+        let mut backlogs = Vec::from_iter(topics.flat_map(|it| it.lossy_backlogs(subs, cx)));
+
+        let total = |all: &[LossyBacklog]| all.iter().map(|it| it.bytes).sum::<u64>();
+        let slot = self[starved].info.slot;
+        if total(&backlogs) < cx.log.bytes_from(slot, cx.log.first(slot)) {
+            // The topic is itself what fills the memory, so other topics lose nothing for it.
+            backlogs.retain(|it| it.topic == starved);
+        }
+        if total(&backlogs) < SHED_BYTES_MIN {
+            return;
+        }
+        let largest = backlogs.iter().map(|it| it.bytes).max().unwrap_or(0);
+        for backlog in backlogs.iter().filter(|it| it.bytes > largest / 2) {
+            subs[backlog.sub].shed_backlog(backlog.end, cx);
+        }
+    }
+}
+
+impl Topic {
+    fn lossy_backlogs(&self, subs: &Subscriptions, cx: &Ctx) -> impl Iterator<Item = LossyBacklog> {
+        let slot = self.info.slot;
+        let lossless =
+            (self.subs_in(subs)).filter(|it| !it.is_lossy() && !it.info().is_compaction());
+        let end = (lossless.filter_map(|it| it.kept_from())).fold(cx.log.ready_end(slot), u64::min);
+        let kept_bytes = cx.log.bytes_from(slot, end);
+        let lossy = (self.subs_in(subs)).filter(move |it| it.is_lossy() && it.floor() < end);
+        lossy.map(move |sub| LossyBacklog {
+            topic: self.info.id,
+            sub: sub.info().id,
+            end,
+            bytes: (cx.log.bytes_from(slot, sub.floor())).saturating_sub(kept_bytes),
+        })
+    }
+}

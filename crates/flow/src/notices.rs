@@ -19,17 +19,22 @@ pub struct Notices {
     dropped_end: AtomicU64,
     /// One more than the argument of the last [`Notices::confirm_drained`], or 0.
     drained: AtomicU64,
-    cancelled: OnceLock<Box<SegQueue<Cancelled>>>,
+    removed: OnceLock<Box<SegQueue<Removed>>>,
     final_counts: OnceLock<FinalCounts>,
 }
 
 /// An entry that was removed after it was dispatched.
 #[derive(Clone, Copy, Debug)]
-pub struct Cancelled {
+pub struct Removed {
     /// The entry.
     pub ordinal: u64,
     /// The messages that the consumer had been given by then, which include the entry.
     pub delivered: u64,
+    /// The messages that were stale by then. An older copy of the entry can be among them.
+    pub stale: u64,
+    /// Whether it was cancelled, and must not be received. Otherwise it has expired or was evicted, and
+    /// is missed if the consumer skips it.
+    pub is_cancelled: bool,
 }
 
 /// How far a consumer had got when it closed.
@@ -108,16 +113,16 @@ impl Notices {
         self.drained.load(Ordering::Acquire) == received + 1
     }
 
-    /// Announces that an entry must not be received.
-    pub fn cancel(&self, entry: Cancelled) {
-        self.cancelled.get_or_init(Box::default).push(entry);
+    /// Announces that an entry was removed while the consumer held it.
+    pub(crate) fn push_removed(&self, entry: Removed) {
+        self.removed.get_or_init(Box::default).push(entry);
         self.raise_attention();
     }
 
-    /// Removes the oldest argument of [`Notices::cancel`].
+    /// Takes the oldest notice of [`Account::report_removed`](crate::Account::report_removed).
     #[must_use]
-    pub fn pop_cancelled(&self) -> Option<Cancelled> {
-        self.cancelled.get()?.pop()
+    pub fn pop_removed(&self) -> Option<Removed> {
+        self.removed.get()?.pop()
     }
 
     /// Must precede the consumer's request to close.

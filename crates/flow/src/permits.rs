@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::Messages;
 use crate::acks::AckCounter;
 use crate::counted::Counted;
-use crate::notices::Notices;
+use crate::notices::{Notices, Removed};
 use crate::sync::{AtomicBool, AtomicU64, Ordering, fence};
 use crate::timings::{Timing, Timings};
 
@@ -169,7 +169,7 @@ impl Granter {
     /// Returns whether the next message was dispatched before a rewind, and so will come again.
     #[must_use]
     pub fn is_next_stale(&self) -> bool {
-        self.received < self.permits.stale.load(Ordering::Relaxed)
+        self.received < self.permits.stale.load(Ordering::Acquire)
     }
 
     /// Returns the notices of this pair.
@@ -306,8 +306,22 @@ impl Account {
 
     /// Records that all deliveries so far have been taken back.
     pub fn mark_stale(&self) {
-        self.permits.stale.store(self.delivered, Ordering::Relaxed);
+        self.permits.stale.store(self.delivered, Ordering::Release);
         self.permits.notices.raise_attention();
+    }
+
+    /// Tells the consumer that an entry that it holds has left the subscription. Only the library's
+    /// handles read such notices.
+    #[cold]
+    pub fn report_removed(&self, ordinal: u64, is_cancelled: bool) {
+        if self.accepts_leases {
+            self.permits.notices.push_removed(Removed {
+                ordinal,
+                delivered: self.delivered,
+                stale: self.stale(),
+                is_cancelled,
+            });
+        }
     }
 
     /// Returns the number of messages that were delivered before the last [`Account::mark_stale`].

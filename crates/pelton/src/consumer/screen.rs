@@ -4,11 +4,11 @@
 //! reports missed messages and starts ack timeouts. A receive comes here only while the attention flag
 //! of the consumer's notices is set, so none of this costs other consumers anything.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::{Consumer, Delivery, Next};
 use crate::Durability;
-use crate::port::{Data, DeliveryOp, FinalCounts, Settlement};
+use crate::port::{Data, DeliveryOp, FinalCounts, Removed, Settlement};
 
 /// The state of the slow path. A seek resets it.
 #[derive(Debug, Default)]
@@ -17,10 +17,8 @@ pub(super) struct Screen {
     missed: u64,
     /// The missed messages, including those skipped here, that the next delivery will report.
     unreported: u64,
-    /// The ordinals of entries that were cancelled after their dispatch, and may be in the queue.
-    cancelled: BTreeSet<u64>,
-    /// Once this many messages have been received, those entries have all left the queue.
-    cancelled_until: u64,
+    /// The entries that the shard has removed and that may still be in the queue, by ordinal.
+    removed: BTreeMap<u64, Removed>,
     /// Whether dropped entries were skipped since the last delivery.
     has_skipped: bool,
     /// How many entries are delivered even if they have been dropped.
@@ -121,19 +119,19 @@ impl Consumer {
                 }
             }
         };
-        self.collect_cancelled();
+        self.collect_removed();
         // The shard sets the flag once for each notice, but some take several receives to deal
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, or a
-        // cancelled entry may be queued.
+        // removed entry may be queued.
         let (screen, notices) = (&self.screen, self.handle.notices());
         let is_needed = awaits_rewind
             || self.handle.granter().is_next_stale()
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
-            || !screen.cancelled.is_empty();
+            || !screen.removed.is_empty();
         if is_needed {
             notices.raise_attention();
         }
@@ -156,30 +154,39 @@ impl Consumer {
         is_drained
     }
 
-    /// Reads the shard's new cancellations, and forgets all of them once the consumer has passed
-    /// the last.
-    fn collect_cancelled(&mut self) {
-        let screen = &mut self.screen;
-        while let Some(entry) = self.handle.notices().pop_cancelled() {
-            screen.cancelled.insert(entry.ordinal);
-            screen.cancelled_until = entry.delivered;
+    /// Reads the shard's new notices of removals, and forgets those that the consumer has passed.
+    fn collect_removed(&mut self) {
+        let (removed, received) = (
+            &mut self.screen.removed,
+            self.handle.granter().received_total(),
+        );
+        while let Some(entry) = self.handle.notices().pop_removed() {
+            removed.insert(entry.ordinal, entry);
         }
-        if self.handle.granter().received_total() >= screen.cancelled_until {
-            screen.cancelled.clear();
+        while let Some(passed) = removed
+            .first_entry()
+            .filter(|it| it.get().delivered <= received)
+        {
+            passed.remove();
         }
     }
 
     /// Discards the next entry if the application must not receive it. Returns whether it did.
     fn skip_if_void(&mut self, next: Next) -> bool {
-        self.collect_cancelled();
+        // Read first, so that the notices include every removal from before the entry became stale.
+        let is_stale = self.handle.granter().is_next_stale();
+        self.collect_removed();
         let ordinal = match (next, &self.current) {
             (Next::Run, Some(run)) => run.first_ordinal + u64::from(self.taken),
             _ => self.converter.next_ordinal().unwrap_or(u64::MAX),
         };
-        // A stale entry will be delivered again, and a cancelled one was removed on purpose, so
-        // neither counts as missed. An entry that a lossy subscription has dropped does.
-        let is_withdrawn =
-            self.handle.granter().is_next_stale() || self.screen.cancelled.contains(&ordinal);
+        // A cancelled entry was removed on purpose, so it is not missed. One that a lossy
+        // subscription has dropped is.
+        let received = self.handle.granter().received_total();
+        let removed = self.screen.removed.get(&ordinal);
+        let is_withdrawn = is_stale || removed.is_some_and(|it| it.is_cancelled);
+        // A stale entry normally comes again, but not if it had been removed by then.
+        let is_lost = removed.is_some_and(|it| !it.is_cancelled && it.stale <= received);
         let is_dropped = ordinal < self.handle.notices().dropped_end() && self.screen.spared == 0;
         let Some(delivery) = (is_withdrawn || is_dropped)
             .then(|| self.take_queued())
@@ -187,10 +194,10 @@ impl Consumer {
         else {
             return false;
         };
-        if !is_withdrawn {
+        if is_lost || !is_withdrawn {
             self.screen.unreported += u64::from(delivery.message_count());
-            self.screen.has_skipped = true;
         }
+        self.screen.has_skipped |= !is_withdrawn;
         // The skipped entry has used permits. An automatic window replaces them by itself. With
         // manual permits, the application would wait for messages that it has granted and never
         // gets, so grant them again.

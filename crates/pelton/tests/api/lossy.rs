@@ -180,6 +180,48 @@ fn many_small_lossy_backlogs_hold_up_no_producer() {
 }
 
 #[test]
+fn a_rewind_does_not_hide_what_was_dropped_from_the_window() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        for kind in [Exclusive, Failover, Shared, KeyShared] {
+            for rewinds_before in [false, true] {
+                let mut f = Fixture::new(durability);
+                let mut consumer = f.join(kind, |it| it.keep_newest(3));
+                f.send("abc");
+                assert_eq!(f.next(&mut consumer).unwrap().payload(), b"a");
+                f.stats();
+                if rewinds_before {
+                    // The window then has "b" twice, and only one of those counts.
+                    consumer.redeliver_unacked();
+                    f.stats();
+                }
+                f.send("de");
+                f.stats();
+                consumer.redeliver_unacked();
+                let expected = if rewinds_before { "2cde" } else { "1cde" };
+                assert_eq!(drain(&mut f, &mut consumer), expected, "{kind:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rewind_does_not_hide_what_has_expired_in_the_window() {
+    let mut f = Fixture::new(Durability::Synced);
+    f.set_policy(&Policy {
+        message_ttl_seconds: 10,
+        ..Policy::default()
+    });
+    let mut consumer = f.join(Exclusive, |it| it);
+    f.send("ab");
+    f.driver.run_for(Duration::from_secs(7));
+    f.send("c");
+    f.driver.run_for(Duration::from_secs(7));
+    assert_eq!(f.stats().backlog_messages, 1);
+    consumer.redeliver_unacked();
+    assert_eq!(drain(&mut f, &mut consumer), "2c");
+}
+
+#[test]
 fn received_plus_missed_equals_sent_while_the_topic_moves() {
     const SENT: u64 = 60_000;
     let engine = Engine::in_memory().shards(2).open().unwrap();

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use pelton_flow::Account;
 use pelton_metrics::Counter;
 use pelton_storage::{Log, Position, TopicSlot};
 
@@ -330,7 +331,9 @@ impl Subscription {
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
         self.stop_before(ordinals.clone(), cx);
-        let held = self.exclude_from_stats(ordinals.clone(), cx);
+        // A consumer may still receive an entry that it has prefetched, so only it can count that as missed.
+        let report = |account: &Account, ordinal| account.report_removed(ordinal, false);
+        let held = self.exclude_from_stats(ordinals.clone(), report, cx);
         self.ack(ordinals.clone(), cx);
         if !matches!(cause, Removal::DeadLettered | Removal::Rejected) {
             let undelivered = self.stats.acked() - before - held;
@@ -341,14 +344,20 @@ impl Subscription {
     }
 
     /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
-    /// counts. Returns the messages that consumers hold of them.
-    fn exclude_from_stats(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) -> u64 {
+    /// counts. Calls `on_held` for each that a consumer holds, and returns the messages of those.
+    fn exclude_from_stats(
+        &mut self,
+        mut ordinals: Range<u64>,
+        on_held: impl Fn(&Account, u64),
+        cx: &mut Ctx,
+    ) -> u64 {
         let mut held = 0;
         self.samples.remove(&ordinals);
         while let Some(ordinal) = self.cursor.first_active(ordinals.clone()) {
             let messages = self.cursor.window().messages(ordinal);
             if let State::Held(port) = self.cursor.state(ordinal) {
                 cx.consumers[port].count_discarded(messages);
+                on_held(cx.consumers[port].account(), ordinal);
             }
             held += u64::from(messages);
             ordinals.start = ordinal + 1;
@@ -359,7 +368,8 @@ impl Subscription {
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
     pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.stop_before(ordinals.clone(), cx);
-        self.exclude_from_stats(ordinals.clone(), cx);
+        // Trimming overtakes the window of a reader all the time, and notices would slow down its receives.
+        self.exclude_from_stats(ordinals.clone(), |_, _| {}, cx);
         let (mut rest, mut missed) = (ordinals.clone(), 0);
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
             let (end, messages) = match self.cursor.unacked_in(ordinal, self.slot(), &cx.log) {

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use pelton_flow::Cancelled;
 use pelton_storage::{Durability, Log, Position, TopicSlot};
 
 use super::Cursor;
@@ -122,11 +121,7 @@ impl Subscription {
                 return Ok(Cancellation::NotFound);
             }
             State::Held(port) => {
-                let account = cx.consumers[port].account();
-                if account.accepts_leases() {
-                    let delivered = account.delivered();
-                    account.notices().cancel(Cancelled { ordinal, delivered });
-                }
+                cx.consumers[port].account().report_removed(ordinal, true);
                 Cancellation::MayHaveStarted
             }
             _ => Cancellation::Cancelled,

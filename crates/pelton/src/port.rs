@@ -20,9 +20,9 @@ pub(crate) use pelton_shard::port::{
     ConsumerSignal, Control, Data, Forwarding, Handle, Handler, HandlerDelivery as ShardDelivery,
     MoveTopic, NoReply, Outline, Popped, Ports, Precedence, Precedences, ProducerHandle,
     ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
-    ReceiptPages, ReceiptState, ReplyFrom, Route, Settlement, ShardCall, ShardHandle, ShardStats,
-    UnattachedConsumer, UnattachedProducer, UserWaker, block_on, delete_topics, on_shard_thread,
-    partition, reply,
+    ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle,
+    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, block_on, delete_topics,
+    on_shard_thread, partition, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
 pub(crate) use pelton_shard::{Owners, nanos};

@@ -19,12 +19,22 @@ pub struct AtomicWrite {
     pub sends: Vec<WriteSend>,
     /// The deliveries to ack, from durable subscriptions of that shard which do not rewind.
     pub inputs: Vec<(ConsumerId, DeliveryId)>,
+    /// The requests that it must not overtake, with the writer's producer on the topic of each.
+    pub earlier_requests: Vec<(ProducerId, Box<dyn EarlierRequests>)>,
     /// When it was committed, in monotonic nanoseconds.
     pub arrived_ns: u64,
     outcome: OnceLock<WriteOutcome>,
     /// The number of [`SubmittedWrite`]s that refer to it.
     holders: AtomicU32,
     waker: Waker,
+}
+
+/// Requests about a destination, such as a subscribe or a seek, that were begun before a write was
+/// committed. They travel in another lane than the write, so the broker may not have seen them yet.
+pub trait EarlierRequests: Debug + Send + Sync {
+    /// Returns whether all are answered. If not, `shard` gets a turn once they may be. `slot` is that
+    /// of a producer on their topic.
+    fn poll(&self, shard: u32, slot: u32) -> bool;
 }
 
 /// One message of an [`AtomicWrite`].
@@ -72,6 +82,7 @@ impl AtomicWrite {
             bodies: Vec::new(),
             sends: Vec::new(),
             inputs: Vec::new(),
+            earlier_requests: Vec::new(),
             arrived_ns: 0,
             outcome: OnceLock::new(),
             holders: AtomicU32::new(0),
@@ -84,6 +95,7 @@ impl AtomicWrite {
         self.bodies.clear();
         self.sends.clear();
         self.inputs.clear();
+        self.earlier_requests.clear();
         self.outcome.take();
     }
 

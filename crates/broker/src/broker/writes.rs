@@ -203,7 +203,13 @@ impl Broker {
                 .inputs
                 .extend(writes.acks[first..].iter().map(|&ack| (sub, ack)));
         }
-        // Like other sends, it must not overtake a new subscription or policy that is being stored.
+        // Like other sends, it must not overtake a subscribe, seek or policy change that was begun
+        // before it. A subscription would miss its entries otherwise.
+        let mut earlier = write.earlier_requests.iter();
+        if let Some(&(id, _)) = earlier.find(|(id, it)| !it.poll(self.options.shard, id.slot)) {
+            return Err(Unaccepted::Waits(Obstacle::Full, Some(id)));
+        }
+        // It also waits for a change from any other source that is being stored.
         let is_changing = |id: &ProducerId| {
             let topic = self.producers.topic_at(id.slot);
             topic.is_some_and(|it| self.metadata.is_busy(&self.topics[it].info().name))

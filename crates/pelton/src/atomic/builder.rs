@@ -81,6 +81,7 @@ impl AtomicWriterBuilder {
             destinations.push(Destination {
                 topic: topic.id,
                 producer,
+                order: topic.shards().precedences().map(|it| it.order_of(topic.id)),
                 sent: 0,
             });
         }

@@ -14,7 +14,7 @@ use self::in_flight::{IN_FLIGHT_BYTES_MAX, InFlight};
 use self::receipt::Origin;
 use crate::context::EngineContext;
 use crate::error::WriteError;
-use crate::port::{Refusal, TopicId, WriteOutcome, WriterState};
+use crate::port::{Refusal, RequestOrder, TopicId, WriteOutcome, WriterState};
 use crate::wait::Waiter;
 use crate::{Delivery, Producer};
 
@@ -75,6 +75,8 @@ pub struct AtomicWriter {
 struct Destination {
     topic: TopicId,
     producer: Producer,
+    /// The requests that a write must not overtake. It is `None` only in a forked child.
+    order: Option<Arc<RequestOrder>>,
     sent: u64,
 }
 

@@ -141,6 +141,14 @@ impl Write<'_> {
         write
             .inputs
             .extend(writer.inputs.drain(..).map(Delivery::into_input));
+        for destination in &writer.destinations {
+            let producer = destination.producer.id();
+            if let Some(requests) = destination.order.as_ref().and_then(|it| it.unanswered())
+                && write.sends.iter().any(|it| it.producer == producer)
+            {
+                write.earlier_requests.push((producer, requests));
+            }
+        }
         write.arrived_ns = writer.engine.clock.now_ns();
         let (shards, submitted) = (
             &writer.engine.shards,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
 use pelton::{
-    AtomicWriter, BacklogPolicy, BacklogQuota, Consumer, Delivery, Durability, Fault,
+    AtomicWriter, BacklogPolicy, BacklogQuota, Consumer, Delivery, Durability, Engine, Fault,
     InitialPosition, Message, MoveError, Obstacle, OnDrop, Policy, Position, ReceiptError, Topic,
     Why, WriteError, WriteReceipt, WriterError,
 };
@@ -211,6 +211,95 @@ fn closes_seeks_and_a_shutdown_follow_a_write() {
         [f.read(&mut consumer), f.read(&mut out.consumer)],
         ["b", "bbaa"]
     );
+}
+
+#[test]
+fn a_write_follows_any_number_of_subscribes() {
+    // The shard takes 32 requests in a row, and its lane holds 256.
+    for count in [1, 40, 300] {
+        let (mut f, _consumer, mut out, inputs) = start("a");
+        let begin = |number| out.topic.subscribe(format!("late-{number}")).begin();
+        let subscribing = Vec::from_iter((0..count).map(begin));
+        f.driver.run_until(out.double(inputs)).unwrap();
+        for pending in subscribing {
+            let mut late = f.driver.run_until(pending).unwrap();
+            assert_eq!(f.read(&mut late), "aa", "{count} subscribes");
+        }
+    }
+}
+
+#[test]
+fn a_write_follows_a_seek_of_its_destination() {
+    let (mut f, _consumer, mut out, mut inputs) = start("abc");
+    let stored = f.driver.run_until(out.double(inputs.pop())).unwrap();
+    assert_eq!(f.read(&mut out.consumer), "cc");
+    // The seek waits for these acks, and the writes are behind them in the same lane.
+    (0..500).for_each(|_| out.consumer.ack_position(stored.positions[0]));
+    let seeking = out.consumer.begin_seek(InitialPosition::Latest);
+    let receipts = Vec::from_iter(inputs.into_iter().map(|it| out.double([it])));
+    for receipt in receipts {
+        f.driver.run_until(receipt).unwrap();
+    }
+    f.driver.run_until(seeking).unwrap();
+    assert_eq!(f.read(&mut out.consumer), "aabb");
+}
+
+#[test]
+fn a_write_follows_a_seek_that_waits_for_an_earlier_write() {
+    let (mut f, mut consumer, mut out, inputs) = start("a");
+    let writer = f.engine.atomic_writer().destination(&f.topic).begin();
+    let mut writer = f.driver.run_until(writer).unwrap();
+    let earlier = out.double(inputs);
+    let seeking = consumer.begin_seek(InitialPosition::Latest);
+    let mut write = writer.try_write().unwrap().unwrap();
+    write.send(&f.topic, "b").unwrap();
+    f.driver.run_until(write.commit()).unwrap();
+    f.driver.run_until(seeking).unwrap();
+    f.driver.run_until(earlier).unwrap();
+    assert_eq!(f.read(&mut consumer), "b");
+}
+
+#[test]
+fn a_shutdown_stores_a_write_that_waits_for_requests() {
+    let (mut f, _consumer, mut out, inputs) = start("a");
+    let begin = |number| {
+        let name = format!("s{number}");
+        (out.topic).begin_create_subscription(&name, InitialPosition::Latest)
+    };
+    let _creating = Vec::from_iter((0..300).map(begin));
+    let receipt = out.double(inputs);
+    assert!(f.driver.shutdown(LONG).unwrap().clean);
+    receipt.try_get().unwrap().unwrap();
+}
+
+#[test]
+fn a_write_acks_deliveries_from_before_a_move() {
+    for timeout in [None, Some(LONG)] {
+        let (engine, mut driver) = Engine::simulated(1).open_with_shards(2).unwrap();
+        let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+        let mut subscribe = topic.subscribe("s").kind(KeyShared);
+        if let Some(timeout) = timeout {
+            subscribe = subscribe.ack_timeout(timeout);
+        }
+        let mut consumer = driver.run_until(subscribe.begin()).unwrap();
+        let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+        for payload in ["held", "prefetched"] {
+            driver.run_until(producer.send(payload).unwrap()).unwrap();
+        }
+        let held = driver.run_until(consumer.recv_async()).unwrap();
+        let moving = engine.begin_move_topic("t", 1 - topic.shard() as u32, "test");
+        driver.run_until(moving).unwrap();
+
+        let writer = engine.atomic_writer().source(&topic).begin();
+        let mut writer = driver.run_until(writer).unwrap();
+        let prefetched = driver.run_until(consumer.recv_async()).unwrap();
+        let mut write = writer.try_write().unwrap().unwrap();
+        write.ack(held).unwrap();
+        write.ack(prefetched).unwrap();
+        driver.run_until(write.commit()).unwrap();
+        let subscriptions = driver.run_until(topic.begin_subscriptions()).unwrap();
+        assert_eq!(subscriptions[0].backlog_messages, 0, "{timeout:?}");
+    }
 }
 
 #[test]

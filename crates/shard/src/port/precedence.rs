@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError, Weak};
 
-use pelton_broker::TopicId;
+use pelton_broker::{EarlierRequests, TopicId};
 use pelton_rings::CachePadded;
 
 use super::ShardHandle;
@@ -143,6 +143,16 @@ impl RequestOrder {
         self.answered.load(Ordering::SeqCst) >= number
     }
 
+    /// Returns the requests so far for an atomic write to wait for, or `None` if all are answered.
+    pub fn unanswered(self: &Arc<Self>) -> Option<Box<dyn EarlierRequests>> {
+        let number = self.begun();
+        if self.is_answered(number) {
+            return None;
+        }
+        let order = Arc::clone(self);
+        Some(Box::new(Mark { order, number }))
+    }
+
     fn record_answered(&self, number: u64) {
         self.answered.fetch_max(number, Ordering::SeqCst);
         let waiter = self.waiter.swap(NO_WAITER, Ordering::SeqCst);
@@ -169,6 +179,12 @@ impl Mark {
             self.order.waiter.store(waiter, Ordering::SeqCst);
             is_answered()
         }
+    }
+}
+
+impl EarlierRequests for Mark {
+    fn poll(&self, shard: u32, slot: u32) -> bool {
+        Mark::poll(self, shard, slot)
     }
 }
 

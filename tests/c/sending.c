@@ -183,7 +183,47 @@ static void a_refusal_reaches_the_receipt_and_the_flush(queue q) {
     pelton_receipt_drop(&receipt);
 }
 
+// Another producer uses up the memory limit between a poll and the send that relies on it.
+static void a_poll_keeps_its_promise_of_room(void) {
+    static char large[1 << 20];
+    queue q = {0};
+    pelton_notifier *notifier;
+    pelton_producer *polled[4];
+    OK(pelton_engine_open_in_memory(PAIRS("memory_limit", "64MiB"), &q.engine, &error));
+    OK(pelton_topic_open(q.engine, "orders", NULL, &q.topic, &error));
+    OK(pelton_topic_create_subscription(q.topic, "unread", "latest", &error));
+    OK(pelton_producer_open(q.topic, NULL, &q.producer, &error));
+    OK(pelton_notifier_open(&notifier, &error));
+    for (size_t i = 0; i < 4; i++) {
+        OK(pelton_producer_open(q.topic, NULL, &polled[i], &error));
+        OK(pelton_poll_ready(polled[i], notifier, &error));
+    }
+    pelton_status status;
+    do {
+        status = pelton_send(q.producer, large, sizeof large, 100 * MILLISECOND, NULL, &error);
+    } while (status == PELTON_OK);
+    AGAIN(status);
+
+    const pelton_batch_item item = {large, sizeof large, NULL};
+    pelton_reply reply = {0};
+    void *data;
+    OK(pelton_send(polled[0], large, sizeof large, 0, NULL, &error));
+    OK(pelton_send_batch(polled[1], &item, 1, 0, NULL, &error));
+    OK(pelton_send_request(polled[2], large, sizeof large, NULL, 0, HOUR, &reply, &error));
+    OK(pelton_claim(polled[3], NULL, 0, sizeof large, 0, &data, &error));
+    OK(pelton_claim_commit(polled[3], 0, NULL, &error));
+    // The promise is for one message.
+    for (size_t i = 0; i < 4; i++) {
+        AGAIN(pelton_send_batch(polled[i], &item, 1, 0, NULL, &error));
+        pelton_producer_close(polled[i]);
+    }
+    pelton_reply_drop(&reply);
+    pelton_notifier_close(notifier);
+    close_queue(q);
+}
+
 int main(void) {
+    a_poll_keeps_its_promise_of_room();
     void (*const tests[])(queue) = {
         attributes_arrive,
         ids_are_remembered_within_their_window,

@@ -27,6 +27,7 @@ pub struct pelton_producer {
 pub(crate) struct Sender {
     pub(crate) producer: Producer,
     pub(crate) staging: Staging,
+    pub(crate) room: Room,
     claimed_key: Vec<u8>,
 }
 
@@ -43,10 +44,28 @@ impl Sender {
     }
 }
 
-/// After this has succeeded, the next send finds room whatever its size.
-pub(crate) fn wait_for_room(producer: &mut Producer, timeout_ns: u64) -> Outcome {
-    let has_room = producer.ready_timeout(Duration::from_nanos(timeout_ns))?;
-    has_room.then_some(()).ok_or(Failure::again())
+/// Gives a timeout to the sends that have none in Rust, by waiting for room before them.
+#[derive(Debug, Default)]
+pub(crate) struct Room {
+    /// The producer's count of sends when `pelton_poll_ready` promised room for the next one.
+    promised_at: Option<u64>,
+}
+
+impl Room {
+    /// After this has succeeded, the next send finds room whatever its size.
+    pub(crate) fn wait(&mut self, producer: &mut Producer, timeout_ns: u64) -> Outcome {
+        // Asking again would withdraw the promise if another producer has used up the memory since.
+        let has_room = self.promised_at.take() == Some(producer.sent())
+            || producer.ready_timeout(Duration::from_nanos(timeout_ns))?;
+        has_room.then_some(()).ok_or(Failure::again())
+    }
+
+    fn poll(&mut self, producer: &mut Producer, notifier: &pelton_notifier) -> Outcome {
+        self.promised_at = None;
+        notifier.poll(|it| producer.poll_ready(it))??;
+        self.promised_at = Some(producer.sent());
+        Ok(())
+    }
 }
 
 impl pelton_producer {
@@ -56,7 +75,8 @@ impl pelton_producer {
         size: usize,
         timeout_ns: u64,
     ) -> Outcome<&mut [u8]> {
-        wait_for_room(&mut Sender::of(Some(self))?.producer, timeout_ns)?;
+        let Sender { producer, room, .. } = Sender::of(Some(self))?;
+        room.wait(producer, timeout_ns)?;
         // SAFETY: there is no claim yet. The new one keeps this borrow, and `Sender::of` refuses others
         // until it is gone.
         let sender: &'static mut Sender = unsafe { self.sender.as_mut() };
@@ -107,6 +127,7 @@ pub extern "C" fn pelton_producer_open(
         let sender = Box::new(Sender {
             producer: options::apply(options::PRODUCER, builder, options)?.open()?,
             staging: Staging::default(),
+            room: Room::default(),
             claimed_key: Vec::new(),
         });
         out.write(Box::new(pelton_producer {
@@ -176,7 +197,7 @@ pub extern "C" fn pelton_poll_ready(
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
-        let producer = &mut Sender::of(producer)?.producer;
-        Ok(required(notifier, "notifier")?.poll(|it| producer.poll_ready(it))??)
+        let Sender { producer, room, .. } = Sender::of(producer)?;
+        room.poll(producer, required(notifier, "notifier")?)
     })
 }

@@ -12,7 +12,7 @@ use crate::attributes::{pelton_attributes, pelton_batch_item};
 use crate::error::{ErrorOut, Failure, Outcome, call, release};
 use crate::message::{held, pelton_message};
 use crate::notifier::pelton_notifier;
-use crate::producer::{Sender, pelton_producer, wait_for_room};
+use crate::producer::{Sender, pelton_producer};
 use crate::slot::Slot;
 use crate::status::pelton_status::{self, *};
 
@@ -84,7 +84,7 @@ pub unsafe extern "C" fn pelton_send_request(
         };
         // SAFETY: the caller's pointers are valid during the call, which `staged` does not outlive.
         let staged = unsafe { sender.staging.stage(&[item]) }?;
-        wait_for_room(&mut sender.producer, timeout_ns)?;
+        sender.room.wait(&mut sender.producer, timeout_ns)?;
         let timeout = Duration::from_nanos(reply_timeout_ns);
         let pending = sender.producer.try_request(staged.get(0), timeout)?;
         slot.put(Exchange {

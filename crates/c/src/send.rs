@@ -8,7 +8,7 @@ use pelton::{MESSAGES_PER_ENTRY_MAX, Message, Producer, Receipt};
 use crate::arguments::{FOREVER, array, bytes};
 use crate::attributes::{pelton_attributes, pelton_batch_item};
 use crate::error::{ErrorOut, Failure, Outcome, call};
-use crate::producer::{Sender, pelton_producer, wait_for_room};
+use crate::producer::{Sender, pelton_producer};
 use crate::receipt::{pelton_receipt, with_receipt};
 use crate::status::pelton_status;
 
@@ -118,7 +118,7 @@ pub unsafe extern "C" fn pelton_send_batch(
         let staged = unsafe { sender.staging.stage(items) }?;
         with_receipt(receipt, || {
             if timeout_ns != FOREVER {
-                wait_for_room(&mut sender.producer, timeout_ns)?;
+                sender.room.wait(&mut sender.producer, timeout_ns)?;
             }
             let messages = (0..count).map(|index| staged.get(index));
             Ok(sender.producer.send_batch(messages)?)

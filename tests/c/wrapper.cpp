@@ -87,6 +87,20 @@ void each_kind_of_send_arrives(const pelton::Topic &topic) {
     assert(consumer.recv().reply("3") && reply.wait() && reply.payload() == "3");
 }
 
+// A caller that passes on the time that it has left can arrive at zero or less.
+void a_deadline_that_has_passed_is_still_a_deadline(const pelton::Topic &topic) {
+    auto consumer =
+        topic.subscribe("s", {.kind = pelton::Kind::Shared, .more = {{"manual_permits", "true"}}});
+    auto producer = topic.producer();
+    producer.send("zero", {.deadline_after = 0s});
+    producer.send("negative", {.deadline_after = -1s});
+    producer.send("in time", {.deadline_after = 1h}).wait();
+    // Without permits nothing is dispatched, so this only lets the clock pass the first two.
+    assert(!consumer.recv(5ms));
+    consumer.grant(1);
+    assert(consume(consumer) == "in time");
+}
+
 void topics_are_managed(const pelton::Engine &engine) {
     auto topic = engine.topic("managed");
     topic.update_policy(R"({"messageTTL": 900})");
@@ -117,6 +131,7 @@ int main() try {
         "data", {.shards = 2, .pin = false, .memory_limit = 256 << 20, .mapped_tail = false});
     a_message_is_settled_once(engine.topic("settled"));
     each_kind_of_send_arrives(engine.topic("sends", {.durability = pelton::Durability::Memory}));
+    a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
     topics_are_managed(engine);
     // A library with the server refuses one without ports, and the others refuse any.
     const auto start = [&] { return pelton::Server::start(engine, {}); };

@@ -137,7 +137,8 @@ struct Attributes {
     std::uint64_t deliver_at_ms = 0;
     Duration deliver_after{};
     std::uint64_t deadline_ms = 0;
-    Duration deadline_after{};
+    // Zero or a negative time is a deadline that is due at once.
+    std::optional<Duration> deadline_after{};
     std::optional<std::uint64_t> sequence{};
 };
 
@@ -353,7 +354,11 @@ inline pelton_attributes to_c(const Attributes &from) noexcept {
     to.deliver_at_ms = from.deliver_at_ms;
     to.deliver_after_ns = from.deliver_after.ns();
     to.deadline_ms = from.deadline_ms;
-    to.deadline_after_ns = from.deadline_after.ns();
+    if (from.deadline_after) {
+        // C takes zero for "not set".
+        const std::uint64_t ns = from.deadline_after->ns();
+        to.deadline_after_ns = ns != 0 ? ns : 1;
+    }
     to.sequence = from.sequence.value_or(0);
     to.has_sequence = from.sequence ? 1 : 0;
     return to;

@@ -1,4 +1,5 @@
-// The host keeps its signals, can fork, and sees a panic as a status.
+// The host keeps its signals, can fork, can call from destructors, and sees a panic as a status.
+#include <pthread.h>
 #include <signal.h>
 #include <sys/signalfd.h>
 #include <sys/wait.h>
@@ -86,8 +87,42 @@ static void a_panic_becomes_a_status(void) {
     close_queue(q);
 }
 
+static queue late;
+
+// Blocks on a receipt, a receive and a request, each of which uses the library's thread-locals.
+static void exchange(void *unused) {
+    (void)unused;
+    store(late, "late", NULL);
+    consume(late, "late");
+    OK(pelton_consumer_flush_acks(late.consumer, &error));
+}
+
+static void *exchange_until_the_thread_has_ended(void *key) {
+    exchange(NULL);
+    CHECK(pthread_setspecific(*(pthread_key_t *)key, key) == 0);
+    return NULL;
+}
+
+static void exchange_and_close(void) {
+    exchange(NULL);
+    OK(pelton_engine_shutdown(late.engine, HOUR, &error));
+    close_queue(late);
+}
+
+// The destructors of a host's thread-local and static objects run after those of the library's.
+static void destructors_can_use_the_library(void) {
+    pthread_key_t key;
+    pthread_t thread;
+    late = open_queue("late", NULL);
+    CHECK(pthread_key_create(&key, exchange) == 0);
+    CHECK(pthread_create(&thread, NULL, exchange_until_the_thread_has_ended, &key) == 0);
+    CHECK(pthread_join(thread, NULL) == 0);
+    CHECK(atexit(exchange_and_close) == 0);
+}
+
 int main(void) {
     signals_stay_with_the_host();
     a_child_finds_its_handles_closed();
     a_panic_becomes_a_status();
+    destructors_can_use_the_library();
 }

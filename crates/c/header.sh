@@ -3,6 +3,10 @@
 # Needs cbindgen 0.29, which Debian 12 packages as cbindgen-web.
 set -euo pipefail
 cd "$(dirname "$0")"
+version=$(cargo pkgid)
+version=${version##*[#@]}
+IFS=.+- read -r major minor patch _ <<<"$version"
 # cbindgen puts a space after a renamed pointer type, and copies the headings of rustdoc.
 cbindgen --quiet --config cbindgen.toml src/lib.rs |
-  sed -E -e '/^ *\/\//!s/\* ([a-z])/*\1/g' -e '/^\/\/ # Safety$/d' -e '/^typedef/!s/struct pelton_/pelton_/g'
+  sed -E -e '/^ *\/\//!s/\* ([a-z])/*\1/g' -e '/^\/\/ # Safety$/d' -e '/^typedef/!s/struct pelton_/pelton_/g' \
+    -e "s/@MAJOR@/$major/; s/@MINOR@/$minor/; s/@PATCH@/$patch/; s/@VERSION@/$version/"

@@ -151,10 +151,20 @@ build_service() {
   cmake --build "$work/service" >/dev/null
 }
 
-# Prints each function, field and constant on one line.
+# Prints each function, field and constant on one line, except for the version, which every release changes.
 declarations() { # HEADER
-  grep -E '^#define|^ +PELTON_' "$1"
+  grep -E '^#define|^ +PELTON_' "$1" | grep -v '^#define PELTON_VERSION_'
+  layouts "$1"
   grep -vE '^ *(//|#|PELTON_|extern)' "$1" | tr -s ' \n' ' ' | tr ';' '\n'
+}
+
+# Prints each field with its struct and its number, so that moving or inserting one changes a line.
+# A struct that does not start with its size cannot grow either, so its end is printed too.
+layouts() { # HEADER
+  awk '/^typedef struct .* \{$/ { name = $3; fields = 0; next }
+    name == "" || /^ *\/\// { next }
+    /^}/ { if (!can_grow) print name, "ends after", fields; name = ""; next }
+    { if (++fields == 1) can_grow = ($0 ~ /^ *size_t size;$/); print name, fields, $0 }' "$1"
 }
 
 first_block() { sed -n "/^\`\`\`$1\$/,\${/^\`\`\`\$/q;/^\`\`\`/!p}" "$2"; } # LANGUAGE PAGE

@@ -17,6 +17,12 @@
 #include <stddef.h>
 #include <stdint.h>
 
+// The version of this header. pelton_version() returns that of the library, which may be later.
+#define PELTON_VERSION_MAJOR 0
+#define PELTON_VERSION_MINOR 4
+#define PELTON_VERSION_PATCH 0
+#define PELTON_VERSION_STRING "0.4.0"
+
 // A timeout that never ends.
 #define PELTON_FOREVER UINT64_MAX
 
@@ -369,6 +375,9 @@ pelton_status pelton_set_log_callback(pelton_log_callback callback,
 pelton_status pelton_ack(pelton_message *message);
 
 // Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.
+//
+// In a batch, a nack, reject or drop takes effect once all of its messages are settled, and applies to
+// those that are not acknowledged. If they differ, a nack overrides a drop, and a drop a reject.
 pelton_status pelton_nack(pelton_message *message);
 
 // Sends the message to the policy's dead-letter topic, or discards it if there is none. Fails like
@@ -627,7 +636,7 @@ const char *pelton_status_text(int32_t status);
 // `string` must be null, or an unchanged string that this library has returned through a `char **`.
 void pelton_string_free(char *string);
 
-// Returns the version of the library, such as "0.1.0", as a static string.
+// Returns the version of the library as a static string, in the form of `PELTON_VERSION_STRING`.
 const char *pelton_version(void);
 
 // Opens or creates a topic. It keeps messages only for its subscriptions, so subscribe before you send.

@@ -27,8 +27,29 @@ pub unsafe extern "C" fn pelton_string_free(string: *mut c_char) {
     }
 }
 
-/// Returns the version of the library, such as "0.1.0", as a static string.
+/// Returns the version of the library as a static string, in the form of `PELTON_VERSION_STRING`.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_version() -> *const c_char {
     concat!(env!("CARGO_PKG_VERSION"), "\0").as_ptr().cast()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_header_has_the_version_of_the_package() {
+        let header = include_str!("../include/pelton.h");
+        let defined = header
+            .lines()
+            .filter_map(|it| it.strip_prefix("#define PELTON_VERSION_"));
+        assert_eq!(
+            Vec::from_iter(defined),
+            [
+                concat!("MAJOR ", env!("CARGO_PKG_VERSION_MAJOR")),
+                concat!("MINOR ", env!("CARGO_PKG_VERSION_MINOR")),
+                concat!("PATCH ", env!("CARGO_PKG_VERSION_PATCH")),
+                concat!("STRING \"", env!("CARGO_PKG_VERSION"), "\""),
+            ],
+            "run crates/c/header.sh >crates/c/include/pelton.h"
+        );
+    }
 }

@@ -2,7 +2,7 @@
 cmake_minimum_required(VERSION 3.19)
 project(Outside LANGUAGES C)
 
-find_package(Pelton 0.1 REQUIRED)
+find_package(Pelton 0.4 REQUIRED)
 
 add_executable(cmake_shared guide.c)
 target_link_libraries(cmake_shared PRIVATE Pelton::pelton)

@@ -21,8 +21,8 @@ pub(crate) use pelton_shard::port::{
     MoveTopic, NoReply, Outline, Popped, Ports, Precedence, Precedences, ProducerHandle,
     ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
     ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle,
-    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, block_on, delete_topics,
-    on_shard_thread, partition, reply,
+    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, block_on, on_shard_thread,
+    reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
-pub(crate) use pelton_shard::{Owners, nanos};
+pub(crate) use pelton_shard::{Owners, delete_topics, nanos, partition};

@@ -12,8 +12,11 @@ use pelton_sys::KvWrite;
 use serde::{Deserialize, Serialize};
 
 use crate::names;
+use crate::partition;
 use crate::placement::routes::hash;
-use crate::port::{Done, ReplyFrom, ShardLoad, Volume, partition};
+use crate::port::ReplyFrom;
+use crate::stats::ShardLoad;
+use crate::volume::{Done, Volume};
 
 /// How long a request waits for its logical shard to have an owner. This covers a takeover.
 pub const OWNER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,8 +7,10 @@ use pelton_broker::{Delivered, FastPath, StorageStats, SubscriptionStats, Tokens
 use pelton_metrics::{Kind, Page};
 use pelton_sys::{Kv, logging};
 
+use crate::health::{FailureKind, ShardHealth};
+use crate::port::ShardStats;
 use crate::port::memory::MemoryStats;
-use crate::port::{FailureKind, LaneLevels, ShardHealth, ShardStats};
+use crate::stats::LaneLevels;
 
 /// The HTTP content type of Prometheus text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

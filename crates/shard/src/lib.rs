@@ -22,7 +22,12 @@
 //! | `mesh` | rings and messages between shards |
 //! | `endpoint` | the shard's side of producers and consumers |
 //! | `backend` | disk and metadata I/O, real or simulated; recovery |
-//! | [`port`], [`names`], `error` | types shared with other threads; the spellings of topic names |
+//! | `volume` | the interface of the replicated storage that replaces a directory in a cluster |
+//! | `operations` | deletions and returns of dead letters, which take several requests |
+//! | [`port`] | the lanes, handles and replies by which other threads reach a shard |
+//! | `health`, `stats` | what a shard reports about itself: failures, turn statistics, spans |
+//! | [`names`], [`partition`] | the spellings of topic names; the rules for partitioned topics |
+//! | `wall_clock`, `error` | a cheap estimate of the wall-clock time; the errors of startup |
 #![forbid(unsafe_code)]
 
 pub mod cluster;
@@ -30,6 +35,7 @@ pub mod exposition;
 pub mod inspect;
 pub mod limits;
 pub mod names;
+pub mod partition;
 pub mod port;
 pub mod repair;
 
@@ -38,13 +44,18 @@ mod backup;
 mod endpoint;
 mod error;
 mod event_loop;
+mod health;
 mod lifecycle;
 mod mesh;
 mod migration;
 mod observe;
+mod operations;
 mod placement;
+mod stats;
 mod trace;
 mod turn;
+mod volume;
+mod wall_clock;
 
 #[cfg(test)]
 mod tests;
@@ -56,18 +67,25 @@ pub use cluster::host_name;
 pub use error::OpenError;
 pub use event_loop::idle::Idle;
 pub use event_loop::shutdown::ShardReport;
+pub use health::{FailureKind, ShardHealth, Unhealthy};
 pub use lifecycle::budget::MemoryOptions;
 pub use lifecycle::driver::Driver;
 pub use lifecycle::options::{EngineOptions, auto_shards, default_shards};
 pub use lifecycle::runtime::{DROP_DEADLINE, Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use lifecycle::split::Split;
+pub use operations::deletion::delete_topics;
+pub use operations::returns;
 pub use placement::balancer::{Balancer, HotSpot, Outlook, Rounds, TopicMove, TopicMoved};
 pub use placement::routes::{Owners, Router};
 pub use placement::walk::{Retry, Walked};
 pub use port::*;
+pub use stats::{
+    Activity, DiskOperation, LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, Span, TurnWork,
+};
 pub use trace::{StallTraces, Trace};
 pub use turn::Work;
+pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
 
 // Re-exported so that the library and the server need not depend on these crates directly.
 pub use pelton_balance as balance;

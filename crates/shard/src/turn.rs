@@ -56,7 +56,9 @@ use crate::migration::Migrations;
 use crate::migration::transfer::MoveCtx;
 use crate::observe::Observer;
 use crate::placement::routes::Routes;
-use crate::port::{Lanes, ReplyTo, Shared, Stamped, StopRequest, TurnWork, WallClock};
+use crate::port::{Lanes, ReplyTo, Shared, Stamped, StopRequest};
+use crate::stats::TurnWork;
+use crate::wall_clock::WallClock;
 
 /// How long a shutdown waits for disk operations in flight, regardless of its deadline.
 const DISK_GRACE: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 
 use std::convert::identity;
 
-use pelton_shard::port::returns::{Caller, return_letters};
+use pelton_shard::returns::{Caller, return_letters};
 
 use super::Topic;
 use crate::Position;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use pelton_broker::storage::{DiskDone, DiskError, DiskOp, DiskOpKind, SegmentId};
 
-use crate::port::FileWatch;
+use crate::health::FileWatch;
 
 /// A shard that writes asks for a check of its files this often.
 const CHECK_INTERVAL_NS: u64 = 100_000_000;

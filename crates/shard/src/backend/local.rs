@@ -26,7 +26,7 @@ use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
 use crate::backend::{BackendDone, tail_file};
-use crate::port::{FileWatch, Monitor};
+use crate::health::{FileWatch, Monitor};
 
 /// Approximate limit on the completions reaped per turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;

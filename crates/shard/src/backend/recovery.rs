@@ -14,7 +14,7 @@ use pelton_sys::{Access, AnchoredPath, Disk, FileId, Reserves, SegmentFile, zero
 use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::{TAIL_FILE, failed, list_segments};
 use crate::error::OpenError;
-use crate::port::{FailureKind, FileWatch, Monitor};
+use crate::health::{FailureKind, FileWatch, Monitor};
 
 /// Reads the segments and packs of one folder with blocking I/O, opening each on first use. Only the
 /// latest pack stays open.

@@ -14,7 +14,8 @@ use pelton_sys::{KvWrite, Notifier};
 
 use crate::backend::BackendDone;
 use crate::error::OpenError;
-use crate::port::{Done, Monitor, Replica, Table};
+use crate::health::Monitor;
+use crate::volume::{Done, Replica, Table};
 
 /// Selects the metrics of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

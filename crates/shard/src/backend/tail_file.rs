@@ -14,7 +14,7 @@ use crate::backend::disk_error::to_disk_error;
 use crate::backend::layout::TAIL_FILE;
 use crate::backend::{Backend, BackendDone};
 use crate::error::OpenError;
-use crate::port::FileWatch;
+use crate::health::FileWatch;
 
 /// How often a replay looks for the completion of an operation.
 const POLL: Duration = Duration::from_micros(100);

@@ -21,7 +21,8 @@ use crate::endpoint::slots::SlotAllocator;
 use crate::event_loop::lanes::FencedLanes;
 use crate::mesh::message::PeerMessage;
 use crate::mesh::{CONTROL, DATA, PeerReceiver};
-use crate::port::{Control, Data, LaneLevels, Lanes, ReadyBits, Shared, Stamped, for_each_bit};
+use crate::port::{Control, Data, Lanes, ReadyBits, Shared, Stamped, for_each_bit};
+use crate::stats::LaneLevels;
 
 /// Consecutive items taken from one source.
 const QUANTUM: u32 = 16;

@@ -13,9 +13,9 @@ use crate::backend::layout::{count_shards, open_dir};
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
 use crate::lifecycle::budget::{MemoryOptions, Sizing};
-use crate::port::Replica;
 use crate::port::memory::Budget;
 use crate::trace::StallTraces;
+use crate::volume::Replica;
 
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]

@@ -17,15 +17,17 @@ use crate::backend::simulated::World;
 use crate::endpoint::slots::SlotAllocator;
 use crate::error::OpenError;
 use crate::event_loop::idle::Idle;
+use crate::health::FailureKind;
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::runtime::{EngineInfo, Executor, ExitWatch, Runtime};
 use crate::lifecycle::start::{Resources, ShardConfig};
 use crate::mesh::connect;
 use crate::placement::routes::Routes;
 use crate::port::memory::Budget;
-use crate::port::{FailureKind, ShardHandle, Shared, Table};
+use crate::port::{ShardHandle, Shared};
 use crate::trace::StallWriter;
 use crate::turn::Links;
+use crate::volume::Table;
 
 /// The validated configuration and shared resources of an engine that is being opened.
 pub(crate) struct Plan {

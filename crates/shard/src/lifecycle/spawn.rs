@@ -10,13 +10,14 @@ use pelton_sys::{make_absolute, spawn_named};
 use crate::SHARDS_MAX;
 use crate::backend::simulated::World;
 use crate::error::OpenError;
+use crate::health::FailureKind;
 use crate::lifecycle::driver::{DrivenShard, Driver};
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::plan::Plan;
 use crate::lifecycle::runtime::{Executor, ExitGuard, Runtime};
 use crate::lifecycle::shrink::shrink;
 use crate::lifecycle::start::{Resources, ShardConfig};
-use crate::port::{FailureKind, ON_SHARD_THREAD};
+use crate::port::ON_SHARD_THREAD;
 use crate::turn::Shard;
 
 /// Builds a shard on the thread that will run it.

@@ -24,7 +24,7 @@ use crate::error::OpenError;
 use crate::lifecycle::options::EngineOptions;
 use crate::lifecycle::shrink::move_all;
 use crate::lifecycle::spawn::open;
-use crate::port::{Table, Volume, wait_for};
+use crate::volume::{Table, Volume, wait_for};
 
 /// Rounds of moves before giving up. Expiring messages can create a dead-letter topic on any shard.
 const ROUNDS_MAX: u32 = 5;

@@ -25,10 +25,11 @@ use crate::backend::simulated::World;
 use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
 use crate::event_loop::idle::Parker;
+use crate::health::{FailureKind, FileWatch};
 use crate::lifecycle::options::EngineOptions;
 use crate::observe::Observer;
 use crate::observe::recorder::FlightRecorder;
-use crate::port::{FailureKind, FileWatch, Shared};
+use crate::port::Shared;
 use crate::trace::StallAlarm;
 use crate::turn::{Links, Shard};
 

@@ -18,7 +18,8 @@ use crate::observe::recorder::FlightRecorder;
 use crate::observe::stalls::StallDetector;
 use crate::observe::turn_stats::TurnStats;
 use crate::placement::load::LoadWindow;
-use crate::port::{LaneLevels, LongTurn, MoveRecord, ShardLoad, ShardStats, TurnWork};
+use crate::port::{MoveRecord, ShardStats};
+use crate::stats::{LaneLevels, LongTurn, ShardLoad, TurnWork};
 
 /// The time that the metrics of a report cover.
 #[derive(Clone, Copy, Debug)]

@@ -8,7 +8,7 @@ use pelton_sys::{ThreadTimer, thread_switches};
 
 use crate::backend::BackendDone;
 use crate::observe::off_cpu::Window;
-use crate::port::{Activity, DiskOperation, RECENT_SPANS, SLOW_SPANS, Span, TurnWork};
+use crate::stats::{Activity, DiskOperation, RECENT_SPANS, SLOW_SPANS, Span, TurnWork};
 use crate::trace::StallAlarm;
 
 /// A span this long outlives the recent ones, and a turn this long is split by cause.

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use pelton_metrics::{Counter, Recorder, ShardMetrics};
 
-use crate::port::{LONG_TURN_NS, LongTurn, TurnWork};
+use crate::stats::{LONG_TURN_NS, LongTurn, TurnWork};
 
 const LONG_TURNS_KEPT: usize = 32;
 

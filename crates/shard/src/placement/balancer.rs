@@ -16,8 +16,9 @@ use pelton_sys::{Clock, nanos, spawn_named};
 
 use crate::names;
 use crate::port::{
-    Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, ShardLoad, reply,
+    Control, MoveError, MoveRecord, MoveTopic, ReplyFrom, ReplyTo, ShardHandle, reply,
 };
+use crate::stats::ShardLoad;
 
 const ROUND: Duration = Duration::from_secs(1);
 /// A shard that does not reply within this time keeps its previous sample.

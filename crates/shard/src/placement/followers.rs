@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 
-use crate::port::partition::Follower;
+use crate::partition::Follower;
 
 /// Each follower, with the [key](crate::names::AmbiguousNames::key) of its first partition.
 type List = Vec<(Box<str>, Weak<dyn Follower>)>;

@@ -10,7 +10,7 @@ use pelton_balance::{Round, ShardId, UnitId, Window};
 use pelton_broker::TopicLoad;
 use pelton_rings::DATA_LANE_SLOTS;
 
-use crate::port::ShardLoad;
+use crate::stats::ShardLoad;
 
 /// A sample lists only this many of the busiest topics. The rest counts as immovable load.
 const TOPICS_MAX: usize = 1_000;

@@ -10,7 +10,7 @@ use pelton_broker::{Request, RequestError, TopicId};
 use super::followers::Followers;
 use super::taken::TakenNames;
 use crate::names::AmbiguousNames;
-use crate::port::partition::{self, Follower};
+use crate::partition::{self, Follower};
 use crate::port::{Precedences, ShardHandle};
 
 /// Looks up topic owners from any thread. Cheap to clone.

@@ -12,7 +12,7 @@ use pelton_wire::TopicName;
 
 use super::changes::{Changes, Deletions};
 use crate::names::AmbiguousNames;
-use crate::port::partition;
+use crate::partition;
 
 #[derive(Debug, Default)]
 struct Names {

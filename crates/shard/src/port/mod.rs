@@ -24,76 +24,49 @@ use pelton_rings::{
 use pelton_sys::fork::{CloseOnFork, close_on_fork};
 use pelton_sys::{Clock, Notifier};
 
-mod backup;
-mod call;
-mod consumer_handle;
-mod deletion;
-mod file_watch;
-mod frontend;
-mod handler;
-mod health;
-mod lease_holder;
+mod consumer;
+mod control;
 pub mod memory;
-mod moving;
 mod overflow;
-mod pages;
-pub mod partition;
 mod precedence;
-mod producer_handle;
-mod publish;
+mod producer;
 mod ready;
-mod receipt;
 mod reply;
-pub mod returns;
 mod route;
 mod signal;
 mod sleepers;
-mod slot_memory;
-mod spans;
-mod stats;
-mod stop;
-mod tail_sender;
 mod user_code;
-mod volume;
-mod wall_clock;
 
+use crate::health::{Monitor, ShardHealth};
+use crate::stats::{LaneLevels, LongTurn, ShardLoad, Span};
 use memory::{Borrower, Budget, ClientMemory, MemoryStats, WaitQueue};
 use overflow::{Overflow, overflow};
 
 pub use pelton_broker::Settlement;
 
-pub use backup::{BackupStep, Overwritten};
-pub use call::{CallError, CallReply, ShardCall, TopicReport};
-pub use consumer_handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
-pub use deletion::delete_topics;
-pub(crate) use file_watch::FileWatch;
-pub use frontend::{Frontend, FrontendFactory};
-pub use handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
-pub(crate) use health::Monitor;
-pub use health::{FailureKind, ShardHealth, Unhealthy};
-pub use moving::{Barrier, MoveError, MoveRecord, MoveTopic};
+pub use consumer::handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
+pub use consumer::handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
+pub use control::backup::{BackupStep, Overwritten};
+pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
+pub use control::frontend::{Frontend, FrontendFactory};
+pub use control::moving::{Barrier, MoveError, MoveRecord, MoveTopic};
+pub use control::pages::ShardTotals;
+pub(crate) use control::stop::{StopFlag, StopRequest};
 pub(crate) use overflow::{Lanes, OverflowReceiver};
-pub use pages::ShardTotals;
 pub use precedence::{Precedence, Precedences, RequestOrder};
-pub use producer_handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
-pub use publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
+pub use producer::handle::{ProducerHandle, ReceiptPages, ReceiptQueue, UnattachedProducer};
+pub use producer::publish::{BODY_KEPT_MAX, Body, Publish, PublishExtras};
+pub use producer::receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
+pub use producer::tail_sender::Outline;
 pub(crate) use ready::ReadyBits;
 pub use ready::for_each_bit;
-pub use receipt::{RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState};
 pub use reply::{NoReply, ReplyFrom, ReplyTo, block_on, reply};
 pub use route::Route;
 pub(crate) use signal::RUNS_WAITING_FEW;
 pub use signal::{Awaited, CloseReason, ConsumerSignal, ProducerSignal, ProducerState};
 pub use sleepers::Sleepers;
-pub use spans::{Activity, DiskOperation, Span};
-pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
-pub use stats::{LONG_TURN_NS, LaneLevels, LongTurn, ShardLoad, TurnWork};
-pub(crate) use stop::{StopFlag, StopRequest};
-pub use tail_sender::Outline;
 pub use user_code::UserWaker;
 pub(crate) use user_code::catch_panic;
-pub use volume::{Done, LetterRoute, Replica, Table, Volume, wait_for};
-pub(crate) use wall_clock::WallClock;
 
 /// The maximum number of producers, and of consumers, per engine. Their ready bits take 64 KiB per
 /// shard.
@@ -536,6 +509,13 @@ impl ShardHandle {
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.shared.inbox.is_closed()
+    }
+
+    /// Returns the shard's health without waiting for the shard.
+    #[must_use]
+    pub fn health(&self) -> ShardHealth {
+        let (is_alive, is_stopped) = (self.is_alive(), self.is_closed());
+        (self.shared.monitor).health(is_alive, is_stopped, self.clock.now_ns())
     }
 
     fn stamp(&self, control: Control) -> Stamped {

@@ -28,7 +28,7 @@ use crate::backend::{high_water, tail_file};
 use crate::error::OpenError;
 use crate::inspect::{DumpedEntry, Metadata, ShardLog, inspect_shard, list_files, read_store};
 use crate::lifecycle::plan::random_id;
-use crate::port::partition;
+use crate::partition;
 
 pub use self::report::{FileDamage, RepairReport, RepairedShard, RepairedTopic};
 

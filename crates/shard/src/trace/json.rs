@@ -6,7 +6,7 @@
 use std::fmt::{self, Write as _};
 
 use super::Trace;
-use crate::port::{Activity, Span};
+use crate::stats::{Activity, Span};
 
 const EVENT_LOOP_TRACK: usize = 0;
 

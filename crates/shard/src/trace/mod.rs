@@ -8,7 +8,8 @@ use std::cmp::Reverse;
 pub use stalls::StallTraces;
 pub(crate) use stalls::{StallAlarm, StallWriter};
 
-use crate::port::{Activity, Control, NoReply, RECENT_SPANS, SLOW_SPANS, ShardHandle, Span};
+use crate::port::{Control, NoReply, ShardHandle};
+use crate::stats::{Activity, RECENT_SPANS, SLOW_SPANS, Span};
 
 /// Room for the disk operations in flight, which are usually far fewer.
 const IN_FLIGHT_SPANS: usize = 256;

@@ -10,7 +10,8 @@ use pelton_sys::{AnchoredPath, create_dir_tree, log, nanos, spawn_named};
 
 use super::Trace;
 use crate::error::OpenError;
-use crate::port::{ShardHandle, Span, block_on};
+use crate::port::{ShardHandle, block_on};
+use crate::stats::Span;
 
 const FILE_PREFIX: &str = "pelton-stall-";
 const FILES_KEPT: usize = 10;

@@ -8,7 +8,8 @@ use pelton_metrics::Counter;
 use crate::endpoint::consumers::Pressure;
 use crate::mesh::message::PeerMessage;
 use crate::observe::warnings;
-use crate::port::{ProducerState, TurnWork};
+use crate::port::ProducerState;
+use crate::stats::TurnWork;
 use crate::turn::Shard;
 
 impl Shard {

@@ -7,7 +7,9 @@ use pelton_broker::{ConsumerId, ConsumerOp, Now, Obstacle, Request, Stall};
 use crate::endpoint::producers::Stopped;
 use crate::endpoint::verdicts::{HandlerPanicked, Verdicts};
 use crate::event_loop::requests::Pending;
-use crate::port::{CloseReason, FailureKind, Shared, TurnWork};
+use crate::health::FailureKind;
+use crate::port::{CloseReason, Shared};
+use crate::stats::TurnWork;
 use crate::turn::Shard;
 
 /// The state that a shard's handlers share.

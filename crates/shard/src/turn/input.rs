@@ -5,9 +5,10 @@ use pelton_metrics::Counter;
 
 use crate::backend::{BackendDone, high_water};
 use crate::event_loop::inbox::{Input, Item};
+use crate::health::FailureKind;
 use crate::mesh::message::{PeerMessage, Redirected};
 use crate::migration::locations::Location;
-use crate::port::{FailureKind, TurnWork};
+use crate::stats::TurnWork;
 use crate::turn::Shard;
 
 /// Inbox items per turn. Bounds how long completions and newly ready sources wait.

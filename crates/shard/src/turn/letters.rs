@@ -3,8 +3,9 @@
 use pelton_broker::{Event, Letter, Now, Request, ShardOp};
 
 use crate::event_loop::requests::Pending;
+use crate::health::FailureKind;
 use crate::mesh::message::{LetterHop, PeerMessage, Redirected};
-use crate::port::{FailureKind, TurnWork};
+use crate::stats::TurnWork;
 use crate::turn::Shard;
 
 /// Makes a topic's name that of its first partition.

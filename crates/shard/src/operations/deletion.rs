@@ -2,7 +2,7 @@
 
 use pelton_broker::{FoundTopic, NamedOp, Request, RequestError, ShardOp};
 
-use super::{CallError, ShardCall, ShardHandle};
+use crate::port::{CallError, ShardCall, ShardHandle};
 
 /// Deletes all of the topics that exist, or none if `confirm` rejects one. Returns whether it did.
 ///

@@ -1,6 +1,6 @@
 //! The spans of a shard's flight recorder.
 
-use crate::port::TurnWork;
+use super::TurnWork;
 
 /// An interval in the life of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use pelton_broker::{ConsumerId, ConsumerOp, Request, Run};
 use pelton_rings::{INITIAL_SLOTS, Receiver, growing_spsc};
 
 use super::lease_holder::LeaseHolder;
-use super::{Arrival, ConsumerSignal, Data, Ports, Route, Settlement, ShardHandle};
+use crate::port::{Arrival, ConsumerSignal, Data, Ports, Route, Settlement, ShardHandle};
 
 /// A consumer whose `Subscribe` request has not been answered yet.
 #[derive(Debug)]

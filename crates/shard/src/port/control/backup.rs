@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pelton_broker::storage::SegmentId;
 
-use super::ReplyTo;
+use crate::port::ReplyTo;
 
 /// The lowest offset that was written in each segment.
 pub type Overwritten = BTreeMap<SegmentId, u64>;

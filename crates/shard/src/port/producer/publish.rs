@@ -6,9 +6,9 @@ use pelton_broker::storage::IdHash;
 use pelton_broker::{Chunk, Numbered, OutputId, Publish as Entry};
 use pelton_rings::prefetch_for_write;
 
-use super::ReceiptPage;
-use super::memory::{Reservation, SlotAccount, SlotCharge};
-use super::precedence::Mark;
+use crate::port::ReceiptPage;
+use crate::port::memory::{Reservation, SlotAccount, SlotCharge};
+use crate::port::precedence::Mark;
 
 /// The largest buffer that a slot retains.
 pub const BODY_KEPT_MAX: usize = 64 * 1024;

@@ -2,6 +2,8 @@
 //!
 //! Both live in atomics, so they can be read when the shard is stuck or dead.
 
+mod file_watch;
+
 use std::fmt;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -11,7 +13,7 @@ use pelton_broker::LogState;
 use pelton_sys::log;
 use pelton_sys::logging::{Level, Site};
 
-use super::{FileWatch, ShardHandle};
+pub(crate) use file_watch::FileWatch;
 
 /// A sync that has been in flight for this long makes its shard unhealthy.
 const SYNC_STALLED_NS: u64 = 30_000_000_000;
@@ -198,7 +200,7 @@ impl Monitor {
         }
     }
 
-    pub(super) fn set_files(&self, files: &Arc<FileWatch>) {
+    fn set_files(&self, files: &Arc<FileWatch>) {
         let _ = self.files.set(Arc::downgrade(files));
     }
 
@@ -241,18 +243,14 @@ impl Monitor {
                 .then_some(Unhealthy::ListenerLost))
             .or(self.refuses_sends.load(Relaxed).then_some(refusal))
     }
-}
 
-impl ShardHandle {
-    /// Returns the shard's health without waiting for the shard.
-    #[must_use]
-    pub fn health(&self) -> ShardHealth {
-        let monitor = &self.shared.monitor;
-        let problem = match (self.is_alive(), self.is_closed()) {
-            (_, true) => Some(Unhealthy::Stopped),
-            (is_alive, false) => monitor.problem(is_alive, self.clock.now_ns()),
+    /// Combines what is recorded here with the state of the shard's thread.
+    pub(crate) fn health(&self, is_alive: bool, is_stopped: bool, now_ns: u64) -> ShardHealth {
+        let problem = match is_stopped {
+            true => Some(Unhealthy::Stopped),
+            false => self.problem(is_alive, now_ns),
         };
-        let failures = monitor.failures.each_ref().map(|count| count.load(Relaxed));
+        let failures = self.failures.each_ref().map(|count| count.load(Relaxed));
         ShardHealth { problem, failures }
     }
 }

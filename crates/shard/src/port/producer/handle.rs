@@ -10,11 +10,11 @@ use pelton_broker::{ProducerId, Request};
 use pelton_rings::{SlotSender, Urgency, slots};
 use pelton_sys::Clock;
 
-use super::memory::Borrower;
-use super::precedence::{Mark, RequestOrder};
 use super::slot_memory::SlotMemory;
 use super::tail_sender::TailSender;
-use super::{
+use crate::port::memory::Borrower;
+use crate::port::precedence::{Mark, RequestOrder};
+use crate::port::{
     Outline, Ports, ProducerSignal, Publish, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptState, Route,
     ShardHandle,
 };

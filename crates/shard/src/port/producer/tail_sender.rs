@@ -7,8 +7,8 @@ use pelton_broker::producer_number;
 use pelton_broker::storage::{Appender, Ids, PlainEntry, Position, SharedTail};
 use pelton_sys::Clock;
 
-use super::ProducerSignal;
-use super::wall_clock::WallClock;
+use crate::port::ProducerSignal;
+use crate::wall_clock::WallClock;
 
 /// An entry in the library's format, without a delivery time.
 #[derive(Clone, Copy, Debug, Default)]

@@ -10,8 +10,10 @@ use pelton_broker::{
     BrokerStats, Explanation, Paged, StorageStats, TopicStats, TopicSummary, TopicTotals,
 };
 
-use super::memory::MemoryStats;
-use super::{Control, NoReply, ReplyFrom, ReplyTo, ShardCall, ShardHandle, ShardStats, reply};
+use crate::port::memory::MemoryStats;
+use crate::port::{
+    Control, NoReply, ReplyFrom, ReplyTo, ShardCall, ShardHandle, ShardStats, reply,
+};
 
 /// Requests the page that follows a topic name.
 type PageCall<T> = fn(String) -> ShardCall<Paged<T>>;

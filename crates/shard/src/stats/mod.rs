@@ -1,4 +1,11 @@
-//! Statistics that a shard reports about its event loop.
+//! Statistics that a shard reports about its event loop, and the spans of its flight recorder.
+//!
+//! These are plain values that cross threads. `observe` measures them.
+
+mod spans;
+
+pub use spans::{Activity, DiskOperation, Span};
+pub(crate) use spans::{RECENT_SPANS, SLOW_SPANS};
 
 use pelton_balance::{ShardSample, UnitId};
 

@@ -8,8 +8,8 @@ use std::task::Waker;
 use pelton_broker::storage::Position;
 use pelton_broker::{Outcome, Refusal};
 
-use super::user_code::UserWaker;
-use super::{ProducerSignal, ProducerState};
+use crate::port::user_code::UserWaker;
+use crate::port::{ProducerSignal, ProducerState};
 
 /// The number of receipts in a [`ReceiptPage`].
 pub const RECEIPTS_PER_PAGE: usize = 256;

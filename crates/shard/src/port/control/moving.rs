@@ -1,6 +1,6 @@
 //! Requests and results of topic migration.
 
-use super::ReplyTo;
+use crate::port::ReplyTo;
 
 /// A request to migrate a topic, with its producers and consumers, to another shard.
 #[derive(Debug)]

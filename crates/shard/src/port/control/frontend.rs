@@ -9,7 +9,7 @@ use std::io;
 use pelton_broker::Now;
 use pelton_sys::{Ready, Sockets};
 
-use super::catch_panic;
+use crate::port::catch_panic;
 
 /// Hooks called by the event loop. None may block.
 pub trait Frontend {

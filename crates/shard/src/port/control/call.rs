@@ -13,7 +13,7 @@ use pelton_broker::{
     SubscriptionOp, TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals, WriterState,
 };
 
-use super::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
+use crate::port::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
 
 /// A request, and the conversion of its reply to a `T`. A plain [`Request`] converts into a call that
 /// returns the [`Reply`] itself.
@@ -189,7 +189,7 @@ impl ShardCall<()> {
     }
 
     /// Sends [`SubscriptionOp::ReadBacklog`].
-    pub(super) fn read_backlog(
+    pub(crate) fn read_backlog(
         topic: TopicId,
         name: &str,
         from: Option<Position>,
@@ -199,7 +199,7 @@ impl ShardCall<()> {
     }
 
     /// Sends [`SubscriptionOp::TakeBack`].
-    pub(super) fn take_back(topic: TopicId, name: &str, letters: Vec<Letter>) -> ShardCall<usize> {
+    pub(crate) fn take_back(topic: TopicId, name: &str, letters: Vec<Letter>) -> ShardCall<usize> {
         let op = SubscriptionOp::TakeBack(letters);
         call!(Request::Subscription(topic, name.to_owned(), op), Reply::Returned(it) => it)
     }

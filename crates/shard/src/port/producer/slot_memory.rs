@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use super::memory::{Borrower, Purpose, SlotAccount};
 use super::publish::{BODY_KEPT_MAX, Body};
+use crate::port::memory::{Borrower, Purpose, SlotAccount};
 
 /// A slot keeps its buffer as long as the budget for that lasts, which costs nothing per message.
 /// Otherwise the entry reserves one, and the shard returns it.

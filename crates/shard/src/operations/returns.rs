@@ -12,7 +12,7 @@ use pelton_broker::{
 };
 use pelton_wire::Entry;
 
-use super::ShardCall;
+use crate::port::ShardCall;
 
 /// The letters that one request appends, to keep the shard's turn short.
 const LETTERS_MAX: usize = 128;

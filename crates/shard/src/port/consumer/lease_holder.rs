@@ -7,7 +7,7 @@ use pelton_broker::flow::{Granter, Timing};
 use pelton_broker::storage::{LeaseReader, Taken, TakenRun};
 use pelton_sys::Clock;
 
-use super::wall_clock::WallClock;
+use crate::wall_clock::WallClock;
 
 #[derive(Debug)]
 pub(super) struct LeaseHolder {

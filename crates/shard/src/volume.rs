@@ -8,7 +8,7 @@ use pelton_broker::Letter;
 use pelton_broker::storage::{DiskDone, DiskError, DiskOp, Repair, SegmentId, SegmentInfo};
 use pelton_sys::KvWrite;
 
-use crate::port::reply::reply;
+use crate::port::reply;
 
 /// Receives the result of an operation, on any thread.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;

@@ -1,0 +1,11 @@
+//! The client side of a producer.
+//!
+//! `handle` sends each entry either through a slot of the producer's ring (`publish`, with a buffer
+//! from `slot_memory`) or directly to the topic's shared tail (`tail_sender`). The shard reports
+//! the results in the pages of `receipt`.
+
+pub(super) mod handle;
+pub(super) mod publish;
+pub(super) mod receipt;
+mod slot_memory;
+pub(super) mod tail_sender;

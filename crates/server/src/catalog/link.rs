@@ -8,7 +8,7 @@ use crossbeam_channel::Sender;
 use pelton_shard::{Kv, ReplyFrom, log, reply};
 
 use super::Worker;
-use super::queue::{Job, Reach};
+use super::jobs::queue::{Job, Reach};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 

@@ -4,8 +4,8 @@ use pelton_shard::broker::InitialPosition;
 use pelton_shard::{EngineOptions, block_on};
 use serde_json::json;
 
-use super::inactivity::INACTIVE_TOPIC_POLICY;
-use super::policy_fields::DEAD_LETTER_POLICY;
+use super::policies::fields::DEAD_LETTER_POLICY;
+use super::policies::inactivity::INACTIVE_TOPIC_POLICY;
 use super::*;
 
 fn start() -> (Runtime, Catalog) {

@@ -1,0 +1,116 @@
+//! Keeps the catalog in step with the topics that a program creates and deletes through the library.
+//!
+//! The library stores no partition count: a topic has the partitions that exist. The catalog reads
+//! that count from the shards at startup, and again whenever a [`Link`](crate::catalog::Link) reports a change.
+
+use pelton_shard::broker::FoundTopic;
+
+use super::queue::Reach;
+use crate::catalog::Worker;
+use crate::error::Refusal;
+use crate::topic::TopicPath;
+
+impl Worker {
+    pub(in crate::catalog) fn on_opened(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        if let Some(adopted) = &mut self.adopted_namespaces {
+            adopted.insert(topic.namespace().to_owned());
+        }
+        self.partitions.note(topic);
+        self.count_partitions(&topic.parent)?;
+        if !self.policies.any() {
+            return Ok(());
+        }
+        let mut topics = topic.partitions(0..self.partitions.count(&topic.name));
+        topics.push(topic.clone());
+        topics.iter().for_each(|it| self.postpone_expiry(it));
+        self.apply_policies(&topics)
+    }
+
+    pub(in crate::catalog) fn on_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
+        if self.has_lost_partitions(topic)? {
+            return self.remove_records(topic, self.partitions.count(&topic.name), false);
+        }
+        let had_partitions = self.partitions.count(&topic.parent) > 0;
+        self.count_partitions(&topic.parent)?;
+        if self.partitions.count(&topic.name) == 0 {
+            self.remove_scope(&topic.name)?;
+        }
+        if self.partitions.count(&topic.parent) > 0 {
+            return Ok(());
+        }
+        if had_partitions {
+            self.remove_scope(&topic.parent)?;
+        }
+        self.purge_unused_schemas(topic)
+    }
+
+    /// Returns whether a topic has a partition count, and none of those partitions.
+    fn has_lost_partitions(&self, topic: &TopicPath) -> Result<bool, Refusal> {
+        let partitions = topic.partitions(0..self.partitions.count(&topic.name));
+        Ok(!partitions.is_empty() && self.shards.find(&partitions)?.is_empty())
+    }
+
+    /// Removes the counts of those of `topics` that the library has deleted without a server, and
+    /// created again without partitions.
+    pub(in crate::catalog) fn remove_stale_counts(
+        &mut self,
+        topics: &[TopicPath],
+    ) -> Result<(), Refusal> {
+        for topic in topics {
+            if self.has_lost_partitions(topic)? {
+                self.partitions.remove(&self.store, topic)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts the library's partitions of every one of `topics` that is a partition.
+    pub(in crate::catalog) fn count_all_partitions(
+        &mut self,
+        topics: &[TopicPath],
+    ) -> Result<(), Refusal> {
+        // The library's partitions begin where those of the server end.
+        for topic in topics {
+            if topic.partition == Some(self.partitions.stored_count(&topic.parent).cast_signed()) {
+                self.count_partitions(&topic.parent)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn count_partitions(&mut self, topic: &str) -> Result<(), Refusal> {
+        let topic = TopicPath::parse(topic)?;
+        let stored = self.partitions.stored_count(&topic.name);
+        let mut count = 0;
+        for next in stored + 1.. {
+            let partition = topic.partitions(next - 1..next);
+            match self.shards.find(&partition)?.pop() {
+                Some((_, found)) if is_library_partition(&found) => count = next,
+                Some(_) => {}
+                None => break,
+            }
+            self.partitions.note(&partition[0]);
+            self.pause(Reach::of(&topic.name));
+        }
+        // Clients that have a plain topic of this name must not lose sight of it.
+        if stored == 0
+            && count > 0
+            && let [(_, plain)] = &self.shards.find(std::slice::from_ref(&topic))?[..]
+            && has_full_name(plain)
+        {
+            count = 0;
+        }
+        self.partitions.set_library_count(&topic.name, count);
+        Ok(())
+    }
+}
+
+/// Clients can create a topic that is only named like a partition. Earlier releases marked no
+/// partitions, but only the library creates topics under a short name.
+fn is_library_partition(found: &FoundTopic) -> bool {
+    found.is_partition || !has_full_name(found)
+}
+
+fn has_full_name(found: &FoundTopic) -> bool {
+    found.name.contains("://")
+}

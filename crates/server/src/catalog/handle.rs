@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
 use arc_swap::Guard;
@@ -22,12 +21,13 @@ use super::policies::fields::{DEAD_LETTER_POLICY, PolicyField};
 use super::policies::quotas::{QuotaType, Quotas};
 use super::policies::schemas::VALIDATION_POLICY;
 use super::policies::throttle::PUBLISH_RATE_POLICY;
+use super::published::Published;
 use super::rights::Rights;
 use super::store::Store;
 use super::store::replicated::Replicated;
 use super::topics::producers::ProducerPermit;
 use super::topics::schemas::{Origin, StoredSchema, VersionedSchema};
-use super::{CatalogOptions, Published, Worker};
+use super::{CatalogOptions, Worker};
 use crate::auth::Right;
 use crate::error::Refusal;
 use crate::properties::Properties;
@@ -73,22 +73,22 @@ impl Catalog {
     }
 
     pub(crate) fn placement(&self) -> &Placement {
-        &self.published.placement
+        self.published.placement()
     }
 
     pub(crate) fn rights(&self) -> Guard<Arc<Rights>> {
-        self.published.rights.load()
+        self.published.rights()
     }
 
     /// Returns whether a policy was ever set. If not, [`Self::apply_policies`] can be skipped.
     pub(crate) fn any_policies(&self) -> bool {
-        self.published.any_policies.load(Ordering::Acquire)
+        self.published.any_policies()
     }
 
     /// Returns whether any topic has partitions or an unfinished operation, or the creation of topics
     /// is restricted anywhere. If not, clients without a schema can skip [`Self::admit`].
     pub(crate) fn any_partitioned(&self) -> bool {
-        self.published.any_partitioned.load(Ordering::Acquire)
+        self.published.any_partitioned()
     }
 
     /// Counts a new producer of a topic. The producer must wait for the verdict, if there is one;
@@ -119,7 +119,9 @@ impl Catalog {
     ) -> Result<u64, Refusal> {
         let version = self.call_unreserved(topic, move |worker, topic| {
             if !matches!(origin, Origin::DeadLetter) {
-                worker.check_namespace(topic.namespace())?;
+                worker
+                    .namespaces
+                    .check(&worker.policies, topic.namespace())?;
                 if worker.partitions.count(&topic.name) == 0 {
                     check_name(Resource::Topic, &topic.name)?;
                 }
@@ -251,7 +253,7 @@ impl Catalog {
     pub(crate) fn reset_expiry(&self, topics: Vec<TopicPath>, subscription: String) {
         let reach = (topics.first()).map_or(Reach::Nothing, |it| Reach::of(&it.name));
         drop(self.call(reach, move |worker| {
-            worker.reset_expiry(&topics, &subscription);
+            worker.expiry.reset(&topics, &subscription);
             Ok(())
         }));
     }
@@ -280,14 +282,14 @@ impl Catalog {
             {
                 worker.check_dead_letter(&scope, policy)?;
             }
-            worker.announce_policies();
+            worker.published.announce_policies();
             worker.change_policies(&scope, |worker| {
                 worker.policies.set(&worker.store, &scope, field, value)?;
                 if field.name() == PUBLISH_RATE_POLICY {
                     worker.producers.apply_rates(&worker.policies, &scope);
                 }
                 worker.update_admission();
-                worker.spread_policies(&scope)
+                worker.propagate_policies(&scope)
             })
         })
     }
@@ -300,12 +302,12 @@ impl Catalog {
         quotas: Quotas,
     ) -> Pending<()> {
         self.call(Reach::of(&scope), move |worker| {
-            worker.announce_policies();
+            worker.published.announce_policies();
             worker.change_policies(&scope, |worker| {
                 worker
                     .policies
                     .set_quotas(&worker.store, &scope, only, quotas)?;
-                worker.spread_policies(&scope)
+                worker.propagate_policies(&scope)
             })
         })
     }
@@ -313,7 +315,7 @@ impl Catalog {
     /// Applies the stored policies to a topic that a client opens, and may have just created.
     pub(crate) fn apply_policies(&self, topic: TopicPath) -> Pending<()> {
         self.call(Reach::of(&topic.name), move |worker| {
-            worker.postpone_expiry(&topic);
+            worker.expiry.postpone(&worker.policies, &topic);
             worker.policies.apply(&[topic])
         })
     }
@@ -358,19 +360,25 @@ impl Catalog {
         rights: BTreeSet<Right>,
     ) -> Pending<()> {
         self.call(Reach::of(&scope), move |worker| {
-            worker.change_rights(|all, store| all.grant(store, &scope, role, rights))
+            worker.published.change_rights(&worker.store, |all, store| {
+                all.grant(store, &scope, role, rights)
+            })
         })
     }
 
     /// Returns the namespaces that exist even without topics.
     pub(crate) fn stored_namespaces(&self) -> Pending<BTreeSet<String>> {
-        self.call(Reach::Nothing, |worker| Ok(worker.stored_namespaces()))
+        self.call(Reach::Nothing, |worker| {
+            Ok(worker
+                .namespaces
+                .stored(&worker.policies, &worker.published.rights()))
+        })
     }
 
     /// Fails if namespaces must be created, and this one has not been.
     pub(crate) fn check_namespace(&self, name: String) -> Pending<()> {
         self.call(Reach::of(&name), move |worker| {
-            worker.check_namespace(&name)
+            worker.namespaces.check(&worker.policies, &name)
         })
     }
 

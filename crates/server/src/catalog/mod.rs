@@ -3,13 +3,28 @@
 //!
 //! The [`Worker`] owns the metadata and runs one job at a time, so changes are serialized and no
 //! shard waits for the disk. Other threads reach it through the [`Catalog`] handle.
+//!
+//! Each module imports only from those below it, except that `jobs` adds methods to the handle:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `handle`, `link` | requests from the server's other threads, and from the library |
+//! | `jobs` | the steps of each request, and the order in which requests run |
+//! | `published` | what other threads read without a request |
+//! | `namespaces`, `topics` | the state of namespaces and of topics |
+//! | `policies`, `rights` | policies and permissions |
+//! | `compatibility` | whether a schema may follow another |
+//! | `placement` | the logical shard of each partition in a cluster |
+//! | `shards`, `store` | requests to the shards; the records in `server.redb` or in a cluster |
 
 mod compatibility;
 mod handle;
 mod jobs;
 mod link;
+mod namespaces;
 mod placement;
 mod policies;
+mod published;
 mod rights;
 mod shards;
 mod store;
@@ -17,13 +32,10 @@ mod store;
 mod tests;
 mod topics;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, after, never, select, tick};
 use pelton_shard::broker::storage::Durability;
 use pelton_shard::{Runtime, log};
@@ -49,23 +61,27 @@ pub(crate) use topics::schemas::{Origin, StoredSchema, VersionedSchema};
 use crate::error::Refusal;
 use crate::member::Member;
 use crate::properties::Properties;
-use crate::registry::{Claim, Registry};
+use crate::registry::Registry;
 use crate::topic::TopicPath;
-use jobs::expiry::Expiry;
-use jobs::queue::{BATCH_TOPICS, Job, Queue, Reach};
+use jobs::pause::BATCH_TOPICS;
+use jobs::queue::{Job, Queue, Reach};
 use jobs::reservations::Reservations;
+use namespaces::Namespaces;
 use placement::Placement;
 use policies::Policies;
 use policies::subscribe_rate::RecentSubscribes;
-use rights::Rights;
+use published::Published;
 use shards::Shards;
 use store::Store;
+use topics::creator::Creator;
 use topics::declared::Declared;
+use topics::expiry::Expiry;
 use topics::intents::Intents;
 use topics::partitions::Partitions;
 use topics::producers::ProducerLimits;
 use topics::properties::TopicProperties;
 use topics::schemas::Schemas;
+use topics::spread::SpreadTopics;
 
 /// How often a committed change is retried after one of its steps failed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,22 +95,22 @@ pub(crate) struct CatalogOptions {
     pub(crate) member: Option<Member>,
 }
 
-/// State that only the worker writes, and that connections read without a round trip.
-#[derive(Debug)]
-struct Published {
-    any_partitioned: AtomicBool,
-    any_policies: AtomicBool,
-    rights: ArcSwap<Rights>,
-    placement: Arc<Placement>,
-}
-
-/// The state of the catalog thread. Each part writes to the store before it changes in memory.
+/// The parts of the catalog. Each owns its state, and writes to the store before it changes in memory.
+///
+/// The methods here and in [`jobs`] call the parts in the right order. A job that pauses sends the
+/// whole worker to another thread, so only those methods can pause, and a part's methods never do.
 struct Worker {
     queue: Queue,
     store: Store,
+    shards: Shards,
+    registry: Arc<Registry>,
+    published: Arc<Published>,
+    namespaces: Namespaces,
+    policies: Policies,
     intents: Intents,
     partitions: Partitions,
-    policies: Policies,
+    creator: Creator,
+    spread: SpreadTopics,
     properties: TopicProperties,
     schemas: Schemas,
     reservations: Reservations,
@@ -102,18 +118,6 @@ struct Worker {
     producers: ProducerLimits,
     subscribes: RecentSubscribes,
     expiry: Expiry,
-    /// The claims that enforce the stored fences of spread topics.
-    spread_fences: BTreeMap<String, Vec<Claim>>,
-    /// The spread topics that lack partitions here, until their other shards have answered.
-    unrepaired: BTreeSet<String>,
-    is_recovered: bool,
-    /// If namespaces must be created, those that existed at startup or that the library has used.
-    adopted_namespaces: Option<BTreeSet<String>>,
-    shards: Shards,
-    registry: Arc<Registry>,
-    /// The durability of new persistent topics.
-    durability: Durability,
-    published: Arc<Published>,
 }
 
 impl Worker {
@@ -127,39 +131,38 @@ impl Worker {
         let member = store.cluster().map(|it| it.member().clone());
         let placement = Arc::new(Placement::load(&snapshot, member)?);
         let policies = Policies::load(&snapshot, shards.clone(), Arc::clone(&placement))?;
+        let published = Published::load(&snapshot, Arc::clone(&placement), policies.any())?;
         Ok(Worker {
-            published: Arc::new(Published {
-                any_partitioned: AtomicBool::new(false),
-                any_policies: AtomicBool::new(policies.any()),
-                rights: ArcSwap::from_pointee(Rights::load(&snapshot)?),
-                placement,
-            }),
             queue: Queue::default(),
             store,
+            published: Arc::new(published),
+            namespaces: Namespaces::default(),
+            policies,
             intents: Intents::load(&snapshot)?,
             partitions: Partitions::load(&snapshot)?,
-            policies,
+            creator: Creator::new(durability, shards.clone(), Arc::clone(&placement)),
+            spread: SpreadTopics::new(
+                shards.clone(),
+                Arc::clone(&placement),
+                Arc::clone(&registry),
+            ),
             schemas: Schemas::load(&snapshot)?,
             reservations: Reservations::default(),
-            declared: Declared::load(&snapshot)?,
+            declared: Declared::load(&snapshot, shards.clone(), placement)?,
             properties: TopicProperties::load(&snapshot)?,
             producers: ProducerLimits::default(),
             subscribes: RecentSubscribes::default(),
-            expiry: Expiry::default(),
-            spread_fences: BTreeMap::new(),
-            unrepaired: BTreeSet::new(),
-            is_recovered: false,
-            adopted_namespaces: None,
+            expiry: Expiry::new(shards.clone(), Arc::clone(&registry)),
             shards,
             registry,
-            durability,
         })
     }
 
     /// Returns an empty worker, to stand in this one's place while another thread has it.
     fn vacant(&self) -> Worker {
         let (shards, registry) = (self.shards.clone(), Arc::clone(&self.registry));
-        Worker::load(Store::Memory, shards, registry, self.durability).expect("no record to decode")
+        Worker::load(Store::Memory, shards, registry, self.creator.durability())
+            .expect("no record to decode")
     }
 
     /// Loads the store and completes the changes that a previous run left unfinished.
@@ -174,14 +177,14 @@ impl Worker {
         }
         topics.iter().for_each(|it| worker.partitions.note(it));
         if options.require_namespaces {
-            worker.adopt_namespaces(&topics);
+            worker.require_namespaces(&topics);
         }
         worker.count_all_partitions(&topics).map_err(failed)?;
-        for topic in worker.placement().topics() {
-            worker.update_fence(&TopicPath::parse(&topic).map_err(failed)?);
-        }
+        worker.spread.restore_fences().map_err(failed)?;
         worker.retry();
-        let removed = worker.remove_stale_counts(&topics);
+        let removed = worker
+            .partitions
+            .remove_stale_counts(&worker.store, &worker.shards, &topics);
         worker.repair_all();
         // On a full disk, the server must still start.
         if let Err(Refusal { text, .. }) = removed.and(worker.remove_orphaned_properties()) {
@@ -192,12 +195,12 @@ impl Worker {
             );
         }
         worker.update_admission();
-        worker.is_recovered = true;
+        worker.spread.on_recovered();
         Ok(worker)
     }
 
     fn placement(&self) -> &Placement {
-        &self.published.placement
+        self.published.placement()
     }
 
     fn run(mut self, jobs: &Receiver<Job>) {
@@ -207,8 +210,8 @@ impl Worker {
             self.finish_jobs();
             let has_work = !self.intents.is_empty()
                 || self.policies.has_pending()
-                || !self.unrepaired.is_empty();
-            let expiry = self.expiry_delay().map_or_else(never, after);
+                || self.creator.any_unrepaired();
+            let expiry = self.expiry.delay(&self.policies).map_or_else(never, after);
             select! {
                 recv(jobs) -> job => match job {
                     Ok((_, job)) => job(&mut self),
@@ -227,49 +230,35 @@ impl Worker {
             return Ok(());
         }
         let snapshot = self.store.snapshot()?;
-        self.published
-            .rights
-            .store(Arc::new(Rights::load(&snapshot)?));
+        self.published.reload_rights(&snapshot)?;
         let (changed, removed) = self.policies.reload(&snapshot)?;
-        if let Some(adopted) = &mut self.adopted_namespaces {
-            adopted.retain(|it| !removed.contains(it));
-        }
+        removed.iter().for_each(|it| self.namespaces.remove(it));
         if self.policies.any() {
-            self.announce_policies();
+            self.published.announce_policies();
         }
         self.producers.apply_rates(&self.policies, "");
         for scope in changed {
             let reach = Reach::of(&scope);
-            let spread = move |worker: &mut Worker| {
-                // A paused job may have marked the scope as applied since.
+            let propagate = move |worker: &mut Worker| {
+                // The reload has marked the scope as pending. But a job that was applying its older
+                // policies may have finished since, and cleared that mark.
                 worker.policies.mark_pending(&scope);
                 // A failure leaves it pending, and the retry logs the cause.
-                let _ = worker.spread_policies(&scope);
+                let _ = worker.propagate_policies(&scope);
             };
-            self.queue.push_front((reach, Box::new(spread)));
+            self.queue.push_front((reach, Box::new(propagate)));
         }
         self.update_admission();
         Ok(())
     }
 
+    /// Tells connections whether they must ask the catalog to admit a client without a schema.
     fn update_admission(&self) {
         let is_needed = self.partitions.any()
             || !self.intents.is_empty()
             || self.policies.any_creation_policy()
-            || self.adopted_namespaces.is_some();
-        self.published
-            .any_partitioned
-            .store(is_needed, Ordering::Release);
-    }
-
-    fn change_rights(
-        &self,
-        change: impl FnOnce(&mut Rights, &Store) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let mut rights = Rights::clone(&self.published.rights.load());
-        change(&mut rights, &self.store)?;
-        self.published.rights.store(Arc::new(rights));
-        Ok(())
+            || self.namespaces.must_be_created();
+        self.published.set_any_partitioned(is_needed);
     }
 
     /// Returns whether a namespace or topic has policies, permissions, properties or declared subscriptions.
@@ -277,7 +266,7 @@ impl Worker {
         self.policies.has(scope)
             || self.properties.has(scope)
             || self.declared.has(scope)
-            || self.published.rights.load().has_grants(scope)
+            || self.published.rights().has_grants(scope)
     }
 
     /// Removes the records of a deleted namespace or topic, so that a new one of that name
@@ -288,7 +277,8 @@ impl Worker {
 
     /// Like [`Self::remove_scope`], with shared commits.
     fn remove_scopes(&mut self, scopes: &[&str]) -> Result<(), Refusal> {
-        self.change_rights(|rights, store| rights.remove(store, scopes))?;
+        self.published
+            .change_rights(&self.store, |rights, store| rights.remove(store, scopes))?;
         for scope in scopes {
             self.partitions.forget(scope);
             self.properties.put(&self.store, scope, Properties::new())?;
@@ -298,7 +288,7 @@ impl Worker {
     }
 
     /// Applies the stored change of a namespace's or topic's policies to its topics.
-    fn spread_policies(&mut self, scope: &str) -> Result<(), Refusal> {
+    fn propagate_policies(&mut self, scope: &str) -> Result<(), Refusal> {
         let topics = match scope.contains("://") {
             true => self.partitions.family(&TopicPath::parse(scope)?),
             false => self.topics_in(scope).map_err(|it| unfinished(&it))?,
@@ -316,12 +306,6 @@ impl Worker {
             let stored = it.policies.begin_apply(batch)?;
             it.pause_until(&Reach::of(&batch[0].name), stored)
         })
-    }
-
-    /// Must precede a policy change, so that a topic created while the change is applied to the
-    /// existing ones requests its own policies.
-    fn announce_policies(&self) {
-        self.published.any_policies.store(true, Ordering::Release);
     }
 }
 

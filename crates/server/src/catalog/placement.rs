@@ -115,6 +115,11 @@ impl Placement {
         partitions
     }
 
+    /// Returns all partitions of a spread topic that belong on this server.
+    pub(super) fn all_held(&self, topic: &TopicPath) -> Vec<TopicPath> {
+        self.held(topic, 0..self.get(&topic.name).partitions)
+    }
+
     /// Returns the other logical shards that hold partitions of a topic.
     pub(crate) fn peers(&self, topic: &str) -> Vec<u32> {
         let peers = |it: &Member| it.spread_peers(topic, self.get(topic).partitions);

@@ -80,6 +80,10 @@ impl Rights {
         self.tenants.get(name)
     }
 
+    pub(super) fn has_tenant(&self, name: &str) -> bool {
+        self.tenants.contains_key(name)
+    }
+
     /// Returns the tenants that have a record.
     pub(crate) fn tenants(&self) -> impl Iterator<Item = &String> {
         self.tenants.keys()

@@ -12,6 +12,7 @@ use pelton_shard::broker::{RequestError, SubscribeLimits};
 use pelton_shard::partition::Inherited;
 
 use super::queue::{Job, Reach};
+use crate::catalog::shards::Shards;
 use crate::catalog::topics::schemas::Verdict;
 use crate::catalog::{Catalog, Origin, Reservation, StoredSchema, Worker};
 use crate::error::Refusal;
@@ -35,6 +36,25 @@ impl Applicant {
     fn limited_subscription(&self) -> Option<&(String, SubscribeLimits)> {
         (self.subscription.as_ref()).filter(|(_, limits)| *limits != SubscribeLimits::default())
     }
+
+    /// Refuses a subscription that the shard would refuse too late.
+    ///
+    /// The shard checks the limits when it creates the subscription. By then a consumer has created the
+    /// topic, and a producer with an initial subscription has also attached. A consumer of an existing
+    /// topic has no such effect, so it is left to the shard.
+    fn check_subscription(&self, shards: &Shards, topic: &TopicPath) -> Result<(), Refusal> {
+        let Some((name, limits)) = self.limited_subscription() else {
+            return Ok(());
+        };
+        let check = |counted| limits.check_new_subscription(&topic.name, name, counted);
+        match (self.role, shards.find_one(topic)?) {
+            (Role::Consumer { .. }, Some(_)) => Ok(()),
+            (Role::Consumer { .. }, None) => Ok(check(0)?),
+            (Role::Producer, Some(found)) if found.subscriptions.contains(name) => Ok(()),
+            (Role::Producer, found) => check(found.map_or(0, |it| it.counted_subscriptions))
+                .map_err(|error| initial_subscription_refusal(&error)),
+        }
+    }
 }
 
 /// The result of checking a client's schema.
@@ -57,13 +77,14 @@ impl Catalog {
         let (jobs, has_schema) = (self.weak_jobs(), applicant.schema.is_some());
         let admit = move |worker: &mut Worker, topic: &TopicPath| {
             worker.admit_client(topic, exists)?;
-            let takes_room = worker.topic_limit(topic).is_some() && !worker.shards.exists(topic)?;
+            let takes_room =
+                worker.policies.topic_limit(topic).is_some() && !worker.shards.exists(topic)?;
             worker.check_topic_room(topic, takes_room.into())?;
             let checked = match &applicant.schema {
                 Some(schema) => worker.reserve_schema(topic, schema, applicant.role, &jobs)?,
                 None => Checked::default(),
             };
-            worker.check_subscription(topic, &applicant)?;
+            applicant.check_subscription(&worker.shards, topic)?;
             if takes_room {
                 worker.create_missing(std::slice::from_ref(topic), &Inherited::default())?;
             }
@@ -84,7 +105,7 @@ impl Catalog {
     ) -> Result<Checked, Refusal> {
         let jobs = self.weak_jobs();
         let checked = self.call_unreserved(topic, move |worker, topic| {
-            worker.check_not_deleted(topic)?;
+            worker.partitions.check_not_deleted(&worker.shards, topic)?;
             worker.reserve_schema(topic, &schema, role, &jobs)
         });
         checked.await
@@ -100,7 +121,7 @@ impl Catalog {
         reservation: Option<Reservation>,
     ) -> Result<Option<u64>, Refusal> {
         let register = move |worker: &mut Worker, topic: &TopicPath, origin| {
-            worker.check_not_deleted(topic)?;
+            worker.partitions.check_not_deleted(&worker.shards, topic)?;
             worker.register_schema(topic, &schema, origin)
         };
         let Some(reservation) = reservation else {
@@ -131,30 +152,6 @@ impl Worker {
             version: verdict.version(),
             reservation: is_new.then(|| self.reservations.reserve(topic, jobs)),
         })
-    }
-
-    /// The topic may have been deleted since its client was admitted, and must not get a schema then.
-    fn check_not_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
-        match self.shards.exists(topic)? {
-            true => Ok(()),
-            false => self.partitions.admit(topic, false),
-        }
-    }
-
-    /// Refuses a subscription that the shard would refuse only after the client has had an effect: a
-    /// consumer has created the topic by then, and a producer has attached too.
-    fn check_subscription(&self, topic: &TopicPath, applicant: &Applicant) -> Result<(), Refusal> {
-        let Some((name, limits)) = applicant.limited_subscription() else {
-            return Ok(());
-        };
-        let check = |counted| limits.check_new_subscription(&topic.name, name, counted);
-        match (applicant.role, self.shards.find_one(topic)?) {
-            (Role::Consumer { .. }, Some(_)) => Ok(()),
-            (Role::Consumer { .. }, None) => Ok(check(0)?),
-            (Role::Producer, Some(found)) if found.subscriptions.contains(name) => Ok(()),
-            (Role::Producer, found) => check(found.map_or(0, |it| it.counted_subscriptions))
-                .map_err(|error| initial_subscription_refusal(&error)),
-        }
     }
 }
 

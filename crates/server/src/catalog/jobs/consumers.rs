@@ -1,17 +1,16 @@
-//! The policies that decide whether a client may subscribe.
+//! Decides whether a client may subscribe, and records the subscriptions that operators create.
 //!
 //! The catalog enforces the rate. The other limits go to the topic's shard with the request, because
 //! only the shard has exact counts.
 
-use pelton_shard::broker::{FoundTopic, SubscribeLimits};
+use pelton_shard::ReplyFrom;
+use pelton_shard::broker::SubscribeLimits;
 
 use super::queue::Reach;
-use crate::catalog::policies::auto_creation::{AUTO_SUBSCRIPTION_POLICY, AutoSubscription};
-use crate::catalog::policies::fields::{MAX_CONSUMERS_POLICY, MAX_SUBSCRIPTIONS_POLICY};
+use crate::catalog::Catalog;
 use crate::catalog::policies::subscribe_rate::{
     SUBSCRIBE_RATE_POLICY, SubscribeCharge, Subscriber,
 };
-use crate::catalog::{Catalog, Worker};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
@@ -30,8 +29,12 @@ impl Catalog {
         let (topic, subscription) = (topic.clone(), subscription.to_owned());
         let limits = self.call(Reach::of(&topic.name), move |worker| {
             let limits = SubscribeLimits {
-                must_exist: worker.forbids_creation(&topic, &subscription),
-                ..worker.count_limits(&topic)
+                must_exist: worker.declared.forbids_creation(
+                    &worker.policies,
+                    &topic,
+                    &subscription,
+                ),
+                ..worker.policies.count_limits(&topic)
             };
             let rate = worker.policies.of_topic(&topic, SUBSCRIBE_RATE_POLICY);
             let charge = match subscriber.zip(rate) {
@@ -51,49 +54,30 @@ impl Catalog {
         });
         limits.await?
     }
-}
 
-impl Worker {
-    /// Returns the limits that also bind an operator.
-    fn count_limits(&self, topic: &TopicPath) -> SubscribeLimits {
-        let limit = |name| self.policies.of_topic(topic, name).unwrap_or(0);
-        SubscribeLimits {
-            consumers: limit(MAX_CONSUMERS_POLICY),
-            subscriptions: limit(MAX_SUBSCRIPTIONS_POLICY),
-            must_exist: false,
-        }
-    }
-
-    /// Returns whether only an operator may create the durable subscription `name`. A client may
-    /// re-create one that an operator has created on a memory topic, which loses it in a restart.
-    fn forbids_creation(&self, topic: &TopicPath, name: &str) -> bool {
-        let policy = self.policies.of_topic(topic, AUTO_SUBSCRIPTION_POLICY);
-        topic.persistent
-            && !policy.is_none_or(AutoSubscription::is_allowed)
-            && !self.declared.contains(topic, name)
-    }
-
-    /// Returns the reason of each of the `partitions` on which an operator cannot create the
-    /// subscription `name`. Those that have it already are skipped.
-    pub(in crate::catalog) fn subscription_refusals(
+    /// Records that an operator creates a subscription. Returns whether that has changed anything.
+    pub(crate) fn declare_subscription(
         &self,
-        partitions: &[(&TopicPath, Box<FoundTopic>)],
-        name: &str,
-    ) -> Vec<String> {
-        let lacking =
-            (partitions.iter()).filter(|(_, it)| !it.subscriptions.iter().any(|it| it == name));
-        let checks = lacking.map(|(path, found)| {
-            let limits = self.count_limits(path);
-            // This operation removes no idle subscription of a non-persistent topic to make room.
-            let kept = match path.persistent {
-                true => 0,
-                false => u32::try_from(found.subscriptions.len()).unwrap_or(u32::MAX),
-            };
-            limits.check_new_subscription(&path.name, name, found.counted_subscriptions.max(kept))
-        });
-        checks
-            .filter_map(Result::err)
-            .map(|it| it.to_string())
-            .collect()
+        topic: TopicPath,
+        name: String,
+    ) -> ReplyFrom<Result<bool, Refusal>> {
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker
+                .declared
+                .declare(&worker.store, &worker.partitions, &topic, &name)
+        })
+    }
+
+    /// Records that a subscription has been deleted.
+    pub(crate) fn forget_subscription(
+        &self,
+        topic: TopicPath,
+        name: String,
+    ) -> ReplyFrom<Result<(), Refusal>> {
+        self.call(Reach::of(&topic.name), move |worker| {
+            worker
+                .declared
+                .forget(&worker.store, &worker.partitions, &topic, &name)
+        })
     }
 }

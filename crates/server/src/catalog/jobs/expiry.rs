@@ -2,47 +2,21 @@
 //!
 //! A sweep checks one topic at a time, between the catalog's other jobs.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
-
 use pelton_shard::log;
 
+use super::pause::BATCH_TOPICS;
 use super::peer::Query;
-use super::queue::{BATCH_TOPICS, Reach};
+use super::queue::Reach;
 use crate::catalog::Worker;
-use crate::catalog::policies::inactivity::{Expired, Timers};
 use crate::catalog::topics::intents::Intent;
 use crate::error::Refusal;
 use crate::registry::Claim;
 use crate::topic::TopicPath;
 
-/// The pause after a sweep is this many times as long as the sweep, and at least the minimum.
-const PAUSE_FACTOR: u64 = 10;
-const PAUSE_NS_MIN: u64 = 1_000_000_000;
-
-/// The progress of the sweeps.
-#[derive(Debug, Default)]
-pub(in crate::catalog) struct Expiry {
-    timers: BTreeMap<String, Timers>,
-    /// The topics that the current sweep has yet to check. A partitioned topic stands for its
-    /// partitions.
-    queue: BTreeSet<String>,
-    began_ns: u64,
-    next_step_ns: u64,
-}
-
 impl Worker {
-    /// Returns the time until [`Self::expire_next`] is due, or `None` if there is nothing to expire.
-    pub(in crate::catalog) fn expiry_delay(&self) -> Option<Duration> {
-        // One more sweep discards the timers of a policy that was removed.
-        let is_needed = self.policies.any_expiry() || !self.expiry.timers.is_empty();
-        is_needed.then(|| {
-            Duration::from_nanos((self.expiry.next_step_ns).saturating_sub(self.shards.now_ns()))
-        })
-    }
-
+    /// Checks the next topic of the current sweep, or starts a new sweep.
     pub(in crate::catalog) fn expire_next(&mut self) {
-        let result = match self.expiry.queue.pop_first() {
+        let result = match self.expiry.pop() {
             Some(topic) => self.expire(&topic),
             None => self.begin_sweep(),
         };
@@ -53,48 +27,25 @@ impl Worker {
                 "an unused topic or subscription may be deleted late: {text}"
             );
         }
-        if self.expiry.queue.is_empty() {
-            let now_ns = self.shards.now_ns();
-            let pause_ns = PAUSE_FACTOR * (now_ns - self.expiry.began_ns);
-            self.expiry.next_step_ns = now_ns + pause_ns.max(PAUSE_NS_MIN);
-        }
-    }
-
-    /// Restarts the timer of a topic that a client or the library opens.
-    pub(in crate::catalog) fn postpone_expiry(&mut self, topic: &TopicPath) {
-        if self.policies.expires(topic) {
-            let timers = self.expiry.timers.entry(topic.name.clone());
-            timers.or_default().on_opened();
-        }
-    }
-
-    /// Keeps a new subscription from inheriting the timer of a deleted one with its name.
-    pub(in crate::catalog) fn reset_expiry(&mut self, topics: &[TopicPath], subscription: &str) {
-        for topic in topics {
-            if let Some(timers) = self.expiry.timers.get_mut(&topic.name) {
-                timers.reset_subscription(subscription);
-            }
-        }
+        self.expiry.end_step();
     }
 
     fn begin_sweep(&mut self) -> Result<(), Refusal> {
-        self.expiry.began_ns = self.shards.now_ns();
-        let mut gone = BTreeSet::from_iter(self.expiry.timers.keys().cloned());
+        let mut gone = self.expiry.begin_sweep();
         for topic in self.list_topics(&Reach::Nothing, |it, topic| it.policies.expires(topic))? {
             gone.remove(&topic.name);
-            self.expiry
-                .queue
-                .insert(match self.partitions.contains(&topic) {
-                    true => topic.parent,
-                    false => topic.name,
-                });
+            self.expiry.push(match self.partitions.contains(&topic) {
+                true => topic.parent,
+                false => topic.name,
+            });
             self.pause(Reach::Nothing);
         }
-        self.expiry.timers.retain(|name, _| !gone.contains(name));
+        gone.iter().for_each(|it| self.expiry.remove_timers(it));
         Ok(())
     }
 
-    /// A partitioned topic is deleted as a whole, once all its partitions are inactive.
+    /// Deletes the expired subscriptions of a topic, and the topic itself if it is inactive. A
+    /// partitioned topic is deleted as a whole, once all its partitions are inactive.
     fn expire(&mut self, name: &str) -> Result<(), Refusal> {
         let (topic, partitions) = (TopicPath::parse(name)?, self.partitions.count(name));
         if self.intents.get(name).is_some() || self.intents.get(&topic.parent).is_some() {
@@ -109,10 +60,19 @@ impl Worker {
             if members.len() > BATCH_TOPICS {
                 self.pause(Reach::of(name));
             }
-            let expired = self.check_timers(member)?;
+            let expired = self.expiry.check(&self.policies, member)?;
             is_inactive &= expired.is_topic;
             if !expired.subscriptions.is_empty() {
-                self.expire_subscriptions(member, &expired.subscriptions)?;
+                let forget = |name: &str| {
+                    self.declared
+                        .forget(&self.store, &self.partitions, member, name)
+                };
+                self.expiry.delete_subscriptions(
+                    &self.policies,
+                    member,
+                    &expired.subscriptions,
+                    forget,
+                )?;
             }
         }
         match is_inactive && self.is_inactive_elsewhere(&topic)? {
@@ -121,31 +81,10 @@ impl Worker {
         }
     }
 
-    /// Checks again behind the fences. A client registers before it checks for a fence, so it is
-    /// either seen here or told to retry.
-    fn expire_subscriptions(&mut self, topic: &TopicPath, names: &[String]) -> Result<(), Refusal> {
-        let fence = |name: &String| self.registry.fence(&topic.name, Some(name));
-        let _fences = Vec::from_iter(names.iter().map(fence));
-        let mut unclaimed = BTreeSet::from_iter(names);
-        unclaimed.retain(|name| self.registry.consumers().of(&topic.name, name).is_empty());
-        let mut expired = BTreeSet::from_iter(self.check_timers(topic)?.subscriptions);
-        expired.retain(|name| unclaimed.contains(name));
-        let topics = std::slice::from_ref(topic);
-        self.shards.unsubscribe(topics, |it| expired.contains(it))?;
-        for name in &expired {
-            self.reset_expiry(topics, name);
-            self.forget_subscription(topic, name)?;
-            log!(
-                INFO,
-                "subscription_expired",
-                "deleted the unused subscription {name:?} of {:?}",
-                topic.name
-            );
-        }
-        Ok(())
-    }
-
-    /// Checks again behind the fences, like [`Self::expire_subscriptions`].
+    /// Deletes a topic that a sweep has found inactive. `members` are its partitions on this server,
+    /// or the topic itself.
+    ///
+    /// A client may have attached since the sweep's check. So the members are fenced, and then checked again.
     fn expire_topic(
         &mut self,
         topic: &TopicPath,
@@ -154,19 +93,21 @@ impl Worker {
     ) -> Result<(), Refusal> {
         let fence = |it: &TopicPath| self.registry.fence(&it.name, None);
         let _fences: Vec<Claim> = members.iter().map(fence).collect();
-        // Fences do not keep the library out, so the deletion fails if this has changed by then.
+        // Fences keep only Pulsar clients out, and the library can still use the topic. So its state
+        // is read before the last check, and the deletion fails if it has changed since.
         let found = self.shards.find(members)?;
         for member in members {
-            if !self.is_inactive(member)? {
+            if !self.expiry.is_inactive(&self.policies, member)? {
                 return Ok(());
             }
         }
         for member in members {
-            self.expiry.timers.remove(&member.name);
+            self.expiry.remove_timers(&member.name);
         }
         let is_deleted = match self.placement().is_spread(&topic.name) {
             true => self.expire_spread(topic, partitions)?,
-            // An intent would be retried until the program detaches, and then delete its new messages.
+            // No intent is stored. If the library attached in the meantime, an intent would be retried
+            // until it detached, and would then delete the messages that it had sent.
             false if self.shards.delete_unchanged(&found)? => {
                 self.remove_records(topic, partitions, false)?;
                 true
@@ -185,7 +126,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns whether the other shards were still inactive behind their fences.
+    /// Fences the partitions of a spread topic on its other shards, and deletes the topic if they are
+    /// still inactive. Returns whether it did.
     fn expire_spread(&mut self, topic: &TopicPath, partitions: u32) -> Result<bool, Refusal> {
         let delete = Intent::Delete {
             partitions,
@@ -202,18 +144,5 @@ impl Worker {
 
     fn is_inactive_elsewhere(&mut self, topic: &TopicPath) -> Result<bool, Refusal> {
         Ok(!self.ask_peers(topic, &Query::IsInactive)?.contains(&false))
-    }
-
-    pub(in crate::catalog) fn is_inactive(&mut self, topic: &TopicPath) -> Result<bool, Refusal> {
-        Ok(!self.registry.has_clients(&topic.name) && self.check_timers(topic)?.is_topic)
-    }
-
-    fn check_timers(&mut self, topic: &TopicPath) -> Result<Expired, Refusal> {
-        let Some((found, stats)) = self.shards.stats(topic)? else {
-            return Ok(Expired::default());
-        };
-        let (policies, now_ns) = (self.policies.expiry(topic), self.shards.now_ns());
-        let timers = self.expiry.timers.entry(topic.name.clone()).or_default();
-        Ok(timers.check(policies, &found, &stats, now_ns))
     }
 }

@@ -21,48 +21,20 @@ use crate::error::Refusal;
 use crate::topic::TopicPath;
 
 impl Worker {
-    /// Returns whether an operation involves other shards. Fails if it cannot succeed now.
-    pub(in crate::catalog) fn check_spread(
-        &self,
-        topic: &TopicPath,
-        intent: &Intent,
-    ) -> Result<bool, Refusal> {
-        let Some(member) = self.placement().member() else {
-            return Ok(false);
-        };
-        let mut count = self.placement().get(&topic.name).partitions;
-        if let Intent::Grow { from, to, .. } = *intent
-            && (count > 0 || (from == 0 && member.cluster.spreads_partitions()))
-        {
-            // A topic that is named like a partition becomes one, and its messages cannot move.
-            let mut namesakes = self.partitions.family(topic);
-            namesakes.retain(|_| count == 0);
-            namesakes.extend(topic.partitions(count..to));
-            match self.shards.find(&namesakes)?.first() {
-                None => count = to,
-                Some(_) if count == 0 => {}
-                Some((TopicPath { name, .. }, _)) => {
-                    return Err(Refusal::not_allowed(format!(
-                        "topic {name} exists and is not a partition; delete it first"
-                    )));
-                }
-            }
-        }
-        for shard in member.spread_peers(&topic.name, count) {
-            member.locate(shard, &topic.name)?;
-        }
-        Ok(count > 0)
-    }
-
     /// Runs a committed operation on every shard that it involves.
-    pub(in crate::catalog) fn run_everywhere(
+    pub(super) fn run_everywhere(
         &mut self,
         topic: &TopicPath,
         intent: Intent,
     ) -> Result<(), Refusal> {
         let (record, none) = (self.placement().get(&topic.name), BTreeSet::new());
-        // A shard that is down must not keep the fences of the others in place.
-        if !matches!(intent, Intent::Sync) && !self.check_spread(topic, &intent)? {
+        // The check fails if any shard has no owner. A sync skips it, because it must still lift the
+        // fences of the shards that are up.
+        if !matches!(intent, Intent::Sync)
+            && !self
+                .spread
+                .involves_peers(&self.partitions, topic, &intent)?
+        {
             return self.run_steps(topic, intent);
         }
         if let Intent::Grow { from, to, .. } = intent {
@@ -72,9 +44,10 @@ impl Worker {
         self.send_step(topic, Spread { fence, ..record }, &intent, &none)?;
         self.run_steps(topic, intent.clone())?;
         match intent {
-            Intent::Delete { .. } => self.end_spread(topic),
+            Intent::Delete { .. } => self.spread.end(&self.store, topic),
             Intent::Unsubscribe { .. } => {
-                // Once a fence is lifted, the deletion must not be repeated.
+                // Once a fence is lifted, clients can create the subscription again, and a retry of the
+                // deletion would remove theirs. So the intent is replaced by a sync first.
                 self.begin_sync(topic)?;
                 self.run_everywhere(topic, Intent::Sync)
             }
@@ -107,14 +80,14 @@ impl Worker {
                 self.send_step(topic, record, &intent, sent.insert(subscriptions))?;
             }
         }
-        // The home's share of a rate has changed.
-        self.apply_policies(&self.held(topic))?;
+        // A rate for the whole topic is divided by the partition count, so this shard's share has changed.
+        self.apply_policies(&self.placement().all_held(topic))?;
         self.run_steps(topic, intent)
     }
 
     /// Fences every shard of a spread topic first. The fences are lifted unless `check_and_commit`
     /// commits a deletion.
-    pub(in crate::catalog) fn behind_fence<T>(
+    pub(super) fn behind_fence<T>(
         &mut self,
         topic: &TopicPath,
         fence: Option<Fence>,
@@ -145,13 +118,19 @@ impl Worker {
         self.synced(&TopicPath::parse(scope)?, change)
     }
 
-    /// Follows `change` by [`Intent::Sync`], even after a crash, unless it commits another intent.
+    /// Runs `change`, and then copies a spread topic's policies to its other shards and lifts their fences.
+    ///
+    /// [`Intent::Sync`] is stored first, so that happens even after a crash. If `change` commits another
+    /// intent, that one replaces the sync.
     fn synced<T>(
         &mut self,
         topic: &TopicPath,
         change: impl FnOnce(&mut Worker) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        if self.check_spread(topic, &Intent::Sync)? {
+        if self
+            .spread
+            .involves_peers(&self.partitions, topic, &Intent::Sync)?
+        {
             self.begin_sync(topic)?;
         }
         let result = change(self);
@@ -165,11 +144,11 @@ impl Worker {
     fn begin_sync(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
         let mut record = self.placement().get(&topic.name);
         record.step += 1;
-        self.put_spread(topic, record)?;
+        self.spread.put(&self.store, topic, record)?;
         (self.intents).insert(&self.store, &topic.name, Intent::Sync, Vec::new())
     }
 
-    pub(in crate::catalog) fn plan_skip_elsewhere(
+    pub(super) fn plan_skip_elsewhere(
         &mut self,
         topic: &TopicPath,
         subscriptions: Vec<String>,
@@ -191,7 +170,7 @@ impl Worker {
     }
 
     /// Joins the answers of the topic's other shards. There are none unless it is spread.
-    pub(in crate::catalog) fn ask_peers<T: DeserializeOwned>(
+    pub(super) fn ask_peers<T: DeserializeOwned>(
         &mut self,
         topic: &TopicPath,
         query: &Query,
@@ -199,7 +178,7 @@ impl Worker {
         if !self.placement().is_spread(&topic.name) {
             return Ok(Vec::new());
         }
-        self.check_recovered()?;
+        self.spread.check_recovered()?;
         let call = Call::Query {
             topic: topic.name.clone(),
             query: json!(query),
@@ -221,12 +200,13 @@ impl Worker {
         intent: &Intent,
         subscriptions: &BTreeSet<String>,
     ) -> Result<(), Refusal> {
-        self.check_recovered()?;
-        // A sync has its number already, and its retries must not fill the logs while a shard is down.
+        self.spread.check_recovered()?;
+        // A sync got its number when it began. It is retried every second while a shard is down, and a
+        // new number each time would be another write to the log of every shard.
         if !matches!(intent, Intent::Sync) || record != self.placement().get(&topic.name) {
             record.step += 1;
         }
-        self.put_spread(topic, record.clone())?;
+        self.spread.put(&self.store, topic, record.clone())?;
         let step = json!(Step {
             record,
             policies: self.policies.values(&topic.name),
@@ -240,15 +220,8 @@ impl Worker {
         self.call_peers::<()>(topic, &call)?.into_iter().collect()
     }
 
-    /// A takeover waits for no other shard, which may be starting too.
-    fn check_recovered(&self) -> Result<(), Refusal> {
-        match self.is_recovered {
-            true => Ok(()),
-            false => Err(Refusal::not_ready("the logical shard is starting")),
-        }
-    }
-
-    /// Does not wait for a shard without an owner, because that would hold up the whole namespace.
+    /// Calls those of the topic's other shards that have an owner, and then fails if any has none.
+    /// Waiting for an owner would hold up all jobs of the namespace.
     fn call_peers<T: DeserializeOwned>(
         &mut self,
         topic: &TopicPath,

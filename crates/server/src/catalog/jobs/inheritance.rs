@@ -22,7 +22,7 @@ impl Worker {
     }
 
     /// Like [`Self::inherited`], from the partitions on this server only.
-    pub(in crate::catalog) fn inherited_here(
+    pub(super) fn inherited_here(
         &mut self,
         topic: &TopicPath,
         count: u32,
@@ -54,7 +54,7 @@ impl Worker {
     }
 
     /// Returns the durable subscriptions of each of the first `count` partitions that other shards hold.
-    pub(in crate::catalog) fn subscriptions_elsewhere(
+    pub(super) fn subscriptions_elsewhere(
         &mut self,
         topic: &TopicPath,
         count: u32,
@@ -67,10 +67,7 @@ impl Worker {
 
     /// Reads what a partition will inherit from other shards after its deletion, so that it comes back
     /// even if they are down by then.
-    pub(in crate::catalog) fn read_siblings(
-        &mut self,
-        topic: &TopicPath,
-    ) -> Result<Option<Siblings>, Refusal> {
+    pub(super) fn read_siblings(&mut self, topic: &TopicPath) -> Result<Option<Siblings>, Refusal> {
         let record = self.placement().get(&topic.parent);
         if record.partitions == 0 || !topic.persistent || !self.partitions.contains(topic) {
             return Ok(None);

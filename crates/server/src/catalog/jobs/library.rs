@@ -12,9 +12,7 @@ use crate::topic::TopicPath;
 
 impl Worker {
     pub(in crate::catalog) fn on_opened(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
-        if let Some(adopted) = &mut self.adopted_namespaces {
-            adopted.insert(topic.namespace().to_owned());
-        }
+        self.namespaces.adopt(topic.namespace());
         self.partitions.note(topic);
         self.count_partitions(&topic.parent)?;
         if !self.policies.any() {
@@ -22,12 +20,14 @@ impl Worker {
         }
         let mut topics = topic.partitions(0..self.partitions.count(&topic.name));
         topics.push(topic.clone());
-        topics.iter().for_each(|it| self.postpone_expiry(it));
+        topics
+            .iter()
+            .for_each(|it| self.expiry.postpone(&self.policies, it));
         self.apply_policies(&topics)
     }
 
     pub(in crate::catalog) fn on_deleted(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
-        if self.has_lost_partitions(topic)? {
+        if self.partitions.are_all_missing(&self.shards, topic)? {
             return self.remove_records(topic, self.partitions.count(&topic.name), false);
         }
         let had_partitions = self.partitions.count(&topic.parent) > 0;
@@ -44,32 +44,13 @@ impl Worker {
         self.purge_unused_schemas(topic)
     }
 
-    /// Returns whether a topic has a partition count, and none of those partitions.
-    fn has_lost_partitions(&self, topic: &TopicPath) -> Result<bool, Refusal> {
-        let partitions = topic.partitions(0..self.partitions.count(&topic.name));
-        Ok(!partitions.is_empty() && self.shards.find(&partitions)?.is_empty())
-    }
-
-    /// Removes the counts of those of `topics` that the library has deleted without a server, and
-    /// created again without partitions.
-    pub(in crate::catalog) fn remove_stale_counts(
-        &mut self,
-        topics: &[TopicPath],
-    ) -> Result<(), Refusal> {
-        for topic in topics {
-            if self.has_lost_partitions(topic)? {
-                self.partitions.remove(&self.store, topic)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Counts the library's partitions of every one of `topics` that is a partition.
     pub(in crate::catalog) fn count_all_partitions(
         &mut self,
         topics: &[TopicPath],
     ) -> Result<(), Refusal> {
-        // The library's partitions begin where those of the server end.
+        // The library's first partition is the one whose number is the stored count. Starting only
+        // from that one counts each topic once.
         for topic in topics {
             if topic.partition == Some(self.partitions.stored_count(&topic.parent).cast_signed()) {
                 self.count_partitions(&topic.parent)?;
@@ -92,7 +73,8 @@ impl Worker {
             self.partitions.note(&partition[0]);
             self.pause(Reach::of(&topic.name));
         }
-        // Clients that have a plain topic of this name must not lose sight of it.
+        // Clients cannot attach to a name that has partitions. So if a client has created a topic of
+        // this name without partitions, those of the library are not counted.
         if stored == 0
             && count > 0
             && let [(_, plain)] = &self.shards.find(std::slice::from_ref(&topic))?[..]

@@ -4,10 +4,6 @@
 //! catalog thread, which also admits clients to partitions, so no client attaches halfway through and
 //! an admin client that disconnects cannot cancel it.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-
-use pelton_shard::broker::storage::Durability;
 use pelton_shard::broker::{InitialPosition, Resource, SkipTo, SubscriptionSettings, check_name};
 use pelton_shard::log;
 use pelton_shard::partition::Inherited;
@@ -183,8 +179,9 @@ impl Worker {
                 if here.chain(&elsewhere).all(|it| it.contains(&name)) {
                     return Ok(Outcome::Exists);
                 }
-                // The shards cannot be left to check, because a committed operation must not fail.
-                let mut refusals = self.subscription_refusals(&found, &name);
+                // The limits are checked before the intent is stored. If a shard refused the
+                // subscription afterwards, the operation would be retried forever.
+                let mut refusals = self.policies.subscription_refusals(&found, &name);
                 refusals.extend(self.ask_peers(topic, &Query::SubscriptionRefusals(name.clone()))?);
                 if let Some(reason) = refusals.into_iter().next() {
                     return Ok(Outcome::Full(reason));
@@ -219,8 +216,9 @@ impl Worker {
         topic: &TopicPath,
         count: u32,
     ) -> Result<u32, Refusal> {
-        self.check_namespace(topic.namespace())?;
-        // The client must not take a topic that is being created for one without partitions.
+        self.namespaces.check(&self.policies, topic.namespace())?;
+        // The count is stored in the last step of a creation. Until then it is 0, which would tell
+        // the client that the topic has no partitions.
         if let Some(Intent::Grow { .. }) = self.intents.get(&topic.name) {
             self.complete(&topic.name)?;
         }
@@ -234,12 +232,8 @@ impl Worker {
     }
 
     /// Checks that a client may attach to `topic`, which exists or may be created if `exists` is set.
-    pub(in crate::catalog) fn admit_client(
-        &mut self,
-        topic: &TopicPath,
-        exists: bool,
-    ) -> Result<(), Refusal> {
-        self.check_namespace(topic.namespace())?;
+    pub(super) fn admit_client(&mut self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
+        self.namespaces.check(&self.policies, topic.namespace())?;
         self.admit(topic, exists)?;
         let policy = self.policies.auto_creation(topic);
         if policy.is_some_and(|it| !it.is_allowed()) && !self.shards.exists(topic)? {
@@ -251,18 +245,8 @@ impl Worker {
     fn admit(&mut self, topic: &TopicPath, exists: bool) -> Result<(), Refusal> {
         check_name(Resource::Topic, &topic.name)?;
         self.placement().check_held(topic)?;
-        for name in [&topic.name, &topic.parent] {
-            let is_blocked = match self.intents.get(name) {
-                Some(Intent::Delete { .. }) => true,
-                Some(Intent::Grow { .. }) => !self.partitions.contains(topic),
-                _ => false,
-            };
-            if is_blocked {
-                return Err(Refusal::not_ready(format!(
-                    "topic {name} is being created or deleted; try again"
-                )));
-            }
-        }
+        self.intents
+            .check_client(topic, self.partitions.contains(topic))?;
         if self.partitions.contains(topic) && !self.shards.exists(topic)? {
             return self.repair(&topic.parent);
         }
@@ -290,9 +274,9 @@ impl Worker {
                 );
             }
         }
-        for topic in std::mem::take(&mut self.unrepaired) {
+        for topic in self.creator.take_unrepaired() {
             if self.queue.is_held(&Reach::of(&topic)) || self.repair(&topic).is_err() {
-                self.unrepaired.insert(topic);
+                self.creator.defer_repair(topic);
             }
         }
         let pending = self.policies.pending();
@@ -300,7 +284,7 @@ impl Worker {
             .iter()
             .map(|scope| match self.queue.is_held(&Reach::of(scope)) {
                 true => Ok(()),
-                false => self.spread_policies(scope),
+                false => self.propagate_policies(scope),
             });
         if let Some(refusal) = Vec::from_iter(results.filter_map(Result::err)).first() {
             log!(
@@ -318,7 +302,7 @@ impl Worker {
         for topic in &Vec::from_iter(self.partitions.topics().cloned()) {
             if self.placement().is_spread(topic) {
                 if self.repair(topic).is_err() {
-                    self.unrepaired.insert(topic.clone());
+                    self.creator.defer_repair(topic.clone());
                 }
             } else if self.intents.get(topic).is_none()
                 && let Err(refusal) = self.repair(topic)
@@ -337,10 +321,15 @@ impl Worker {
         self.repair_with(topic, None)
     }
 
-    /// Asks the other shards unless `siblings` is current.
+    /// Creates the missing partitions of a topic, with the subscriptions that the others have.
+    ///
+    /// For a spread topic, `siblings` is what its other shards reported earlier. They are asked again
+    /// unless the topic is still at the same step.
     fn repair_with(&mut self, topic: &str, siblings: Option<Siblings>) -> Result<(), Refusal> {
         let (count, topic) = (self.partitions.count(topic), TopicPath::parse(topic)?);
-        if self.placement().is_spread(&topic.name) && !self.lacks_partitions(&topic)? {
+        if self.placement().is_spread(&topic.name)
+            && !self.creator.lacks_partitions(&self.partitions, &topic)?
+        {
             return Ok(());
         }
         let mut partitions = self.placement().held(&topic, 0..count);
@@ -364,13 +353,6 @@ impl Worker {
         }
         self.create_missing(&partitions, &inherited)?;
         self.in_batches(&partitions, |it, batch| it.shards.announce(batch))
-    }
-
-    pub(in crate::catalog) fn lacks_partitions(&self, topic: &TopicPath) -> Result<bool, Refusal> {
-        let held = self
-            .placement()
-            .held(topic, 0..self.partitions.count(&topic.name));
-        Ok(self.shards.find(&held)?.len() < held.len())
     }
 
     /// Dead letters go to a single topic, which clients cannot reach if its name has partitions.
@@ -440,23 +422,27 @@ impl Worker {
         })
     }
 
-    pub(in crate::catalog) fn commit(
+    /// Stores an intent and runs its steps. `fences` stay in place until the last step has succeeded.
+    pub(super) fn commit(
         &mut self,
         topic: &TopicPath,
         intent: Intent,
         fences: Vec<Claim>,
     ) -> Result<Outcome, Refusal> {
-        self.check_spread(topic, &intent)?;
-        self.published
-            .any_partitioned
-            .store(true, Ordering::Release);
+        self.spread
+            .involves_peers(&self.partitions, topic, &intent)?;
+        // While the operation runs, clients must ask to be admitted, so that it can keep them out.
+        self.published.set_any_partitioned(true);
         self.intents
             .insert(&self.store, &topic.name, intent, fences)?;
         self.complete(&topic.name).map(|()| Outcome::Done)
     }
 
-    /// Like [`Self::complete`], for a new request, which must not look committed.
-    pub(in crate::catalog) fn complete_earlier(&mut self, topic: &str) -> Result<(), Refusal> {
+    /// Completes a topic's unfinished operation before a new request.
+    ///
+    /// The error of [`Self::complete`] says that a change is committed, and the client would take that
+    /// for its own. A spread topic can wait long for another shard, so it gets a different error.
+    pub(super) fn complete_earlier(&mut self, topic: &str) -> Result<(), Refusal> {
         match self.complete(topic) {
             Err(_) if self.placement().is_spread(topic) => Err(Refusal::not_ready(format!(
                 "an earlier change of {topic} waits for a logical shard; see `pelton cluster status`, and try again"
@@ -465,6 +451,7 @@ impl Worker {
         }
     }
 
+    /// Runs the steps of a topic's stored intent, if it has one, and then removes the intent.
     pub(in crate::catalog) fn complete(&mut self, topic: &str) -> Result<(), Refusal> {
         let Some(intent) = self.intents.get(topic).cloned() else {
             return Ok(());
@@ -475,11 +462,7 @@ impl Worker {
     }
 
     /// Runs the steps for the partitions on this server.
-    pub(in crate::catalog) fn run_steps(
-        &mut self,
-        topic: &TopicPath,
-        intent: Intent,
-    ) -> Result<(), Refusal> {
+    pub(super) fn run_steps(&mut self, topic: &TopicPath, intent: Intent) -> Result<(), Refusal> {
         let all = topic.partitions(0..self.partitions.count(&topic.name));
         match intent {
             Intent::Sync => Ok(()),
@@ -508,13 +491,16 @@ impl Worker {
                     false => InitialPosition::Latest,
                 };
                 self.in_batches(&all, |it, batch| it.shards.subscribe(batch, &name, initial))?;
-                self.declare_subscription(topic, &name).map(drop)
+                self.declared
+                    .declare(&self.store, &self.partitions, topic, &name)
+                    .map(drop)
             }
             Intent::Unsubscribe { name } => {
                 self.in_batches(&all, |it, batch| {
                     it.shards.unsubscribe(batch, |sub| sub == name)
                 })?;
-                self.forget_subscription(topic, &name)
+                self.declared
+                    .forget(&self.store, &self.partitions, topic, &name)
             }
         }
     }
@@ -539,7 +525,7 @@ impl Worker {
     }
 
     /// Removes what the catalog knows of a topic that the shards have deleted.
-    pub(in crate::catalog) fn remove_records(
+    pub(super) fn remove_records(
         &mut self,
         topic: &TopicPath,
         partitions: u32,
@@ -570,10 +556,7 @@ impl Worker {
         }
     }
 
-    pub(in crate::catalog) fn purge_unused_schemas(
-        &mut self,
-        topic: &TopicPath,
-    ) -> Result<(), Refusal> {
+    pub(super) fn purge_unused_schemas(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
         let family = self.partitions.family(&TopicPath::parse(&topic.parent)?);
         if self.schemas.has(&topic.parent) && self.shards.find(&family)?.is_empty() {
             self.schemas.purge(&self.store, &topic.parent)?;
@@ -581,42 +564,20 @@ impl Worker {
         Ok(())
     }
 
-    pub(in crate::catalog) fn create_missing(
+    /// Creates those of `topics` that do not exist, and applies the policies to all of them.
+    pub(super) fn create_missing(
         &mut self,
         topics: &[TopicPath],
         inherited: &Inherited,
     ) -> Result<(), Refusal> {
-        self.in_batches(topics, |it, batch| it.create_batch(batch, inherited))
-    }
-
-    fn create_batch(&self, topics: &[TopicPath], inherited: &Inherited) -> Result<(), Refusal> {
-        let existing: BTreeSet<_> = self
-            .shards
-            .find(topics)?
-            .into_iter()
-            .map(|(it, _)| &it.name)
-            .collect();
-        let missing = topics
-            .iter()
-            .filter(|it| !existing.contains(&it.name) && self.placement().holds(it));
-        self.shards.run(missing.map(|topic| {
-            // The library opens all partitions with one durability.
-            let durability = match inherited.first() {
-                Some(first) => first.durability,
-                None if topic.persistent => self.durability,
-                None => Durability::NonPersistent,
-            };
-            let is_partition = self.partitions.is_from_library(topic);
-            (
-                topic,
-                inherited.create_request(&topic.name, durability, is_partition),
-            )
-        }))?;
-        self.policies.apply(topics)
+        self.in_batches(topics, |it, batch| {
+            it.creator.create(&it.partitions, batch, inherited)?;
+            it.policies.apply(batch)
+        })
     }
 }
 
-pub(in crate::catalog) fn no_topic(topic: &TopicPath) -> Refusal {
+pub(super) fn no_topic(topic: &TopicPath) -> Refusal {
     Refusal::new(
         ServerError::TopicNotFound,
         format!("no topic {:?}", topic.name),

@@ -5,6 +5,7 @@
 //! namespace.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use pelton_wire::{Namespace, ServerError};
 
@@ -24,41 +25,23 @@ pub(crate) enum TenantChange {
 }
 
 impl Worker {
-    /// Returns the namespaces that exist even without topics.
-    pub(in crate::catalog) fn stored_namespaces(&self) -> BTreeSet<String> {
-        let rights = self.published.rights.load();
-        let scopes = self.policies.scopes().chain(rights.scopes());
-        let scopes = scopes.chain(self.adopted_namespaces.iter().flatten());
-        let namespaces = scopes.filter(|scope| !scope.contains("://")).cloned();
-        namespaces.chain([Namespace::DEFAULT.to_string()]).collect()
-    }
-
-    /// Returns whether `name` is one of [`Self::stored_namespaces`].
-    fn is_stored(&self, name: &str) -> bool {
-        self.has_scope(name)
-            || self.adopted_namespaces.iter().any(|it| it.contains(name))
-            || name == Namespace::DEFAULT.to_string()
-    }
-
-    /// Makes [`Self::check_namespace`] refuse every namespace that does not exist now and is not
-    /// created later.
-    pub(in crate::catalog) fn adopt_namespaces(&mut self, topics: &[TopicPath]) {
-        let mut names = self.stored_namespaces();
+    /// Makes clients use only the namespaces that exist now, or are created later. `topics` are all
+    /// topics of this server.
+    pub(in crate::catalog) fn require_namespaces(&mut self, topics: &[TopicPath]) {
+        let mut names = self
+            .namespaces
+            .stored(&self.policies, &self.published.rights());
         names.extend(topics.iter().map(|it| it.namespace().to_owned()));
         let partitioned = self.partitions.topics();
         names.extend(partitioned.map(|it| namespace_of(it).to_owned()));
-        self.adopted_namespaces = Some(names);
+        self.namespaces.require_creation(names);
     }
 
-    /// Fails if namespaces must be created, and this one has not been.
-    pub(in crate::catalog) fn check_namespace(&self, name: &str) -> Result<(), Refusal> {
-        match &self.adopted_namespaces {
-            Some(adopted) if !adopted.contains(name) && !self.policies.has(name) => {
-                let text = format!("no namespace {name:?}; this server requires creating it first");
-                Err(Refusal::new(ServerError::TopicNotFound, text))
-            }
-            _ => Ok(()),
-        }
+    /// Returns whether `name` is a namespace that exists even without topics.
+    fn is_stored(&self, name: &str) -> bool {
+        self.has_scope(name)
+            || self.namespaces.is_adopted(name)
+            || name == Namespace::DEFAULT.to_string()
     }
 
     pub(in crate::catalog) fn change_tenant(
@@ -67,12 +50,13 @@ impl Worker {
         change: TenantChange,
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
-        let namespaces =
-            match !matches!(change, TenantChange::Delete) && self.has_tenant_record(name) {
-                true => BTreeSet::new(),
-                false => self.namespaces_of(name, &elsewhere)?,
-            };
-        let exists = self.has_tenant_record(name) || !namespaces.is_empty();
+        let namespaces = match !matches!(change, TenantChange::Delete)
+            && self.published.rights().has_tenant(name)
+        {
+            true => BTreeSet::new(),
+            false => self.namespaces_of(name, &elsewhere)?,
+        };
+        let exists = self.published.rights().has_tenant(name) || !namespaces.is_empty();
         let tenant = match (change, namespaces.first()) {
             (TenantChange::Create(_), _) if exists => return Ok(Outcome::Exists),
             (TenantChange::Update(_) | TenantChange::Delete, _) if !exists => {
@@ -84,7 +68,9 @@ impl Worker {
             (TenantChange::Delete, None) => None,
             (TenantChange::Create(tenant) | TenantChange::Update(tenant), _) => Some(tenant),
         };
-        self.change_rights(|rights, store| rights.set_tenant(store, name, tenant))?;
+        self.published.change_rights(&self.store, |rights, store| {
+            rights.set_tenant(store, name, tenant)
+        })?;
         Ok(Outcome::Done)
     }
 
@@ -95,9 +81,10 @@ impl Worker {
         elsewhere: Vec<String>,
     ) -> Result<Outcome, Refusal> {
         let tenant = tenant_of(name);
-        // First, because it can pause, and another server of a cluster could create the namespace.
-        let has_tenant =
-            self.has_tenant_record(tenant) || !self.namespaces_of(tenant, &elsewhere)?.is_empty();
+        // Listing the tenant's topics can pause this job, and another server of a cluster could create
+        // the namespace meanwhile. So the check that it does not exist comes afterwards.
+        let has_tenant = self.published.rights().has_tenant(tenant)
+            || !self.namespaces_of(tenant, &elsewhere)?.is_empty();
         if self.is_stored(name)
             || elsewhere.iter().any(|it| namespace_of(it) == name)
             || !self.topics_in(name)?.is_empty()
@@ -108,12 +95,12 @@ impl Worker {
             return Err(not_found("tenant", tenant));
         }
         if !settings.is_empty() {
-            self.announce_policies();
+            self.published.announce_policies();
         }
         self.policies.create(&self.store, name, settings)?;
         self.producers.apply_rates(&self.policies, name);
         self.update_admission();
-        self.spread_policies(name).map(|()| Outcome::Done)
+        self.propagate_policies(name).map(|()| Outcome::Done)
     }
 
     /// Deletes a namespace without topics. Its own record goes last, so that a deletion that a crash
@@ -132,9 +119,7 @@ impl Worker {
         }
         self.purge_topic_records(name, true)?;
         self.remove_scope(name)?;
-        if let Some(adopted) = &mut self.adopted_namespaces {
-            adopted.remove(name);
-        }
+        self.namespaces.remove(name);
         Ok(Outcome::Done)
     }
 
@@ -155,13 +140,15 @@ impl Worker {
             .find(|it| namespace_of(it) == namespace))
     }
 
-    /// In a cluster only one server removes the permissions, since all share them.
+    /// Removes the records that remain of the topics of an empty namespace.
+    ///
+    /// All servers of a cluster share the permissions, so only one of them passes `with_rights`.
     pub(in crate::catalog) fn purge_topic_records(
         &mut self,
         namespace: &str,
         with_rights: bool,
     ) -> Result<(), Refusal> {
-        let rights = self.published.rights.load_full();
+        let rights = Arc::clone(&self.published.rights());
         let records = self
             .policies
             .scopes()
@@ -171,14 +158,11 @@ impl Worker {
             .chain(self.declared.topics());
         let topics =
             BTreeSet::from_iter(records.filter(|it| namespace_of(it) == namespace).cloned());
-        // No pause: the caller has found the namespace empty, and the library could add a topic.
+        // This must not pause. The caller has found the namespace empty, and the library could create
+        // a topic during a pause, whose records would then be removed.
         let topics = Vec::from_iter(topics.iter().map(String::as_str));
         self.schemas.purge_all(&self.store, &topics)?;
         self.remove_scopes(&topics)
-    }
-
-    fn has_tenant_record(&self, name: &str) -> bool {
-        self.published.rights.load().tenant(name).is_some()
     }
 
     fn namespaces_of(
@@ -187,7 +171,9 @@ impl Worker {
         elsewhere: &[String],
     ) -> Result<BTreeSet<String>, Refusal> {
         let topics = self.topics_in(tenant)?;
-        let mut names = self.stored_namespaces();
+        let mut names = self
+            .namespaces
+            .stored(&self.policies, &self.published.rights());
         let topics = topics.iter().map(|it| &it.name).chain(elsewhere);
         names.extend(topics.map(|it| namespace_of(it).to_owned()));
         names.retain(|name| tenant_of(name) == tenant);

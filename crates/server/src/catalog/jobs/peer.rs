@@ -4,7 +4,6 @@
 //! homes that call each other cannot deadlock.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use pelton_shard::broker::{RequestError, Resource, SkipTo};
 use pelton_shard::{ReplyFrom, log};
@@ -18,7 +17,6 @@ use crate::catalog::topics::intents::Intent;
 use crate::catalog::{Catalog, Worker};
 use crate::error::Refusal;
 use crate::properties::Properties;
-use crate::registry::{OwnerRequest, Registration};
 use crate::topic::TopicPath;
 
 /// A deletion closes consumers, then producers, and then deletes.
@@ -59,7 +57,7 @@ pub(crate) enum Query {
 impl Query {
     /// Returns whether an operation goes ahead without the answer of a node that is too old to know
     /// the query. Otherwise it would fail for the duration of an upgrade.
-    pub(in crate::catalog) fn is_optional(&self) -> bool {
+    pub(super) fn is_optional(&self) -> bool {
         matches!(
             self,
             Query::SubscriptionSettings | Query::SubscriptionRefusals(_)
@@ -113,28 +111,6 @@ impl Catalog {
 }
 
 impl Worker {
-    /// Stores a topic's record, and sets or lifts its fence.
-    pub(in crate::catalog) fn put_spread(
-        &mut self,
-        topic: &TopicPath,
-        record: Spread,
-    ) -> Result<(), Refusal> {
-        self.placement().put(&self.store, &topic.name, record)?;
-        self.update_fence(topic);
-        Ok(())
-    }
-
-    pub(in crate::catalog) fn update_fence(&mut self, topic: &TopicPath) {
-        let subscription = match self.placement().get(&topic.name).fence {
-            None => return drop(self.spread_fences.remove(&topic.name)),
-            Some(Fence::Topic) => None,
-            Some(Fence::Subscription(name)) => Some(name),
-        };
-        let fence = |it: &TopicPath| self.registry.fence(&it.name, subscription.as_deref());
-        let claims = self.held(topic).iter().map(fence).collect();
-        self.spread_fences.insert(topic.name.clone(), claims);
-    }
-
     fn step(&mut self, topic: &TopicPath, step: Step) -> Result<Progress, Refusal> {
         let (name, number) = (&topic.name, step.record.step);
         let seen = self.placement().get(name).step;
@@ -143,15 +119,15 @@ impl Worker {
             log!(WARN, "late_step", "{text}");
             return Err(Refusal::not_ready(text));
         }
-        self.put_spread(topic, step.record)?;
+        self.spread.put(&self.store, topic, step.record)?;
         if !step.policies.is_empty() {
-            self.announce_policies();
+            self.published.announce_policies();
         }
         self.policies.copy(&self.store, name, step.policies)?;
         self.producers.apply_rates(&self.policies, name);
-        let held = self.held(topic);
+        let held = self.placement().all_held(topic);
         if let Intent::Unsubscribe { name } = &step.intent {
-            self.reset_expiry(&held, name);
+            self.expiry.reset(&held, name);
         }
         match step.intent {
             Intent::Grow { from, to, settings } => {
@@ -164,15 +140,16 @@ impl Worker {
                 self.partitions.grow(&self.store, topic, to)?;
             }
             Intent::Delete { .. } | Intent::Unsubscribe { .. }
-                if !self.fenced_clients(topic).concat().is_empty() =>
+                if self.spread.count_fenced_clients(topic) > 0 =>
             {
-                return self.close_clients(topic).map(Progress::Blocked);
+                return self.spread.close_clients(topic).map(Progress::Blocked);
             }
             Intent::Delete { .. } => self.delete_held(topic, &held)?,
             Intent::Sync => self.apply_policies(&held)?,
-            // The repair may have read the subscriptions of the other shards already.
+            // A deleted partition is about to be created again, with the subscriptions that the other
+            // shards had when they were asked. It would miss this change, so the home must retry.
             Intent::Subscribe { .. } | Intent::Unsubscribe { .. }
-                if self.lacks_partitions(topic)? =>
+                if self.creator.lacks_partitions(&self.partitions, topic)? =>
             {
                 return Err(Refusal::not_ready(
                     "a deleted partition is being created again",
@@ -184,7 +161,10 @@ impl Worker {
     }
 
     fn answer(&mut self, topic: &TopicPath, query: Query) -> Result<Value, Refusal> {
-        let (mut held, record) = (self.held(topic), self.placement().get(&topic.name));
+        let (mut held, record) = (
+            self.placement().all_held(topic),
+            self.placement().get(&topic.name),
+        );
         Ok(match query {
             Query::Subscriptions(count) => {
                 let partitions = self.placement().held(topic, 0..count);
@@ -196,14 +176,19 @@ impl Worker {
                 json!(inherited.subscription_settings().as_slice())
             }
             Query::SubscriptionRefusals(name) => {
-                json!(self.subscription_refusals(&self.shards.find(&held)?, &name))
+                json!(
+                    self.policies
+                        .subscription_refusals(&self.shards.find(&held)?, &name)
+                )
             }
             Query::IsWritten(only) => {
                 held.retain(|it| only.is_none() || it.partition == only);
-                json!([self.is_any_written(&held)?])
+                json!([self.shards.is_any_written(&self.registry, &held)?])
             }
             Query::IsInactive => {
-                let each = held.iter().map(|it| self.is_inactive(it));
+                let each = held
+                    .iter()
+                    .map(|it| self.expiry.is_inactive(&self.policies, it));
                 each.collect::<Result<_, _>>()?
             }
             Query::CheckUnused => {
@@ -211,7 +196,7 @@ impl Worker {
                     Some(Fence::Subscription(name)) => (Resource::Subscription, name),
                     _ => (Resource::Topic, topic.name.clone()),
                 };
-                match self.fenced_clients(topic).concat().len() {
+                match self.spread.count_fenced_clients(topic) {
                     0 => json!([]),
                     users => return Err(RequestError::InUse { what, name, users }.into()),
                 }
@@ -226,58 +211,17 @@ impl Worker {
         })
     }
 
-    pub(in crate::catalog) fn held(&self, topic: &TopicPath) -> Vec<TopicPath> {
-        let count = self.placement().get(&topic.name).partitions;
-        self.placement().held(topic, 0..count)
-    }
-
-    /// Returns the consumers and the producers that were there before the fence.
-    fn fenced_clients(&self, topic: &TopicPath) -> [Vec<Arc<Registration>>; 2] {
-        let (mut consumers, mut producers) = (Vec::new(), Vec::new());
-        let fence = self.placement().get(&topic.name).fence;
-        for TopicPath { name, .. } in &self.held(topic) {
-            if let Some(Fence::Subscription(subscription)) = &fence {
-                consumers.extend(self.registry.consumers().of(name, subscription));
-            } else {
-                consumers.extend(self.registry.consumers().of_topic(name));
-                producers.extend(self.registry.producers().of_topic(name));
-            }
-        }
-        [consumers, producers]
-    }
-
-    /// Closes the consumers, or if there are none, the producers.
-    fn close_clients(&self, topic: &TopicPath) -> Result<Vec<ReplyFrom<bool>>, Refusal> {
-        let [mut clients, producers] = self.fenced_clients(topic);
-        if clients.is_empty() && !producers.is_empty() {
-            // A producer that waits for backlog space cannot close until the subscriptions are gone.
-            self.shards.unsubscribe(&self.held(topic), |_| true)?;
-            clients = producers;
-        }
-        let close = |client| self.registry.request(client, OwnerRequest::Close);
-        Ok(clients.into_iter().map(close).collect())
-    }
-
-    /// Leaves the permissions to the home, since all shards share them.
+    /// Deletes the partitions on this shard and their records. All shards share the permissions, so the
+    /// home removes those.
     fn delete_held(&mut self, topic: &TopicPath, held: &[TopicPath]) -> Result<(), Refusal> {
-        // First, so that a new owner does not repair the deleted partitions.
+        // The count is removed first. After a crash, the next owner would otherwise find partitions
+        // missing, and create them again.
         self.partitions.remove(&self.store, topic)?;
         self.shards.delete(held)?;
         for TopicPath { name, .. } in held.iter().chain([topic]) {
             self.properties.put(&self.store, name, Properties::new())?;
             self.policies.remove(&self.store, &[name])?;
         }
-        self.end_spread(topic)
-    }
-
-    pub(in crate::catalog) fn end_spread(&mut self, topic: &TopicPath) -> Result<(), Refusal> {
-        let step = self.placement().get(&topic.name).step;
-        self.put_spread(
-            topic,
-            Spread {
-                step,
-                ..Spread::default()
-            },
-        )
+        self.spread.end(&self.store, topic)
     }
 }

@@ -2,30 +2,20 @@
 //!
 //! The jobs of one namespace run one at a time, in order. A job that visits many topics pauses between
 //! batches, and takes turns with the jobs of other namespaces.
-//!
-//! A paused job keeps its thread and sends the [`Worker`] to another. So only one job runs at a time, and
-//! jobs can finish in any order.
 
 use std::collections::VecDeque;
-use std::pin::pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, after, bounded, never, select};
 use pelton_shard::spawn_named;
 
 use crate::catalog::Worker;
-use crate::error::Refusal;
-use crate::topic::{TopicPath, namespace_of, tenant_of};
-
-/// The topics between two pauses. Their metadata writes share commits.
-pub(in crate::catalog) const BATCH_TOPICS: usize = 32;
+use crate::topic::{namespace_of, tenant_of};
 
 /// Each paused job has a thread. At this limit, new jobs with a scope wait until one has finished.
 const PAUSED_MAX: usize = 128;
 
-/// The longest turn of a job that only waits, while others are paused.
+/// The longest time for which a job that waits for a reply keeps the worker from other jobs.
 const IDLE_TURN: Duration = Duration::from_millis(1);
 
 pub(in crate::catalog) const THREAD_NAME: &str = "pelton-catalog";
@@ -64,9 +54,9 @@ pub(in crate::catalog) type Job = (Reach, Box<dyn FnOnce(&mut Worker) + Send>);
 #[derive(Default)]
 pub(in crate::catalog) struct Queue {
     incoming: Option<Receiver<Job>>,
-    /// Received during a pause, and so older than those in the channel.
+    /// The jobs that were received during a pause. They are older than those in the channel.
     waiting: VecDeque<Job>,
-    /// In the order of their next turns.
+    /// The paused jobs, in the order of their next turns. Sending the worker resumes one.
     paused: VecDeque<(Reach, Sender<Worker>)>,
 }
 
@@ -81,13 +71,14 @@ impl Queue {
     }
 
     /// Returns whether a paused job has exclusive access to a part of `reach`.
-    pub(in crate::catalog) fn is_held(&self, reach: &Reach) -> bool {
+    pub(super) fn is_held(&self, reach: &Reach) -> bool {
         self.paused.iter().any(|it| it.0.overlaps(reach))
     }
 
     /// Finds the first waiting job that may start.
     fn first_ready(&self) -> Option<usize> {
-        // Otherwise a tenant's namespaces could keep its own job waiting forever.
+        // A job of a whole tenant can start only when none of its namespaces is held. Later jobs of
+        // those namespaces wait behind it, or they could keep it waiting forever.
         let mut tenants: Vec<&Reach> = Vec::new();
         self.waiting.iter().position(|(reach, _)| {
             let waits = self.is_held(reach) || tenants.iter().any(|it| it.overlaps(reach));
@@ -98,143 +89,78 @@ impl Queue {
         })
     }
 
-    fn pop(&mut self) -> Option<Job> {
+    /// Removes the first waiting job that may start.
+    pub(super) fn pop(&mut self) -> Option<Job> {
         self.waiting.remove(self.first_ready()?)
     }
-}
 
-struct ChannelWaker(Sender<()>);
-
-impl Wake for ChannelWaker {
-    fn wake(self: Arc<Self>) {
-        let _ = self.0.try_send(());
-    }
-}
-
-impl Worker {
-    /// Returns once no job waits or is paused.
-    pub(in crate::catalog) fn finish_jobs(&mut self) {
-        while !self.queue.waiting.is_empty() || !self.queue.paused.is_empty() {
-            self.start_jobs();
-            if !self.queue.paused.is_empty() {
-                self.pause(Reach::Nothing);
-            }
-        }
+    /// Returns whether no job waits or is paused.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.paused.is_empty()
     }
 
-    fn start_jobs(&mut self) {
-        for _ in 0..self.queue.waiting.len() {
-            let Some((_, job)) = self.queue.pop() else {
-                break;
-            };
-            job(self);
-            self.update_admission();
-        }
+    /// Returns the number of jobs that have been received and have not started.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.len()
     }
 
-    /// Starts the jobs outside `reach` that have arrived by now, and gives each paused one a turn.
-    pub(in crate::catalog) fn pause(&mut self, reach: Reach) {
-        let queue = &mut self.queue;
-        queue
-            .waiting
-            .extend(queue.incoming.iter().flat_map(Receiver::try_iter));
+    pub(super) fn any_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    /// Puts the running job last in line, and returns the channel on which it gets the worker back.
+    /// Returns `None` if no other job can run, so that it just continues.
+    ///
+    /// If a waiting job may start, a new thread gets the next turn and calls `start` with the worker.
+    pub(super) fn pause(&mut self, reach: Reach, start: fn(Worker)) -> Option<Receiver<Worker>> {
+        self.waiting
+            .extend(self.incoming.iter().flat_map(Receiver::try_iter));
         let (resume, resumed) = bounded(1);
-        queue.paused.push_back((reach, resume));
-        if queue.first_ready().is_some() {
-            let (start, started) = bounded::<Worker>(1);
+        self.paused.push_back((reach, resume));
+        if self.first_ready().is_some() {
+            let (first_turn, started) = bounded(1);
             let spawned = spawn_named(THREAD_NAME, move || {
-                if let Ok(mut worker) = started.recv() {
-                    worker.start_jobs();
-                    worker.pass_on();
+                if let Ok(worker) = started.recv() {
+                    start(worker);
                 }
             });
-            // Without a thread, the new jobs only start later.
+            // If no thread can be created, the jobs keep waiting until a later pause or the end of this job.
             if spawned.is_ok() {
-                queue.paused.push_front((Reach::Nothing, start));
+                self.paused.push_front((Reach::Nothing, first_turn));
             }
         }
-        if queue.paused.len() == 1 {
-            return queue.paused.clear();
+        if self.paused.len() == 1 {
+            self.paused.clear();
+            return None;
         }
-        let vacant = self.vacant();
-        std::mem::replace(self, vacant).pass_on();
-        *self = resumed.recv().expect("another catalog job has panicked");
+        Some(resumed)
     }
 
-    fn pass_on(mut self) {
-        let (_, next) = (self.queue.paused.pop_front()).expect("the first thread is paused");
-        let _ = next.send(self);
+    /// Removes the first paused job, and returns the channel that resumes it.
+    pub(super) fn next_turn(&mut self) -> Sender<Worker> {
+        self.paused
+            .pop_front()
+            .expect("the first thread is paused")
+            .1
     }
 
-    /// Runs the jobs outside `reach` until `future` is ready, so that a slow commit delays none of them.
-    pub(in crate::catalog) fn pause_until<T>(
-        &mut self,
-        reach: &Reach,
-        future: impl Future<Output = T>,
-    ) -> T {
-        let (wake, woken) = bounded(1);
-        let (waker, mut future) = (Waker::from(Arc::new(ChannelWaker(wake))), pin!(future));
-        let mut incoming = self.queue.incoming.clone().unwrap_or_else(never);
-        loop {
-            if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                return output;
-            }
-            self.pause(reach.clone());
-            let turn = match self.queue.paused.is_empty() && self.queue.waiting.is_empty() {
-                true => never(),
-                false => after(IDLE_TURN),
-            };
-            let received = select! {
-                recv(woken) -> _ => None,
-                recv(turn) -> _ => None,
-                recv(incoming) -> job => Some(job),
-            };
-            match received {
-                None => {}
-                Some(Ok(job)) => self.queue.waiting.push_back(job),
-                Some(Err(_)) => incoming = never(),
-            }
-        }
-    }
-
-    /// Runs `step` on all of `topics`, which are in one namespace. Returns the first failure.
-    pub(in crate::catalog) fn in_batches(
-        &mut self,
-        topics: &[TopicPath],
-        mut step: impl FnMut(&mut Worker, &[TopicPath]) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
-        let mut result = Ok(());
-        for batch in topics.chunks(BATCH_TOPICS) {
-            if topics.len() > BATCH_TOPICS {
-                self.pause(Reach::of(&batch[0].name));
-            }
-            result = result.and(step(self, batch));
-        }
-        result
-    }
-
-    /// Lists the selected topics within `reach`, or of the whole server if it has no scope.
-    pub(in crate::catalog) fn list_topics(
-        &mut self,
-        reach: &Reach,
-        selects: impl Fn(&Worker, &TopicPath) -> bool,
-    ) -> Result<Vec<TopicPath>, Refusal> {
-        let scope = match reach {
-            Reach::Within(scope) => Some(scope.as_str()),
-            Reach::Nothing => None,
+    /// Blocks until `woken` receives or a job arrives. While there are other jobs, it returns after
+    /// [`IDLE_TURN`] at the latest, so that the caller can give them a turn.
+    pub(super) fn wait(&mut self, woken: &Receiver<()>) {
+        let incoming = self.incoming.clone().unwrap_or_else(never);
+        let turn = match self.is_empty() {
+            true => never(),
+            false => after(IDLE_TURN),
         };
-        self.shards.clone().topics(scope, |page| {
-            // So a listing that finds nothing has not paused.
-            if page.len() > BATCH_TOPICS {
-                self.pause(reach.clone());
-            }
-            page.retain(|it| selects(self, it));
-        })
-    }
-
-    /// Lists the topics of a tenant or namespace.
-    pub(in crate::catalog) fn topics_in(&mut self, scope: &str) -> Result<Vec<TopicPath>, Refusal> {
-        self.list_topics(&Reach::of(scope), |_, _| true)
+        select! {
+            recv(woken) -> _ => {}
+            recv(turn) -> _ => {}
+            recv(incoming) -> job => match job {
+                Ok(job) => self.waiting.push_back(job),
+                // A closed channel is always ready, and would make every later call return at once.
+                Err(_) => self.incoming = None,
+            },
+        }
     }
 }
 

@@ -25,7 +25,7 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some(jobs) = self.jobs.upgrade() {
             let topic = std::mem::take(&mut self.topic);
-            let release = move |worker: &mut Worker| drop(worker.reservations.0.remove(&topic));
+            let release = move |worker: &mut Worker| worker.reservations.release(&topic);
             let _ = jobs.send((Reach::Nothing, Box::new(release)));
         }
     }
@@ -47,6 +47,11 @@ impl Reservations {
             topic: topic.parent.clone(),
             jobs: Weak::clone(jobs),
         }
+    }
+
+    /// Ends a reservation, and wakes the requests that wait for it.
+    fn release(&mut self, topic: &str) {
+        self.0.remove(topic);
     }
 
     /// Returns a future of the end of the topic's reservation, if it has one.

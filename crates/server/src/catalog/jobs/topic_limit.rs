@@ -8,19 +8,14 @@ use crate::error::Refusal;
 use crate::topic::TopicPath;
 
 impl Worker {
-    pub(in crate::catalog) fn topic_limit(&self, topic: &TopicPath) -> Option<u64> {
-        let limit = self.policies.of_topic(topic, MAX_TOPICS_POLICY);
-        limit.filter(|&it| it > 0)
-    }
-
     /// Checks that the namespace of `topic` has room for `added` topics or partitions. The same job must
     /// create them, or another could take their place.
-    pub(in crate::catalog) fn check_topic_room(
+    pub(super) fn check_topic_room(
         &mut self,
         topic: &TopicPath,
         added: u32,
     ) -> Result<(), Refusal> {
-        match self.topic_limit(topic) {
+        match self.policies.topic_limit(topic) {
             Some(limit) if added > 0 && self.count_topics(topic)? + u64::from(added) > limit => {
                 // Programs compare the whole text, so only the log has the details.
                 pelton_shard::log!(

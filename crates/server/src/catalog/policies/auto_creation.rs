@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-pub(in crate::catalog) const AUTO_CREATION_POLICY: &str = "autoTopicCreation";
+pub(super) const AUTO_CREATION_POLICY: &str = "autoTopicCreation";
 pub(in crate::catalog) const AUTO_SUBSCRIPTION_POLICY: &str = "autoSubscriptionCreation";
 
 /// The policy of a namespace, in Pulsar's JSON form.

@@ -10,7 +10,7 @@ use crate::catalog::shards::Shards;
 use crate::error::Refusal;
 use crate::topic::TopicPath;
 
-pub(in crate::catalog) const THRESHOLD_POLICY: &str = "compactionThreshold";
+pub(super) const THRESHOLD_POLICY: &str = "compactionThreshold";
 
 /// The property of a view that a threshold has created. The first job replaces it.
 const AWAITS_JOB: &str = "awaitsFirstJob";

@@ -30,8 +30,8 @@ use crate::topic::{TopicPath, check_subscription_name};
 
 pub(in crate::catalog) const DEAD_LETTER_POLICY: &str = "deadLetter";
 pub(in crate::catalog) const MAX_PRODUCERS_POLICY: &str = "maxProducersPerTopic";
-pub(in crate::catalog) const MAX_CONSUMERS_POLICY: &str = "maxConsumersPerTopic";
-pub(in crate::catalog) const MAX_SUBSCRIPTIONS_POLICY: &str = "maxSubscriptionsPerTopic";
+pub(super) const MAX_CONSUMERS_POLICY: &str = "maxConsumersPerTopic";
+pub(super) const MAX_SUBSCRIPTIONS_POLICY: &str = "maxSubscriptionsPerTopic";
 pub(in crate::catalog) const MAX_TOPICS_POLICY: &str = "maxTopicsPerNamespace";
 
 /// The one entry that sets two fields of [`Settings`], and their JSON names.
@@ -216,7 +216,7 @@ impl PolicyField {
     }
 
     /// Fails if the field can be set only on a wider scope than `topic`.
-    pub(in crate::catalog) fn check_level(&self, topic: &TopicPath) -> Result<(), Refusal> {
+    pub(super) fn check_level(&self, topic: &TopicPath) -> Result<(), Refusal> {
         let place = match self.level {
             Level::Namespace => "a namespace",
             Level::WholeTopic if topic.partition.is_some() => "the whole topic",

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(in crate::catalog) const INACTIVE_TOPIC_POLICY: &str = "inactiveTopicPolicies";
-pub(in crate::catalog) const SUBSCRIPTION_EXPIRY_POLICY: &str = "subscriptionExpirationTime";
+pub(super) const SUBSCRIPTION_EXPIRY_POLICY: &str = "subscriptionExpirationTime";
 
 const NS_PER_S: u64 = 1_000_000_000;
 
@@ -44,7 +44,7 @@ impl InactiveTopicPolicy {
         Ok(json!(policy))
     }
 
-    pub(in crate::catalog) fn is_enabled(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.delete_while_inactive
     }
 
@@ -80,7 +80,7 @@ impl SubscriptionExpiry {
         }
     }
 
-    pub(in crate::catalog) fn is_enabled(&self) -> bool {
+    pub(super) fn is_enabled(&self) -> bool {
         self.0 > 0.0
     }
 

@@ -11,6 +11,7 @@ pub(super) mod auto_creation;
 mod compaction;
 pub(super) mod fields;
 pub(super) mod inactivity;
+mod limits;
 pub(super) mod persistence;
 pub(super) mod quotas;
 pub(super) mod schemas;

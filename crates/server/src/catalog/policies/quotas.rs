@@ -183,7 +183,7 @@ impl Quotas {
     }
 
     /// The quota for the topic's policy, and the age quota if it needs a different action.
-    pub(in crate::catalog) fn for_engine(&self) -> (BacklogQuota, Option<BacklogQuota>) {
+    pub(super) fn for_engine(&self) -> (BacklogQuota, Option<BacklogQuota>) {
         let mut merged = self.get(None).unwrap_or_default();
         let age = self
             .age

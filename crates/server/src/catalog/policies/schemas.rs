@@ -28,7 +28,7 @@ pub(crate) fn old_strategy(value: &Value) -> Option<Strategy> {
 }
 
 /// Also accepts the current names, in any case.
-pub(in crate::catalog) fn normalize_old_strategy(value: Value) -> Result<Value, String> {
+pub(super) fn normalize_old_strategy(value: Value) -> Result<Value, String> {
     let upper = value.as_str().unwrap_or_default().to_uppercase();
     let is_named = |it: &(&str, Strategy)| value == it.0 || json!(it.1) == upper;
     match OLD_STRATEGIES.into_iter().find(is_named) {

@@ -16,6 +16,7 @@ use pelton_shard::{
 
 use crate::error::Refusal;
 use crate::listing::topic_names;
+use crate::registry::Registry;
 use crate::topic::LISTING_TIMEOUT_NS;
 use crate::topic::TopicPath;
 
@@ -242,6 +243,28 @@ impl Shards {
 
     fn owner(&self, topic: &str) -> &ShardHandle {
         &self.handles[self.router.shard_of(topic) as usize]
+    }
+
+    /// Returns whether any of the topics has a producer or has had a message.
+    ///
+    /// A client's producer counts only once the client has its response. Until then, the shard may have
+    /// attached it while its schema is still to be registered.
+    pub(super) fn is_any_written(
+        &self,
+        registry: &Registry,
+        topics: &[TopicPath],
+    ) -> Result<bool, Refusal> {
+        let mut opening = BTreeMap::new();
+        for TopicPath { name, .. } in topics {
+            let producers = registry.producers().of_topic(name);
+            let unanswered = producers.iter().filter(|it| it.client().is_none()).count();
+            if unanswered < producers.len() {
+                return Ok(true);
+            }
+            opening.insert(name, unanswered);
+        }
+        let stats = self.stats_of(topics)?;
+        Ok((stats.iter()).any(|(path, it)| it.producers > opening[&path.name] || it.messages > 0))
     }
 }
 

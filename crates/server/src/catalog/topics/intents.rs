@@ -14,6 +14,7 @@ use crate::catalog::shards::skip::Target;
 use crate::catalog::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::registry::Claim;
+use crate::topic::TopicPath;
 
 const TABLE: &str = "intent";
 
@@ -25,7 +26,7 @@ pub(in crate::catalog) enum Intent {
     Grow {
         from: u32,
         to: u32,
-        /// Set only in a [step](crate::catalog::jobs::peer::Step), where nodes of earlier releases expect the settings
+        /// Set only in a step that a home sends, where nodes of earlier releases expect the settings
         /// of its subscriptions. The home reads them from the partitions for each attempt.
         #[serde(default, skip_serializing_if = "SubscriptionSettings::is_empty")]
         settings: SubscriptionSettings,
@@ -108,6 +109,28 @@ impl Intents {
     pub(in crate::catalog) fn remove(&mut self, store: &Store, topic: &str) -> Result<(), Refusal> {
         store.remove(TABLE, [topic])?;
         self.0.remove(topic);
+        Ok(())
+    }
+
+    /// Refuses a client of a topic that is being deleted or created. While partitions are added, the
+    /// earlier ones stay available; `is_counted` says whether `topic` is one of those.
+    pub(in crate::catalog) fn check_client(
+        &self,
+        topic: &TopicPath,
+        is_counted: bool,
+    ) -> Result<(), Refusal> {
+        for name in [&topic.name, &topic.parent] {
+            let is_blocked = match self.get(name) {
+                Some(Intent::Delete { .. }) => true,
+                Some(Intent::Grow { .. }) => !is_counted,
+                _ => false,
+            };
+            if is_blocked {
+                return Err(Refusal::not_ready(format!(
+                    "topic {name} is being created or deleted; try again"
+                )));
+            }
+        }
         Ok(())
     }
 }

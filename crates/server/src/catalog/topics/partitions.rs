@@ -7,6 +7,7 @@ use pelton_shard::broker::{Resource, check_name};
 use pelton_shard::partition::{self, CountError, PARTITIONS_MAX};
 use pelton_wire::ServerError;
 
+use crate::catalog::shards::Shards;
 use crate::catalog::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::topic::TopicPath;
@@ -90,7 +91,7 @@ impl Partitions {
     }
 
     /// Whether `path` is a partition that the library has added, and no stored count covers.
-    pub(in crate::catalog) fn is_from_library(&self, path: &TopicPath) -> bool {
+    pub(super) fn is_from_library(&self, path: &TopicPath) -> bool {
         let added = self.stored_count(&path.parent)..self.count(&path.parent);
         (path.partition).is_some_and(|number| added.contains(&number.cast_unsigned()))
     }
@@ -185,6 +186,54 @@ impl Partitions {
         store.put(TABLE, &path.name, &count)?;
         self.stored.insert(path.name.clone(), count);
         self.counts.insert(path.name.clone(), count);
+        Ok(())
+    }
+
+    /// Returns whether a topic has partitions, or exists on a shard.
+    pub(in crate::catalog) fn is_created(
+        &self,
+        shards: &Shards,
+        topic: &TopicPath,
+    ) -> Result<bool, Refusal> {
+        Ok(self.count(&topic.name) > 0 || shards.exists(topic)?)
+    }
+
+    /// Fails if a topic has been deleted since its client was admitted. The client must not register a
+    /// schema then, because no deletion would remove it.
+    pub(in crate::catalog) fn check_not_deleted(
+        &self,
+        shards: &Shards,
+        topic: &TopicPath,
+    ) -> Result<(), Refusal> {
+        match shards.exists(topic)? {
+            true => Ok(()),
+            false => self.admit(topic, false),
+        }
+    }
+
+    /// Returns whether a topic has a partition count, but none of those partitions exists.
+    pub(in crate::catalog) fn are_all_missing(
+        &self,
+        shards: &Shards,
+        topic: &TopicPath,
+    ) -> Result<bool, Refusal> {
+        let partitions = topic.partitions(0..self.count(&topic.name));
+        Ok(!partitions.is_empty() && shards.find(&partitions)?.is_empty())
+    }
+
+    /// Removes the counts of those of `topics` that the library has deleted while no server ran, and
+    /// has created again without partitions.
+    pub(in crate::catalog) fn remove_stale_counts(
+        &mut self,
+        store: &Store,
+        shards: &Shards,
+        topics: &[TopicPath],
+    ) -> Result<(), Refusal> {
+        for topic in topics {
+            if self.are_all_missing(shards, topic)? {
+                self.remove(store, topic)?;
+            }
+        }
         Ok(())
     }
 }

@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::catalog::Worker;
-use crate::catalog::jobs::lifecycle::{Operation, Outcome, no_topic};
 use crate::catalog::store::{Snapshot, Store};
 use crate::error::Refusal;
 use crate::properties::Properties;
-use crate::topic::TopicPath;
 
 const TABLE: &str = "properties";
 
@@ -53,63 +50,26 @@ impl TopicProperties {
         }
         Ok(())
     }
-}
 
-impl Worker {
-    /// Runs an operation that creates `topic`. The properties are stored first, so that no crash
-    /// leaves the topic without them.
-    pub(in crate::catalog) fn create_with_properties(
+    /// Removes the properties of the topics for which `keeps` returns `false`.
+    ///
+    /// They are removed from memory even if the store fails, as it does on a full disk, so that a new
+    /// topic of such a name does not get them.
+    pub(in crate::catalog) fn retain(
         &mut self,
-        topic: &TopicPath,
-        create: Operation,
-        properties: Properties,
-    ) -> Result<Outcome, Refusal> {
-        if properties.is_empty() {
-            return self.operate(topic, create);
-        }
-        self.operate(topic, Operation::Resume)?;
-        if self.is_created(topic)? {
-            return Ok(Outcome::Exists);
-        }
-        self.properties.put(&self.store, &topic.name, properties)?;
-        let result = self.operate(topic, create);
-        if !matches!(result, Ok(Outcome::Done)) && self.intents.get(&topic.name).is_none() {
-            (self.properties).put(&self.store, &topic.name, Properties::new())?;
-        }
-        result
-    }
-
-    pub(in crate::catalog) fn change_properties(
-        &mut self,
-        topic: &TopicPath,
-        change: impl FnOnce(&mut Properties),
+        store: &Store,
+        keeps: impl Fn(&str) -> Result<bool, Refusal>,
     ) -> Result<(), Refusal> {
-        if !self.is_created(topic)? {
-            return Err(no_topic(topic));
-        }
-        let mut properties = self.properties.get(&topic.name);
-        change(&mut properties);
-        self.properties.put(&self.store, &topic.name, properties)
-    }
-
-    /// Removes the properties that a crash or the end of a memory topic has left behind.
-    pub(in crate::catalog) fn remove_orphaned_properties(&mut self) -> Result<(), Refusal> {
-        let mut orphans = Vec::new();
-        for name in self.properties.0.keys() {
-            if self.intents.get(name).is_none() && !self.is_created(&TopicPath::parse(name)?)? {
-                orphans.push(name.clone());
+        let mut removed = Vec::new();
+        for name in self.0.keys() {
+            if !keeps(name)? {
+                removed.push(name.clone());
             }
         }
-        self.properties
-            .0
-            .retain(|it, _| orphans.binary_search(it).is_err());
-        match orphans.is_empty() {
+        self.0.retain(|it, _| removed.binary_search(it).is_err());
+        match removed.is_empty() {
             true => Ok(()),
-            false => self.store.remove(TABLE, orphans),
+            false => store.remove(TABLE, removed),
         }
-    }
-
-    fn is_created(&self, topic: &TopicPath) -> Result<bool, Refusal> {
-        Ok(self.partitions.count(&topic.name) > 0 || self.shards.exists(topic)?)
     }
 }

@@ -12,9 +12,8 @@ use pelton_wire::{Schema, SchemaType, ServerError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::catalog::Worker;
-use crate::catalog::compatibility::{Definition, STRATEGY_POLICY, Strategy};
-use crate::catalog::jobs::peer::Query;
+use crate::catalog::compatibility::{Definition, Strategy};
+use crate::catalog::policies::Policies;
 use crate::catalog::policies::schemas::AUTO_UPDATE_POLICY;
 use crate::catalog::store::schema_keys::{TABLE, key, topic_of_key};
 use crate::catalog::store::{Snapshot, Store};
@@ -158,7 +157,7 @@ impl Schemas {
     }
 
     /// Checks that a consumer with this schema can read a topic that has one.
-    fn check_reader(
+    pub(in crate::catalog) fn check_reader(
         &self,
         path: &TopicPath,
         schema: &StoredSchema,
@@ -177,7 +176,7 @@ impl Schemas {
     }
 
     /// Acts on the verdict on a schema, and returns the version to use.
-    fn accept(
+    pub(in crate::catalog) fn accept(
         &mut self,
         store: &Store,
         path: &TopicPath,
@@ -273,6 +272,30 @@ impl Schemas {
         self.0.entry(topic.to_owned()).or_default().push(schema);
         Ok(version as u64)
     }
+
+    /// Returns the version of a client's schema, or `None` if it is new and the client may add it.
+    pub(in crate::catalog) fn check_auto_update(
+        &self,
+        policies: &Policies,
+        path: &TopicPath,
+        schema: &StoredSchema,
+    ) -> Result<Option<u64>, Refusal> {
+        if policies.of_topic(path, AUTO_UPDATE_POLICY).unwrap_or(true) {
+            let strategy = policies.schema_strategy(path);
+            return self.check(path, schema, strategy);
+        }
+        // The client may only use a registered version. Any strategy but `Undefined` makes
+        // `version_of` ignore differences in the layout of the JSON.
+        let version = self.version_of(path, schema, Strategy::Full);
+        version.map(Some).ok_or_else(|| {
+            // Clients match on the start of this text.
+            let text = format!(
+                "Schema not found and schema auto updating is disabled. Upload it to {}, or set {AUTO_UPDATE_POLICY}",
+                path.parent
+            );
+            Refusal::new(ServerError::IncompatibleSchema, text)
+        })
+    }
 }
 
 /// Where a schema comes from, which decides how it is checked.
@@ -301,7 +324,7 @@ pub(in crate::catalog) enum Verdict {
 
 impl Verdict {
     /// Takes the version of an acceptable schema, which is `None` if it is new.
-    fn of(version: Option<u64>) -> Verdict {
+    pub(in crate::catalog) fn of(version: Option<u64>) -> Verdict {
         version.map_or(Verdict::New, Verdict::Uses)
     }
 
@@ -310,119 +333,6 @@ impl Verdict {
             Verdict::Uses(version) => Some(version),
             Verdict::New | Verdict::Unregistered => None,
         }
-    }
-}
-
-impl Worker {
-    /// Checks a schema, and registers it if necessary. Returns the version to use.
-    pub(in crate::catalog) fn register_schema(
-        &mut self,
-        path: &TopicPath,
-        schema: &StoredSchema,
-        origin: Origin,
-    ) -> Result<Option<u64>, Refusal> {
-        let verdict = self.check_schema(path, schema, origin)?;
-        self.schemas.accept(&self.store, path, schema, verdict)
-    }
-
-    /// Checks a schema, and changes nothing.
-    pub(in crate::catalog) fn check_schema(
-        &mut self,
-        path: &TopicPath,
-        schema: &StoredSchema,
-        origin: Origin,
-    ) -> Result<Verdict, Refusal> {
-        let strategy = match origin {
-            Origin::Client(Role::Producer) => {
-                return self.check_auto_update(path, schema).map(Verdict::of);
-            }
-            Origin::Client(Role::Consumer { may_register }) => {
-                return self.check_reader(path, schema, may_register);
-            }
-            Origin::Reserved => return Ok(Verdict::New),
-            Origin::Upload => self.policies.schema_strategy(path),
-            Origin::DeadLetter => Strategy::AlwaysCompatible,
-        };
-        self.schemas.check(path, schema, strategy).map(Verdict::of)
-    }
-
-    /// Returns the version of a client's schema, or `None` if it is new and the client may add it.
-    fn check_auto_update(
-        &self,
-        path: &TopicPath,
-        schema: &StoredSchema,
-    ) -> Result<Option<u64>, Refusal> {
-        if self
-            .policies
-            .of_topic(path, AUTO_UPDATE_POLICY)
-            .unwrap_or(true)
-        {
-            let strategy = self.policies.schema_strategy(path);
-            return self.schemas.check(path, schema, strategy);
-        }
-        // Under this strategy, a definition matches an uploaded one whatever its layout.
-        let version = self.schemas.version_of(path, schema, Strategy::Full);
-        version.map(Some).ok_or_else(|| {
-            // Clients match on the start of this text.
-            let text = format!(
-                "Schema not found and schema auto updating is disabled. Upload it to {}, or set {AUTO_UPDATE_POLICY}",
-                path.parent
-            );
-            Refusal::new(ServerError::IncompatibleSchema, text)
-        })
-    }
-
-    /// Checks the schema of a consumer. It says nothing about stored data, so it is registered only
-    /// as the first one of an unused topic.
-    fn check_reader(
-        &mut self,
-        path: &TopicPath,
-        schema: &StoredSchema,
-        may_register: bool,
-    ) -> Result<Verdict, Refusal> {
-        let strategy = self.policies.schema_strategy(path);
-        if let Some((current, _)) = self.schemas.live(&path.parent).next() {
-            self.schemas.check_reader(path, schema, strategy)?;
-            return Ok(Verdict::Uses(current));
-        }
-        // A schema applies to all partitions.
-        let count = self.partitions.count(&path.parent);
-        let parent = TopicPath::parse(&path.parent)?;
-        let topics = match may_register && self.partitions.contains(path) {
-            true => parent.partitions(0..count),
-            false => vec![path.clone()],
-        };
-        let query = Query::IsWritten(path.partition.filter(|_| !may_register));
-        match self.is_any_written(&topics)? || self.ask_peers(&parent, &query)?.contains(&true) {
-            true if strategy == Strategy::AlwaysCompatible => Ok(Verdict::Unregistered),
-            true => Err(Refusal::new(
-                ServerError::IncompatibleSchema,
-                format!(
-                    "topic {} has messages or producers without a schema: subscribe without one, upload it, or set {STRATEGY_POLICY} to ALWAYS_COMPATIBLE",
-                    path.parent
-                ),
-            )),
-            false if may_register => self.check_auto_update(path, schema).map(|_| Verdict::New),
-            false => (self.schemas.check(path, schema, strategy)).map(|_| Verdict::Unregistered),
-        }
-    }
-
-    /// Returns whether any of the topics has a producer or has had a message.
-    ///
-    /// A client's producer counts only once the client has its response. Until then, the shard may have
-    /// attached it while its schema is still to be registered.
-    pub(in crate::catalog) fn is_any_written(&self, topics: &[TopicPath]) -> Result<bool, Refusal> {
-        let mut opening = BTreeMap::new();
-        for TopicPath { name, .. } in topics {
-            let producers = self.registry.producers().of_topic(name);
-            let unanswered = producers.iter().filter(|it| it.client().is_none()).count();
-            if unanswered < producers.len() {
-                return Ok(true);
-            }
-            opening.insert(name, unanswered);
-        }
-        let stats = self.shards.stats_of(topics)?;
-        Ok((stats.iter()).any(|(path, it)| it.producers > opening[&path.name] || it.messages > 0))
     }
 }
 

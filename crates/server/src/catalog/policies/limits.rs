@@ -1,0 +1,50 @@
+//! The limits on the number of topics, subscriptions and consumers.
+
+use pelton_shard::broker::{FoundTopic, SubscribeLimits};
+
+use super::Policies;
+use super::fields::{MAX_CONSUMERS_POLICY, MAX_SUBSCRIPTIONS_POLICY, MAX_TOPICS_POLICY};
+use crate::topic::TopicPath;
+
+impl Policies {
+    /// Returns the limit on the number of topics in the namespace of `topic`.
+    pub(in crate::catalog) fn topic_limit(&self, topic: &TopicPath) -> Option<u64> {
+        let limit = self.of_topic(topic, MAX_TOPICS_POLICY);
+        limit.filter(|&it| it > 0)
+    }
+
+    /// Returns the limits on a topic's subscriptions and consumers. They apply to operators as well as clients.
+    pub(in crate::catalog) fn count_limits(&self, topic: &TopicPath) -> SubscribeLimits {
+        let limit = |name| self.of_topic(topic, name).unwrap_or(0);
+        SubscribeLimits {
+            consumers: limit(MAX_CONSUMERS_POLICY),
+            subscriptions: limit(MAX_SUBSCRIPTIONS_POLICY),
+            must_exist: false,
+        }
+    }
+
+    /// Returns why an operator cannot create the subscription `name`, for each of the `partitions`
+    /// that lacks it and has no room for it.
+    pub(in crate::catalog) fn subscription_refusals(
+        &self,
+        partitions: &[(&TopicPath, Box<FoundTopic>)],
+        name: &str,
+    ) -> Vec<String> {
+        let lacking =
+            (partitions.iter()).filter(|(_, it)| !it.subscriptions.iter().any(|it| it == name));
+        let checks = lacking.map(|(path, found)| {
+            let limits = self.count_limits(path);
+            // A client's subscribe can make room on a non-persistent topic by removing an idle
+            // subscription. An operator's request does not, so all of them count.
+            let kept = match path.persistent {
+                true => 0,
+                false => u32::try_from(found.subscriptions.len()).unwrap_or(u32::MAX),
+            };
+            limits.check_new_subscription(&path.name, name, found.counted_subscriptions.max(kept))
+        });
+        checks
+            .filter_map(Result::err)
+            .map(|it| it.to_string())
+            .collect()
+    }
+}

@@ -321,7 +321,7 @@ impl Service {
             let now_ns = self.clock.now_ns();
             quotas.retain(|_, quota| quota.tokens(now_ns) < CONTROL_BURST.cast_signed());
         }
-        Ok(self.shared.handles[0].admit(quotas.entry(address).or_default(), 1)?)
+        Ok(self.shared.handles[0].admit(quotas.entry(address).or_default(), 1, Duration::ZERO)?)
     }
 }
 

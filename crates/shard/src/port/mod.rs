@@ -9,6 +9,7 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use pelton_balance::Round;
 use pelton_broker::flow::{Admission, ControlQuota, Granter};
@@ -353,11 +354,21 @@ impl ShardHandle {
     /// Charges an untrusted client for a request that touches `objects` objects. Internal requests
     /// and closes are not charged.
     ///
+    /// A refused client is told to wait for `backoff` longer than its quota requires.
+    ///
     /// # Errors
     /// Returns [`ControlQuota`], and counts the rejection, if the client has exceeded its quota.
-    pub fn admit(&self, source: &Admission, objects: u64) -> Result<(), ControlQuota> {
+    pub fn admit(
+        &self,
+        source: &Admission,
+        objects: u64,
+        backoff: Duration,
+    ) -> Result<(), ControlQuota> {
         source
             .admit(self.clock.now_ns(), objects)
+            .map_err(|quota| ControlQuota {
+                retry_after: quota.retry_after + backoff,
+            })
             .inspect_err(|quota| {
                 let refusals = &self.shared.refusals;
                 let wait_ns = u64::try_from(quota.retry_after.as_nanos()).unwrap_or(u64::MAX);

@@ -339,7 +339,7 @@ impl<H> BlockWriter<H> {
     ///
     /// # Errors
     /// Returns the seal if the block has ended, or was ended by this call for lack of room. The
-    /// caller has to write the record again in another block.
+    /// caller has to wake the seal's sleepers, and write the record again in another block.
     #[inline(always)]
     pub fn append(
         &mut self,
@@ -371,6 +371,9 @@ impl<H> BlockWriter<H> {
             self.index = index.wrapping_add(1);
             return Ok(Filled { index, sleepers });
         }
+        // The slow path: the cell is taken or is the last one. A writer that stamps always comes
+        // here, because it keeps `index` at the last cell.
+        //
         // Copying the result lets the path above return its own in registers.
         let copy = |it: Filled| Filled { ..it };
         self.publish_later(word).map(copy).map_err(copy)

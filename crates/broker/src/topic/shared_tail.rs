@@ -618,7 +618,8 @@ impl Topic {
             let awaits_append =
                 !sub.is_leased() && !sub.ports().is_empty() && sub.has_read_all(end);
             // Leases would let them take that entry themselves. If a pass is queued, the grant is
-            // left to it.
+            // left to it. Until they have leases, only a pass can deliver the entry, so the shard
+            // has to see the append.
             if awaits_append && (sub.is_scheduled() || !self.grant_leases(id, tokens, subs, cx)) {
                 must_watch = true;
             }

@@ -419,7 +419,10 @@ impl<T> Outbox<T> {
             match self.send(waker, false) {
                 // List the input behind its outputs, unless a seek has revoked it.
                 Sent::All => self.unstored.extend(blocked.input.map(Unstored::Input)),
+                // The next output has to wait, so the input stays with the unsent ones.
                 Sent::Full => self.blocked = Some(blocked),
+                // `send` has dropped the remaining outputs, and the input is dropped without an ack.
+                // The outbox still reports that it is blocked, because `failure` is set.
                 Sent::Failed => {}
             }
             // Nothing was sent, so there is no new receipt, and the waker is already registered

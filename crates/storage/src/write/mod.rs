@@ -341,7 +341,8 @@ impl Writer {
     /// them durable with a single write, a *commit*. The buffered writer takes one block at a time,
     /// writes it to the page cache in *slices*, and leaves it to a later sync. Only one sync or
     /// commit is in flight, and whatever arrives meanwhile shares the next. So the groups grow with
-    /// the load, and a lone entry waits for no timer.
+    /// the load, and a lone entry waits for no timer. Under a backlog of input or a steady stream of
+    /// small `Written` entries, [`Linger`] keeps the batch open a little longer.
     ///
     /// Nothing here blocks. When a block cannot be written yet, the reason is kept in `schedule`,
     /// so that [`Writer::next_deadline`] does not ask for turns that could do nothing.
@@ -353,11 +354,16 @@ impl Writer {
         events: &mut Events,
     ) -> bool {
         self.close_if_due(io);
+        // Both flags hold for one turn. The broker sets the first again if it still has a backlog,
+        // and the loop below sets the second if the block is still stalled.
         self.linger.set_expects_more(false);
         self.schedule.stalled = false;
         let mut disk_full = false;
+        // Encoding takes the shard's time, so a long queue of batches is spread over several turns.
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
-        // Blocks go out in chain order, so none is encoded while the buffered writer has one.
+        // Blocks go out in chain order, so none is encoded while the buffered writer has one. A
+        // checkpoint part or a barrier needs a block even if no batch is closed. `make_space` then
+        // closes the open one, which may be empty.
         let mut more =
             self.buffered.is_idle() && (self.batches.has_closed() || self.needs_empty_block(io));
         while more {
@@ -379,7 +385,8 @@ impl Writer {
                 // The disk is full, and only acks can free a segment. They may be queued behind
                 // entries that do not fit, so move them ahead and try again: records may use the
                 // segment's reserve. They still wait for the ack delay, because every block takes
-                // at least a page of that reserve.
+                // at least a page of that reserve. Urgent records skip the delay: a request waits
+                // for them, or they free a segment.
                 Err(Wait::Segment) if allocator.is_full() => {
                     (self.schedule.needs_segment, disk_full) = (true, true);
                     (self.schedule.ack_delay_elapsed(io.now_ns) || self.batches.is_urgent())

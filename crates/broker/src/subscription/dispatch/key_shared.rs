@@ -59,14 +59,16 @@ impl Subscription {
                 }
             }
             let hash = known_hash.unwrap_or_else(|| hash_of(&cx.log, self.slot(), next.ordinal));
+            // This always matches. The selector is borrowed anew for each entry, because the calls
+            // in between need all of `self`.
             let Selector::KeyShared(order) = &mut self.selector else {
                 return;
             };
             let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
-                // The owner has no permits, the previous owner still holds entries of the hash, or
-                // an earlier entry of it waits. An unread entry is set aside. One from the replay
-                // set is there already, and is not offered again because `ready_owner` has just
-                // marked its owner as ineligible.
+                // The hash has no owner, its owner has no permits, the previous owner still holds
+                // entries of it, or an earlier entry of it waits. An unread entry is set aside. One
+                // from the replay set is there already, and is not offered again because
+                // `ready_owner` has just marked its owner as ineligible.
                 if next.state == State::Unread {
                     order.insert_replay(next.ordinal, hash);
                     self.cursor.read_to(next.ordinal + 1);
@@ -94,11 +96,17 @@ impl Subscription {
                     self.update_key(&cx.log, next.ordinal, KeyOrder::remove);
                     self.skip_damaged(cx);
                 }
-                // A read, a commit or a timer schedules the next pass. `ChunkOf` does not occur,
-                // because only Shared subscriptions route chunks.
+                // The entry waits for a read, for memory, or for its clearance after a crash. The
+                // end of that wait schedules the next pass. `ChunkOf` does not occur, because only
+                // Shared subscriptions route chunks.
                 OfferOutcome::Pending | OfferOutcome::ChunkOf(_) => return,
+                // `offer` has set the entry aside, as for a read retry or a redelivery delay, or has
+                // removed it, as for a dead letter. It is no longer a candidate, so go on.
                 OfferOutcome::Parked => {}
+                // The entry is not in memory. It stays a candidate for the pass after the read.
                 OfferOutcome::OnDisk => return self.fetch(next, port, pass.allowance.as_ref(), cx),
+                // A rate limit applies to the whole subscription, so the pass ends. The limiter is
+                // told what the pass would still have delivered, and schedules the next one.
                 OfferOutcome::Throttled => {
                     pass.refused = Some(self.withheld(pass, cx));
                     return;

@@ -199,12 +199,12 @@ impl Pair {
         self.leave_once()
     }
 
-    /// Raises the format of a pair that an earlier release has created, so that it stores attempts and
-    /// [ids](crate::Message::id) from a moment later on. Earlier releases cannot join afterwards. A new
+    /// Raises the format of a pair that 0.2.0 or 0.3.0 has created, so that it stores attempts and
+    /// [ids](crate::Message::id) from a moment later on. Those versions cannot join afterwards. A new
     /// pair has the newest format already.
     ///
     /// # Errors
-    /// Fails if a member still runs an earlier release, or NATS cannot be reached.
+    /// Fails if a member still runs 0.2.0 or 0.3.0, or NATS cannot be reached.
     pub fn upgrade_format(&self) -> Result<(), PairError> {
         let node = self.node.as_ref().filter(|_| self.process.is_current());
         let node = node.ok_or_else(|| PairError::Backend(FORKED.to_owned()))?;

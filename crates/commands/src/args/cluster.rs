@@ -156,7 +156,7 @@ pub(crate) enum ClusterCommand {
     Backup(Backup),
     /// Checks a backup, and creates a cluster from it
     Restore(Backup),
-    /// Turns on the features that need this release on every node; earlier releases can then no longer join
+    /// Turns on the features that need 0.4.0 on every node; 0.2.0 and 0.3.0 can then no longer join
     Upgrade {
         #[command(flatten)]
         admin: AdminArgs,

@@ -145,8 +145,8 @@ impl Engine {
     /// A name has 1 to 512 bytes, with no control characters and no leading or trailing whitespace.
     ///
     /// As in Pulsar, `orders`, `public/default/orders` and `persistent://public/default/orders`
-    /// name the same topic. Statistics and explanations use the spelling that created it. If an
-    /// earlier release stored several of them, each remains a topic of its own.
+    /// name the same topic. Statistics and explanations use the spelling that created it. If
+    /// version 0.1.0 stored several of them, each remains a topic of its own.
     ///
     /// # Examples
     /// ```

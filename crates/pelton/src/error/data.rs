@@ -328,7 +328,7 @@ pub enum ReceiptError {
         "the entry was not stored: the shard has no memory for another id; shorten the topics' id windows, or raise memory_limit"
     )]
     IdMemoryFull,
-    /// The pair was created by an earlier release, and cannot store [ids](crate::Message::id) yet.
+    /// The pair was created by 0.2.0 or 0.3.0, and cannot store [ids](crate::Message::id) yet.
     #[error(
         "the entry was not stored: ids need cluster format 4; upgrade every member, then call upgrade_format"
     )]

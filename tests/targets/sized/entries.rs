@@ -9,6 +9,7 @@ use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 
 use super::run::{LONG, MIB, Run, SMALL, backlog, backlogged, memory_mib, send, subscribe};
 use super::served::Served;
+use crate::bound::Bound::{Resource, Timing};
 
 const LIMIT_MIB: u64 = 64;
 const HOLES_LIMIT_MIB: u64 = 128;
@@ -26,7 +27,7 @@ fn number_in(payload: &[u8]) -> u64 {
 }
 
 fn check_limit(run: &Run, limit_mib: u64) {
-    run.target("peak_mib", memory_mib("VmHWM"), limit_mib as f64);
+    run.target("peak_mib", memory_mib("VmHWM"), Resource(limit_mib as f64));
 }
 
 /// Opens an engine whose clock runs in real time from `start_ms`, and jumps to each time it is sent.
@@ -140,7 +141,11 @@ pub(super) fn deliver<const RANDOM: bool>(run: &Run) {
         latest_ms
     };
     skip_to(FIRST_DUE_MS - 1_000);
-    run.target("late_ms", receive_below(run.size.min(100)) as f64, 100.0);
+    run.target(
+        "late_ms",
+        receive_below(run.size.min(100)) as f64,
+        Timing(100.0),
+    );
     // In random order, each delivery is a disk read of its own.
     let due = if RANDOM { run.size / 20 } else { run.size };
     run.phase("deliver", || {
@@ -295,11 +300,11 @@ pub(super) fn compaction(run: &Run) {
     write(0..end - 10);
     run.note("memory_mib_before", memory_mib("VmHWM"));
     let longest = it.phase(run, "compact", compact);
-    run.target("admin_wait_ms", longest.as_secs_f64() * 1e3, 100.0);
+    run.target("admin_wait_ms", longest.as_secs_f64() * 1e3, Timing(100.0));
     write(end - 10..end);
     run.phase("rerun", compact);
     let share = run.cpu_seconds_of("rerun") / run.cpu_seconds_of("compact");
-    run.target("rerun_cpu_percent", 100.0 * share, 5.0);
+    run.target("rerun_cpu_percent", 100.0 * share, Timing(5.0));
 
     let mut reader = it.client();
     reader.send(Subscribe {

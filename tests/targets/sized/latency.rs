@@ -11,6 +11,7 @@ use super::run::{
     LARGE, MIB, Run, SMALL, SUBSCRIPTION, backlog, backlogged, consumed, memory_mib, mib, option,
     percentile, segment_bytes, send, shrunk,
 };
+use crate::bound::Bound::{Resource, Timing};
 
 const TICK: Duration = Duration::from_millis(1);
 /// Collection is detected in windows of this many ticks.
@@ -65,7 +66,7 @@ pub(super) fn collection(run: &Run) {
     run.note("collecting_percent", 100.0 * share);
     run.note("without_ms", percentile(99, all_without));
     run.note("during_ms", percentile(99, all_during));
-    run.target("median_ratio", percentile(50, ratios), 2.0);
+    run.target("median_ratio", percentile(50, ratios), Timing(2.0));
 }
 
 /// Returns the latencies of those ticks in which the collector worked.
@@ -127,13 +128,21 @@ pub(super) fn soak(run: &Run) {
             [memory, disk, p99]
         }))
     });
-    let figures = [("memory_mib", 1.1), ("disk_mib", 1.1), ("p99_ms", 1.5)];
+    let figures = [
+        ("memory_mib", Resource(1.1)),
+        ("disk_mib", Resource(1.1)),
+        ("p99_ms", Timing(1.5)),
+    ];
     for (index, (figure, growth)) in figures.into_iter().enumerate() {
         let median = |of: &[[f64; 3]]| percentile(50, of.iter().map(|it| it[index]).collect());
         let early = median(&periods[2..5]);
         let late = median(&periods[7..]);
         run.note(&format!("early_{figure}"), early);
-        run.target(&format!("late_{figure}"), late, growth * early);
+        let bound = match growth {
+            Resource(factor) => Resource(factor * early),
+            Timing(factor) => Timing(factor * early),
+        };
+        run.target(&format!("late_{figure}"), late, bound);
     }
 }
 

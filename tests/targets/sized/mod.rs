@@ -130,8 +130,8 @@ pub(crate) fn is_name(name: &str) -> bool {
     matches!(name, "storage" | "growth") || find(name).is_some()
 }
 
-/// Runs the rows that `names` select.
-pub(crate) fn measure(names: &[String]) {
+/// Runs the rows that `names` select, and returns the names of those that fail the run.
+pub(crate) fn measure(names: &[String]) -> Vec<&'static str> {
     let is_named = |name: &str| names.iter().any(|wanted| wanted == name);
     let groups = [
         (STORAGE, names.is_empty() || is_named("storage")),
@@ -139,15 +139,20 @@ pub(crate) fn measure(names: &[String]) {
         (LONG_ROWS, false),
     ];
     let mut table = Vec::new();
+    let mut failed = Vec::new();
     for (rows, all) in groups {
         for row in rows.iter().filter(|row| all || is_named(row.name)) {
             let outcomes = Vec::from_iter(row.sizes.iter().map(|size| run_steps(row, *size)));
             table.extend(report::line(row.name, &outcomes));
+            if report::verdict(&outcomes).fails_run() {
+                failed.push(row.name);
+            }
         }
     }
     if !table.is_empty() {
         println!("\n{}\n{}", report::HEAD, table.join("\n"));
     }
+    failed
 }
 
 fn run_steps(row: &Row, size: u64) -> Outcome {

@@ -6,6 +6,7 @@ use pelton::{Builder, Engine, Idle, InitialPosition, Message, Pending, Subscript
 
 use super::run::{LONG, Run, SMALL, ack, memory_mib, mib, send, subscribe};
 use super::served::Served;
+use crate::bound::Bound::Resource;
 
 /// The requests that a program with many of them keeps in flight.
 const IN_FLIGHT: u64 = 100;
@@ -65,12 +66,16 @@ fn check_report(run: &Run, builder: Builder) {
         run.note(&format!("{prefix}added_mib"), added);
         run.note(&format!("{prefix}reported_mib"), reported);
         let error = 100.0 * (reported / added - 1.0).abs();
-        run.target(&format!("{prefix}report_error_percent"), error, 25.0);
+        run.target(
+            &format!("{prefix}report_error_percent"),
+            error,
+            Resource(25.0),
+        );
     };
     let mut handles = run.phase("create", || {
         Vec::from_iter((0..run.size).map(|index| used(&format!("t{index}"))))
     });
-    run.target("resident_mib", memory_mib("VmRSS"), 32.0);
+    run.target("resident_mib", memory_mib("VmRSS"), Resource(32.0));
     compare("");
     for (producer, consumer) in &mut handles {
         send(producer, SMALL, BURST);
@@ -167,6 +172,6 @@ pub(super) fn producer_names(run: &Run) {
     run.target(
         "names_kept",
         is_known.iter().filter(|it| **it).count() as f64,
-        10_000.0,
+        Resource(10_000.0),
     );
 }

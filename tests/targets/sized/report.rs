@@ -2,12 +2,18 @@
 
 use std::path::Path;
 
-/// What a phase costs. A figure below the floor beside it is noise, and counts as that floor.
-pub(super) const COSTS: [(&str, f64); 3] =
-    [("cpu_s", 0.01), ("written_mib", 1.0), ("memory_mib", 1.0)];
+use crate::bound::{Bound, Verdict};
 
 /// How much a cost of a phase may grow at ten times the size.
 const GROWTH_MAX: f64 = 15.0;
+
+/// What a phase costs: the name, a floor, and the bound on growth. A figure below the floor is
+/// noise, and counts as the floor.
+pub(super) const COSTS: [(&str, f64, Bound); 3] = [
+    ("cpu_s", 0.01, Bound::Timing(GROWTH_MAX)),
+    ("written_mib", 1.0, Bound::Resource(GROWTH_MAX)),
+    ("memory_mib", 1.0, Bound::Resource(GROWTH_MAX)),
+];
 
 pub(super) const HEAD: &str = "\
 | Row | Sizes | CPU, s | Written, MiB | Peak memory, MiB | Highest growth (<= 15) | Own targets | Result |
@@ -18,13 +24,17 @@ pub(super) struct Figure {
     pub(super) phase: String,
     pub(super) name: String,
     pub(super) value: f64,
-    pub(super) max: Option<f64>,
+    pub(super) bound: Option<Bound>,
 }
 
 impl Figure {
     pub(super) fn append(&self, dir: &Path) {
-        let max = self.max.map(|it| it.to_string()).unwrap_or_default();
-        let line = format!("{},{},{},{max}\n", self.phase, self.name, self.value);
+        let bound = match self.bound {
+            None => String::new(),
+            Some(Bound::Timing(max)) => format!("timing,{max}"),
+            Some(Bound::Resource(max)) => format!("resource,{max}"),
+        };
+        let line = format!("{},{},{},{bound}\n", self.phase, self.name, self.value);
         std::fs::write(dir.join("figures"), read(dir) + &line).unwrap();
     }
 }
@@ -40,7 +50,11 @@ pub(super) fn load(dir: &Path) -> Vec<Figure> {
             phase: fields[0].to_owned(),
             name: fields[1].to_owned(),
             value: fields[2].parse().unwrap(),
-            max: fields[3].parse().ok(),
+            bound: match fields[3..] {
+                ["timing", max] => Some(Bound::Timing(max.parse().unwrap())),
+                ["resource", max] => Some(Bound::Resource(max.parse().unwrap())),
+                _ => None,
+            },
         }
     }))
 }
@@ -50,6 +64,17 @@ pub(super) struct Outcome {
     pub(super) size: u64,
     pub(super) figures: Vec<Figure>,
     pub(super) is_complete: bool,
+}
+
+/// Returns the worst result of a row's steps, its own targets and the growth of its costs.
+pub(super) fn verdict(outcomes: &[Outcome]) -> Verdict {
+    if outcomes.iter().any(|it| !it.is_complete) {
+        return Verdict::StepFailed;
+    }
+    let figures = outcomes.iter().flat_map(|it| &it.figures);
+    let of_targets = figures.filter_map(|it| Some(it.bound?.judge(it.value)));
+    let of_growth = growths(outcomes).into_iter().map(|it| it.verdict);
+    of_targets.chain(of_growth).max().unwrap_or(Verdict::Met)
 }
 
 /// Returns the row's line of the table, if it has phases or has failed.
@@ -71,20 +96,17 @@ pub(super) fn line(row: &str, outcomes: &[Outcome]) -> Option<String> {
         })
     };
     let mut targets = Vec::new();
-    for (name, max) in all().filter_map(|it| Some((&it.name, it.max?))) {
+    for (name, max) in all().filter_map(|it| Some((&it.name, it.bound?.max()))) {
         let target = format!("`{name}` {} (<= {max})", cell(name, f64::max));
         if !targets.contains(&target) {
             targets.push(target);
         }
     }
-    let growth = highest_growth(outcomes);
-    let is_met = all().all(|it| it.max.is_none_or(|max| it.value <= max))
-        && growth.is_none_or(|(ratio, _)| ratio <= GROWTH_MAX);
-    let verdict = match (is_complete, is_met) {
-        (false, _) => "MISSED: a step failed",
-        (true, false) => "MISSED",
-        (true, true) => "met",
-    };
+    // A cost that fails the run is shown even if CPU time grew more.
+    let growth = growths(outcomes)
+        .into_iter()
+        .max_by(|a, b| a.verdict.cmp(&b.verdict).then(a.ratio.total_cmp(&b.ratio)));
+    let verdict = verdict(outcomes);
     let cells = [
         each_size(&|it| match it.size {
             0 => String::new(),
@@ -94,25 +116,36 @@ pub(super) fn line(row: &str, outcomes: &[Outcome]) -> Option<String> {
         cell(COSTS[0].0, |a, b| a + b),
         cell(COSTS[1].0, |a, b| a + b),
         cell(COSTS[2].0, f64::max),
-        growth.map_or(String::new(), |(ratio, it)| {
-            format!("{ratio:.1} x, `{}` of {}", it.name, it.phase)
+        growth.map_or(String::new(), |Growth { ratio, cost, .. }| {
+            format!("{ratio:.1} x, `{}` of {}", cost.name, cost.phase)
         }),
         targets.join("; "),
     ];
     Some(format!("| `{row}` | {} | {verdict} |", cells.join(" | ")))
 }
 
-fn highest_growth(outcomes: &[Outcome]) -> Option<(f64, &Figure)> {
+/// How a cost of a phase grew from the small size to the large one.
+struct Growth<'a> {
+    cost: &'a Figure,
+    ratio: f64,
+    verdict: Verdict,
+}
+
+fn growths(outcomes: &[Outcome]) -> Vec<Growth<'_>> {
     let [small, large] = outcomes else {
-        return None;
+        return Vec::new();
     };
-    let ratios = large.figures.iter().filter_map(|after| {
-        let (_, floor) = COSTS.iter().find(|it| it.0 == after.name)?;
-        let is_same = |it: &&Figure| it.phase == after.phase && it.name == after.name;
+    Vec::from_iter(large.figures.iter().filter_map(|cost| {
+        let (_, floor, bound) = COSTS.iter().find(|it| it.0 == cost.name)?;
+        let is_same = |it: &&Figure| it.phase == cost.phase && it.name == cost.name;
         let before = small.figures.iter().find(is_same)?;
-        Some((after.value / before.value.max(*floor), after))
-    });
-    ratios.max_by(|a, b| a.0.total_cmp(&b.0))
+        let ratio = cost.value / before.value.max(*floor);
+        Some(Growth {
+            cost,
+            ratio,
+            verdict: bound.judge(ratio),
+        })
+    }))
 }
 
 fn number(value: f64) -> String {

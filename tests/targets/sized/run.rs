@@ -15,6 +15,7 @@ use pelton::{
 };
 
 use super::report::{self, COSTS, Figure};
+use crate::bound::Bound;
 
 pub(super) const MIB: u64 = 1 << 20;
 pub(super) const LONG: Duration = Duration::from_secs(120);
@@ -141,7 +142,7 @@ impl Run {
             memory_mib("VmHWM"),
         ];
         let mut line = format!("{:<56}", self.label(name));
-        for ((cost, _), value) in COSTS.into_iter().zip(costs) {
+        for ((cost, ..), value) in COSTS.into_iter().zip(costs) {
             line += &format!(" {value:>10.2} {cost}");
             self.record(name, cost, value, None);
         }
@@ -165,13 +166,13 @@ impl Run {
             .value
     }
 
-    fn record(&self, phase: &str, name: &str, value: f64, max: Option<f64>) {
+    fn record(&self, phase: &str, name: &str, value: f64, bound: Option<Bound>) {
         let (phase, name) = (phase.to_owned(), name.to_owned());
         Figure {
             phase,
             name,
             value,
-            max,
+            bound,
         }
         .append(&self.dir);
     }
@@ -186,9 +187,9 @@ impl Run {
         }
     }
 
-    pub(super) fn target(&self, figure: &str, value: f64, max: f64) {
-        self.record("", figure, value, Some(max));
-        let verdict = if value <= max { "met" } else { "MISSED" };
+    pub(super) fn target(&self, figure: &str, value: f64, bound: Bound) {
+        self.record("", figure, value, Some(bound));
+        let (max, verdict) = (bound.max(), bound.judge(value));
         println!(
             "{:<56} {value:>10.2}  target <= {max:<8.2} {verdict}",
             self.label(figure)

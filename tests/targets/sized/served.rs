@@ -10,6 +10,7 @@ use pelton_testkit::{Client, Request};
 use serde_json::Value;
 
 use super::run::{LONG, Run};
+use crate::bound::Bound::Timing;
 
 pub(super) struct Served {
     server: Server,
@@ -88,7 +89,7 @@ impl Served {
                 (output, visitor.join().unwrap())
             })
         });
-        run.target("others_wait_ms", longest.as_secs_f64() * 1e3, 100.0);
+        run.target("others_wait_ms", longest.as_secs_f64() * 1e3, Timing(100.0));
         output
     }
 }

@@ -13,6 +13,7 @@ use super::run::{
     LARGE, LONG, Run, SMALL, ack, backlog, backlogged, consumed, memory_mib, mib, percentile,
     segment_bytes, send, subscribe, take,
 };
+use crate::bound::Bound::{Resource, Timing};
 
 /// One for each unacked message beside the hot topic.
 const ROUNDS: u64 = 80;
@@ -91,10 +92,14 @@ fn send_and_ack(
         }
     });
     let allowed = 1.5 * mib(live * SMALL.len() as u64) + mib(8 * segment_bytes());
-    run.target("peak_disk_mib", mib(peak), allowed);
+    run.target("peak_disk_mib", mib(peak), Resource(allowed));
     // The live messages may be rewritten, into packs of at least two pages.
     let rewritten = packs.values().sum::<u64>() as f64;
-    run.target("rewritten_kib", rewritten / 1_024.0, 16.0 * live as f64);
+    run.target(
+        "rewritten_kib",
+        rewritten / 1_024.0,
+        Resource(16.0 * live as f64),
+    );
     run.note("peak_memory_mib", memory_mib("VmHWM"));
 }
 
@@ -137,8 +142,12 @@ fn restart(run: &Run, entries: u64, memory_mib_max: f64) {
     let engine = run.open(1);
     let mut consumer = subscribe(&engine, "backlog", SubscriptionKind::Exclusive);
     consumer.recv().unwrap().keep();
-    run.target("seconds", start.elapsed().as_secs_f64(), 2.0);
-    run.target("peak_memory_mib", memory_mib("VmHWM"), memory_mib_max);
+    run.target("seconds", start.elapsed().as_secs_f64(), Timing(2.0));
+    run.target(
+        "peak_memory_mib",
+        memory_mib("VmHWM"),
+        Resource(memory_mib_max),
+    );
     assert_eq!(backlog(&engine, "backlog"), entries);
 }
 
@@ -166,7 +175,7 @@ pub(super) fn cold_drain(run: &Run) {
     let mut consumer = subscribe(&engine, "t50", SubscriptionKind::Exclusive);
     ack(&mut consumer, messages);
     let read = take(&engine, Counter::BytesRead) as f64;
-    run.target("read_per_stored_byte", read / stored as f64, 1.5);
+    run.target("read_per_stored_byte", read / stored as f64, Resource(1.5));
     run.note(
         "read_per_payload_byte",
         read / (messages * SMALL.len() as u64) as f64,
@@ -189,7 +198,11 @@ pub(super) fn move_backlog(run: &Run) {
     let first = move_topic();
     // It copies what is still in the log: the budget, a segment that is due, and the open one.
     let written = mib(take(&engine, Counter::BytesWritten));
-    run.target("first_written_mib", written, mib(4 * segment_bytes()));
+    run.target(
+        "first_written_mib",
+        written,
+        Resource(mib(4 * segment_bytes())),
+    );
     run.note("first_pause_ms", first.pause_ns as f64 / 1e6);
 
     run.pack_all(&engine, topic.shard() as u32);
@@ -205,8 +218,8 @@ pub(super) fn move_backlog(run: &Run) {
         start.elapsed().as_secs_f64() * 1e3 / MOVES as f64,
     );
     let written = mib(take(&engine, Counter::BytesWritten)) / MOVES as f64;
-    run.target("packed_written_mib", written, 1.0);
-    run.target("packed_pause_p99_ms", percentile(99, pauses), 5.0);
+    run.target("packed_written_mib", written, Resource(1.0));
+    run.target("packed_pause_p99_ms", percentile(99, pauses), Timing(5.0));
     producer.flush().unwrap();
     assert_eq!(backlog(&engine, "t"), messages + MOVES as u64);
 }
@@ -221,10 +234,10 @@ pub(super) fn small_engine(run: &Run) {
         run.wait_for_packs();
         (engine, producer)
     });
-    run.target("disk_mib", mib(allocated_bytes(&data)), 16.0);
+    run.target("disk_mib", mib(allocated_bytes(&data)), Resource(16.0));
     send(&mut producer, LARGE, 1_000);
     run.phase("backup", || engine.backup(&copy).unwrap());
-    run.target("backup_mib", mib(allocated_bytes(&copy)), 16.0);
+    run.target("backup_mib", mib(allocated_bytes(&copy)), Resource(16.0));
     let restored = Engine::builder(&copy).open().unwrap();
     ack(
         &mut subscribe(&restored, "t", SubscriptionKind::Exclusive),

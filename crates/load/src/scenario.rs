@@ -13,7 +13,8 @@ use crate::workload::spec::{Arrivals, Workload};
 /// A benchmark scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scenario {
-    /// Short runs of `rtt`, `throughput`, `batch`, `synced` and `channel`, about 10 s in total.
+    /// `channel` at each durability, about 10 s in total. Short runs of `rtt`, `throughput`, `batch`
+    /// and `synced` come first if the report is saved or has no [overview](Options::has_overview).
     Mix,
     /// One message in flight, to a consumer on the sender's thread and to a handler on the shard.
     Rtt,
@@ -46,7 +47,7 @@ pub enum Scenario {
     AckHoles,
     /// 10 to 10,000 consumers on one subscription, Shared and KeyShared.
     Consumers,
-    /// A memory topic in place of a channel between two threads.
+    /// A topic in place of a channel between two threads.
     Channel,
     /// The user's own [`Options::workload`].
     Run,
@@ -104,7 +105,7 @@ impl Scenario {
     pub fn help(self) -> &'static str {
         match self {
             Scenario::Mix => {
-                "10 s overview: short runs of rtt, throughput, batch, synced and channel"
+                "10 s overview: a memory, a written and a synced topic, each beside its peer"
             }
             Scenario::Rtt => "latency to a consumer and to a handler, one message in flight",
             Scenario::Throughput => "single-message entries, at maximum rate",
@@ -119,7 +120,9 @@ impl Scenario {
             Scenario::Balance => "rebalance 20 unevenly loaded topics that start on one shard",
             Scenario::Move => "a topic moved 1,000 times between two shards at 70 % load",
             Scenario::Replay => "replay a JSON Lines or CSV file (--input), paced by its times",
-            Scenario::Channel => "a memory topic against a crossbeam channel, between two threads",
+            Scenario::Channel => {
+                "a topic of any --durability against a crossbeam channel, between two threads"
+            }
             Scenario::Run => "a workload of your own",
             Scenario::IdleTopics => "100,000 idle topics: memory and open time of each",
             Scenario::KeyChurn => "ordering of 10,000 keys while 16 consumers join and leave",
@@ -242,6 +245,8 @@ pub struct Options {
     pub baselines: bool,
     /// Whether the report has a trace of the last engine.
     pub trace: bool,
+    /// Whether the report goes to a file or a program. `mix` then runs all its parts.
+    pub saves_report: bool,
 }
 
 impl Options {
@@ -268,6 +273,7 @@ impl Options {
             busy: false,
             baselines: true,
             trace: false,
+            saves_report: false,
         }
     }
 
@@ -280,6 +286,16 @@ impl Options {
             _ => 10.0,
         };
         self.seconds.unwrap_or(default)
+    }
+
+    /// Returns whether the run is shown as a one-screen overview. That has one embedded topic of
+    /// 64 B messages in each row, so it cannot show the effect of a size or of more shards.
+    #[must_use]
+    pub fn has_overview(&self) -> bool {
+        self.scenario == Scenario::Mix
+            && self.server.is_none()
+            && self.message_bytes.is_none()
+            && self.shards == 1
     }
 
     /// Returns the shard count, at least 2 for scenarios that move topics.
@@ -425,10 +441,7 @@ impl Options {
             () if !memory
                 && matches!(
                     scenario,
-                    Scenario::IdleTopics
-                        | Scenario::Consumers
-                        | Scenario::Balance
-                        | Scenario::Channel
+                    Scenario::IdleTopics | Scenario::Consumers | Scenario::Balance
                 ) =>
             {
                 invalid(

@@ -14,7 +14,7 @@ use super::workload::WorkloadArgs;
 use super::{Cpus, Disk, Durability, Flow, Idle, Shards};
 use crate::outcome::{CliError, warn};
 
-/// Without a scenario, runs a 10 s mix of several and explains each result.
+/// Without a scenario, compares a memory, a written and a synced topic with their peers for 10 s.
 ///
 /// The engine runs in this process on a temporary directory. The exit code is 1 if any message is
 /// lost, duplicated, reordered, left unacked or delivered without a permit.
@@ -45,6 +45,7 @@ pub(crate) struct Bench {
 const BENCH_HELP: &str = "\
 Examples:
   pelton bench rtt
+  pelton bench channel --durability synced
   pelton bench throughput --rate 200k --html page.html
   pelton bench --target pulsar://127.0.0.1:6650
   pelton bench synced --target pulsar://127.0.0.1:6650 --busy

@@ -58,16 +58,31 @@ impl RawLog {
     /// Writes the whole pages that hold `bytes` bytes, at most 4 MiB, and calls `fdatasync`.
     pub(crate) fn commit(&mut self, bytes: usize) -> Result<(), LoadError> {
         let bytes = bytes.next_multiple_of(PAGE_BYTES);
+        let offset = self.advance(bytes);
+        let written = self.file.write_all_at(&self.data[..bytes], offset);
+        written.map_err(|error| failed(&self.dir, &error))?;
+        self.sync()
+    }
+
+    /// Writes `data`, at most 4 MiB, to the page cache.
+    pub(crate) fn write(&mut self, data: &[u8]) -> Result<(), LoadError> {
+        let offset = self.advance(data.len());
+        let written = self.file.write_all_at(data, offset);
+        written.map_err(|error| failed(&self.dir, &error))
+    }
+
+    pub(crate) fn sync(&self) -> Result<(), LoadError> {
+        let synced = self.file.sync_data();
+        synced.map_err(|error| failed(&self.dir, &error))
+    }
+
+    /// Reserves the next `bytes` bytes of the file, and returns their offset.
+    fn advance(&mut self, bytes: usize) -> u64 {
         if self.offset + bytes > FILE_BYTES {
             self.offset = 0;
         }
-        let written = self
-            .file
-            .write_all_at(&self.data[..bytes], self.offset as u64);
         self.offset += bytes;
-        written
-            .and_then(|()| self.file.sync_data())
-            .map_err(|error| failed(&self.dir, &error))
+        (self.offset - bytes) as u64
     }
 
     /// Commits whatever is due, in entries of `entry_bytes`, until `schedule` ends or `over`

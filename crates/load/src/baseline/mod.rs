@@ -1,5 +1,6 @@
 //! Measurements of the host that benchmark results are compared with.
 
+pub(crate) mod channel;
 pub(crate) mod commit;
 pub(crate) mod crossbeam;
 pub(crate) mod echo;

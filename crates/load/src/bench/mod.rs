@@ -45,6 +45,8 @@ pub(crate) struct Bench<'a> {
 pub struct Watch<'a> {
     /// Called with a short description of the current step.
     pub progress: &'a dyn Fn(&str),
+    /// Called when `mix` starts a part, with a line that is worth keeping on the screen.
+    pub announce: &'a dyn Fn(&str),
     /// Set to stop early. Messages in flight are still verified, and partial results are reported.
     pub stop: Arc<AtomicBool>,
     /// Receives each second's measurements.
@@ -64,6 +66,7 @@ impl<'a> Watch<'a> {
     pub fn new(progress: &'a dyn Fn(&str)) -> Watch<'a> {
         Watch {
             progress,
+            announce: &|_| (),
             stop: Arc::default(),
             intervals: None,
         }
@@ -134,6 +137,10 @@ impl<'a> Bench<'a> {
     /// Reports the current step.
     pub(crate) fn progress(&self, what: &str) {
         (self.watch.progress)(what);
+    }
+
+    pub(crate) fn announce(&self, part: &str) {
+        (self.watch.announce)(part);
     }
 
     /// Returns the stop flag.

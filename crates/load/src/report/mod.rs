@@ -5,6 +5,7 @@ pub(crate) mod hgrm;
 pub(crate) mod hlog;
 pub(crate) mod html;
 pub(crate) mod json;
+mod overview;
 pub(crate) mod table;
 
 use std::collections::BTreeMap;
@@ -296,6 +297,14 @@ impl Report {
 pub(crate) mod tests {
     use super::*;
     use crate::report::compare::{Figure, Round};
+
+    /// Removes the ANSI styles.
+    pub(crate) fn plain(text: &str) -> String {
+        let mut pieces = text.split('\x1b');
+        let first = pieces.next();
+        let styled = pieces.filter_map(|it| Some(it.split_once('m')?.1));
+        first.into_iter().chain(styled).collect()
+    }
 
     pub(crate) fn example(parts: usize) -> Report {
         let part = |i: usize| {

@@ -285,7 +285,7 @@ pub(crate) fn checked_text(verdict: &Verdict) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::report::tests::example;
+    use crate::report::tests::{example, plain};
 
     #[test]
     fn the_table_shows_quantiles_rate_ratio_and_verdict() {
@@ -306,12 +306,7 @@ mod tests {
 
     #[test]
     fn several_parts_end_with_a_summary_that_fits_one_screen() {
-        let table = example(2).table();
-        let plain = String::from_iter(
-            table
-                .split('\x1b')
-                .map(|it| it.split_once('m').map_or(it, |it| it.1)),
-        );
+        let plain = plain(&example(2).table());
         let summary = &plain[plain.find("summary").unwrap()..];
         assert!(
             summary.contains("second                  2.00 M msg/s   100 us   198 us  2.00 x ring"),

@@ -1,27 +1,28 @@
-//! The `channel` scenario: a memory topic in place of a channel, with default handles and the calls
-//! of the README. Both run the same loops, which do no more than check the order.
+//! The `channel` scenario: a topic in place of a channel, with default handles and the calls of the
+//! README. The topic and its [`Peer`] run the same loops, which do no more than check the order.
 
 use std::thread;
+use std::time::Duration;
 
+use crossbeam_channel::RecvTimeoutError;
 use pelton::{Clock, Consumer, Durability, Engine, Producer};
 use pelton_metrics::Histogram;
 
 use crate::DIGITS;
+use crate::baseline::channel::{CAPACITY, MESSAGE_BYTES, Payload, Peer};
+use crate::baseline::let_shards_park;
 use crate::bench::rounds::{ROUNDS, Rounds, Sample};
 use crate::bench::{Bench, Meter};
 use crate::error::LoadError;
 use crate::report::Part;
 use crate::report::compare::{Comparison, Figure};
+use crate::scenario::durability_name;
 
-const MESSAGE_BYTES: usize = 64;
-
-/// As much as a producer's queue holds by default.
-const CAPACITY: usize = 1_024;
+/// A run that takes this much longer than planned is waiting for a message that will not come.
+const OVERTIME: Duration = Duration::from_secs(60);
 
 /// The number that ends a receiver.
 const LAST: u64 = u64::MAX;
-
-type Payload = [u8; MESSAGE_BYTES];
 
 trait Sender: Send {
     fn send(&mut self, number: u64) -> Result<(), LoadError>;
@@ -63,10 +64,10 @@ impl Receiver for Consumer {
     }
 }
 
-impl Sender for crossbeam_channel::Sender<Payload> {
+impl Sender for Peer {
     #[inline(always)]
     fn send(&mut self, number: u64) -> Result<(), LoadError> {
-        crossbeam_channel::Sender::send(self, payload(number)).map_err(LoadError::engine)
+        Peer::send(self, payload(number))
     }
 }
 
@@ -173,38 +174,135 @@ impl<S: Sender, R: Receiver> Link<S, R> {
 const TOPICS: [&str; 2] = ["channel-out", "channel-back"];
 const SUBSCRIPTION: &str = "sub";
 
-fn open(engine: &Engine, name: &str) -> Result<(Producer, Consumer), LoadError> {
-    let topic = engine.topic(name).durability(Durability::Memory).open();
+fn open(
+    engine: &Engine,
+    name: &str,
+    durability: Durability,
+) -> Result<(Producer, Consumer), LoadError> {
+    let topic = engine.topic(name).durability(durability).open();
     let topic = topic.map_err(LoadError::engine)?;
     let consumer = topic.subscribe(SUBSCRIPTION).open();
     let producer = topic.producer().open().map_err(LoadError::engine)?;
     Ok((producer, consumer.map_err(LoadError::engine)?))
 }
 
-pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Part, LoadError> {
-    let mut topics = Link::new(open(engine, TOPICS[0])?, open(engine, TOPICS[1])?);
-    let bounded = || crossbeam_channel::bounded::<Payload>(CAPACITY);
-    let mut channels = Link::new(bounded(), bounded());
+/// The names in a report, which differ by durability because `mix` has all three parts.
+struct Labels {
+    part: &'static str,
+    peer: &'static str,
+    rate_ratio: &'static str,
+    reply_ratio: &'static str,
+}
+
+impl Labels {
+    fn of(durability: Durability) -> Labels {
+        match durability {
+            Durability::Memory | Durability::NonPersistent => Labels {
+                part: "channel",
+                peer: "a bounded crossbeam channel",
+                rate_ratio: "rate_vs_channel",
+                reply_ratio: "reply_p50_vs_channel",
+            },
+            Durability::Written => Labels {
+                part: "channel, written",
+                peer: "a write to a file, then a channel",
+                rate_ratio: "rate_vs_written_channel",
+                reply_ratio: "reply_p50_vs_written_channel",
+            },
+            Durability::Synced => Labels {
+                part: "channel, synced",
+                peer: "a group-commit thread between channels",
+                rate_ratio: "rate_vs_group_commit",
+                reply_ratio: "reply_p50_vs_group_commit",
+            },
+        }
+    }
+}
+
+/// Opens a peer for each direction.
+fn open_peers(
+    bench: &mut Bench<'_>,
+    durability: Durability,
+) -> Result<Link<Peer, crossbeam_channel::Receiver<Payload>>, LoadError> {
+    let mut open = |name| {
+        let has_file = matches!(durability, Durability::Written | Durability::Synced);
+        let dir = has_file.then(|| bench.work()?.sub(name)).transpose()?;
+        Peer::open(durability, dir.as_deref())
+    };
+    Ok(Link::new(open("peer-out")?, open("peer-back")?))
+}
+
+/// Measures a topic and its peer, for `seconds` in all.
+pub(crate) fn run(
+    bench: &mut Bench<'_>,
+    engine: &Engine,
+    durability: Durability,
+    seconds: f64,
+) -> Result<Part, LoadError> {
+    // The loops wait for each message without a timeout, and ignore receipts. If a message is lost,
+    // or refused by a full disk, only shutting the engine down ends that wait.
+    let patience = Duration::from_nanos((seconds * 2e9) as u64) + OVERTIME;
+    let (running, ended) = crossbeam_channel::bounded::<()>(0);
+    thread::scope(|scope| {
+        let watchdog = scope.spawn(move || {
+            let is_stuck = ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout);
+            is_stuck.then(|| engine.shutdown(Duration::ZERO)).is_some()
+        });
+        let part = measure(bench, engine, durability, seconds);
+        drop(running);
+        if watchdog.join().expect("it does not panic") {
+            return Err(LoadError::engine(
+                "a message did not arrive; check that the disk of --dir has free space",
+            ));
+        }
+        part
+    })
+}
+
+fn measure(
+    bench: &mut Bench<'_>,
+    engine: &Engine,
+    durability: Durability,
+    seconds: f64,
+) -> Result<Part, LoadError> {
+    let labels = Labels::of(durability);
+    let [out, back] = TOPICS.map(|name| open(engine, name, durability));
+    let mut topics = Link::new(out?, back?);
+    let has_peers = bench.options.baselines;
+    let mut peers = has_peers
+        .then(|| open_peers(bench, durability))
+        .transpose()?;
     let slice_ns = (seconds * 1e9) as u64 / ROUNDS / 4;
-    let mut part = Part::new("channel", "memory");
+    let mut part = Part::new(labels.part, durability_name(durability));
     let meter = Meter::start(engine)?;
     let mut times = Histogram::new(DIGITS);
-    let [rates, trips] = Rounds::new("channel:").run(bench, |bench, _| {
+    let mut peer_times = Histogram::new(DIGITS);
+    let [rates, trips] = Rounds::new(format!("{}:", labels.part)).run(bench, |bench, _| {
         let clock = &bench.clock;
         let mut rate = Sample {
             measured: topics.stream(clock, slice_ns)?,
             baseline: 0.0,
         };
         let trip_times = topics.round_trips(clock, slice_ns)?;
-        let mut channel_p50 = None;
-        if bench.options.baselines {
-            rate.baseline = channels.stream(clock, slice_ns)?;
-            channel_p50 = channels.round_trips(clock, slice_ns)?.quantile(5_000);
+        let mut peer_p50 = None;
+        if let Some(peers) = &mut peers {
+            let_shards_park();
+            rate.baseline = peers.stream(clock, slice_ns)?;
+            let trip_times = peers.round_trips(clock, slice_ns)?;
+            peer_p50 = trip_times.quantile(5_000);
+            peer_times.merge(&trip_times);
         }
         times.merge(&trip_times);
-        let trip = channel_p50.and_then(|ns| Sample::of_median(&trip_times, ns as f64));
+        let trip = peer_p50.and_then(|ns| Sample::of_median(&trip_times, ns as f64));
         Ok([Some(rate), trip])
     })?;
+    if let Some(peers) = peers {
+        peers.out.0.close()?;
+        peers.back.0.close()?;
+    }
+    for consumer in [&mut topics.out.1, &mut topics.back.1] {
+        consumer.flush_acks().map_err(LoadError::engine)?;
+    }
     let stats = meter.read(&mut part)?;
     let subscriptions = TOPICS
         .iter()
@@ -222,24 +320,25 @@ pub(crate) fn run(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Resul
     let messages = (part.rate_samples.iter().sum::<f64>() * slice_ns as f64 / 1e9) as u64;
     part.set_rates(messages, messages * MESSAGE_BYTES as u64, seconds);
     part.others.push(("request and reply", times));
-    let against = "a bounded crossbeam channel";
+    part.others.push(("the same, peer", peer_times));
     let rate = Comparison::from_rounds(
-        "rate_vs_channel",
+        labels.rate_ratio,
         "rate",
-        against,
+        labels.peer,
         Figure::MessagesPerSecond,
         &rates,
     );
     let trip = Comparison::from_rounds(
-        "reply_p50_vs_channel",
+        labels.reply_ratio,
         "request and reply p50",
-        against,
+        labels.peer,
         Figure::LatencyNs,
         &trips,
     );
     part.comparisons.extend(rate.into_iter().chain(trip));
     part.title = format!(
-        "messages of {MESSAGE_BYTES} B, memory; one thread sends, and another receives and acks"
+        "messages of {MESSAGE_BYTES} B, {}; one thread sends, and another receives and acks",
+        part.durability
     );
     part.description = "a topic in place of a channel: a stream, and requests with replies";
     Ok(part)

@@ -8,7 +8,7 @@ use crate::report::{Part, Report};
 use crate::runs;
 use crate::runs::session::Target;
 use crate::runs::synced::SizeCase;
-use crate::scenario::{Options, Scenario};
+use crate::scenario::{Options, Scenario, durability_name};
 use crate::workload::busy::BusyThreads;
 
 /// Runs the scenario selected by `options` and removes its working directory afterwards.
@@ -103,7 +103,10 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Control => (vec![runs::control::run(bench, &engine, seconds)?], 0),
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
-        Scenario::Channel => (vec![runs::channel::run(bench, &engine, seconds)?], 0),
+        Scenario::Channel => {
+            let part = runs::channel::run(bench, &engine, options.durability(), seconds)?;
+            (vec![part], 0)
+        }
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
     };
     close(bench, &engine)?;
@@ -136,26 +139,79 @@ fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Pa
     Ok(parts)
 }
 
-/// The measured fraction of each part of `mix`. The rest is warm-up, baselines, startup and
-/// shutdown.
+/// The measured fraction of a part in [`single_thread_parts`]. The rest is warm-up, baselines,
+/// startup and shutdown.
 const MEASURED_SHARE: f64 = 0.6;
 
-/// Runs six short parts in `seconds` overall. A part that overruns shortens the later ones.
+/// The topics that `mix` compares with their peers, each with its shares of the time. A synced topic
+/// has the slowest round trips, so it needs longer to collect enough of them for a p99.
+const CHANNELS: [(Durability, u32); 3] = [
+    (Durability::Memory, 1),
+    (Durability::Written, 1),
+    (Durability::Synced, 2),
+];
+
+/// Divides the time of `mix` among its parts. A part that overruns shortens the later ones.
+struct Shares {
+    end_ns: u64,
+    /// The time that counts as left however late it is.
+    least_s: f64,
+    left: u32,
+}
+
+impl Shares {
+    /// Returns the seconds for the next part.
+    fn take(&mut self, bench: &Bench<'_>, shares: u32) -> f64 {
+        let left_s = self.end_ns.saturating_sub(bench.clock.now_ns()) as f64 / 1e9;
+        let seconds = left_s.max(self.least_s) * f64::from(shares) / f64::from(self.left);
+        self.left -= shares;
+        seconds
+    }
+}
+
+/// Runs `channel` at each durability, in `seconds` overall. Unless only the overview is wanted,
+/// five other parts come first.
 fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
-    let options = bench.options;
-    let end_ns = bench.clock.now_ns() + (seconds * 1e9) as u64;
-    let part_s = |bench: &Bench<'_>, parts_left: u32| {
-        let left_ns = end_ns.saturating_sub(bench.clock.now_ns());
-        let left_s = (left_ns as f64 / 1e9).max(seconds / 10.0);
-        left_s / f64::from(parts_left) * MEASURED_SHARE
+    let has_all_parts = bench.options.saves_report || !bench.options.has_overview();
+    let mut shares = Shares {
+        end_ns: bench.clock.now_ns() + (seconds * 1e9) as u64,
+        least_s: seconds / 10.0,
+        left: CHANNELS.iter().map(|it| it.1).sum(),
     };
     // Fail early if the directory cannot be created.
     bench.work()?;
-    let memory = bench.engine(Durability::Memory, "memory")?;
     let mut parts = Vec::new();
-    let rtt_s = part_s(bench, 6);
-    parts.push(runs::rtt::run(bench, &memory, rtt_s)?);
-    for (scenario, parts_left) in [(Scenario::Throughput, 5), (Scenario::Batch, 4)] {
+    if has_all_parts {
+        bench.announce("measuring rtt, throughput, batch and synced");
+        shares.left += 5;
+        parts = single_thread_parts(bench, &mut shares)?;
+    }
+    // A trace is that of the synced parts.
+    let trace = bench.trace.take();
+    for (durability, share) in CHANNELS {
+        if bench.stopped() {
+            break;
+        }
+        let name = durability_name(durability);
+        bench.announce(&format!("measuring a {name} topic"));
+        let engine = bench.engine(durability, &format!("channel-{name}"))?;
+        let seconds = shares.take(bench, share);
+        parts.push(runs::channel::run(bench, &engine, durability, seconds)?);
+        close(bench, &engine)?;
+    }
+    bench.trace = trace.or(bench.trace.take());
+    // The headline is `throughput`, if it ran.
+    Ok((parts, usize::from(has_all_parts)))
+}
+
+/// Runs the five parts of `mix` in which one client thread both sends and receives.
+fn single_thread_parts(bench: &mut Bench<'_>, shares: &mut Shares) -> Result<Vec<Part>, LoadError> {
+    let options = bench.options;
+    let mut part_s = |bench: &Bench<'_>| shares.take(bench, 1) * MEASURED_SHARE;
+    let memory = bench.engine(Durability::Memory, "memory")?;
+    let rtt_s = part_s(bench);
+    let mut parts = vec![runs::rtt::run(bench, &memory, rtt_s)?];
+    for scenario in [Scenario::Throughput, Scenario::Batch] {
         if bench.stopped() {
             break;
         }
@@ -163,32 +219,23 @@ fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadEr
             scenario,
             ..options.clone()
         };
-        let stream = runs::stream::stream_of(&options, part_s(bench, parts_left));
+        let stream = runs::stream::stream_of(&options, part_s(bench));
         parts.push(runs::stream::run(bench, &memory, &stream)?);
     }
     close(bench, &memory)?;
     if bench.stopped() {
-        return Ok((parts, 1));
+        return Ok(parts);
     }
     let durable = bench.engine(Durability::Synced, "synced")?;
-    let depth_1_s = part_s(bench, 3);
+    let depth_1_s = part_s(bench);
     parts.push(runs::synced::depth_1(bench, &durable, depth_1_s)?);
     if !bench.stopped() {
         let size = SizeCase::SMALL;
-        let saturated_s = part_s(bench, 2);
+        let saturated_s = part_s(bench);
         parts.push(runs::synced::saturated(bench, &durable, size, saturated_s)?);
     }
     close(bench, &durable)?;
-    if !bench.stopped() {
-        // A trace is that of the synced parts.
-        let trace = bench.trace.take();
-        let engine = bench.engine(Durability::Memory, "channel")?;
-        let channel_s = part_s(bench, 1);
-        parts.push(runs::channel::run(bench, &engine, channel_s)?);
-        close(bench, &engine)?;
-        bench.trace = trace;
-    }
-    Ok((parts, 1))
+    Ok(parts)
 }
 
 #[cfg(test)]
@@ -245,19 +292,44 @@ mod tests {
     }
 
     #[test]
-    fn mix_compares_all_six_parts() {
+    fn a_saved_mix_compares_all_eight_parts() {
         let parent = temp_dir("tour-time");
         let options = Options {
             seconds: Some(3.0),
             dir: Some(parent.clone()),
+            saves_report: true,
             ..Options::new(Scenario::Mix)
         };
         let report = run_verified(&options);
-        assert_eq!(report.parts.len(), 6);
+        // Programs that read a report find the parts by name or by position.
+        let names = Vec::from_iter(report.parts.iter().map(|part| part.name));
+        assert_eq!(
+            names.join("; "),
+            "rtt; throughput; batch; synced, one in flight; synced, 256 B; \
+             channel; channel, written; channel, synced"
+        );
+        assert_eq!(report.parts[report.headline].name, "throughput");
         for part in &report.parts {
             assert!(!part.comparisons.is_empty(), "{} has no ratio", part.name);
         }
         std::fs::remove_dir_all(&parent).unwrap();
+    }
+
+    #[test]
+    fn the_overview_of_mix_fits_one_screen() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut report = run_verified(&Options {
+            dir: Some(dir.path().into()),
+            ..short(Scenario::Mix)
+        });
+        let durabilities = Vec::from_iter(report.parts.iter().map(|part| part.durability));
+        assert_eq!(durabilities, ["memory", "written", "synced"]);
+        report.busy_threads = 128;
+        let text = crate::report::tests::plain(&report.overview());
+        assert_eq!(text.matches("msg/s").count(), 6, "{text}");
+        // Each part also prints a line of progress.
+        assert!(text.lines().count() + report.parts.len() <= 24, "{text}");
+        assert!(text.lines().all(|line| line.len() <= 80), "{text}");
     }
 
     #[test]
@@ -273,6 +345,7 @@ mod tests {
             let watch = Watch {
                 stop: std::sync::Arc::clone(&stop),
                 intervals: None,
+                announce: &|_| (),
                 progress: &|what| {
                     // On a slow host the first round may also be the last.
                     if what.contains("round 2 of") || what == "stopping the engine" {
@@ -388,6 +461,7 @@ mod tests {
         for (scenario, rate) in [(Scenario::Mix, None), (Scenario::Throughput, Some(1_000))] {
             let report = run_verified(&Options {
                 baselines: false,
+                saves_report: true,
                 rate,
                 dir: Some(dir.path().into()),
                 ..short(scenario)

@@ -67,6 +67,9 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
         }
     }
     options.trace = trace.is_some();
+    options.saves_report = [json, hgrm, hlog, html, trace]
+        .iter()
+        .any(|it| it.is_some());
     let progress = match options.scenario {
         _ if *quiet => Progress::Quiet,
         Scenario::Run | Scenario::Replay => Progress::Seconds,
@@ -75,7 +78,12 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
     let report = watch(progress, hlog.as_deref(), |watch| {
         pelton_load::run(&options, watch)
     })?;
-    print_results(json.as_deref(), &report.table(), &report.json())?;
+    let table = if options.has_overview() {
+        report.overview()
+    } else {
+        report.table()
+    };
+    print_results(json.as_deref(), &table, &report.json())?;
     if let Some(path) = html {
         write(path, &report.html())?;
     }

@@ -4,6 +4,7 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use pelton::metrics::Counter;
 use pelton::{Clock, Consumer, Delivery, Engine, Message, SubscriptionKind, Why};
 use pelton_wire::commands::{AckType, Command, InitialPosition, Subscribe};
 
@@ -148,12 +149,19 @@ pub(super) fn deliver<const RANDOM: bool>(run: &Run) {
     );
     // In random order, each delivery is a disk read of its own.
     let due = if RANDOM { run.size / 20 } else { run.size };
+    // Reading the counters resets them.
+    engine.stats().unwrap();
     run.phase("deliver", || {
         for end in (1..=100).map(|step| due * step / 100) {
             skip_to(FIRST_DUE_MS + end * SPACING_MS);
             receive_below(end);
         }
     });
+    let counters = engine.stats().unwrap().merged().counters;
+    let commits = counters.get(Counter::Commits) as f64;
+    let log_kib = counters.get(Counter::BytesWritten) as f64 / 1_024.0;
+    run.note("deliver_commits", commits);
+    run.note("deliver_kib_per_commit", log_kib / commits);
     consumer.flush_acks().unwrap();
     assert_eq!(backlog(&engine, "t"), run.size - received);
     check_limit(run, LIMIT_MIB);

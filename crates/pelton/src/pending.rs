@@ -97,7 +97,9 @@ impl<T> Pending<T> {
     where
         T: 'static,
     {
-        self.adopt = Some(Orphan::adopt);
+        self.adopt = Some(|mut attempt| {
+            Orphan::adopt(Box::new(move |waker| attempt(waker).map(drop)));
+        });
         self
     }
 
@@ -121,7 +123,7 @@ impl<T> Pending<T> {
         if !self.wait.may_block() {
             return Err(self);
         }
-        let value = Waiter::new(self.wait).wait(None, |waker| self.attempt(waker));
+        let value = self.block(None);
         Ok(value.expect("a wait without a timeout returns a value"))
     }
 
@@ -133,7 +135,16 @@ impl<T> Pending<T> {
         if value.is_some() || !self.wait.may_block() {
             return value;
         }
-        Waiter::new(self.wait).wait(Some(timeout), |waker| self.attempt(waker))
+        self.block(Some(timeout))
+    }
+
+    fn block(&mut self, timeout: Option<Duration>) -> Option<T> {
+        let (policy, mut value) = (self.wait, None);
+        policy.block_until(timeout, &mut |waker| {
+            value = self.attempt(waker);
+            value.is_some()
+        });
+        value
     }
 
     /// Takes the result if it is available, without blocking.
@@ -154,6 +165,18 @@ impl<T> Pending<T> {
 }
 
 impl WaitPolicy {
+    /// Blocks until `is_done` returns `true` or `timeout` elapses.
+    ///
+    /// Requests have dozens of result types. The closure is a trait object so that the waiting loop is
+    /// compiled once, and not for each of them.
+    fn block_until(
+        self,
+        timeout: Option<Duration>,
+        is_done: &mut dyn FnMut(Option<&Waker>) -> bool,
+    ) {
+        Waiter::new(self).wait(timeout, |waker| is_done(waker).then_some(()));
+    }
+
     /// Sends a request with `begin`, and blocks for its result. On a thread that runs a shard, returns
     /// `would_block` without calling `begin`, because a request cannot be taken back.
     pub(crate) fn call<T, E>(
@@ -226,15 +249,15 @@ impl<T> fmt::Debug for Pending<T> {
 
 /// The attempt of a dropped [`Pending`]. It acts as its own waker: the reply completes it on the
 /// shard's thread, where dropping the result detaches the handle.
-struct Orphan<T> {
+struct Orphan {
     /// A one-slot channel that holds the attempt except while it runs.
-    put: Sender<Attempt<T>>,
-    take: Receiver<Attempt<T>>,
+    put: Sender<Attempt<()>>,
+    take: Receiver<Attempt<()>>,
     woken: AtomicBool,
 }
 
-impl<T: 'static> Orphan<T> {
-    fn adopt(attempt: Attempt<T>) {
+impl Orphan {
+    fn adopt(attempt: Attempt<()>) {
         let (put, take) = bounded(1);
         let _ = put.try_send(attempt);
         Arc::new(Orphan {
@@ -265,7 +288,7 @@ impl<T: 'static> Orphan<T> {
     }
 }
 
-impl<T: 'static> Wake for Orphan<T> {
+impl Wake for Orphan {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, Ordering::Release);
         self.run();

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Breaks the core one line at a time and expects the simulator to notice: each mutant of
-# tests/mutants/*.txt must fail within the seeds of `.ci/run simulations`.
+# Breaks the code one line at a time and expects a test to notice. Each mutant of tests/mutants/*.txt must fail a
+# simulation within the seeds of `.ci/run simulations`. Those of the shard and the library must fail a test of the API.
 # `bash tests/mutants.sh [NAME...]` runs all or the named ones, in a copy of the workspace; with
 # MUTANTS_EVERY=N every Nth of them.
 set -euo pipefail
@@ -28,7 +28,7 @@ replace() { # FILE OLD NEW
 simulate() { # ARGUMENT...
   case $name in
     mapped-* | stored-* | atomic-log-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
-    atomic-*) cargo test -q --locked -p pelton --test api "$@" ;;
+    atomic-* | shard-* | library-*) cargo test -q --locked -p pelton --test api "$@" ;;
     *) cargo test -q --locked -p pelton-sim --test sim "$@" ;;
   esac
 }
@@ -39,11 +39,12 @@ survives() {
   [[ $name != mapped-* ]] || worlds=(tests::mapped_tail)
   [[ $name != stored-* ]] || worlds=(tests::ids_and_attempts)
   [[ $name != atomic-* ]] || worlds=(atomic_cuts atomic_random)
+  [[ ! $name =~ ^(shard|library)-([a-z_]+)- ]] || worlds=("${BASH_REMATCH[2]}::")
   for world in "${worlds[@]}"; do simulate -- "$world" || return; done
 }
 
 try() { # NAME FILE OLD NEW
-  local name=$1 file=$2 began log seed
+  local name=$1 file=$2 began log evidence seed
   cp "$copy/$file" "$copy/original"
   replace "$file" "$3" "$4" || { echo "mutants: $name does not fit $file" >&2; exit 3; }
   log=$copy/$name.log
@@ -54,7 +55,10 @@ try() { # NAME FILE OLD NEW
     survivors+=("$name")
     printf '%-44s NOT caught\n' "$name"
   else
-    seed=$(grep -m1 -E '^(seed|PELTON_SIM_SEED:) ' "$log" || { cat "$log" >&2; exit 3; })
+    # A simulation names the seed that has failed, and another test only itself.
+    evidence='^(seed|PELTON_SIM_SEED:) '
+    [[ ! $name =~ ^(shard|library)- ]] || evidence='^---- .* stdout'
+    seed=$(grep -m1 -E "$evidence" "$log" || { cat "$log" >&2; exit 3; })
     printf '%-44s %5d ms  %.70s\n' "$name" $((($(date +%s%N) - began) / 1000000)) "$seed"
   fi
   cp "$copy/original" "$copy/$file"

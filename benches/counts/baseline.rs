@@ -1,4 +1,4 @@
-//! Instruction count baselines, measured by callgrind with Rust 1.95 and the `bench` profile.
+//! Instruction count baselines, measured by callgrind with Rust 1.95 and the `dist` profile.
 //!
 //! A benchmark fails if it exceeds its baseline by more than [`SLACK_PERCENT`]. Explain any change
 //! to a baseline in its commit message.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use pelton_metrics::Counter;
+pub(crate) use pelton_storage::DeadReason;
 
 use crate::api::Settings;
 use crate::ids::SubId;
@@ -21,31 +22,13 @@ const SENT_BYTES_MAX: u64 = 8 << 20;
 const RETRY_FIRST_NS: u64 = 100_000_000;
 const RETRY_MAX_NS: u64 = 10_000_000_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeadReason {
-    MaxRedeliveries,
-    MaxDeliveries,
-    Rejected,
-    Deadline,
-}
-
-impl DeadReason {
-    pub(crate) fn counter(self) -> Counter {
-        match self {
-            Self::MaxRedeliveries => Counter::DeadOfRedeliveries,
-            Self::MaxDeliveries => Counter::DeadOfDeliveries,
-            Self::Rejected => Counter::DeadRejected,
-            Self::Deadline => Counter::DeadOfDeadline,
-        }
-    }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::MaxRedeliveries => "max_redeliveries",
-            Self::MaxDeliveries => "max_deliveries",
-            Self::Rejected => "rejected",
-            Self::Deadline => "deadline",
-        }
+/// Returns the counter of the dead letters that have this reason.
+pub(crate) fn counter_of(reason: DeadReason) -> Counter {
+    match reason {
+        DeadReason::MaxRedeliveries => Counter::DeadOfRedeliveries,
+        DeadReason::MaxDeliveries => Counter::DeadOfDeliveries,
+        DeadReason::Rejected => Counter::DeadRejected,
+        DeadReason::Deadline => Counter::DeadOfDeadline,
     }
 }
 

@@ -54,7 +54,7 @@ pub use entry::{
     Ticket, TopicKey, TopicSlot, payload_offset,
 };
 pub use event::{Appended, Fetch, LogEvent, Refused};
-pub use format::attempts::{Attempts, Running};
+pub use format::attempts::{Attempts, DeadReason, Running};
 
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
-use pelton::{Durability, OnDrop, Why};
+use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
 
 use crate::common::{eventually, small};
 use crate::fixture::{Fixture, letters};
@@ -83,6 +83,60 @@ fn nacks_add_up_across_restarts_and_a_seek_erases_them() {
         f = f.after_shutdown();
     }
     assert_eq!(f.dead_letters(), "a");
+}
+
+/// Ends the last attempt at the job "a", and cuts the power once that is flushed. The topic is its own
+/// dead-letter topic until then, so its copy cannot be stored.
+fn cut_power_after_the_last_attempt(
+    kind: SubscriptionKind,
+    (max_deliveries, max_redeliver_count): (u32, u32),
+    end: fn(Delivery),
+) -> Fixture {
+    let mut f = Fixture::new(Durability::Synced);
+    f.set_policy(&Policy {
+        dead_letter: Some(DeadLetter {
+            max_deliveries,
+            max_redeliver_count,
+            topic: Some("t".into()),
+            ..DeadLetter::default()
+        }),
+        ..Policy::default()
+    });
+    let mut consumer = f.join(kind, |it| it.window(1));
+    f.send("a");
+    while let Some(job) = f.next(&mut consumer) {
+        end(job);
+    }
+    f.driver.run_until(consumer.begin_flush_acks()).unwrap();
+    f.after_power_cut()
+}
+
+#[test]
+fn a_job_gets_no_attempt_after_its_last_even_if_its_dead_letter_was_not_stored() {
+    let (nack, reject) = (Delivery::nack as fn(_), Delivery::reject as fn(_));
+    for (kind, limits, end) in [
+        (Shared, (3, 0), nack),
+        (Shared, (0, 2), nack),
+        (KeyShared, (3, 0), nack),
+        (Shared, (0, 0), reject),
+        (Exclusive, (0, 0), reject),
+    ] {
+        let mut f = cut_power_after_the_last_attempt(kind, limits, end).after_power_cut();
+        f.limit_attempts(limits.0, limits.1);
+        f.send("b");
+        let mut consumer = f.join(kind, |it| it);
+        let next = f.next(&mut consumer).unwrap();
+        assert_eq!(next.payload(), b"b", "{kind:?}, {limits:?}");
+        assert_eq!(f.dead_letters(), "a");
+    }
+}
+
+#[test]
+fn a_job_whose_dead_letter_was_not_stored_is_delivered_if_the_policy_is_removed() {
+    let mut f = cut_power_after_the_last_attempt(Shared, (3, 0), Delivery::nack);
+    f.set_policy(&Policy::default());
+    let mut consumer = f.join(Shared, |it| it);
+    assert_eq!(f.next(&mut consumer).unwrap().payload(), b"a");
 }
 
 /// Works on the jobs with two consumers, each taking `time`. Returns true at the job "x".

@@ -19,6 +19,42 @@ pub struct Attempts {
     pub lone_crashes: u16,
     /// The attempt that is under way, if it was recorded in advance.
     pub running: Running,
+    /// Set if its last attempt has ended, and only its copy to the dead-letter topic remains.
+    pub dead: Option<DeadReason>,
+}
+
+/// Why an entry becomes a dead letter. The numbers are stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DeadReason {
+    /// It was nacked too often.
+    MaxRedeliveries = 1,
+    /// It was delivered too often.
+    MaxDeliveries = 2,
+    /// Its consumer has rejected it.
+    Rejected = 3,
+    /// Its deadline has passed.
+    Deadline = 4,
+}
+
+impl DeadReason {
+    /// Every reason.
+    pub const ALL: [DeadReason; 4] = [
+        Self::MaxRedeliveries,
+        Self::MaxDeliveries,
+        Self::Rejected,
+        Self::Deadline,
+    ];
+
+    /// Returns the name that a dead letter has in its properties.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::MaxRedeliveries => "max_redeliveries",
+            Self::MaxDeliveries => "max_deliveries",
+            Self::Rejected => "rejected",
+            Self::Deadline => "deadline",
+        }
+    }
 }
 
 /// Whether a consumer may be working on an entry.
@@ -41,7 +77,8 @@ impl Attempts {
         let counts = u64::from(self.nacks) | u64::from(self.deliveries) << 32;
         let crashes = u64::from(self.crashes)
             | u64::from(self.lone_crashes) << 16
-            | (self.running as u64) << 32;
+            | (self.running as u64) << 32
+            | self.dead.map_or(0, |it| it as u64) << 48;
         let words = [
             topic.0,
             sub.0,
@@ -62,10 +99,14 @@ impl Attempts {
             due_ms: r.u64()?,
             crashes: r.u16()?,
             lone_crashes: r.u16()?,
-            running: match r.u32()? {
+            running: match r.u16()? {
                 1 => Running::InGroup,
                 2 => Running::Alone,
                 _ => Running::Unrecorded,
+            },
+            dead: {
+                let number = r.u16()?;
+                DeadReason::ALL.into_iter().find(|&it| it as u16 == number)
             },
         })
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::{World, small};
 use crate::fake::{Disk, Rng};
 use crate::{
-    AckDelta, Attempts, Durability, IdHash, KeptTopic, NewEntry, Options, Position, Refused,
-    Running, Salvage, SubKey, Ticket, TopicKey, TopicSlot,
+    AckDelta, Attempts, DeadReason, Durability, IdHash, KeptTopic, NewEntry, Options, Position,
+    Refused, Running, Salvage, SubKey, Ticket, TopicKey, TopicSlot,
 };
 
 const TOPIC: TopicKey = TopicKey(1);
@@ -114,6 +114,7 @@ impl Queue {
             crashes: rng.draw() as u16,
             lone_crashes: rng.draw() as u16,
             running: [Running::Unrecorded, Running::InGroup, Running::Alone][rng.index(3)],
+            dead: DeadReason::ALL.get(rng.index(8)).copied(),
         };
         if !job.is_acked && self.world.log.can_record_attempts() {
             let delta = AckDelta::Attempts(job.position, &attempts);

@@ -478,7 +478,7 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> Result<Option<u32>, OfferOutcome> {
-        if self.resume_delay(ordinal, cx) {
+        if self.resume_dead_letter(ordinal, cx) || self.resume_delay(ordinal, cx) {
             pass.examine();
             return Err(OfferOutcome::Parked);
         }
@@ -601,7 +601,7 @@ impl Subscription {
         run.still.is_none()
             && self.cursor.partial(ordinal).is_none()
             && self.reported_count(ordinal) == run.redeliveries
-            && !self.redeliveries.has_restored_delay(ordinal)
+            && !self.redeliveries.is_withheld(ordinal)
     }
 
     #[inline]

@@ -9,7 +9,7 @@ use crate::api::{
     Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
-use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome};
+use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::reads::read_failed;
@@ -41,7 +41,7 @@ impl Subscriptions {
         if let Err(error) = stored {
             cx.dead_letters.fail(token, error, cx.now.mono_ns);
         } else if let Some(entry) = cx.dead_letters.complete(token) {
-            cx.metrics.count(entry.reason.counter());
+            cx.metrics.count(counter_of(entry.reason));
             let (sub, ordinal) = (&mut self[entry.sub], entry.ordinal);
             if let Some(chunk) = entry.chunk {
                 sub.on_chunk_copied(chunk.message, cx);

@@ -271,10 +271,22 @@ impl Redeliveries {
         self.entries.insert(ordinal, restored);
     }
 
-    pub(crate) fn has_restored_delay(&self, ordinal: u64) -> bool {
+    /// Returns whether an entry must not be delivered because of what was stored before a restart: it
+    /// has to wait for the rest of a delay, or to become a dead letter.
+    pub(crate) fn is_withheld(&self, ordinal: u64) -> bool {
         self.entries
             .get(&ordinal)
-            .is_some_and(|it| it.has_restored_delay)
+            .is_some_and(|it| it.has_restored_delay || it.attempts.dead.is_some())
+    }
+
+    pub(super) fn set_dead(&mut self, ordinal: u64, reason: DeadReason) {
+        self.entries.entry(ordinal).or_default().attempts.dead = Some(reason);
+    }
+
+    pub(super) fn clear_dead(&mut self, ordinal: u64) {
+        if let Some(redelivery) = self.entries.get_mut(&ordinal) {
+            redelivery.attempts.dead = None;
+        }
     }
 
     pub(crate) fn end_restored_delays(&mut self) {

@@ -178,6 +178,11 @@ impl Subscription {
             _ => None,
         };
         if let Some(reason) = dead {
+            // The entry is acked only once its copy is durable, which a flush of acks does not wait
+            // for. This record keeps a crash in between from giving the entry another attempt.
+            if self.policy.dead_letter.is_some() {
+                self.redeliveries.set_dead(ordinal, reason);
+            }
             self.store_attempts(ordinal, cx);
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);

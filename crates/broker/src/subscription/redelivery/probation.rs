@@ -369,7 +369,7 @@ impl Subscription {
             matches!(self.cursor.state(at), State::Unread | State::Replay)
                 && attempts.running == Running::Unrecorded
                 && !probation.is_suspect(attempts)
-                && !self.redeliveries.has_restored_delay(at)
+                && !self.redeliveries.is_withheld(at)
                 && !self.is_early(at, cx)
         };
         let end = (first + probation.share * consumers).min(probation.end);

@@ -56,6 +56,26 @@ impl Subscription {
         self.begin_probation(suspects, cx);
     }
 
+    /// Copies an entry to the dead-letter topic if its last attempt had ended before the restart. Returns
+    /// whether it does. As with a delay, this is left until a pass reaches the entry.
+    pub(in crate::subscription) fn resume_dead_letter(
+        &mut self,
+        ordinal: u64,
+        cx: &mut Ctx,
+    ) -> bool {
+        let Some(reason) = self.redeliveries.attempts(ordinal).dead else {
+            return false;
+        };
+        if self.policy.dead_letter.is_none() {
+            // The policy was removed meanwhile, so the entry has nowhere to go but to a consumer.
+            self.redeliveries.clear_dead(ordinal);
+            self.store_attempts(ordinal, cx);
+            return false;
+        }
+        self.dead_letter(ordinal, reason, cx);
+        true
+    }
+
     /// Makes an entry wait for the rest of a delay from before the restart. Returns whether it does.
     ///
     /// This is left until a pass reaches the entry, because a waiting entry needs its index record,

@@ -2,7 +2,7 @@
 //!
 //! The broker may remove an expired entry at any time, so the checks allow either state.
 
-use pelton_broker::storage::{Attempts, CursorState, Position};
+use pelton_broker::storage::{Attempts, CursorState, DeadReason, Position};
 use pelton_broker::{
     DeadlineAction, Letter, Now, Policy, Properties, Settlement, SubscriptionStats,
 };
@@ -165,8 +165,13 @@ impl TimingModel {
     /// Without a dead-letter policy, an entry has records only from its first delay on.
     fn store_attempts(&mut self, number: usize, now: Now) {
         let Entry {
-            attempts, history, ..
+            attempts,
+            history,
+            state,
+            ..
         } = &mut self.entries[number];
+        let mut reasons = DeadReason::ALL.into_iter();
+        attempts.dead = reasons.find(|it| *state == State::Dead(it.name()));
         let is_stored =
             self.policy.dead_letter.is_some() || attempts.due_ms > 0 || history.last().is_some();
         if is_stored && *attempts != Attempts::default() {
@@ -266,6 +271,11 @@ impl TimingModel {
             ensure("duplicate delivery", free, || {
                 format!("entry {number}: {entry:?}")
             })?;
+            ensure(
+                "attempt after the last",
+                entry.attempts.dead.is_none(),
+                || format!("entry {number}: {entry:?}"),
+            )?;
             ensure("expired delivery", !is_over, || {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
@@ -302,6 +312,10 @@ impl TimingModel {
                 format!("entry {number} at {now:?}: {entry:?}")
             })?;
             entry.state = State::Dead("deadline");
+        }
+        // After a crash, the entry is known to be dead only from its stored attempts.
+        if let (State::Free | State::Maybe, Some(stored)) = (entry.state, entry.attempts.dead) {
+            entry.state = State::Dead(stored.name());
         }
         let right = matches!(entry.state, State::Dead(why) if Some(why) == reason);
         ensure(

@@ -64,6 +64,9 @@ use crate::ids::SubId;
 use crate::scheduler::{BACKOFF_MAX, Deadline, Timer, next_backoff};
 use crate::subscription::{Subscriptions, TokenSource};
 
+/// How often one turn tries to renew a tail.
+const RENEWAL_ROUNDS_MAX: u32 = 3;
+
 /// The tail of a topic that has had a producer of the library.
 #[derive(Debug)]
 pub(super) struct Tail {
@@ -575,8 +578,15 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
+        let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
-            if !self.refill_tail(subs, cx) {
+            if let (None, Some(&sub)) = (rounds.next(), self.subs.first()) {
+                // A fast producer can append between each reconciliation and the next attempt to
+                // watch the tail, which would hold the shard here. A queued pass makes the next turn
+                // follow at once and renew the tail again, after requests and other topics.
+                subs[sub].schedule(cx);
+                break;
+            } else if !self.refill_tail(subs, cx) {
                 // There is no memory or quota for a spare block. Entries go through the rings,
                 // where the shard can hold or refuse each one.
                 self.close_tail(subs, cx);

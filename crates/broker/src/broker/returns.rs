@@ -22,7 +22,7 @@ impl Broker {
     ) -> Response {
         let (subs, cx) = (&mut self.subs, &mut self.cx);
         let info = subs[sub].info();
-        let (topic, durability) = (&mut self.topics[info.topic.id], info.topic.durability);
+        let (topic, durability) = (&self.topics[info.topic.id], info.topic.durability);
         if self.producers.is_closed() {
             return Err(RequestError::ShuttingDown);
         }
@@ -34,20 +34,20 @@ impl Broker {
         if subs[sub].is_lossy() || (may_read_view && topic.view(subs).is_some()) {
             return Err(info.not_possible("could skip a returned letter, through keep_newest or a compacted view: send it as a new message"));
         }
-        let (slot, mut ticket) = (topic.info().slot, Ticket::default());
+        let (topic, slot, mut ticket) = (topic.info().id, topic.info().slot, Ticket::default());
         let (first, mut count) = (cx.log.end(slot), 0);
         for mut letter in letters {
             if let Some(remove_acked) = self.options.format.remove_acked {
                 remove_acked(&mut letter);
             }
-            match topic.append_letter(&letter, subs, cx) {
+            match self.topics.append_letter(topic, &letter, subs, cx) {
                 Ok(appended) => (ticket, count) = (appended, count + 1),
                 Err(error) if count == 0 => return Err(error),
                 Err(_) => break,
             }
         }
         // The others have had the originals. No pass runs before these acks.
-        for &other in topic.subs().iter().filter(|&&it| it != sub) {
+        for &other in self.topics[topic].subs().iter().filter(|&&it| it != sub) {
             // A Pulsar reader waits for the topic's last entry, so it must get that.
             if subs[other].info().durable || subs[other].reads_compacted() {
                 subs[other].pass_by(first..first + count as u64, cx);

@@ -440,9 +440,10 @@ impl Broker {
         topic: TopicId,
         letter: &Letter,
     ) -> Response {
-        let (topic, cx) = (&mut self.topics[topic], &mut self.cx);
-        let ticket = topic.append_letter(letter, &mut self.subs, cx)?;
-        self.commits
-            .flush(id, ticket, topic.info().durability, Reply::Done, cx)
+        let (durability, cx) = (self.topics[topic].info().durability, &mut self.cx);
+        let ticket = self
+            .topics
+            .append_letter(topic, letter, &mut self.subs, cx)?;
+        self.commits.flush(id, ticket, durability, Reply::Done, cx)
     }
 }

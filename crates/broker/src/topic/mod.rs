@@ -12,6 +12,7 @@ mod export;
 mod fast_path;
 mod gaps;
 mod ids;
+mod letters;
 mod limits;
 mod load;
 mod names;

@@ -10,7 +10,7 @@
 //!
 //! Each ends in one of two results. The entry is *taken*, and gets a receipt that says whether it
 //! was stored, was a duplicate or was refused. Or it is *held*: it stays in the ring, and the shard
-//! offers it again later. Dead letters have no producer, and enter through `append_letter`.
+//! offers it again later. Dead letters have no producer, and enter through `letters.rs`.
 
 use pelton_metrics::ShardCounter;
 use pelton_storage::{Durability, Encoding, IdHash, Log, NewEntry, Refused, Ticket};
@@ -22,9 +22,8 @@ use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
 use super::table::Topics;
 use crate::api::{
-    AckSet, BacklogPolicy, Chunk, ChunkAction, Effect, Handled, Letter, MESSAGES_PER_ENTRY_MAX,
-    Numbered, Outcome, OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal,
-    RequestError, Resource, StopOn, TopicId,
+    BacklogPolicy, Chunk, ChunkAction, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome,
+    OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -597,67 +596,6 @@ impl Topic {
                 }
             }
         }
-    }
-
-    /// Appends a dead letter from another topic. Returns the commit that will contain it.
-    pub(crate) fn append_letter(
-        &mut self,
-        letter: &Letter,
-        subs: &mut Subscriptions,
-        cx: &mut Ctx,
-    ) -> Result<Ticket, RequestError> {
-        let refuse = |why| {
-            Err(RequestError::not_possible(
-                Resource::Topic,
-                &letter.topic,
-                why,
-            ))
-        };
-        self.check_open()?;
-        self.bypass_tail(subs, cx);
-        let chunk = Chunk::read(&letter.properties);
-        if chunk.is_none_or(|it| it.id == 0) && self.check_quota(subs, cx).is_some() {
-            return refuse("is at its backlog quota: the append will be retried");
-        }
-        let mut entry = NewEntry {
-            body: &letter.body,
-            encoding: letter.encoding,
-            messages: letter.messages,
-            key_hash: letter.key_hash,
-            publish_ms: cx.now.wall_ms,
-            arrived_ns: cx.now.mono_ns,
-            properties: &letter.properties,
-            ..NewEntry::default()
-        };
-        let mut appended = cx.log.append(self.info.slot, &entry, cx.now.mono_ns);
-        // A letter adds properties that name its origin, so the copy of a very large entry may not
-        // fit. It is then stored without them rather than not at all, unless they are needed to
-        // reassemble chunks or to tell which messages of a batch are acked.
-        if matches!(appended, Err(Refused::TooLarge))
-            && chunk.is_none()
-            && AckSet::of_letter(letter.messages, &letter.properties).is_none()
-        {
-            entry.properties = &[];
-            appended = cx.log.append(self.info.slot, &entry, cx.now.mono_ns);
-        }
-        let appended = match appended {
-            Ok(appended) => appended,
-            Err(Refused::Poisoned) => {
-                cx.check_log()?;
-                return Err(RequestError::Poisoned {
-                    error: String::new(),
-                });
-            }
-            Err(Refused::TooLarge) => return refuse("cannot hold an entry of that size"),
-            Err(Refused::NoMemory | Refused::DiskFull | Refused::NoDisk) => {
-                return refuse("has no room now: the append will be retried");
-            }
-        };
-        self.on_appended(appended.ordinal, &entry, subs, cx);
-        if self.policy.backlog_quota.is_limited() {
-            self.add_backlog(entry.payload_bytes() as u64, cx.now.wall_ms, cx);
-        }
-        Ok(appended.ticket)
     }
 }
 

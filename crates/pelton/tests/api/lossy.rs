@@ -167,6 +167,28 @@ fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
 }
 
 #[test]
+fn a_lossy_backlog_holds_up_no_dead_letter() {
+    let engine = small_memory();
+    let _stalled = stall_on_most_of_the_memory(&engine);
+    let jobs = engine.topic("jobs").open().unwrap();
+    jobs.update_policy(|it| it.dead_letter = Some(pelton::DeadLetter::default()))
+        .unwrap();
+    let mut worker = jobs.subscribe("s").kind(Shared).open().unwrap();
+    let letters = engine.topic("jobs-s-DLQ").open().unwrap();
+    let mut letters = letters.subscribe("dlq").open().unwrap();
+    let mut producer = jobs.producer().open().unwrap();
+    // These letters fit beside what the stalled consumer has prefetched, but not beside its backlog.
+    for _ in 0..24 {
+        producer.send([0; 20_000]).unwrap();
+        worker.recv().unwrap().reject();
+        let letter = letters.recv_timeout(LONG).unwrap();
+        letter.expect("the letter is held up").keep();
+    }
+    let stats = engine.stats().unwrap();
+    assert!(stats.subscription("feed", "s").unwrap().evicted_messages > 0);
+}
+
+#[test]
 fn many_small_lossy_backlogs_hold_up_no_producer() {
     let engine = small_memory();
     let mut producers = Vec::from_iter((0..128).map(|index| {

@@ -53,7 +53,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
             // One turn is enough: work that remains raises another event.
             driver.run_once();
-            while let Some(order) = consumer.try_recv()? {
+            while let Some(order) = consumer.try_recv_message()? {
                 socket.send(order.payload())?;
                 order.ack();
                 answered += 1;

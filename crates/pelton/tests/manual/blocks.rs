@@ -223,7 +223,10 @@ loop {
         consumer.seek(InitialPosition::Earliest)?;
         continue;
     }
-    board.set(quote.key(), quote.payload());
+    match quote.payload() {
+        [] => board.remove(quote.key()), // an empty payload deletes the symbol
+        price => board.set(quote.key(), price),
+    }
     quote.ack();
 }
 }

@@ -39,6 +39,7 @@ struct Board;
 
 impl Board {
     fn clear(&mut self) {}
+    fn remove(&mut self, key: Option<&[u8]>) {}
     fn set(&mut self, key: Option<&[u8]>, value: &[u8]) {}
 }
 

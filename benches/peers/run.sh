@@ -45,13 +45,13 @@ need() { # PROGRAM PEER
 }
 
 profile=lto
-[[ " $* " != *" --scenes"[\ =]* ]] || profile=release
+[[ " $* " != *" --"@(scenes|uses)[\ =]* ]] || profile=release
 # An empty RUSTFLAGS turns off the frame pointers of this repository's configuration.
 [[ $profile == lto ]] || export RUSTFLAGS=${RUSTFLAGS:-}
 cargo build --profile "$profile" --locked --manifest-path "$here/Cargo.toml" --target-dir "$home/build"
 client=("$home/build/$profile/pelton-peers" --home "$home")
 for argument; do
-  [[ $argument != -h && $argument != --help && ${argument%%=*} != --scenes ]] || exec "${client[@]}" "$@"
+  [[ $argument != -h && $argument != --help && ${argument%%=*} != --@(scenes|uses) ]] || exec "${client[@]}" "$@"
 done
 selected=$("${client[@]}" --list "$@")
 for peer in $selected; do

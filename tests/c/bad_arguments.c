@@ -22,6 +22,10 @@ static void options_and_names(queue q) {
     INVALID("UTF-8", pelton_topic_open(q.engine, "\xff", NULL, &out.topic, &error));
     INVALID("synced",
             pelton_topic_open(q.engine, "new", PAIRS("durability", "disk"), &out.topic, &error));
+    INVALID("`compaction`",
+            pelton_topic_open(q.engine, "new",
+                              PAIRS("compaction", "true", "durability", "non_persistent"),
+                              &out.topic, &error));
     FAILS(PELTON_NOT_FOUND, "new", pelton_engine_delete_topic(q.engine, "new", &error));
     INVALID("queue", pelton_producer_open(q.topic, PAIRS("queue", "1"), &out.producer, &error));
     INVALID("UTF-8", pelton_producer_open(q.topic, PAIRS("name", "\xff"), &out.producer, &error));
@@ -37,9 +41,26 @@ static void options_and_names(queue q) {
           pelton_consumer_open(q.topic, "billing", NULL, &out.consumer, &error));
     CHECK(!out.engine && !out.topic && !out.producer && !out.consumer);
 
-    INVALID("LEDGER:ENTRY", pelton_consumer_seek(q.consumer, "1:x", &error));
+    INVALID("LEDGER:ENTRY:INDEX", pelton_consumer_seek(q.consumer, "1:x", &error));
+    INVALID("LEDGER:ENTRY:INDEX", pelton_consumer_seek(q.consumer, "1:2:x", &error));
     INVALID("window", pelton_consumer_grant(q.consumer, UINT32_MAX, &error));
     CHECK(strcmp(pelton_status_text(-1), "not a status") == 0);
+}
+
+static void options_that_the_kind_would_ignore(queue q) {
+    const char *const *const all[] = {
+        PAIRS("key_ranges", "0-9"),
+        PAIRS("key_ranges", "0-9", "non_durable", "false"),
+        PAIRS("key_ranges", "0-9", "kind", "failover", "non_durable", "true"),
+        PAIRS("kind", "shared", "key_ranges", "0-9"),
+        PAIRS("kind", "shared", "allow_out_of_order_delivery", "true"),
+    };
+    pelton_consumer *consumer = NULL;
+    for (size_t i = 0; i < sizeof all / sizeof *all; i++) {
+        INVALID("needs the `kind` key_shared",
+                pelton_consumer_open(q.topic, "new", all[i], &consumer, &error));
+    }
+    FAILS(PELTON_NOT_FOUND, "new", pelton_topic_unsubscribe(q.topic, "new", &error));
 }
 
 static void policies(queue q) {
@@ -137,6 +158,7 @@ static void structs(queue q) {
 int main(void) {
     queue q = open_queue("data", NULL);
     options_and_names(q);
+    options_that_the_kind_would_ignore(q);
     policies(q);
     sends(q);
     structs(q);

@@ -12,7 +12,7 @@ from with_ctypes import FOREVER, Message, call, lib, opened
 
 INVALID = 4
 OPTIONAL = re.compile(
-    r".* (error|options|attributes|context|may_have_started)"
+    r".* (error|options|attributes|context|outcome)"
     r"|pelton_(send.*|claim_commit) receipt|.*receipt.* position|pelton_message_drop message"
 )
 

@@ -19,6 +19,14 @@ static void policies_merge(queue q) {
     CHECK(policy_has(q, "\"messageTTL\":0") && !policy_has(q, "deadLetter"));
 }
 
+// docs/C.md lists the names that differ from those of the admin API.
+static void policies_have_the_names_of_the_guide(queue q) {
+    CHECK(policy_has(q, "\"delayedDeliveryEnabled\""));
+    CHECK(policy_has(q, "\"delayedDeliveryMaxDelayInMillis\""));
+    CHECK(policy_has(q, "\"maxUnackedMessagesPerConsumer\""));
+    CHECK(policy_has(q, "\"maxUnackedMessagesPerSubscription\""));
+}
+
 static void reports_name_what_exists(queue q) {
     char *text;
     OK(pelton_engine_health(q.engine, &error));
@@ -84,6 +92,7 @@ static void a_shutdown_closes_the_handles(queue q) {
 int main(void) {
     queue q = open_queue("data", NULL);
     policies_merge(q);
+    policies_have_the_names_of_the_guide(q);
     reports_name_what_exists(q);
     a_warning_reaches_the_callback(q);
     a_backup_has_the_backlog(q);

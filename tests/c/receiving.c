@@ -104,10 +104,50 @@ static void an_ack_by_position_survives_a_restart(void) {
     close_queue(q);
 }
 
+static const pelton_attributes acme = {.size = sizeof acme, .key = "ACME", .key_size = 4};
+
+static void a_reader_gets_only_its_key_ranges(void) {
+    // The hash of "ACME" is 27165.
+    queue q = open_queue(NULL, PAIRS("non_durable", "true", "key_ranges", "27165-27165"));
+    const pelton_attributes other = {.size = sizeof other, .key = "ZETA", .key_size = 4};
+    store(q, "skipped", &other);
+    store(q, "wanted", &acme);
+    consume(q, "wanted");
+    close_queue(q);
+}
+
+// Opens the topic "prices" with `options`, and returns whether it is then compacted.
+static bool is_compacted_after(const pelton_engine *engine, const char *const *options) {
+    pelton_topic *topic;
+    char *subscriptions;
+    OK(pelton_topic_open(engine, "prices", options, &topic, &error));
+    OK(pelton_topic_subscriptions(topic, &subscriptions, &error));
+    pelton_topic_close(topic);
+    return contained(subscriptions, "__compaction");
+}
+
+static void a_late_subscriber_gets_the_latest_value(void) {
+    queue q = {0};
+    OK(pelton_engine_open_in_memory(NULL, &q.engine, &error));
+    OK(pelton_topic_open(q.engine, "prices", PAIRS("compaction", "true"), &q.topic, &error));
+    OK(pelton_producer_open(q.topic, NULL, &q.producer, &error));
+    store(q, "10", &acme);
+    store(q, "11", &acme);
+    CHECK(is_compacted_after(q.engine, NULL));
+    CHECK(is_compacted_after(q.engine, PAIRS("compaction", "true")));
+    OK(pelton_consumer_open(q.topic, "screen", PAIRS("read_compacted", "true"), &q.consumer,
+                            &error));
+    consume(q, "11");
+    CHECK(!is_compacted_after(q.engine, PAIRS("compaction", "false")));
+    close_queue(q);
+}
+
 int main(void) {
     nacks_return_and_rejects_become_dead_letters();
     an_ack_timeout_redelivers_unless_it_is_extended();
     a_lossy_subscription_tells_what_was_missed();
     seeks_replay_what_is_retained();
     an_ack_by_position_survives_a_restart();
+    a_reader_gets_only_its_key_ranges();
+    a_late_subscriber_gets_the_latest_value();
 }

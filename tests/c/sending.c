@@ -68,6 +68,12 @@ static void sequences_resume(queue q) {
     pelton_producer_close(till);
 }
 
+static int32_t cancel(queue q, pelton_position position) {
+    int32_t outcome = 0;
+    OK(pelton_topic_cancel(q.topic, "billing", &position, &outcome, &error));
+    return outcome;
+}
+
 static void delays_and_deadlines_apply(queue q) {
     const pelton_attributes delayed = {.size = sizeof delayed, .deliver_after_ns = HOUR};
     const pelton_attributes late = {.size = sizeof late, .deadline_ms = 1};
@@ -78,11 +84,15 @@ static void delays_and_deadlines_apply(queue q) {
     store(q, "due", &due);
     consume(q, "due");
 
-    bool may_have_started = true;
-    OK(pelton_topic_cancel(q.topic, "billing", &position, &may_have_started, &error));
-    CHECK(!may_have_started);
-    FAILS(PELTON_NOT_FOUND, "backlog",
-          pelton_topic_cancel(q.topic, "billing", &position, NULL, &error));
+    CHECK(cancel(q, position) == PELTON_CANCEL_CANCELLED);
+    CHECK(cancel(q, position) == PELTON_CANCEL_NOT_IN_BACKLOG);
+    FAILS(PELTON_NOT_FOUND, "biling",
+          pelton_topic_cancel(q.topic, "biling", &position, NULL, &error));
+
+    const pelton_position started = store(q, "started", NULL);
+    pelton_message message = receive(q, "started");
+    CHECK(cancel(q, started) == PELTON_CANCEL_MAY_HAVE_STARTED);
+    OK(pelton_ack(&message));
 }
 
 static void each_message_of_a_batch_has_its_attributes(queue q) {

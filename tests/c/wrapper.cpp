@@ -101,13 +101,24 @@ void a_deadline_that_has_passed_is_still_a_deadline(const pelton::Topic &topic) 
     assert(consume(consumer) == "in time");
 }
 
+void a_late_subscriber_gets_the_latest_value(const pelton::Engine &engine) {
+    auto topic = engine.topic("prices", {.compaction = true});
+    topic.producer().send("10", {.key = "ACME"}).wait();
+    topic.producer().send("11", {.key = "ACME"}).wait();
+    auto late = topic.subscribe("screen", {.more = {{"read_compacted", "true"}}});
+    assert(consume(late) == "11");
+}
+
 void topics_are_managed(const pelton::Engine &engine) {
     auto topic = engine.topic("managed");
     topic.update_policy(R"({"messageTTL": 900})");
     topic.create_subscription("audit", "latest");
     assert(has(topic.policy(), ":900") && has(topic.subscriptions(), "audit"));
     assert(has(engine.explain(), "audit") && has(engine.metrics(), "audit"));
-    assert(topic.cancel("audit", topic.producer().send("a").wait()));
+    const auto job = topic.producer().send("a").wait();
+    assert(topic.cancel("audit", job) == pelton::Cancellation::Cancelled);
+    assert(topic.cancel("audit", job) == pelton::Cancellation::NotInBacklog);
+    assert(throws(PELTON_NOT_FOUND, "adit", [&] { topic.cancel("adit", job); }));
     topic.producer().send("b").wait();
     const auto position = topic.producer().send("c").wait();
     auto consumer = topic.subscribe("audit", {.more = {{"manual_permits", "true"}}});
@@ -132,6 +143,7 @@ int main() try {
     a_message_is_settled_once(engine.topic("settled"));
     each_kind_of_send_arrives(engine.topic("sends", {.durability = pelton::Durability::Memory}));
     a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
+    a_late_subscriber_gets_the_latest_value(engine);
     topics_are_managed(engine);
     // A library with the server refuses one without ports, and the others refuse any.
     const auto start = [&] { return pelton::Server::start(engine, {}); };

@@ -47,6 +47,15 @@
 // For `pelton_settle`: like `pelton_reject`.
 #define PELTON_SETTLE_REJECT 3
 
+// From `pelton_topic_cancel`: the entry was waiting, and is not delivered.
+#define PELTON_CANCEL_CANCELLED 1
+
+// From `pelton_topic_cancel`: a consumer may have received the entry. It is not redelivered.
+#define PELTON_CANCEL_MAY_HAVE_STARTED 2
+
+// From `pelton_topic_cancel`: the entry was already acknowledged or removed, or never existed.
+#define PELTON_CANCEL_NOT_IN_BACKLOG 3
+
 // The outcome of a call. Treat a value that is not listed like `PELTON_UNKNOWN`.
 enum pelton_status
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
@@ -664,13 +673,12 @@ pelton_status pelton_topic_unsubscribe(const pelton_topic *topic,
 // Closes the topic to new messages for good. Consumers get `PELTON_END` after the backlog.
 pelton_status pelton_topic_terminate(const pelton_topic *topic, pelton_error **error);
 
-// Removes an entry from one subscription. Returns `PELTON_NOT_FOUND` if it is not in the backlog.
-//
-// `may_have_started`, which may be null, tells whether a consumer may have received it already.
+// Removes an entry from one subscription. `outcome`, which may be null, gets a `PELTON_CANCEL_`
+// constant. `PELTON_NOT_FOUND` means that the subscription does not exist.
 pelton_status pelton_topic_cancel(const pelton_topic *topic,
                                   const char *subscription,
                                   const pelton_position *position,
-                                  bool *may_have_started,
+                                  int32_t *outcome,
                                   pelton_error **error);
 
 #ifdef __cplusplus

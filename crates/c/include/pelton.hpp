@@ -93,6 +93,13 @@ inline std::string to_string(Position position) {
 enum class Durability { NonPersistent, Memory, Written, Synced };
 enum class Kind { Exclusive, Failover, Shared, KeyShared };
 
+// The result of Topic::cancel.
+enum class Cancellation : std::uint8_t {
+    Cancelled = PELTON_CANCEL_CANCELLED,
+    MayHaveStarted = PELTON_CANCEL_MAY_HAVE_STARTED,
+    NotInBacklog = PELTON_CANCEL_NOT_IN_BACKLOG,
+};
+
 struct Backoff {
     Duration initial;
     Duration max;
@@ -108,6 +115,7 @@ struct EngineOptions {
 
 struct TopicOptions {
     std::optional<Durability> durability{};
+    std::optional<bool> compaction{};
     Options more{};
 };
 
@@ -253,6 +261,7 @@ inline Options by_name(const EngineOptions &options) {
 inline Options by_name(const TopicOptions &options) {
     Options all = options.more;
     add(all, "durability", options.durability);
+    add(all, "compaction", options.compaction);
     return all;
 }
 
@@ -682,12 +691,10 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
     }
     std::string subscriptions() const { return detail::text(pelton_topic_subscriptions, get()); }
 
-    // Returns false if a consumer may have received the entry already.
-    bool cancel(const std::string &subscription, Position position) const {
-        bool may_have_started = false;
-        detail::run(pelton_topic_cancel, get(), detail::c_str(subscription), &position,
-                    &may_have_started);
-        return !may_have_started;
+    Cancellation cancel(const std::string &subscription, Position position) const {
+        std::int32_t outcome = 0;
+        detail::run(pelton_topic_cancel, get(), detail::c_str(subscription), &position, &outcome);
+        return static_cast<Cancellation>(outcome);
     }
 
     std::string policy() const { return detail::text(pelton_topic_policy, get()); }

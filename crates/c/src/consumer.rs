@@ -54,8 +54,11 @@ pub extern "C" fn pelton_consumer_open(
     call(error, || {
         let topic = &required(topic, "topic")?.0;
         let builder = topic.subscribe(subscription.utf8("subscription")?);
-        required(consumer, "consumer")?.write(Box::new(pelton_consumer {
-            inner: options::apply(options::CONSUMER, builder, options)?.open()?,
+        let out = required(consumer, "consumer")?;
+        let builder = options::apply(options::CONSUMER, builder, options)?;
+        options::check_consumer(options)?;
+        out.write(Box::new(pelton_consumer {
+            inner: builder.open()?,
             deferred: None,
             notifier: None,
         }));

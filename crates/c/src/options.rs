@@ -35,9 +35,16 @@ pub(crate) const ENGINE: &Table<Builder> = &[
     ("waiting", |b, v| Ok(b.waiting(idle(v)?))),
 ];
 
+/// A topic's builder, and what Rust sets only after the topic is open.
+pub(crate) struct TopicOptions {
+    pub(crate) builder: TopicBuilder,
+    pub(crate) compaction: Option<bool>,
+}
+
 #[rustfmt::skip]
-pub(crate) const TOPIC: &Table<TopicBuilder> = &[
-    ("durability", |b, v| Ok(b.durability(one_of(v, DURABILITIES)?))),
+pub(crate) const TOPIC: &Table<TopicOptions> = &[
+    ("compaction", |b, v| Ok(TopicOptions { compaction: Some(boolean(v)?), ..b })),
+    ("durability", |b, v| Ok(TopicOptions { builder: b.builder.durability(one_of(v, DURABILITIES)?), ..b })),
 ];
 
 #[rustfmt::skip]
@@ -140,6 +147,47 @@ pub(crate) fn apply<B>(table: &Table<B>, mut builder: B, mut options: Pairs) -> 
         builder = parse(name, value, |value| set(builder, value))?;
     }
     Ok(builder)
+}
+
+/// Refuses compaction of a non-persistent topic. The engine does that too, but only once the topic
+/// has been created.
+pub(crate) fn check_topic(options: Pairs) -> Outcome {
+    if has(options, "compaction", "true")? && has(options, "durability", "non_persistent")? {
+        let text = "a non-persistent topic keeps no values for `compaction`; use a memory topic";
+        return Err(Failure::invalid(text));
+    }
+    Ok(())
+}
+
+/// Refuses the options that the builder would ignore for this kind of subscription.
+pub(crate) fn check_consumer(options: Pairs) -> Outcome {
+    let kind = find(options, "kind")?.unwrap_or("exclusive");
+    if kind == "key_shared" {
+        return Ok(());
+    }
+    let is_reader = kind == "exclusive" && has(options, "non_durable", "true")?;
+    if !is_reader && find(options, "key_ranges")?.is_some() {
+        let text = "`key_ranges` needs the `kind` key_shared, or exclusive with `non_durable`";
+        return Err(Failure::invalid(text));
+    }
+    if has(options, "allow_out_of_order_delivery", "true")? {
+        let text = "`allow_out_of_order_delivery` needs the `kind` key_shared";
+        return Err(Failure::invalid(text));
+    }
+    Ok(())
+}
+
+fn find<'a>(mut options: Pairs<'a>, wanted: &str) -> Outcome<Option<&'a str>> {
+    while let Some((name, value)) = options.pop("options")? {
+        if name == wanted {
+            return Ok(Some(value));
+        }
+    }
+    Ok(None)
+}
+
+fn has(options: Pairs, name: &str, value: &str) -> Outcome<bool> {
+    Ok(find(options, name)? == Some(value))
 }
 
 /// Parses the value of the option or argument `name`.

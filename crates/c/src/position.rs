@@ -2,7 +2,7 @@
 
 use pelton::{InitialPosition, Position, SeekTo};
 
-use crate::values::{Parsed, number};
+use crate::values::Parsed;
 
 /// The place of an entry in its topic. Both fields are `UINT64_MAX` in the receipt of a duplicate
 /// sequence, and of a non-persistent topic.
@@ -39,11 +39,13 @@ pub(crate) fn parse_initial(text: &str) -> Parsed<InitialPosition> {
 
 pub(crate) fn parse_target(text: &str) -> Parsed<SeekTo> {
     if let Some((entry, index)) = text.rsplit_once(':')
-        && let Some(position) = parse_position(entry)
+        && let (Some(position), Ok(index)) = (parse_position(entry), index.parse())
     {
-        return number(index).map(|index| SeekTo::Message { position, index });
+        return Ok(SeekTo::Message { position, index });
     }
-    parse_initial(text).map(SeekTo::Start)
+    let forms = "earliest, latest, since:UNIX_MS, LEDGER:ENTRY or LEDGER:ENTRY:INDEX";
+    let start = parse_initial(text).map_err(|_| forms.to_owned())?;
+    Ok(SeekTo::Start(start))
 }
 
 fn parse_position(text: &str) -> Option<Position> {

@@ -2,14 +2,21 @@
 
 use std::mem::MaybeUninit;
 
-use pelton::{Cancellation, Position, Topic};
+use pelton::{Cancellation, Topic};
 
 use crate::arguments::{Pairs, Text, required};
 use crate::engine::pelton_engine;
-use crate::error::{ErrorOut, Failure, call, release};
-use crate::options;
+use crate::error::{ErrorOut, call, release};
+use crate::options::{self, TopicOptions};
 use crate::position::{parse_initial, pelton_position};
-use crate::status::pelton_status::{self, *};
+use crate::status::pelton_status;
+
+/// From `pelton_topic_cancel`: the entry was waiting, and is not delivered.
+pub const PELTON_CANCEL_CANCELLED: i32 = 1;
+/// From `pelton_topic_cancel`: a consumer may have received the entry. It is not redelivered.
+pub const PELTON_CANCEL_MAY_HAVE_STARTED: i32 = 2;
+/// From `pelton_topic_cancel`: the entry was already acknowledged or removed, or never existed.
+pub const PELTON_CANCEL_NOT_IN_BACKLOG: i32 = 3;
 
 /// An ordered log of messages with its subscriptions. Threads can share it.
 #[derive(Debug)]
@@ -27,7 +34,16 @@ pub extern "C" fn pelton_topic_open(
     call(error, || {
         let builder = required(engine, "engine")?.0.topic(name.utf8("name")?);
         let out = required(topic, "topic")?;
-        let topic = options::apply(options::TOPIC, builder, options)?.open()?;
+        let defaults = TopicOptions {
+            builder,
+            compaction: None,
+        };
+        let chosen = options::apply(options::TOPIC, defaults, options)?;
+        options::check_topic(options)?;
+        let topic = chosen.builder.open()?;
+        if let Some(is_on) = chosen.compaction {
+            topic.set_compaction(is_on)?;
+        }
         out.write(Box::new(pelton_topic(topic)));
         Ok(())
     })
@@ -77,28 +93,26 @@ pub extern "C" fn pelton_topic_terminate(
     call(error, || Ok(required(topic, "topic")?.0.terminate()?))
 }
 
-/// Removes an entry from one subscription. Returns `PELTON_NOT_FOUND` if it is not in the backlog.
-///
-/// `may_have_started`, which may be null, tells whether a consumer may have received it already.
+/// Removes an entry from one subscription. `outcome`, which may be null, gets a `PELTON_CANCEL_`
+/// constant. `PELTON_NOT_FOUND` means that the subscription does not exist.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_topic_cancel(
     topic: Option<&pelton_topic>,
     subscription: Text,
     position: Option<&pelton_position>,
-    may_have_started: Option<&mut MaybeUninit<bool>>,
+    outcome: Option<&mut MaybeUninit<i32>>,
     error: ErrorOut,
 ) -> pelton_status {
     call(error, || {
         let topic = &required(topic, "topic")?.0;
         let name = subscription.utf8("subscription")?;
-        let position @ Position { ledger, entry } = required(position, "position")?.into();
-        let outcome = topic.cancel(name, position)?;
-        if outcome == Cancellation::NotFound {
-            let text = format!("entry {ledger}:{entry} is not in the backlog of {name:?}");
-            return Err(Failure::new(PELTON_NOT_FOUND, text));
-        }
-        if let Some(out) = may_have_started {
-            out.write(outcome != Cancellation::Cancelled);
+        let cancellation = topic.cancel(name, required(position, "position")?.into())?;
+        if let Some(out) = outcome {
+            out.write(match cancellation {
+                Cancellation::Cancelled => PELTON_CANCEL_CANCELLED,
+                Cancellation::NotFound => PELTON_CANCEL_NOT_IN_BACKLOG,
+                _ => PELTON_CANCEL_MAY_HAVE_STARTED,
+            });
         }
         Ok(())
     })

@@ -291,7 +291,15 @@ impl<'a> Message<'a> {
     /// Returns the message at the start of an encoded body, or an empty one if that is malformed.
     #[inline(always)]
     pub(crate) fn first_of(body: &'a [u8]) -> Message<'a> {
-        Frame::split(body).map_or_else(Message::default, |(frame, _)| Message::from_frame(frame))
+        // `split` tests the length once for each field of the header. The compiler cannot combine
+        // those tests well, but it removes them after this one.
+        if body.len() >= framed_bytes(None, 0)
+            && let Some((frame, _)) = Frame::split(body)
+        {
+            return Message::from_frame(frame);
+        }
+        std::hint::cold_path();
+        Message::default()
     }
 
     #[inline(always)]

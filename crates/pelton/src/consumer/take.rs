@@ -73,9 +73,9 @@ impl Consumer {
         count_received(&mut self.handle, &mut self.window, messages);
         let run = self.current.as_ref().expect("a run is next");
         let (slot, redeliveries) = (run.first_slot.wrapping_add(self.taken), run.redeliveries);
-        run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         let ordinal = run.first_ordinal.wrapping_add(self.taken.into());
         self.taken = self.taken.wrapping_add(1);
+        run.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
         // The delivery has to keep its block alive. If more entries of the block will follow, in
         // this run or under the lease, the lender keeps one reference for all of them, which is
         // cheaper than cloning the `Arc` each time. The last entry takes over the reference of the

@@ -81,6 +81,8 @@ static void sends(queue q) {
     void *data;
     INVALID("at most", pelton_send(q.producer, large, sizeof large, 0, NULL, &error));
     INVALID("too large", pelton_send(q.producer, "x", SIZE_MAX, 0, NULL, &error));
+    INVALID("too large", pelton_send(q.producer, "x", SIZE_MAX, PELTON_FOREVER, NULL, &error));
+    INVALID("`data` is null", pelton_send(q.producer, NULL, 1, PELTON_FOREVER, NULL, &error));
     INVALID("at most", pelton_claim(q.producer, NULL, 0, SIZE_MAX, 0, &data, &error));
     INVALID("no claim", pelton_claim_commit(q.producer, 0, NULL, &error));
 
@@ -135,6 +137,7 @@ static void structs(queue q) {
     pelton_info info = {0};
     size_t count = 9;
     INVALID("in use", pelton_recv(q.consumer, 0, messages, &error));
+    INVALID("in use", pelton_recv(q.consumer, PELTON_FOREVER, messages, &error));
     INVALID("in use", pelton_recv_many(q.consumer, 0, messages, 2, &count, &error));
     INVALID("capacity", pelton_recv_many(q.consumer, 0, messages, 0, &count, &error));
     CHECK(count == 0);
@@ -142,7 +145,7 @@ static void structs(queue q) {
     INVALID("`how` is 9", pelton_settle(messages, 9, &error));
     INVALID("messages[1]", pelton_ack_many(messages, 2, &error));
     OK(pelton_ack(messages));
-    CHECK(memcmp(&messages[0], &messages[1], sizeof *messages) == 0);
+    CHECK(messages[0].data == NULL && messages[0].size == 0 && messages[0].missed == 0);
 
     CHECK(pelton_ack(messages) == PELTON_INVALID);
     CHECK(strstr(pelton_status_text(pelton_nack(messages)), "already settled") != NULL);

@@ -68,6 +68,21 @@ static void sequences_resume(queue q) {
     pelton_producer_close(till);
 }
 
+// Small payloads have their own path in pelton_send. One struct receives all of the messages.
+static void every_size_arrives_intact(void) {
+    queue q = open_queue(NULL, NULL);
+    unsigned char data[1100];
+    pelton_message message = {0};
+    for (size_t size = 0; size < sizeof data; size++) {
+        data[size] = (unsigned char)(size % 251);
+        OK(pelton_send(q.producer, data, size, PELTON_FOREVER, NULL, &error));
+        OK(pelton_recv(q.consumer, PELTON_FOREVER, &message, &error));
+        CHECK(message.size == size && memcmp(message.data, data, size) == 0);
+        OK(pelton_ack(&message));
+    }
+    close_queue(q);
+}
+
 static int32_t cancel(queue q, pelton_position position) {
     int32_t outcome = 0;
     OK(pelton_topic_cancel(q.topic, "billing", &position, &outcome, &error));
@@ -129,6 +144,7 @@ static void a_claim_holds_its_producer(queue q) {
         key[0] = 'x';
         CHECK((uintptr_t)data % 8 == 0);
         FAILS(PELTON_BUSY, "claim", pelton_send(q.producer, "x", 1, 0, NULL, &error));
+        FAILS(PELTON_BUSY, "claim", pelton_send(q.producer, "x", 1, PELTON_FOREVER, NULL, &error));
         FAILS(PELTON_BUSY, "claim", pelton_claim(q.producer, key, 1, 8, 0, &data, &error));
         INVALID("were claimed", pelton_claim_commit(q.producer, size + 1, NULL, &error));
         memset(data, 'c', size);
@@ -233,6 +249,7 @@ static void a_poll_keeps_its_promise_of_room(void) {
 }
 
 int main(void) {
+    every_size_arrives_intact();
     a_poll_keeps_its_promise_of_room();
     void (*const tests[])(queue) = {
         attributes_arrive,

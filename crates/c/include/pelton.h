@@ -26,6 +26,16 @@
 // A timeout that never ends.
 #define PELTON_FOREVER UINT64_MAX
 
+// Lets GCC call a function without a jump through the PLT.
+#ifdef __has_attribute
+#if __has_attribute(__noplt__)
+#define PELTON_NO_PLT __attribute__((__noplt__))
+#endif
+#endif
+#ifndef PELTON_NO_PLT
+#define PELTON_NO_PLT
+#endif
+
 // A failure that needs attention.
 #define PELTON_LOG_ERROR 1
 
@@ -127,7 +137,8 @@ typedef struct pelton_receipt {
 } pelton_receipt;
 
 // A received message. Zero it before its first use. An ack, nack, reject or drop settles it, on any
-// thread, and zeroes it again. It may be moved with `memcpy`, after which only the new copy may be used.
+// thread. Its public fields are then zero again, and it can be reused. It may be moved with `memcpy`,
+// after which only the new copy may be used.
 typedef struct pelton_message {
     // The payload, in the engine's memory. It is valid until the message is settled, even if the engine
     // is closed. It is aligned to 8 bytes if the library has sent it alone or as the first of a batch.
@@ -284,6 +295,7 @@ void pelton_consumer_close(pelton_consumer *consumer);
 //
 // `PELTON_UNSUPPORTED` names an entry of a Pulsar client that cannot be decoded. It stays
 // unacknowledged, and later ones can still be received.
+PELTON_NO_PLT
 pelton_status pelton_recv(pelton_consumer *consumer,
                           uint64_t timeout_ns,
                           pelton_message *message,
@@ -381,6 +393,7 @@ pelton_status pelton_set_log_callback(pelton_log_callback callback,
 
 // Acknowledges the message, so that its subscription does not deliver it again. Returns
 // `PELTON_INVALID` if it is null or already settled.
+PELTON_NO_PLT
 pelton_status pelton_ack(pelton_message *message);
 
 // Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.
@@ -588,6 +601,7 @@ pelton_status pelton_message_reply(const pelton_message *message,
 // `receipt`, which may be null, and `pelton_flush` tell whether the message was stored.
 //
 // `data` must point to `size` bytes.
+PELTON_NO_PLT
 pelton_status pelton_send(pelton_producer *producer,
                           const void *data,
                           size_t size,

@@ -324,7 +324,7 @@ template <class T, auto close> class Handle {
     std::unique_ptr<T, Closer> handle_;
 };
 
-// Owns a struct of the C API that is empty while it is zero.
+// Owns a struct of the C API that is empty if it is zero.
 template <class T, auto drop> class Value {
   public:
     Value() noexcept = default;

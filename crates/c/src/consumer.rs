@@ -1,5 +1,6 @@
 //! The handle of a consumer, and its receives.
 
+use std::hint::cold_path;
 use std::mem::MaybeUninit;
 use std::time::Duration;
 
@@ -18,21 +19,40 @@ use crate::topic::pelton_topic;
 #[derive(Debug)]
 pub struct pelton_consumer {
     inner: Consumer,
-    /// An error that is reported only once, and that came after the messages of a `pelton_recv_many`.
-    deferred: Option<Failure>,
+    deferred: Deferred,
     notifier: Option<pelton_notifier>,
 }
 
-impl pelton_consumer {
-    #[inline(always)]
-    fn check_deferred(&mut self) -> Outcome {
-        self.deferred.take().map_or(Ok(()), Err)
+/// An error that is reported only once, and that came after the messages of a `pelton_recv_many`.
+#[derive(Debug)]
+struct Deferred {
+    failure: Option<Failure>,
+    /// `pelton_recv` takes its fast path for a timeout above this, which is `FOREVER` or, while there
+    /// is a failure, none. One comparison thus tests both.
+    slow_timeout_max: u64,
+}
+
+impl Deferred {
+    fn new(failure: Option<Failure>) -> Deferred {
+        Deferred {
+            slow_timeout_max: FOREVER - u64::from(failure.is_none()),
+            failure,
+        }
     }
 
-    /// Not inlined, so that the receive without a timeout keeps its message in registers.
-    #[inline(never)]
+    #[inline(always)]
+    fn check(&mut self) -> Outcome {
+        let Some(failure) = self.failure.take() else {
+            return Ok(());
+        };
+        *self = Deferred::new(None);
+        Err(failure)
+    }
+}
+
+impl pelton_consumer {
     fn recv_within(&mut self, timeout_ns: u64, out: &mut pelton_message) -> Outcome {
-        self.check_deferred()?;
+        self.deferred.check()?;
         let received = match Duration::from_nanos(timeout_ns) {
             Duration::ZERO => self.inner.try_recv_message()?,
             timeout => self.inner.recv_message_timeout(timeout)?,
@@ -59,7 +79,7 @@ pub extern "C" fn pelton_consumer_open(
         options::check_consumer(options)?;
         out.write(Box::new(pelton_consumer {
             inner: builder.open()?,
-            deferred: None,
+            deferred: Deferred::new(None),
             notifier: None,
         }));
         Ok(())
@@ -84,15 +104,39 @@ pub extern "C" fn pelton_recv(
     message: Option<&mut pelton_message>,
     error: ErrorOut,
 ) -> pelton_status {
+    match (consumer, message) {
+        (Some(consumer), Some(out))
+            if timeout_ns > consumer.deferred.slow_timeout_max && out.is_empty() =>
+        {
+            call(
+                error,
+                #[inline(always)]
+                move || {
+                    out.fill(consumer.inner.recv_message()?);
+                    Ok(())
+                },
+            )
+        }
+        (consumer, message) => {
+            cold_path();
+            recv_general(consumer, timeout_ns, message, error)
+        }
+    }
+}
+
+/// `pelton_recv` for all arguments. It has the same signature and cannot unwind, so calling it is a jump.
+#[inline(never)]
+extern "C" fn recv_general(
+    consumer: Option<&mut pelton_consumer>,
+    timeout_ns: u64,
+    message: Option<&mut pelton_message>,
+    error: ErrorOut,
+) -> pelton_status {
     call(error, move || {
         let consumer = required(consumer, "consumer")?;
         let out = required(message, "message")?;
         out.check_empty()?;
-        if timeout_ns != FOREVER || consumer.deferred.is_some() {
-            return consumer.recv_within(timeout_ns, out);
-        }
-        out.fill(consumer.inner.recv_message()?);
-        Ok(())
+        consumer.recv_within(timeout_ns, out)
     })
 }
 
@@ -127,7 +171,7 @@ pub unsafe extern "C" fn pelton_recv_many(
                 // The next receive finds these again.
                 Ok(None) | Err(RecvError::EndOfTopic { .. } | RecvError::Closed { .. }) => break,
                 Err(error) => {
-                    consumer.deferred = Some(error.into());
+                    consumer.deferred = Deferred::new(Some(error.into()));
                     break;
                 }
             }
@@ -153,7 +197,7 @@ pub extern "C" fn pelton_poll_recv(
         let notifier = required(notifier, "notifier")?;
         let out = required(message, "message")?;
         out.check_empty()?;
-        consumer.check_deferred()?;
+        consumer.deferred.check()?;
         let notifier = notifier.as_own_task(&mut consumer.notifier);
         out.fill(notifier.poll(|it| consumer.inner.poll_recv_message(it))??);
         Ok(())
@@ -184,7 +228,7 @@ pub extern "C" fn pelton_consumer_seek(
         let consumer = required(consumer, "consumer")?;
         let target = options::parse("to", to.utf8("to")?, parse_target)?;
         consumer.inner.seek(target)?;
-        consumer.deferred = None;
+        consumer.deferred = Deferred::new(None);
         Ok(())
     })
 }

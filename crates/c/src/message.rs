@@ -1,7 +1,7 @@
 //! A received message, and the ways to settle it.
 
 use std::ffi::c_void;
-use std::mem::MaybeUninit;
+use std::mem::{ManuallyDrop, MaybeUninit};
 use std::time::Duration;
 
 use pelton::ReceivedMessage;
@@ -19,7 +19,8 @@ pub const PELTON_SETTLE_NACK: i32 = 2;
 pub const PELTON_SETTLE_REJECT: i32 = 3;
 
 /// A received message. Zero it before its first use. An ack, nack, reject or drop settles it, on any
-/// thread, and zeroes it again. It may be moved with `memcpy`, after which only the new copy may be used.
+/// thread. Its public fields are then zero again, and it can be reused. It may be moved with `memcpy`,
+/// after which only the new copy may be used.
 #[derive(Debug)]
 #[repr(C)]
 pub struct pelton_message {
@@ -52,22 +53,51 @@ impl pelton_message {
         self.slot().check_empty("message")
     }
 
+    #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.slot().is_empty()
+    }
+
     /// The payload lies in a block that `message` refers to, so it stays in place if the struct moves.
     #[inline(always)]
     pub(crate) fn fill(&mut self, message: ReceivedMessage) {
         // If a panic had to drop the message, it would first be copied to the stack.
-        let message = self.slot_mut().put(message);
-        let (missed, payload) = (message.missed(), message.payload());
-        (self.data, self.size) = (payload.as_ptr().cast(), payload.len());
-        self.missed = missed;
+        let message = ManuallyDrop::new(message);
+        // The fast path of a receive sets this to zero, so the compiler skips the test there, and
+        // needs no register for the value.
+        if message.missed() != 0 {
+            self.slot_mut().put(ManuallyDrop::into_inner(message));
+            return self.set_public_fields();
+        }
+        let payload = self
+            .slot_mut()
+            .put(ManuallyDrop::into_inner(message))
+            .payload();
+        (self.data, self.size, self.missed) = (payload.as_ptr().cast(), payload.len(), 0);
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn set_public_fields(&mut self) {
+        if let Some(message) = self.slot().get() {
+            let (missed, payload) = (message.missed(), message.payload());
+            (self.data, self.size, self.missed) = (payload.as_ptr().cast(), payload.len(), missed);
+        }
     }
 
     #[inline(always)]
     fn take(&mut self) -> Option<ReceivedMessage> {
-        let message = self.slot_mut().take()?;
+        self.slot().get()?;
         (self.data, self.size, self.missed) = (std::ptr::null(), 0, 0);
-        Some(message)
+        self.slot_mut().take()
     }
+}
+
+/// Hides the status from the compiler, which would otherwise load it in every ack.
+#[cold]
+#[inline(never)]
+fn refuse_ack() -> pelton_status {
+    std::hint::black_box(pelton_status::PELTON_INVALID)
 }
 
 #[cold]
@@ -91,10 +121,18 @@ fn take(message: Option<&mut pelton_message>) -> Outcome<ReceivedMessage> {
 /// `PELTON_INVALID` if it is null or already settled.
 #[unsafe(no_mangle)]
 pub extern "C" fn pelton_ack(message: Option<&mut pelton_message>) -> pelton_status {
-    call(None, move || {
-        take(message)?.ack();
-        Ok(())
-    })
+    // There is no error to fill in, so a failure needs no text.
+    let Some(message) = message.and_then(pelton_message::take) else {
+        return refuse_ack();
+    };
+    call(
+        None,
+        #[inline(always)]
+        move || {
+            message.ack();
+            Ok(())
+        },
+    )
 }
 
 /// Has the message redelivered, after the consumer's backoff if it has one. Fails like `pelton_ack`.

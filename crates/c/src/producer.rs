@@ -69,6 +69,11 @@ impl Room {
 }
 
 impl pelton_producer {
+    #[inline(always)]
+    pub(crate) fn has_claim(&self) -> bool {
+        self.claim.is_some()
+    }
+
     pub(crate) fn start_claim(
         &mut self,
         key: Option<&[u8]>,

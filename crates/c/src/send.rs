@@ -1,6 +1,7 @@
 //! Sends that copy their payload.
 
 use std::ffi::c_void;
+use std::hint::cold_path;
 use std::time::Duration;
 
 use pelton::{MESSAGES_PER_ENTRY_MAX, Message, Producer, Receipt};
@@ -12,6 +13,10 @@ use crate::producer::{Sender, pelton_producer};
 use crate::receipt::{pelton_receipt, with_receipt};
 use crate::status::pelton_status;
 
+/// The largest payload on the fast path of `pelton_send`. With this bound, the compiler drops several
+/// checks of the size from the inlined send.
+const SMALL_BYTES_MAX: usize = 512;
+
 /// Sends a copy of `data`. Waits for room in the queue for at most `timeout_ns`, but not for storage:
 /// `receipt`, which may be null, and `pelton_flush` tell whether the message was stored.
 ///
@@ -19,6 +24,49 @@ use crate::status::pelton_status;
 /// `data` must point to `size` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn pelton_send(
+    producer: Option<&mut pelton_producer>,
+    data: *const c_void,
+    size: usize,
+    timeout_ns: u64,
+    receipt: Option<&mut pelton_receipt>,
+    error: ErrorOut,
+) -> pelton_status {
+    // The fast path has no timeout or receipt to keep in a register, and no argument to report.
+    let is_fast = producer.as_ref().is_some_and(|it| !it.has_claim())
+        && timeout_ns == FOREVER
+        && receipt.is_none()
+        && !data.is_null()
+        && size <= SMALL_BYTES_MAX;
+    if !is_fast {
+        cold_path();
+        // SAFETY: the requirements are the same.
+        return unsafe { send_general(producer, data, size, timeout_ns, receipt, error) };
+    }
+    call(
+        error,
+        #[inline(always)]
+        move || {
+            let producer = &mut Sender::of(producer)?.producer;
+            // SAFETY: the caller passes `size` bytes, which are used only during the call.
+            let payload = unsafe { bytes(data, size, "data") }?;
+            // With `?`, the compiler would build the unused receipt on the stack.
+            match producer.send(payload) {
+                Ok(receipt) => {
+                    drop(receipt);
+                    Ok(())
+                }
+                Err(error) => Err(error.into()),
+            }
+        },
+    )
+}
+
+/// `pelton_send` for all arguments. It has the same signature and cannot unwind, so calling it is a jump.
+///
+/// # Safety
+/// Same as [`pelton_send`].
+#[inline(never)]
+unsafe extern "C" fn send_general(
     producer: Option<&mut pelton_producer>,
     data: *const c_void,
     size: usize,

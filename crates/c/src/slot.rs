@@ -40,6 +40,11 @@ impl<T: Send + Unpin> Slot<T> {
     }
 
     #[inline(always)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state == 0
+    }
+
+    #[inline(always)]
     pub(crate) fn check_empty(&self, name: &str) -> Outcome {
         match self.state {
             0 => Ok(()),
@@ -65,13 +70,13 @@ impl<T: Send + Unpin> Slot<T> {
         (self.state == FULL).then(|| unsafe { self.value.assume_init_mut() })
     }
 
-    /// Removes the value, and zeroes its place.
+    /// Removes the value. Its bytes stay behind, but the state says that they mean nothing.
     #[inline(always)]
     pub(crate) fn take(&mut self) -> Option<T> {
-        // SAFETY: the slot is emptied below, so the copy is the only owner.
-        let value = unsafe { std::ptr::read(self.get()?) };
-        (self.state, self.value) = (0, MaybeUninit::zeroed());
-        Some(value)
+        self.get()?;
+        self.state = 0;
+        // SAFETY: the slot was full and is empty now, so the copy is the only owner.
+        Some(unsafe { self.value.assume_init_read() })
     }
 }
 

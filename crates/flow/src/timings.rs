@@ -3,7 +3,7 @@
 use crate::sync::{AtomicU64, Ordering};
 
 /// The samples that can wait for the shard. The weight of a later one makes up for those skipped.
-const SLOTS: usize = 16;
+const SLOTS: usize = 8;
 const NONE: u64 = u64::MAX;
 
 /// The times of one entry, in monotonic nanoseconds.

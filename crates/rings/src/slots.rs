@@ -12,7 +12,7 @@ use crate::sync::{Arc, AtomicUsize, Full, Ordering, UnsafeCell};
 use crate::sync::{CACHE_LINE_BYTES, prefetch_for_read, prefetch_for_write};
 
 /// The slots with which a growing ring starts. Most of a large number of rings never need more.
-pub const INITIAL_SLOTS: usize = 8;
+pub const INITIAL_SLOTS: usize = 4;
 
 /// Creates a ring that takes `capacity` values, and its two ends. It starts with a few slots, each
 /// `T::default()` at first, and replaces them when values do not fit. That publishes the staged ones.

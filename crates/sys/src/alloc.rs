@@ -1,11 +1,12 @@
 //! A counting allocator for allocation tests (feature `counting-alloc`).
 //!
 //! Install it as `#[global_allocator]` in a test binary. It counts the allocations of all threads
-//! between [`Counting::arm`] and [`Counting::disarm`]. Deallocations are not counted.
+//! between [`Counting::arm`] and [`Counting::disarm`]. Deallocations only lower
+//! [`Counting::live_bytes`].
 #![expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait")]
 
 use std::alloc::{GlobalAlloc, Layout, System};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// A wrapper around the system allocator that counts allocations.
 #[derive(Debug)]
@@ -14,6 +15,7 @@ pub struct Counting {
     allocations: AtomicU64,
     bytes: AtomicU64,
     largest: AtomicU64,
+    live: AtomicUsize,
 }
 
 /// Allocation totals of all threads.
@@ -40,6 +42,7 @@ impl Counting {
             allocations: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
             largest: AtomicU64::new(0),
+            live: AtomicUsize::new(0),
         }
     }
 
@@ -61,7 +64,13 @@ impl Counting {
         }
     }
 
+    /// Returns the bytes that are allocated now. They are counted even while it is disarmed.
+    pub fn live_bytes(&self) -> usize {
+        self.live.load(Ordering::SeqCst)
+    }
+
     fn count(&self, bytes: usize) {
+        self.live.fetch_add(bytes, Ordering::Relaxed);
         if self.armed.load(Ordering::Relaxed) {
             let bytes = bytes as u64;
             self.allocations.fetch_add(1, Ordering::Relaxed);
@@ -88,11 +97,13 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
         self.count(new_size);
+        self.live.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: `memory` came from `System` with `layout`; the caller upholds the rest of the contract.
         unsafe { System.realloc(memory, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
+        self.live.fetch_sub(layout.size(), Ordering::Relaxed);
         // SAFETY: `memory` came from `System` with `layout`.
         unsafe { System.dealloc(memory, layout) }
     }

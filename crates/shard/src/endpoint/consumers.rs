@@ -22,7 +22,7 @@ const QUEUED_RUNS_MAX_IF_FULL: usize = 2;
 
 /// The measured memory of a consumer beside its slots: its handle, its permits and ack counter, the
 /// positions of its ring and its rows in the shard and the broker.
-const FIXED_BYTES: usize = 3_584;
+const FIXED_BYTES: usize = 3_200;
 
 /// How much memory unread deliveries hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

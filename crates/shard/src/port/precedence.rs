@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError, Weak};
 
 use pelton_broker::{EarlierRequests, TopicId};
-use pelton_rings::CachePadded;
 
 use super::ShardHandle;
 
@@ -91,7 +90,7 @@ impl Row {
     fn order(&mut self, shards: &Arc<[ShardHandle]>) -> Arc<RequestOrder> {
         self.order.upgrade().unwrap_or_else(|| {
             let order = Arc::new(RequestOrder {
-                begun: CachePadded::default(),
+                begun: AtomicU64::new(0),
                 answered: AtomicU64::new(0),
                 waiter: AtomicU64::new(NO_WAITER),
                 shards: Arc::clone(shards),
@@ -119,9 +118,11 @@ impl Row {
 
 /// Counts the requests of one topic that later sends must not overtake.
 #[derive(Debug)]
+// Every send reads it, so it has a cache line to itself. Its own fields change only with a request.
+#[repr(align(64))]
 pub struct RequestOrder {
-    /// The number of the last request. Every send reads it.
-    begun: CachePadded<AtomicU64>,
+    /// The number of the last request.
+    begun: AtomicU64,
     /// The requests up to this number have been answered or dropped.
     answered: AtomicU64,
     /// The shard and the slot of a producer whose entry waits. One is enough, because a topic's

@@ -473,8 +473,9 @@ impl ReceiptQueue {
         if matches!(state, ReceiptState::Pending) {
             return None;
         }
-        self.index = self.index.wrapping_add(1);
-        if self.index == 0 {
+        self.index += 1;
+        if usize::from(self.index) == RECEIPTS_PER_PAGE {
+            self.index = 0;
             self.spare = self.pages.pop_front();
         }
         Some(state)
@@ -491,15 +492,19 @@ mod tests {
     fn receipts_are_popped_in_order_and_a_read_page_is_reused() {
         let (signal, mut queue) = (Arc::new(ProducerSignal::new()), ReceiptQueue::default());
         let page = queue.start_page(&signal, 0);
-        page.complete(1, 255, Outcome::Unstored);
+        page.complete(1, RECEIPTS_PER_PAGE - 1, Outcome::Unstored);
         assert_eq!(queue.pop(), None);
         page.complete(0, 1, Outcome::Unknown);
         assert_eq!(queue.pop(), Some(ReceiptState::Unknown));
-        assert_eq!(std::iter::from_fn(|| queue.pop()).count(), 255);
+        assert_eq!(
+            std::iter::from_fn(|| queue.pop()).count(),
+            RECEIPTS_PER_PAGE - 1
+        );
         let address = Arc::as_ptr(&page);
         drop(page);
-        let next = queue.start_page(&signal, 256);
-        assert_eq!((Arc::as_ptr(&next), next.first_sequence), (address, 256));
+        let first = RECEIPTS_PER_PAGE as u64;
+        let next = queue.start_page(&signal, first);
+        assert_eq!((Arc::as_ptr(&next), next.first_sequence), (address, first));
         assert_eq!(queue.pop(), None);
     }
 }

@@ -11,8 +11,9 @@ use pelton_broker::{Outcome, Refusal};
 use crate::port::user_code::UserWaker;
 use crate::port::{ProducerSignal, ProducerState};
 
-/// The number of receipts in a [`ReceiptPage`].
-pub const RECEIPTS_PER_PAGE: usize = 256;
+/// The number of receipts in a [`ReceiptPage`]. Every producer that has sent a message keeps a page,
+/// so a larger one costs memory for each idle producer.
+pub const RECEIPTS_PER_PAGE: usize = 128;
 
 /// The outcome of a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub enum ReceiptState {
     Unknown,
 }
 
-/// The receipts of 256 consecutive entries, written by the shard and read directly by the producer.
+/// The receipts of consecutive entries, written by the shard and read directly by the producer.
 ///
 /// Each slot is tagged with the page's generation, so a reset writes no slot, and unread cache
 /// lines stay on the shard's core.
@@ -74,7 +75,8 @@ impl Wakers {
 
 type FarPositions = [[AtomicU64; 2]; RECEIPTS_PER_PAGE];
 
-const VACANT: usize = RECEIPTS_PER_PAGE;
+/// Neither fits a `u8`, which tells them from the index of a receipt.
+const VACANT: usize = u8::MAX as usize + 1;
 const CHANGING: usize = VACANT + 1;
 
 const LEDGER_SHIFT: u32 = 32;
@@ -390,23 +392,23 @@ mod tests {
     fn a_run_of_stored_entries_has_consecutive_positions() {
         let page = page();
         page.complete(
-            254,
+            126,
             2,
             Outcome::Stored(Position {
                 ledger: 7,
                 entry: 10,
             }),
         );
-        assert_eq!(page.get(253), ReceiptState::Pending);
+        assert_eq!(page.get(125), ReceiptState::Pending);
         assert_eq!(
-            page.get(254),
+            page.get(126),
             ReceiptState::Stored(Position {
                 ledger: 7,
                 entry: 10
             })
         );
         assert_eq!(
-            page.get(255),
+            page.get(127),
             ReceiptState::Stored(Position {
                 ledger: 7,
                 entry: 11
@@ -426,14 +428,16 @@ mod tests {
             ];
             let entries = [0, ENTRY_LIMIT - 1, ENTRY_LIMIT, 1 << 40];
             let at = |index: usize| Position {
-                ledger: ledgers[index / 64],
-                entry: entries[index / 16 % 4] + index as u64 % 16,
+                ledger: ledgers[index / 32],
+                entry: entries[index / 8 % 4] + index as u64 % 8,
             };
-            for first in (0..256).step_by(16) {
+            for first in (0..RECEIPTS_PER_PAGE).step_by(8) {
                 assert_eq!(page.get(first as u8), ReceiptState::Pending);
-                page.complete(first, 16, Outcome::Stored(at(first)));
+                page.complete(first, 8, Outcome::Stored(at(first)));
             }
-            assert!((0..256).all(|it| page.get(it as u8) == ReceiptState::Stored(at(it))));
+            assert!(
+                (0..RECEIPTS_PER_PAGE).all(|it| page.get(it as u8) == ReceiptState::Stored(at(it)))
+            );
             page.reset();
         }
     }
@@ -500,11 +504,11 @@ mod tests {
     #[test]
     fn reset_clears_all_receipts() {
         let mut page = page();
-        page.complete(0, 256, Outcome::Unknown);
+        page.complete(0, RECEIPTS_PER_PAGE, Outcome::Unknown);
         assert!(!page.no_failure());
         page.reset();
         assert!(page.no_failure());
-        assert!((0..=255).all(|i| page.get(i) == ReceiptState::Pending));
+        assert!((0..RECEIPTS_PER_PAGE).all(|i| page.get(i as u8) == ReceiptState::Pending));
         page.complete(7, 1, Outcome::Refused(Refusal::Closed));
         assert_eq!(page.get(6), ReceiptState::Pending);
         assert_eq!(page.get(7), ReceiptState::Refused(Refusal::Closed));

@@ -124,6 +124,13 @@ impl<H> Block<H> {
         size_of::<Self>() + bytes + bytes / BYTES_PER_CELL * size_of::<Cell>()
     }
 
+    /// Returns the bytes that no writer has reserved since the block was allocated. Their pages are
+    /// not resident, unless the allocator has used them before.
+    pub fn untouched_bytes(&self) -> usize {
+        let touched = self.initialised.max(self.reserved.load(Ordering::Relaxed));
+        self.capacity().saturating_sub(touched)
+    }
+
     /// Empties the block and replaces its header.
     pub fn reset(&mut self, header: H) {
         // Only the cell after the records can hold the seal or sleepers.

@@ -35,7 +35,7 @@ impl Broker {
     /// Returns the memory of the log, without the index records that [`Broker::tracking_bytes`] counts.
     pub fn log_memory(&mut self) -> MemoryUse {
         self.cx.log.reclaim_deliveries();
-        let mut memory = self.cx.log.memory_use();
+        let mut memory = self.cx.log.resident_memory();
         for topic in self.topics.iter() {
             let records = topic.subs_in(&self.subs).map(Subscription::record_bytes);
             memory.index = memory.index.saturating_sub(records.max().unwrap_or(0));

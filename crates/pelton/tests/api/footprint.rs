@@ -78,3 +78,19 @@ fn handles_that_keep_up_stay_small_and_leave_the_report_when_dropped() {
     let closed = driver.run_until(engine.begin_memory()).unwrap()[0];
     assert_eq!((closed.handles, closed.producer_slots), (0, 0));
 }
+
+#[test]
+fn spare_blocks_that_were_never_written_are_not_reported() {
+    // While the clock stands still, each refill of the tail makes its spare blocks grow.
+    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let _consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    for _ in 0..500 {
+        producer.send([1; 1_000]).unwrap();
+        driver.run_once();
+    }
+    let memory = driver.run_until(engine.begin_memory()).unwrap()[0];
+    assert!((500_000..800_000).contains(&memory.backlog), "{memory:?}");
+}

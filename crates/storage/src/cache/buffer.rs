@@ -9,7 +9,7 @@ use pelton_flow::Judged;
 
 use crate::cache::record::{SharedBlock, meta_of};
 use crate::entry::{Encoding, EntryMeta, NewEntry, PAYLOAD_ALIGN, misalignment};
-use crate::page::PageBuf;
+use crate::page::{PAGE_BYTES, PageBuf};
 use crate::position::Position;
 
 /// Entries per buffer. With 64-byte bodies that is 32 KiB of data and 48 KiB of metadata, which
@@ -126,6 +126,13 @@ impl EntryBuf {
     #[inline(always)]
     pub(crate) fn shared_block(&self) -> &Arc<SharedBlock> {
         self.shared.as_ref().expect("it is part of a shared tail")
+    }
+
+    /// Estimates the part of a shared tail's block that is not resident, because it was never written.
+    pub(crate) fn untouched_bytes(&self) -> u64 {
+        // On average, half a page at each end is shared with memory that is in use.
+        let bytes = self.shared_block().untouched_bytes();
+        bytes.saturating_sub(PAGE_BYTES) as u64
     }
 
     /// Returns the block that follows this one in a shared tail.

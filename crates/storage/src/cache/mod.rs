@@ -498,6 +498,11 @@ impl Cache {
         }
     }
 
+    /// Returns the part of [`MemoryUse::free`] that was never written.
+    pub(crate) fn untouched_free_bytes(&self) -> u64 {
+        self.pool.untouched_bytes()
+    }
+
     pub(crate) fn fill_stats(&self, stats: &mut LogStats) {
         stats.tail_bytes = self.eviction.tail_bytes();
         stats.memory_bytes = self.backlog_bytes;

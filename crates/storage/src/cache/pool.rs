@@ -292,6 +292,14 @@ impl BufPool {
         self.free_bytes + self.read_free.len() as u64 * u64::from(self.read_buffer_bytes)
     }
 
+    /// Returns the part of [`BufPool::free_bytes`] that was never written.
+    pub(crate) fn untouched_bytes(&self) -> u64 {
+        // A block of up to a page has no such part, and there can be thousands of those.
+        let larger = usize::from(class_for(PAGE_BYTES)) + 1;
+        let blocks = self.free_shared[larger..].iter().flatten();
+        blocks.map(|it| it.untouched_bytes()).sum()
+    }
+
     /// Returns the bytes of read buffers in flight or cached.
     pub(super) fn read_bytes(&self) -> u64 {
         u64::from(self.read_out) * u64::from(self.read_buffer_bytes) + self.large_read_bytes

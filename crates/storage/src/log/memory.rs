@@ -56,6 +56,20 @@ impl Log {
         }
     }
 
+    /// Like [`Log::memory_use`], without the parts of shared tails' blocks that were never written.
+    ///
+    /// After a burst, a tail has large spare blocks that it may never use. They count in full against
+    /// the limits, but take no physical memory yet. This visits every topic, so it is for reports only.
+    #[must_use]
+    pub fn resident_memory(&self) -> MemoryUse {
+        let mut memory = self.memory_use();
+        let states = self.topics.iter_from(TopicSlot(0));
+        let offered = states.map(|(.., it)| it.buffers().untouched_bytes());
+        memory.backlog -= offered.sum::<u64>();
+        memory.free -= self.topics.cache().untouched_free_bytes();
+        memory
+    }
+
     /// Returns the memory of the topics' state that [`Log::memory_use`] does not include.
     #[must_use]
     pub fn topic_bytes(&self) -> usize {

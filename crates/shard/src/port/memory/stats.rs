@@ -8,7 +8,8 @@ use super::client::ClientMemory;
 
 /// The memory of one shard by use, in bytes.
 ///
-/// A buffer counts with its whole size, so the resident memory is usually lower.
+/// A buffer counts with its whole size, except for the pages of a memory topic's blocks that were
+/// never written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemoryStats {

@@ -15,6 +15,7 @@ use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
 use crate::cache::record::{Credit, Origin, label_of, set_first};
 use crate::cache::{Cache, Spare};
 use crate::format::tail::Owner;
+use crate::page::PAGE_BYTES;
 use crate::position::Position;
 use crate::shared_tail::{LeaseReader, SHARD, SharedTail, body_bytes_max};
 use crate::topic::dedup::Sequences;
@@ -330,6 +331,17 @@ impl Buffers {
         let Some(tail) = &self.tail else { return 0 };
         let blocks = (tail.spares.iter().map(Spare::entries)).chain([self.current().0]);
         blocks.map(|it| it.capacity() as u64).sum()
+    }
+
+    /// Returns the part of [`Buffers::offered_bytes`] that was never written.
+    pub(crate) fn untouched_bytes(&self) -> u64 {
+        // A block of up to a page has no such part, so the blocks of idle topics need not be read.
+        let is_grown = |it: &&OpenTail| class_bytes(it.class) > PAGE_BYTES;
+        let Some(tail) = self.tail.as_deref().filter(is_grown) else {
+            return 0;
+        };
+        let blocks = (tail.spares.iter().map(Spare::entries)).chain([self.current().0]);
+        blocks.map(|it| it.untouched_bytes()).sum()
     }
 
     /// Updates the labels of a mapped tail's blocks, and those of its next ones.

@@ -208,8 +208,8 @@ fn no_chunk_is_acked_until_all_copies_are_stored() {
     let mut after = World::reopen(world.disk, Durability::Synced);
     after.at_ms(5_000);
     let (mut world, c) = with_dead_letters(after, "");
-    assert_eq!(world.flow(c, 10), 3);
-    reject(&mut world, 2);
+    // The rejection was stored, so the message is copied again without another delivery.
+    assert_eq!(world.flow(c, 10), 0);
     assert!(![7, first.message].contains(&letters(&world)[0].message));
     assert_eq!(confirm_letters(&mut world), [0, 1, 2]);
     assert_eq!(world.stats().backlog_messages, 0);

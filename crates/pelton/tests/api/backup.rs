@@ -53,13 +53,20 @@ fn restore(path: &Path) -> Engine {
     small(path).shards(2).open().unwrap()
 }
 
-/// Returns the numbers in a subscription's backlog.
+/// Drains a subscription, and returns the numbers that it delivers. An entry whose rejection was stored
+/// becomes a dead letter instead.
 fn backlog(engine: &Engine, topic: &Topic, subscription: &str) -> BTreeSet<u64> {
     let subscribe = topic.subscribe(subscription).kind(SubscriptionKind::Shared);
     let mut consumer = subscribe.open().unwrap();
-    let count = stats_of(engine, topic.name(), subscription).backlog_entries;
-    let payloads = receive(&mut consumer, count as usize);
-    payloads.iter().map(|it| number(it)).collect()
+    let mut numbers = BTreeSet::new();
+    wait_until(|| {
+        while let Some(delivery) = consumer.try_recv().unwrap() {
+            assert!(numbers.insert(number(delivery.payload())));
+            delivery.ack();
+        }
+        stats_of(engine, topic.name(), subscription).backlog_entries == 0
+    });
+    numbers
 }
 
 /// How far the clients of one topic have come. Each counts a prefix of the messages.

@@ -478,7 +478,7 @@ impl Subscription {
         pass: &mut Pass,
         cx: &mut Ctx,
     ) -> Result<Option<u32>, OfferOutcome> {
-        if self.resume_dead_letter(ordinal, cx) || self.resume_delay(ordinal, cx) {
+        if self.resume_dead_letter(ordinal, chunk, cx) || self.resume_delay(ordinal, cx) {
             pass.examine();
             return Err(OfferOutcome::Parked);
         }

@@ -180,10 +180,13 @@ impl Subscription {
         if let Some(reason) = dead {
             // The entry is acked only once its copy is durable, which a flush of acks does not wait
             // for. This record keeps a crash in between from giving the entry another attempt.
+            // For a chunked message it belongs to the first chunk, which dispatch reaches first.
+            let chunks = self.chunks.entries_with(ordinal).unwrap_or_default();
+            let first = chunks.first().copied().unwrap_or(ordinal);
             if self.policy.dead_letter.is_some() {
-                self.redeliveries.set_dead(ordinal, reason);
+                self.redeliveries.set_dead(first, reason);
             }
-            self.store_attempts(ordinal, cx);
+            self.store_attempts(first, cx);
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }

@@ -2,6 +2,7 @@
 
 use pelton_storage::{CursorState, Running};
 
+use crate::api::Chunk;
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -61,6 +62,7 @@ impl Subscription {
     pub(in crate::subscription) fn resume_dead_letter(
         &mut self,
         ordinal: u64,
+        chunk: Option<Chunk>,
         cx: &mut Ctx,
     ) -> bool {
         let Some(reason) = self.redeliveries.attempts(ordinal).dead else {
@@ -71,6 +73,10 @@ impl Subscription {
             self.redeliveries.clear_dead(ordinal);
             self.store_attempts(ordinal, cx);
             return false;
+        }
+        if let Some(chunk) = chunk {
+            // The later chunks then find their message dead, and are not delivered either.
+            self.chunks.add(chunk, ordinal);
         }
         self.dead_letter(ordinal, reason, cx);
         true

@@ -11,8 +11,8 @@ static ALLOCATOR: Counting = Counting::new();
 /// With the first topic a power of two, so that the engine's tables have no unused capacity.
 const TOPICS: usize = 1_023;
 
-/// It leaves room for the allocator's overhead in the 18.8 KiB that a topic may take.
-const BYTES_MAX: usize = 18 << 10;
+/// Slightly more than a topic takes, so that any new field or buffer of some size is noticed.
+const BYTES_MAX: usize = 18_800;
 
 #[test]
 fn an_idle_topic_with_two_handles_stays_small() {

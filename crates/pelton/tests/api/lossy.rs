@@ -169,7 +169,8 @@ fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
 #[test]
 fn a_lossy_backlog_holds_up_no_dead_letter() {
     let engine = small_memory();
-    let _stalled = stall_on_most_of_the_memory(&engine);
+    // An open consumer would keep what it has prefetched, and how much that is depends on timing.
+    drop(stall_on_most_of_the_memory(&engine));
     let jobs = engine.topic("jobs").open().unwrap();
     jobs.update_policy(|it| it.dead_letter = Some(pelton::DeadLetter::default()))
         .unwrap();
@@ -177,8 +178,7 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
     let letters = engine.topic("jobs-s-DLQ").open().unwrap();
     let mut letters = letters.subscribe("dlq").open().unwrap();
     let mut producer = jobs.producer().open().unwrap();
-    // These letters fit beside what the stalled consumer has prefetched, but not beside its backlog.
-    for _ in 0..24 {
+    for _ in 0..35 {
         producer.send([0; 20_000]).unwrap();
         worker.recv().unwrap().reject();
         let letter = letters.recv_timeout(LONG).unwrap();

@@ -138,8 +138,8 @@ serving() {
 
 bench_programs() {
   [[ $build_type == Release ]] || fail "the benchmark needs BUILD_TYPE=Release"
-  cargo build --locked -p pelton-c --profile dist --example rust_bench
-  cp "$target/dist/examples/rust_bench" "$out"
+  cargo build --locked -p pelton-c --release --example rust_bench
+  cp "$target/release/examples/rust_bench" "$out"
   cc -O2 "${c_flags[@]}" "$here/bench.c" "${link[@]}" -Wl,-rpath,"$prefix/lib" -o "$out/bench"
 }
 

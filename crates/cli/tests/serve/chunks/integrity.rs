@@ -236,8 +236,10 @@ fn a_restart_before_the_last_chunk_leaves_the_message_whole() {
     }
     let server = Server::start(&flags);
     Sender::new(&server, "ab").chunk(1);
-    let mut live = Receiver::live(&server, SubType::Shared);
-    while live.consume() != "ab" {}
+    // The end of its last attempt was committed with that later letter, so it is not delivered again.
+    let _live = Receiver::live(&server, SubType::Shared);
+    let mut dead = Receiver::dead(&server);
+    while dead.consume() != "ab" {}
 }
 
 #[test]

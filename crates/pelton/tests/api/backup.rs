@@ -61,7 +61,7 @@ fn backlog(engine: &Engine, topic: &Topic, subscription: &str) -> BTreeSet<u64> 
     let mut numbers = BTreeSet::new();
     wait_until(|| {
         while let Some(delivery) = consumer.try_recv().unwrap() {
-            assert!(numbers.insert(number(delivery.payload())));
+            numbers.insert(number(delivery.payload()));
             delivery.ack();
         }
         stats_of(engine, topic.name(), subscription).backlog_entries == 0

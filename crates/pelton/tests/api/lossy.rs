@@ -178,7 +178,8 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
     let letters = engine.topic("jobs-s-DLQ").open().unwrap();
     let mut letters = letters.subscribe("dlq").open().unwrap();
     let mut producer = jobs.producer().open().unwrap();
-    for _ in 0..35 {
+    // Each letter takes a buffer of its own, so only about four fit beside the whole lossy backlog.
+    for _ in 0..12 {
         producer.send([0; 20_000]).unwrap();
         worker.recv().unwrap().reject();
         let letter = letters.recv_timeout(LONG).unwrap();

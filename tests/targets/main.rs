@@ -51,7 +51,8 @@ const TARGETS: &[(&str, Bound, Measure)] = &[
     ("syscalls_per_burst_of_64", Resource(32.0), syscalls::burst),
     ("syscalls_per_1000_in_memory", Resource(40.0), syscalls::in_memory),
     ("syscalls_per_1000_durable", Resource(60.0), syscalls::durable),
-    ("syscalls_per_durable_receipt", Resource(7.0), syscalls::receipt),
+    // A slow commit moves the next ones to the commit thread, so this count follows the disk's timing.
+    ("syscalls_per_durable_receipt", Timing(7.0), syscalls::receipt),
     ("recorder_lone_message_percent", Timing(1.0), recorder::lone_message),
     ("recorder_round_trip_percent", Timing(1.0), recorder::round_trip),
     ("recorder_bursts_percent", Timing(1.0), recorder::in_bursts),

@@ -61,6 +61,8 @@ fn retry_jobs(jobs: &Topic) -> Result<(Receipt, u32)> {
     receipt.wait()?;
     if !receipt.is_duplicate() {
         consumer.recv()?.nack_after(HOUR);
+        // Requests overtake nacks, so the statistics below could still count the job as delivered.
+        consumer.flush_acks()?;
     }
     let job = consumer.recv()?;
     assert_eq!(job.payload(), b"soon", "the other job has lost its delay");

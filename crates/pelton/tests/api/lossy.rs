@@ -159,7 +159,7 @@ fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
 
     let (mut received, mut missed) = (0, 0);
     while received + missed < 1_700 {
-        let message = stalled.recv_message().unwrap();
+        let message = stalled.recv_message_timeout(LONG).unwrap().unwrap();
         (received, missed) = (received + 1, missed + message.missed());
         message.ack();
     }

@@ -7,7 +7,7 @@ use crate::bound::{Bound, Verdict};
 /// How much a cost of a phase may grow at ten times the size.
 const GROWTH_MAX: f64 = 15.0;
 
-/// What a phase costs: the name, a floor, and the bound on growth. A figure below the floor is
+/// The costs of a phase: the name, a floor, and the bound on growth. A figure below the floor is
 /// noise, and counts as the floor.
 pub(super) const COSTS: [(&str, f64, Bound); 3] = [
     ("cpu_s", 0.01, Bound::Timing(GROWTH_MAX)),

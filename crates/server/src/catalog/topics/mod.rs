@@ -1,4 +1,4 @@
-//! What the catalog knows about each topic, apart from its policies and permissions.
+//! The catalog's state of each topic, apart from its policies and permissions.
 //!
 //! Each file is one part of the worker. A part owns its fields, and gets the other parts that it reads
 //! as arguments.

@@ -278,7 +278,7 @@ def rolling_upgrade(cluster):
         if node is cluster.nodes[-1]:
             same(upgrade.returncode, 0)
         else:
-            assert upgrade.returncode == 1 and "runs an earlier release" in upgrade.stderr, upgrade
+            assert upgrade.returncode == 1 and "runs version 0.2.0" in upgrade.stderr, upgrade
     report("the longest pause of a partition", trial.longest_pause_s(since))
     for topic in unspread:
         first.call("POST", f"{topic_path(topic)}/partitions", 8)

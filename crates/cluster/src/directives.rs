@@ -104,7 +104,7 @@ fn check_known(view: &View, name: &str) -> Result<(), DirectiveError> {
 fn check_releases(view: &View) -> Result<(), String> {
     match view.candidates().find(|id| !view.follows_directives(id)) {
         Some(id) => Err(format!(
-            "node {:?} runs an older release, which would undo this; upgrade it first",
+            "node {:?} runs version 0.2.0, which would undo this; upgrade it first",
             view.name(id)
         )),
         None => Ok(()),

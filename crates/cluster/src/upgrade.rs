@@ -13,9 +13,9 @@ pub(crate) async fn upgrade(session: Arc<Session>) -> Result<()> {
         if settings.format >= FORMAT {
             return Ok(());
         }
-        if let Some(node) = session.view.borrow().outdated_node() {
+        if let Some((node, version)) = session.view.borrow().outdated_node() {
             return Err(Error::Options(format!(
-                "node {node:?} runs an earlier release; upgrade it first, or if it was killed, wait a minute"
+                "node {node:?} runs version {version}; upgrade it first, or if it was killed, wait a minute"
             )));
         }
         settings.format = FORMAT;

@@ -403,11 +403,16 @@ impl View {
             .count()
     }
 
-    /// Returns the name of a node that cannot read [`FORMAT`]. A dead one counts, since it may return.
-    pub(crate) fn outdated_node(&self) -> Option<&str> {
+    /// Returns the name and the version of a node that cannot read [`FORMAT`]. A dead one counts, since it may
+    /// return.
+    pub(crate) fn outdated_node(&self) -> Option<(&str, &'static str)> {
         let mut all = self.members.values().map(|it| &it.heartbeat);
-        let found = all.find(|it| it.format < FORMAT && it.phase != Phase::Left);
-        found.map(|it| it.name.as_str())
+        let found = all.find(|it| it.format < FORMAT && it.phase != Phase::Left)?;
+        let version = match found.format {
+            SPREAD_FORMAT => "0.3.0",
+            _ => "0.2.0",
+        };
+        Some((&found.name, version))
     }
 
     /// Identifies the last heartbeat of each node that authenticates clients and has not left.

@@ -57,6 +57,7 @@ impl From<RequestError> for Refusal {
             RequestError::ConsumerBusy { .. }
             | RequestError::TooManyConsumers { .. }
             | RequestError::ConsumerLimit { .. }
+            | RequestError::TooManyHandles { .. }
             | RequestError::InUse { .. } => ServerError::ConsumerBusy,
             RequestError::KeyRanges { .. } => ServerError::ConsumerAssign,
             // With this code, a reconnecting client keeps its pending messages.

@@ -357,7 +357,7 @@ fn a_directive_that_cannot_be_followed_is_refused() {
     }
     cluster.view.set_capacity("c", None);
     let error = cluster.direct(&Directive::Drain("a".into())).unwrap_err();
-    assert!(error.contains("older release"), "{error}");
+    assert!(error.contains("version 0.2.0"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -38,7 +38,7 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The query parameter that marks a schema request as redirected to the home of a non-persistent topic.
 ///
-/// A node of an earlier release sends every schema request to the home of the persistent topic, and keeps
+/// A node of version 0.2.0 sends every schema request to the home of the persistent topic, and keeps
 /// the query. So a marked request that needs another redirect has come back from such a node.
 const REDIRECTED: &str = "peltonRedirected";
 
@@ -176,7 +176,7 @@ impl Node {
             target.push_str(&format!("{separator}{REDIRECTED}=true"));
         } else if self.member.locate(home, topic).is_ok_and(|it| !it.is_local) {
             return Err(HttpError::unavailable(format!(
-                "the owner of logical shard {home} did not take this request about {topic}: it has changed, or runs an earlier release; try again, and finish any upgrade"
+                "the owner of logical shard {home} did not take this request about {topic}: it has changed, or runs version 0.2.0; try again, and finish any upgrade"
             )));
         }
         Ok(())

@@ -186,14 +186,14 @@ impl Shard {
                     _ => None,
                 };
                 let Some(slot) = slot else {
-                    return reply.send(Err(slots_exhausted("producers")));
+                    return reply.send(Err(slots_exhausted(Resource::Producer)));
                 };
                 args.slot = slot;
                 PortChange::OpenProducer { slot }
             }
             (Request::Subscribe(args), ports) => {
                 let Some(slot) = self.consumers.open(ports) else {
-                    return reply.send(Err(slots_exhausted("consumers")));
+                    return reply.send(Err(slots_exhausted(Resource::Consumer)));
                 };
                 args.slot = slot;
                 if let Some(handler) = self.consumers.handler(slot) {
@@ -373,11 +373,7 @@ impl Shard {
     }
 }
 
-fn slots_exhausted(what: &str) -> RequestError {
-    let name = what.to_owned();
-    RequestError::InUse {
-        what: Resource::SlotTable,
-        name,
-        users: PORTS_MAX,
-    }
+fn slots_exhausted(what: Resource) -> RequestError {
+    let limit = PORTS_MAX;
+    RequestError::TooManyHandles { what, limit }
 }

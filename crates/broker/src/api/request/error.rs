@@ -134,6 +134,16 @@ pub enum RequestError {
         /// Their number.
         users: usize,
     },
+    /// The engine has no slot for another producer or consumer.
+    #[error(
+        "the engine has reached its limit of {limit} open {what}s: close some, or share them; each partition needs one"
+    )]
+    TooManyHandles {
+        /// [`Resource::Producer`] or [`Resource::Consumer`].
+        what: Resource,
+        /// The maximum number of those.
+        limit: usize,
+    },
     /// Another producer has exclusive access or is waiting for it.
     #[error("topic {topic:?} has an exclusive producer, attached or waiting: close it first")]
     ProducerBusy {
@@ -243,8 +253,6 @@ pub enum Resource {
     Producer,
     /// A consumer.
     Consumer,
-    /// A shard's table of producer or consumer slots.
-    SlotTable,
 }
 
 impl std::fmt::Display for Resource {
@@ -254,7 +262,6 @@ impl std::fmt::Display for Resource {
             Self::Subscription => "subscription",
             Self::Producer => "producer",
             Self::Consumer => "consumer",
-            Self::SlotTable => "the shard's table of",
         })
     }
 }

@@ -14,6 +14,7 @@ use crate::api::{
     ConsumerId, Obstacle, ProducerId, Refusal, Request, RequestId, Stall, SubmittedWrite,
     WriteOutcome,
 };
+use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::scheduler::{Deadline, Timer};
 use crate::topic::Unaccepted;
@@ -23,6 +24,10 @@ const OPERATIONS_PER_TURN: usize = 1_000;
 
 /// Waiting writes are tried in every turn. This interval covers the causes that end without an event.
 const RETRY_NS: u64 = 100_000_000;
+
+/// How long a writer waits for the quota of a subscription whose inputs are in its own waiting writes.
+/// Other consumers may make room meanwhile, but they may all be waiting in the same way.
+const OWN_QUOTA_WAIT_NS: u64 = 30_000_000_000;
 
 /// The unfinished atomic writes of a shard.
 #[derive(Debug, Default)]
@@ -46,6 +51,25 @@ pub(super) struct Writes {
 struct Blocked {
     writes: VecDeque<SubmittedWrite>,
     cause: (Obstacle, Option<ProducerId>),
+    /// When the first write began to wait for a quota, or was last found not to wait for its own writer.
+    since_ns: u64,
+}
+
+impl Blocked {
+    /// Returns the subscriptions of all inputs, each time that a quota has held the first write for
+    /// [`OWN_QUOTA_WAIT_NS`]. Otherwise it returns none.
+    fn overdue_sources(&mut self, cx: &mut Ctx) -> Vec<SubId> {
+        let now_ns = cx.now.mono_ns;
+        if self.cause.0 != Obstacle::BacklogQuota {
+            self.since_ns = now_ns;
+        }
+        if now_ns < self.since_ns + OWN_QUOTA_WAIT_NS {
+            return Vec::new();
+        }
+        self.since_ns = now_ns;
+        let inputs = self.writes.iter().flat_map(|it| &it.inputs);
+        Vec::from_iter(inputs.filter_map(|it| Some(cx.consumers.current(it.0)?.sub())))
+    }
 }
 
 #[derive(Debug)]
@@ -108,9 +132,12 @@ impl Broker {
         if let Some(earlier) = blocked.find(|it| Arc::ptr_eq(it.writes[0].writer(), write.writer()))
         {
             earlier.writes.push_back(write.clone());
-        } else if let Err(cause) = self.try_write(write) {
-            let writes = VecDeque::from([write.clone()]);
-            self.writes.blocked.push_back(Blocked { writes, cause });
+        } else if let Err(cause) = self.try_write(write, &[]) {
+            self.writes.blocked.push_back(Blocked {
+                writes: VecDeque::from([write.clone()]),
+                cause,
+                since_ns: self.cx.now.mono_ns,
+            });
         }
     }
 
@@ -125,15 +152,17 @@ impl Broker {
                 .blocked
                 .pop_front_if(|_| operations < OPERATIONS_PER_TURN);
             let Some(mut blocked) = next else { break };
+            let mut stuck = blocked.overdue_sources(&mut self.cx);
             while operations < OPERATIONS_PER_TURN
                 && let Some(write) = blocked.writes.front()
             {
-                if let Err(cause) = self.try_write(write) {
+                if let Err(cause) = self.try_write(write, &stuck) {
                     blocked.cause = cause;
                     break;
                 }
                 operations += 1 + write.sends.len() + write.inputs.len();
-                blocked.cause.0 = Obstacle::Full;
+                (blocked.cause.0, blocked.since_ns) = (Obstacle::Full, self.cx.now.mono_ns);
+                stuck.clear();
                 blocked.writes.pop_front();
             }
             if !blocked.writes.is_empty() {
@@ -148,10 +177,15 @@ impl Broker {
         (self.cx.scheduler.timers).set(Timer::RetryWrites, &mut self.writes.retry, at_ns);
     }
 
-    /// Accepts or fails a write, or returns what it has to wait for.
-    fn try_write(&mut self, write: &SubmittedWrite) -> Result<(), (Obstacle, Option<ProducerId>)> {
+    /// Accepts or fails a write, or returns what it has to wait for. It does not wait for the quota of
+    /// a subscription in `stuck`.
+    fn try_write(
+        &mut self,
+        write: &SubmittedWrite,
+        stuck: &[SubId],
+    ) -> Result<(), (Obstacle, Option<ProducerId>)> {
         let first_input = self.writes.inputs.len();
-        let appended = self.append_write(write);
+        let appended = self.append_write(write, stuck);
         if appended.is_err() {
             self.writes.inputs.truncate(first_input);
         }
@@ -179,6 +213,7 @@ impl Broker {
     fn append_write(
         &mut self,
         write: &SubmittedWrite,
+        stuck: &[SubId],
     ) -> Result<(Ticket, WriteOutcome), Unaccepted> {
         let (writes, subs, cx) = (&mut self.writes, &mut self.subs, &mut self.cx);
         if let Some(stop) = write.writer().stop.get() {
@@ -220,7 +255,7 @@ impl Broker {
             return Err(Unaccepted::Waits(Obstacle::Full, Some(id)));
         }
         self.producers
-            .append_write(write, &writes.acks, &mut self.topics, subs, cx)
+            .append_write(write, &writes.acks, stuck, &mut self.topics, subs, cx)
     }
 
     fn fail_write(&mut self, write: &SubmittedWrite, outcome: WriteOutcome) {

@@ -8,9 +8,10 @@ use super::producer::Producer;
 use super::publish::{Producers, Rejection, new_entry};
 use super::table::Topics;
 use crate::api::{
-    AtomicWrite, Obstacle, Outcome, ProducerId, Publish, Refusal, WriteOutcome, WriteSend,
+    AtomicWrite, Obstacle, Outcome, ProducerId, Publish, Refusal, TopicId, WriteOutcome, WriteSend,
 };
 use crate::context::Ctx;
+use crate::ids::SubId;
 use crate::subscription::Subscriptions;
 
 /// Why a write was not appended. Nothing has changed.
@@ -80,10 +81,13 @@ fn append_duplicate(
 
 impl Producers {
     /// Appends a write together with `acks`. Returns its commit, and the outcome that it then has.
+    ///
+    /// It is refused instead of waiting if the backlog of one of the subscriptions in `stuck` is at its quota.
     pub(crate) fn append_write(
         &mut self,
         write: &AtomicWrite,
         acks: &[AtomicAck],
+        stuck: &[SubId],
         topics: &mut Topics,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
@@ -95,6 +99,8 @@ impl Producers {
                 .iter()
                 .filter(move |it| it.id.is_some() == has_id)
         };
+        // The topics that are at their quotas, but have room for this write because of its acks.
+        let mut admitted = Vec::new();
         for send in with_id(true).chain(with_id(false)) {
             let id = Some(send.producer);
             let refused = |why| Unaccepted::Failed(WriteOutcome::Refused(why, id));
@@ -109,7 +115,23 @@ impl Producers {
                 Ok(_) => {}
                 Err(Rejection::Held) => return Err(Unaccepted::Waits(Obstacle::Full, id)),
                 Err(Rejection::HeldByQuota) => {
-                    return Err(Unaccepted::Waits(Obstacle::BacklogQuota, id));
+                    let (topic_id, encoding) = (producer.topic(), producer.encoding());
+                    if !admitted.contains(&topic_id) {
+                        let added = self.bytes_for(topic_id, write);
+                        let mut blocking = topic.blocking_write(added, acks, subs, cx).peekable();
+                        if blocking.peek().is_some() {
+                            return Err(match blocking.any(|it| stuck.contains(&it.info().id)) {
+                                true => refused(Refusal::BacklogQuota),
+                                false => Unaccepted::Waits(Obstacle::BacklogQuota, id),
+                            });
+                        }
+                        admitted.push(topic_id);
+                    }
+                    // This is the only check that follows the quota's.
+                    let delay_ms = send.deliver_at_ms.saturating_sub(cx.now.wall_ms);
+                    if delay_ms > 0 && !topic.allows_delay(delay_ms, encoding) {
+                        return Err(refused(Refusal::DelayTooLong));
+                    }
                 }
                 Err(Rejection::Refused(why)) => return Err(refused(why)),
                 Err(Rejection::Duplicate(outcome)) => {
@@ -128,6 +150,13 @@ impl Producers {
             ticket.map_err(|it| on_refused(it, write))?,
             WriteOutcome::Stored,
         ))
+    }
+
+    /// Returns the bytes that a write adds to the backlogs of a topic.
+    fn bytes_for(&self, topic: TopicId, write: &AtomicWrite) -> u64 {
+        let is_own = |send: &&WriteSend| self.topic_at(send.producer.slot) == Some(topic);
+        let sends = write.sends.iter().filter(is_own);
+        sends.map(|it| it.body.len() as u64).sum()
     }
 
     fn append_checked(

@@ -497,7 +497,7 @@ impl Topic {
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
     /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
     /// clients are accepted here too.
-    fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+    pub(super) fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
         /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
         /// usually expires before the shard's timer has fired.
         const DELIVERY_MS: u64 = 100;

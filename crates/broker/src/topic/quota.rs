@@ -3,7 +3,7 @@
 //! The limits apply to the unacked entries of each durable subscription. Each append raises an upper
 //! bound, and the exact size is computed only when that bound reaches the limit.
 
-use pelton_storage::Durability;
+use pelton_storage::{AtomicAck, Durability};
 
 use super::Topic;
 use crate::api::{BacklogPolicy, BacklogQuota};
@@ -161,6 +161,41 @@ impl Topic {
         };
         self.quota.verified = action.is_none() && unfinished_at.is_none();
         action
+    }
+
+    /// Returns the subscriptions whose backlogs have no room for an atomic write that adds `added` bytes to
+    /// this topic.
+    ///
+    /// The write may ack entries of the same topic. Their subscription must not make it wait for room that
+    /// only those acks would make, so they count as done. The age limit does not apply to that subscription,
+    /// since the write cannot make its backlog older.
+    pub(super) fn blocking_write<'a>(
+        &'a self,
+        added: u64,
+        acks: &'a [AtomicAck],
+        subs: &'a Subscriptions,
+        cx: &'a Ctx,
+    ) -> impl Iterator<Item = &'a Subscription> {
+        let (limits, slot) = (self.blocking_limits(), self.info.slot);
+        let backlogs = (self.subs_in(subs))
+            .filter(move |sub| has_backlog(sub) && sub.floor() < cx.log.end(slot));
+        backlogs.filter(move |sub| {
+            let (bytes, _) = bytes_of(sub, limits, cx);
+            let freed = (acks.iter())
+                .filter(|it| it.slot == slot && it.sub == sub.info().key)
+                .map(|it| u64::from(cx.log.bytes(slot, it.ordinal).unwrap_or(0)))
+                .reduce(u64::saturating_add);
+            match freed {
+                // However small the limit, an empty backlog accepts one write.
+                Some(freed) => {
+                    added > freed && bytes.saturating_sub(freed) >= limits.bytes_max().max(1)
+                }
+                None => {
+                    bytes >= limits.bytes_max()
+                        || oldest_of(sub, limits, cx).is_ok_and(|it| it.0 <= cx.now.wall_ms)
+                }
+            }
+        })
     }
 
     /// Raises the bounds for appended entries, of which the first was published at `since_ms`.

@@ -32,6 +32,11 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 /// crashes or times out. A writer's writes are stored in order, and many can share one commit. They wait
 /// while a destination is at its backlog quota or the disk is full. Use one writer per thread or task.
 ///
+/// A topic can be both a source and a destination. A write then passes the quota of its inputs' subscription
+/// if it acks at least as many bytes as it sends, or if its acks bring that backlog below the limit.
+/// Otherwise it waits 30 seconds for other consumers to make room, and is then refused with
+/// [`ReceiptError::BacklogQuota`](crate::ReceiptError::BacklogQuota).
+///
 /// # Examples
 /// ```
 /// # let dir = tempfile::tempdir()?;

@@ -167,6 +167,127 @@ fn a_write_waits_for_a_quota_and_is_checked_again() {
     ));
 }
 
+/// A topic that is at its quota with the jobs "a" and "b", and a writer from it to itself.
+struct Loop {
+    f: Fixture,
+    consumer: Consumer,
+    writer: AtomicWriter,
+    inputs: Vec<Delivery>,
+}
+
+impl Loop {
+    fn new(limit_size: i64, limit_time: i64, other_subscriptions: &[&str]) -> Loop {
+        let mut f = Fixture::new(Durability::Synced);
+        let mut consumer = f.join(Shared, |it| it);
+        for &name in other_subscriptions {
+            drop(f.driver.run_until(f.topic.subscribe(name).begin()).unwrap());
+        }
+        f.send("ab");
+        f.set_policy(&Policy {
+            backlog_quota: BacklogQuota {
+                limit_size,
+                limit_time,
+                policy: BacklogPolicy::ProducerRequestHold,
+            },
+            ..Policy::default()
+        });
+        f.driver.run_for(Duration::from_secs(2));
+        let writer = f.engine.atomic_writer().source(&f.topic);
+        let writer = writer.destination(&f.topic).begin();
+        Loop {
+            writer: f.driver.run_until(writer).unwrap(),
+            inputs: f.take(&mut consumer),
+            consumer,
+            f,
+        }
+    }
+
+    /// Sends a job of the size of the first ones for each letter, and acks the oldest `inputs`.
+    fn write(&mut self, letters: &str, inputs: usize) -> WriteReceipt {
+        let mut write = self.writer.try_write().unwrap().unwrap();
+        for letter in letters.as_bytes().chunks(1) {
+            let message = Message::new(letter).key(letter);
+            write.send(&self.f.topic, message).unwrap();
+        }
+        (self.inputs.drain(..inputs)).for_each(|it| write.ack(it).unwrap());
+        let receipt = write.commit();
+        self.f.run_briefly();
+        receipt
+    }
+}
+
+#[test]
+fn a_write_to_its_own_source_passes_the_quota_if_its_acks_make_room() {
+    let job = Message::new(b"a").key(b"a").framed_bytes() as i64;
+    for (limit_size, limit_time, outputs) in [(1, -1, "c"), (2 * job, -1, "cde"), (-1, 1, "cde")] {
+        let mut it = Loop::new(limit_size, limit_time, &[]);
+        let receipt = it.write(outputs, 1);
+        assert!(matches!(receipt.try_get(), Some(Ok(_))), "{limit_size}");
+        assert_eq!(it.f.read(&mut it.consumer), outputs);
+    }
+}
+
+#[test]
+fn a_write_that_waits_for_its_own_source_is_refused_unless_room_appears() {
+    // In the second case, the write that would make room is behind the one that waits.
+    for writes in [&[("cd", 1)][..], &[("c", 0), ("", 1)]] {
+        let mut it = Loop::new(1, -1, &[]);
+        let receipts = Vec::from_iter(writes.iter().map(|&(sends, acks)| it.write(sends, acks)));
+        it.f.driver.run_for(Duration::from_secs(29));
+        assert!(receipts[0].try_get().is_none());
+        it.f.driver.run_for(Duration::from_secs(2));
+        for receipt in receipts {
+            assert!(matches!(
+                receipt.try_get(),
+                Some(Err(WriteError::Refused {
+                    cause: ReceiptError::BacklogQuota,
+                    ..
+                }))
+            ));
+        }
+        assert_eq!(it.f.read(&mut it.consumer), "a");
+    }
+    let mut it = Loop::new(1, -1, &[]);
+    let receipt = it.write("cd", 1);
+    it.inputs.remove(0).ack();
+    assert_eq!(it.f.read(&mut it.consumer), "cd");
+    assert!(matches!(receipt.try_get(), Some(Ok(_))));
+}
+
+#[test]
+fn a_write_that_passes_its_own_quota_is_still_checked_for_its_delay() {
+    let mut it = Loop::new(1, -1, &[]);
+    let mut policy = Policy {
+        delayed_delivery_max_delay_in_millis: 1_000,
+        ..Policy::default()
+    };
+    policy.backlog_quota.limit_size = 1;
+    it.f.set_policy(&policy);
+    let mut write = it.writer.try_write().unwrap().unwrap();
+    let retry = Message::new(b"a").deliver_after(LONG);
+    write.send(&it.f.topic, retry).unwrap();
+    (it.inputs.drain(..)).for_each(|input| write.ack(input).unwrap());
+    assert!(matches!(
+        it.f.driver.run_until(write.commit()),
+        Err(WriteError::Refused {
+            cause: ReceiptError::DelayTooLong,
+            ..
+        })
+    ));
+}
+
+#[test]
+fn a_write_to_its_own_source_waits_for_other_subscriptions() {
+    let mut it = Loop::new(1, -1, &["audit"]);
+    let receipt = it.write("c", 1);
+    it.f.driver.run_for(Duration::from_secs(100));
+    assert!(receipt.try_get().is_none());
+    let audit = it.f.topic.subscribe("audit").begin();
+    let mut audit = it.f.driver.run_until(audit).unwrap();
+    it.f.take(&mut audit).into_iter().for_each(Delivery::ack);
+    assert_eq!(it.f.read(&mut it.consumer), "c");
+}
+
 #[test]
 fn a_refusal_stops_the_writer_and_returns_the_inputs() {
     let (mut f, mut consumer, mut out, mut inputs) = start("ab");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, KeyShared, Shared};
+use pelton::metrics::Counter;
 use pelton::{DeadLetter, Delivery, Durability, OnDrop, Policy, SubscriptionKind, Why};
 
 use crate::common::{eventually, small};
@@ -292,5 +293,38 @@ fn a_shutdown_stores_the_last_nack_and_its_dead_letter() {
         let engine = open();
         eventually(&engine, ("t", "s"), |it| it.backlog_messages == 0);
         eventually(&engine, ("t-s-DLQ", "dlq"), |it| it.backlog_messages == 1);
+    }
+}
+
+/// Returns the commits that it takes to receive 20 stored jobs, and then those to ack them. The log syncs
+/// only what it has committed.
+fn commits_of_deliveries(durability: Durability, has_policy: bool) -> [u64; 2] {
+    let mut f = Fixture::new(durability);
+    if has_policy {
+        f.limit_attempts(3, 2);
+    }
+    let mut consumer = f.join(Shared, |it| it.window(1));
+    f.send("abcdefghijklmnopqrst");
+    // Returns the commits since its last call.
+    let commits = |f: &mut Fixture| {
+        // This is long enough for records that are stored lazily.
+        f.driver.run_for(Duration::from_secs(5));
+        let stats = f.driver.run_until(f.engine.begin_stats()).unwrap();
+        stats.merged().counters.get(Counter::Commits)
+    };
+    assert!(commits(&mut f) >= 20);
+    let jobs = Vec::from_iter(std::iter::from_fn(|| f.next(&mut consumer)));
+    assert_eq!(jobs.len(), 20);
+    let received = commits(&mut f);
+    jobs.into_iter().for_each(Delivery::ack);
+    [received, commits(&mut f)]
+}
+
+#[test]
+fn a_dead_letter_policy_adds_no_sync_to_a_delivery() {
+    for durability in [Durability::Written, Durability::Synced] {
+        let [receives, acks] = commits_of_deliveries(durability, true);
+        assert!(receives == 0 && acks > 0, "{receives}, {acks}");
+        assert_eq!([receives, acks], commits_of_deliveries(durability, false));
     }
 }

@@ -201,6 +201,8 @@ impl SubscribeBuilder {
 
     /// Delays the redelivery of an entry that this consumer nacks or drops. The delay starts at
     /// `initial` and doubles with each nack, up to `max`. Both are rounded up to milliseconds.
+    /// `max` also caps the first delay, so if `initial` exceeds it, every delay is `max`. If either is
+    /// zero, there is no delay.
     ///
     /// Without a backoff, an entry that always fails returns at once, over and over. This one
     /// replaces the [policy's](crate::Policy::redelivery_backoff).
@@ -305,10 +307,19 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Assigns fixed ranges of [key hashes](crate::key_hash) to this KeyShared consumer.
+    /// Limits the consumer to entries whose [key hashes](crate::key_hash) are in these ranges. The effect
+    /// depends on the subscription:
     ///
-    /// The ranges of different consumers must not overlap. Either all consumers of a subscription
-    /// set ranges, or none do.
+    /// - **KeyShared:** the consumer owns the ranges, and entries outside those of all consumers wait.
+    ///   Either all consumers of a subscription set ranges, or none do. Opening fails with
+    ///   [`SubscribeError::KeyRanges`] if ranges overlap, or if one ends before it starts.
+    /// - **Exclusive and [non-durable](SubscribeBuilder::non_durable):** the ranges are a filter. Other
+    ///   entries are skipped, and do not count as [missed](crate::Entry::missed). Ranges may overlap, and one
+    ///   that ends before it starts matches nothing.
+    /// - **Shared, Failover or durable Exclusive:** the ranges have no effect, and the consumer can receive any
+    ///   key. A filter would take the other keys from the subscription's other or later consumers too.
+    ///
+    /// Entries without a key are spread over all hashes. An empty list is the same as not calling this.
     pub fn key_ranges(mut self, ranges: impl IntoIterator<Item = KeyRange>) -> SubscribeBuilder {
         self.key_shared.ranges = ranges.into_iter().collect();
         self

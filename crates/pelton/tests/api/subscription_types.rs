@@ -88,6 +88,47 @@ fn key_ranges_are_exact_and_a_key_outside_all_of_them_waits() {
 }
 
 #[test]
+fn key_ranges_filter_a_non_durable_exclusive_subscription_and_no_other_kind() {
+    let hash = key_hash(b"a").try_into().unwrap();
+    let ranges = [(hash, hash), (hash, hash), (u16::MAX, 0)];
+    let ranges = ranges.map(|(first, last)| KeyRange { first, last });
+    for kind in [Exclusive, Failover, Shared] {
+        for is_durable in [false, true] {
+            let mut fixture = Fixture::new(Synced);
+            let mut consumer = fixture.join(kind, |it| match is_durable {
+                true => it.key_ranges(ranges),
+                false => it.key_ranges(ranges).non_durable(),
+            });
+            fixture.send("babab");
+            let received = fixture.take(&mut consumer);
+            let is_filtered = kind == Exclusive && !is_durable;
+            assert_eq!(letters(&received), if is_filtered { "aa" } else { "babab" });
+            assert!(received.iter().all(|it| it.missed() == 0));
+        }
+    }
+}
+
+#[test]
+fn the_maximum_of_a_backoff_caps_its_first_delay_too() {
+    let seconds = Duration::from_secs;
+    for (initial, max, delay) in [(60, 5, 5), (60, 0, 0), (0, 5, 0)] {
+        let mut fixture = Fixture::new(Synced);
+        let mut consumer = fixture.join(Shared, |it| {
+            it.redelivery_backoff(seconds(initial), seconds(max))
+        });
+        fixture.send("a");
+        for _ in 0..3 {
+            fixture.next(&mut consumer).unwrap().nack();
+            if delay > 0 {
+                fixture.driver.run_for(seconds(delay - 1));
+                assert!(fixture.next(&mut consumer).is_none());
+                fixture.driver.run_for(seconds(1));
+            }
+        }
+    }
+}
+
+#[test]
 fn moved_keys_wait_for_acks_unless_out_of_order_delivery_is_allowed() {
     let asking = |ordered| {
         move |it: SubscribeBuilder| {

@@ -10,6 +10,10 @@ use crossbeam_queue::SegQueue;
 
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
+/// The number of unread notices of removals at which the consumer is made to read them. Until then it needs
+/// them only after a rewind or when it closes.
+pub(crate) const UNREAD_MAX: usize = 256;
+
 /// The notices of one attachment. A seek replaces them.
 #[derive(Debug, Default)]
 pub struct Notices {
@@ -23,29 +27,38 @@ pub struct Notices {
     final_counts: OnceLock<FinalCounts>,
 }
 
-/// An entry that was removed after it was dispatched.
+/// Consecutive entries that were removed after they were dispatched.
 #[derive(Clone, Copy, Debug)]
-pub struct Removed {
-    /// The entry.
-    pub ordinal: u64,
-    /// The messages that the consumer had been given by then, which include the entry.
-    pub delivered: u64,
-    /// The messages that were stale by then. An older copy of the entry can be among them.
-    pub stale: u64,
-    /// Whether it was cancelled, and must not be received. Otherwise it has expired or was evicted, and
-    /// is missed if the consumer skips it.
-    pub is_cancelled: bool,
+pub(crate) struct Removed {
+    /// The ordinal of the first entry.
+    pub(crate) first: u64,
+    /// The ordinal after the last.
+    pub(crate) end: u64,
+    /// Their unacked messages, or 0 if they were cancelled.
+    pub(crate) messages: u64,
+    /// The messages that the consumer had been given by then, which include the entries.
+    pub(crate) delivered: u64,
+    /// The messages that were stale by then. Older copies of the entries can be among them.
+    pub(crate) stale: u64,
+    /// Whether they were cancelled, and must not be received. Otherwise they have expired, or were evicted
+    /// or trimmed, and are missed if the consumer skips them.
+    pub(crate) is_cancelled: bool,
 }
 
 /// How far a consumer had got when it closed.
 #[derive(Clone, Copy, Debug)]
 pub struct FinalCounts {
-    /// The messages that it had taken from its queue.
+    /// The messages that it had taken from its queue, or `u64::MAX` for all.
     pub received: u64,
-    /// The missed messages that the shard had told it of, in the runs that it had taken.
+    /// The missed messages that the shard had told it of, in the runs that it had taken, or `u64::MAX`
+    /// for all.
     pub missed: u64,
     /// The missed messages that it had yet to report to the application.
     pub unreported: u64,
+    /// The delivered messages whose fate it knows: they were received, stale, cancelled or missed.
+    pub accounted: u64,
+    /// The removed messages whose notices it has dealt with.
+    pub noticed: u64,
 }
 
 impl Notices {
@@ -113,15 +126,19 @@ impl Notices {
         self.drained.load(Ordering::Acquire) == received + 1
     }
 
-    /// Announces that an entry was removed while the consumer held it.
-    pub(crate) fn push_removed(&self, entry: Removed) {
-        self.removed.get_or_init(Box::default).push(entry);
-        self.raise_attention();
+    /// Announces that entries were removed while the consumer held them.
+    ///
+    /// Trimming overtakes the window of a reader all the time, so most notices do not set the attention flag.
+    pub(crate) fn push_removed(&self, removed: Removed) {
+        let unread = self.removed.get_or_init(Box::default);
+        unread.push(removed);
+        if removed.is_cancelled || unread.len() >= UNREAD_MAX {
+            self.raise_attention();
+        }
     }
 
-    /// Takes the oldest notice of [`Account::report_removed`](crate::Account::report_removed).
-    #[must_use]
-    pub fn pop_removed(&self) -> Option<Removed> {
+    /// Takes the oldest notice of [`Notices::push_removed`].
+    pub(crate) fn pop_removed(&self) -> Option<Removed> {
         self.removed.get()?.pop()
     }
 
@@ -130,7 +147,7 @@ impl Notices {
         self.final_counts.get_or_init(|| counts);
     }
 
-    /// Returns the counts of a consumer of the library that is closing.
+    /// Returns the counts of a consumer or handler of the library that is closing.
     #[must_use]
     pub fn final_counts(&self) -> Option<FinalCounts> {
         self.final_counts.get().copied()

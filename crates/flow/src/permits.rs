@@ -89,6 +89,7 @@ impl Granter {
             delivered: 0,
             revoked: 0,
             accepts_leases: false,
+            accepts_removals: false,
         };
         (
             Granter {
@@ -169,7 +170,12 @@ impl Granter {
     /// Returns whether the next message was dispatched before a rewind, and so will come again.
     #[must_use]
     pub fn is_next_stale(&self) -> bool {
-        self.received < self.permits.stale.load(Ordering::Acquire)
+        self.received < self.stale()
+    }
+
+    /// Returns the number of messages that were dispatched before the last rewind.
+    pub(crate) fn stale(&self) -> u64 {
+        self.permits.stale.load(Ordering::Acquire)
     }
 
     /// Returns the notices of this pair.
@@ -222,6 +228,7 @@ pub struct Account {
     /// Total permits revoked. Negative if debt was revoked.
     revoked: i64,
     accepts_leases: bool,
+    accepts_removals: bool,
 }
 
 impl Account {
@@ -273,9 +280,24 @@ impl Account {
         self.permits.timings.pop(end)
     }
 
-    /// Declares that the consumer can take entries under a read lease.
+    /// Declares that the consumer is a handle of the library. It can take entries under a read lease, and
+    /// reads all notices.
     pub fn accept_leases(&mut self) {
-        self.accepts_leases = true;
+        (self.accepts_leases, self.accepts_removals) = (true, true);
+    }
+
+    /// Declares that the consumer reads the notices of [`Account::report_removed`].
+    pub fn accept_removals(&mut self) {
+        self.accepts_removals = true;
+    }
+
+    /// Creates a pair without permits for the same consumer, as a seek needs.
+    #[must_use]
+    pub fn renewed(&self) -> (Granter, Account) {
+        let (granter, mut account) = Granter::pair();
+        account.accepts_leases = self.accepts_leases;
+        account.accepts_removals = self.accepts_removals;
+        (granter, account)
     }
 
     /// Returns whether [`Account::accept_leases`] was called.
@@ -310,18 +332,31 @@ impl Account {
         self.permits.notices.raise_attention();
     }
 
-    /// Tells the consumer that an entry that it holds has left the subscription. Only the library's
-    /// handles read such notices.
-    #[cold]
-    pub fn report_removed(&self, ordinal: u64, is_cancelled: bool) {
-        if self.accepts_leases {
-            self.permits.notices.push_removed(Removed {
-                ordinal,
-                delivered: self.delivered,
-                stale: self.stale(),
-                is_cancelled,
-            });
+    /// Tells the consumer that entries that it holds, with this many messages, have left the subscription
+    /// without an ack. It counts them as [missed](crate::Removals) if its application never gets them.
+    pub fn report_removed(&self, ordinals: Range<u64>, messages: u64) {
+        if self.accepts_removals {
+            self.push_removed(ordinals, messages, false);
         }
+    }
+
+    /// Tells the consumer to skip an entry that it holds. Only the library's handles can do that.
+    #[cold]
+    pub fn report_cancelled(&self, ordinal: u64) {
+        if self.accepts_leases {
+            self.push_removed(ordinal..ordinal + 1, 0, true);
+        }
+    }
+
+    fn push_removed(&self, ordinals: Range<u64>, messages: u64, is_cancelled: bool) {
+        self.permits.notices.push_removed(Removed {
+            first: ordinals.start,
+            end: ordinals.end,
+            messages,
+            delivered: self.delivered,
+            stale: self.stale(),
+            is_cancelled,
+        });
     }
 
     /// Returns the number of messages that were delivered before the last [`Account::mark_stale`].

@@ -1,8 +1,6 @@
 //! The items of the lower crates that the handles use.
 
-pub(crate) use pelton_shard::broker::flow::{
-    Account, AckSender, Counted, FinalCounts, Granter, Removed,
-};
+pub(crate) use pelton_shard::broker::flow::{Account, AckSender, Counted, Granter, Removals};
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{
     Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, SHARED_BODY_BYTES_MAX,

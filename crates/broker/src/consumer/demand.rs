@@ -153,10 +153,13 @@ impl Consumer {
         let Some(counts) = self.account.notices().final_counts() else {
             return 0;
         };
-        let queued = self.account.delivered() - self.received_at_close();
-        let removed = queued
+        // It has counted those itself, except for any whose notices came too late, and those of a
+        // non-persistent topic, which have none. The messages that it could not account for and no longer
+        // holds were either removed in that way or taken back by a rewind.
+        let unaccounted = self.account.delivered().saturating_sub(counts.accounted);
+        let removed = unaccounted
             .saturating_sub(self.unacked())
-            .min(self.discarded_messages());
+            .min(self.discarded_messages() - counts.noticed);
         self.missed.saturating_sub(counts.missed) + counts.unreported + removed
     }
 }

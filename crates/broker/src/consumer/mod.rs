@@ -4,7 +4,7 @@ mod activity;
 mod cap;
 mod demand;
 
-use pelton_flow::{Account, Average, Entries, Granter, Messages};
+use pelton_flow::{Account, Average, Entries, Messages};
 use pelton_storage::ReadLease;
 
 use self::activity::Activity;
@@ -177,10 +177,7 @@ impl Consumer {
     /// Starts a new attachment without permits in the same port, after a seek. Returns the
     /// notification.
     pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Effect {
-        let (granter, mut account) = Granter::pair();
-        if self.accepts_leases() {
-            account.accept_leases();
-        }
+        let (granter, account) = self.account.renewed();
         self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
         self.account = account;
         self.activity = Activity::default();

@@ -453,7 +453,8 @@ impl SubscribeBuilder {
             return Pending::ready(Err(self.invalid("a handler cannot have an ack_timeout, because its shard waits for it; use a consumer")));
         }
         let signal = Arc::new(ConsumerSignal::new());
-        let (mut granter, account) = Granter::pair();
+        let (mut granter, mut account) = Granter::pair();
+        account.accept_removals();
         let _no_shard_to_notify = granter.grant(self.window);
         let numbering = || Numbering::new(&self.topic.name, &self.subscription);
         let outbox = Outbox::new(Arc::clone(&signal), self.is_exactly_once.then(numbering));

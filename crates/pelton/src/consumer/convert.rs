@@ -51,6 +51,17 @@ impl Converter {
         }
     }
 
+    /// Returns the ordinal and the messages of each converted entry that has not been received.
+    pub(super) fn unreceived(&self) -> impl Iterator<Item = (u64, u32)> {
+        self.ready.iter().filter_map(|ready| match ready {
+            Ready::Entry(converted, _, part) => {
+                let all = converted.entry.meta.messages;
+                Some((converted.ordinal, part.as_ref().map_or(all, AckSet::left)))
+            }
+            Ready::Failure(..) => None,
+        })
+    }
+
     /// Returns the last entry that waits for other chunks.
     pub(super) fn last_waiting(&self) -> Option<Position> {
         self.decoder.waiting().max()

@@ -674,10 +674,7 @@ impl Consumer {
 impl Drop for Consumer {
     fn drop(&mut self) {
         self.acker.close();
-        let counts = self
-            .screen
-            .final_counts(self.handle.granter().received_total());
-        self.handle.notices().set_final_counts(counts);
+        self.set_final_counts();
         let request = || self.handle.close_request();
         let shards = self.topic.shards();
         shards.detach(self.topic.id, || self.handle.shard(), request);

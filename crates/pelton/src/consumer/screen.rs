@@ -4,11 +4,9 @@
 //! reports missed messages and starts ack timeouts. A receive comes here only while the attention flag
 //! of the consumer's notices is set, so none of this costs other consumers anything.
 
-use std::collections::BTreeMap;
-
 use super::{Consumer, Delivery, Next};
 use crate::Durability;
-use crate::port::{Data, DeliveryOp, FinalCounts, Removed, Settlement};
+use crate::port::{Data, DeliveryOp, Popped, Removals, Run, Settlement};
 
 /// The state of the slow path. A seek resets it.
 #[derive(Debug, Default)]
@@ -17,8 +15,7 @@ pub(super) struct Screen {
     missed: u64,
     /// The missed messages, including those skipped here, that the next delivery will report.
     unreported: u64,
-    /// The entries that the shard has removed and that may still be in the queue, by ordinal.
-    removed: BTreeMap<u64, Removed>,
+    removals: Removals,
     /// Whether dropped entries were skipped since the last delivery.
     has_skipped: bool,
     /// How many entries are delivered even if they have been dropped.
@@ -46,14 +43,6 @@ impl Screen {
     pub(super) fn on_empty_poll(&mut self, window: u32) {
         if self.has_skipped {
             self.spared = window;
-        }
-    }
-
-    pub(super) fn final_counts(&self, received: u64) -> FinalCounts {
-        FinalCounts {
-            received,
-            missed: self.missed,
-            unreported: self.unreported,
         }
     }
 
@@ -119,19 +108,19 @@ impl Consumer {
                 }
             }
         };
-        self.collect_removed();
+        self.screen.removals.update(self.handle.granter());
         // The shard sets the flag once for each notice, but some take several receives to deal
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, or a
-        // removed entry may be queued.
+        // cancelled entry may be queued.
         let (screen, notices) = (&self.screen, self.handle.notices());
         let is_needed = awaits_rewind
             || self.handle.granter().is_next_stale()
             || notices.awaits_demand()
             || screen.unreported > 0
             || screen.spared > 0
-            || !screen.removed.is_empty();
+            || (screen.removals).has_cancelled_from(self.handle.granter().received_total());
         if is_needed {
             notices.raise_attention();
         }
@@ -154,28 +143,36 @@ impl Consumer {
         is_drained
     }
 
-    /// Reads the shard's new notices of removals, and forgets those that the consumer has passed.
-    fn collect_removed(&mut self) {
-        let (removed, received) = (
-            &mut self.screen.removed,
-            self.handle.granter().received_total(),
-        );
-        while let Some(entry) = self.handle.notices().pop_removed() {
-            removed.insert(entry.ordinal, entry);
+    /// Passes the missed messages that the application has not been told of to the shard, for another
+    /// consumer to report. They include the removed entries in the queue, which nobody will receive now.
+    pub(super) fn set_final_counts(&mut self) {
+        let (screen, granter) = (std::mem::take(&mut self.screen), self.handle.granter());
+        let received = granter.received_total();
+        let mut unreceived = screen.removals.close(granter, received);
+        let current = self.current.iter().flat_map(|it| entries(it, self.taken));
+        for (ordinal, messages) in self.converter.unreceived().chain(current) {
+            unreceived.add(ordinal, messages);
         }
-        while let Some(passed) = removed
-            .first_entry()
-            .filter(|it| it.get().delivered <= received)
-        {
-            passed.remove();
+        while unreceived.needs_more() && !self.handle.is_reset_pending() {
+            match self.handle.pop() {
+                Some(Popped::Run(run)) => {
+                    entries(&run, 0).for_each(|(ordinal, count)| unreceived.add(ordinal, count));
+                }
+                Some(Popped::Lease) => {}
+                // A seek has started the count again.
+                Some(Popped::Reset) => return,
+                None => break,
+            }
         }
+        let counts = unreceived.finish(received, screen.missed, screen.unreported);
+        self.handle.notices().set_final_counts(counts);
     }
 
     /// Discards the next entry if the application must not receive it. Returns whether it did.
     fn skip_if_void(&mut self, next: Next) -> bool {
         // Read first, so that the notices include every removal from before the entry became stale.
         let is_stale = self.handle.granter().is_next_stale();
-        self.collect_removed();
+        self.screen.removals.update(self.handle.granter());
         let ordinal = match (next, &self.current) {
             (Next::Run, Some(run)) => run.first_ordinal + u64::from(self.taken),
             _ => self.converter.next_ordinal().unwrap_or(u64::MAX),
@@ -183,10 +180,9 @@ impl Consumer {
         // A cancelled entry was removed on purpose, so it is not missed. One that a lossy
         // subscription has dropped is.
         let received = self.handle.granter().received_total();
-        let removed = self.screen.removed.get(&ordinal);
-        let is_withdrawn = is_stale || removed.is_some_and(|it| it.is_cancelled);
+        let is_withdrawn = is_stale || self.screen.removals.is_cancelled(ordinal);
         // A stale entry normally comes again, but not if it had been removed by then.
-        let is_lost = removed.is_some_and(|it| !it.is_cancelled && it.stale <= received);
+        let is_lost = self.screen.removals.is_lost(ordinal, received);
         let is_dropped = ordinal < self.handle.notices().dropped_end() && self.screen.spared == 0;
         let Some(delivery) = (is_withdrawn || is_dropped)
             .then(|| self.take_queued())
@@ -229,4 +225,15 @@ impl Consumer {
         }
         Some(Delivery::new(held, part))
     }
+}
+
+/// Returns the ordinal and the unacked messages of each entry of a run after the first `taken`.
+fn entries(run: &Run, taken: u32) -> impl Iterator<Item = (u64, u32)> {
+    (taken..run.count).map(|index| {
+        let messages = match run.still {
+            Some(_) => run.messages,
+            None => run.block.messages(run.first_slot + index),
+        };
+        (run.first_ordinal + u64::from(index), messages)
+    })
 }

@@ -1,11 +1,12 @@
 //! Lossy subscriptions, and the counts of missed messages.
 
+use std::sync::mpsc;
 use std::time::Duration;
 
 use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
 use pelton::{
-    BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, InitialPosition, Message, Policy,
-    Producer, Verdict,
+    BacklogPolicy, BacklogQuota, Consumer, Durability, Engine, HandlerGuard, InitialPosition,
+    Message, Policy, Producer, SubscriptionKind, Verdict,
 };
 
 use crate::common::{LONG, memory, receive, until};
@@ -245,6 +246,152 @@ fn a_rewind_does_not_hide_what_has_expired_in_the_window() {
 }
 
 #[test]
+fn a_rewind_does_not_hide_what_was_trimmed_from_the_window() {
+    for durability in [Durability::Memory, Durability::Synced] {
+        for kind in [Exclusive, Shared] {
+            let mut f = Fixture::new(durability);
+            let mut owner = f.driver.run_until(f.topic.subscribe("z").begin()).unwrap();
+            let mut reader = f.join(kind, |it| it.non_durable());
+            f.send("ab");
+            f.send_batch("cd");
+            assert_eq!(f.next(&mut reader).unwrap().payload(), b"a");
+            assert_eq!(drain(&mut f, &mut owner), "abcd");
+            f.driver.run_until(owner.begin_flush_acks()).unwrap();
+            f.send("e");
+            assert_eq!(f.stats().backlog_messages, 1);
+            reader.redeliver_unacked();
+            assert_eq!(drain(&mut f, &mut reader), "3e", "{durability:?} {kind:?}");
+        }
+    }
+}
+
+fn with_ttl() -> Fixture {
+    let mut f = Fixture::new(Durability::Synced);
+    f.set_policy(&Policy {
+        message_ttl_seconds: 10,
+        ..Policy::default()
+    });
+    f
+}
+
+/// Sends "z", and waits until everything before it has expired.
+fn expire_earlier(f: &mut Fixture) {
+    f.driver.run_for(Duration::from_secs(7));
+    f.send("z");
+    f.driver.run_for(Duration::from_secs(7));
+    assert_eq!(f.stats().backlog_messages, 1);
+}
+
+/// A handler that postpones each entry until it is given a verdict for it.
+struct Scripted {
+    guard: HandlerGuard,
+    verdicts: mpsc::Sender<Verdict>,
+    /// What it has settled, in the form of [`drain`].
+    seen: mpsc::Receiver<String>,
+}
+
+impl Scripted {
+    fn new(f: &mut Fixture, kind: SubscriptionKind) -> Scripted {
+        let ((verdicts, script), (to, seen)) = (mpsc::channel(), mpsc::channel());
+        let subscribe = f.topic.subscribe("s").kind(kind).name("b");
+        let guard = subscribe.begin_handler(move |entry| {
+            let Ok(verdict) = script.try_recv() else {
+                return entry.postpone(Duration::from_millis(10));
+            };
+            let missed = (entry.missed() > 0).then(|| entry.missed().to_string());
+            to.send(missed.unwrap_or_default() + str::from_utf8(entry.payload()).unwrap())
+                .unwrap();
+            verdict
+        });
+        Scripted {
+            guard: f.driver.run_until(guard).unwrap(),
+            verdicts,
+            seen,
+        }
+    }
+
+    fn settle(&self, f: &mut Fixture, verdicts: &[Verdict]) -> String {
+        (verdicts.iter()).for_each(|&it| self.verdicts.send(it).unwrap());
+        f.run_briefly();
+        self.seen.try_iter().collect()
+    }
+}
+
+#[test]
+fn a_rewind_does_not_hide_what_has_expired_before_a_handler() {
+    let mut f = with_ttl();
+    drop(f.join(Exclusive, |it| it));
+    // These reach the handler as one run, which its nack cuts short.
+    let send = |f: &mut Fixture, letter| f.producer.send(letter).unwrap();
+    let receipts = ["a", "b", "c", "d"].map(|it| send(&mut f, it));
+    f.run_briefly();
+    assert!(receipts.iter().all(|it| it.try_get().is_some()));
+    let handler = Scripted::new(&mut f, Exclusive);
+    assert_eq!(handler.settle(&mut f, &[Verdict::Ack]), "a");
+    expire_earlier(&mut f);
+    let verdicts = [Verdict::Nack, Verdict::Ack];
+    assert_eq!(handler.settle(&mut f, &verdicts), "b2z");
+}
+
+#[test]
+fn a_failover_does_not_hide_what_has_expired_before_a_handler() {
+    let mut f = with_ttl();
+    let handler = Scripted::new(&mut f, Failover);
+    f.send_batch("ab");
+    expire_earlier(&mut f);
+    let mut other = f.join(Failover, |it| it.priority_level(-1));
+    f.driver.run_for(Duration::from_secs(2));
+    assert_eq!(drain(&mut f, &mut other), "z");
+    drop(other);
+    f.send("c");
+    f.driver.run_for(Duration::from_secs(2));
+    assert_eq!(handler.settle(&mut f, &[Verdict::Ack]), "2c");
+}
+
+#[test]
+fn a_handler_that_closes_passes_on_what_it_has_missed() {
+    let mut f = with_ttl();
+    let handler = Scripted::new(&mut f, Exclusive);
+    f.send("abc");
+    assert_eq!(handler.settle(&mut f, &[Verdict::Ack]), "a");
+    expire_earlier(&mut f);
+    drop(handler.guard);
+    let mut next = f.join(Exclusive, |it| it);
+    assert_eq!(drain(&mut f, &mut next), "2z");
+}
+
+#[test]
+fn a_consumer_that_closes_passes_on_what_it_has_missed() {
+    let rewinds: [fn(&mut Fixture, &mut Consumer); 3] = [
+        |_, _| {},
+        // The shard sees the rewind only after the consumer is gone.
+        |_, consumer| consumer.redeliver_unacked(),
+        |f, consumer| {
+            consumer.redeliver_unacked();
+            f.run_briefly();
+        },
+    ];
+    for kind in [Exclusive, Failover, Shared, KeyShared] {
+        for (before, after) in (0..3).flat_map(|after| [(0, after), (2, after)]) {
+            let mut f = with_ttl();
+            let mut consumer = f.join(kind, |it| it);
+            let cancelled = f.send("abc")[2];
+            f.send_batch("de");
+            f.next(&mut consumer).unwrap().ack();
+            f.run_briefly();
+            rewinds[before](&mut f, &mut consumer);
+            let cancel = f.topic.begin_cancel("s", cancelled);
+            f.driver.run_until(cancel).unwrap();
+            expire_earlier(&mut f);
+            rewinds[after](&mut f, &mut consumer);
+            drop(consumer);
+            let mut next = f.join(kind, |it| it);
+            assert_eq!(drain(&mut f, &mut next), "3z", "{kind:?} {before} {after}");
+        }
+    }
+}
+
+#[test]
 fn received_plus_missed_equals_sent_while_the_topic_moves() {
     const SENT: u64 = 60_000;
     let engine = Engine::in_memory().shards(2).open().unwrap();
@@ -323,7 +470,7 @@ fn expired_messages_are_reported_in_their_place() {
         let mut consumer = f.join(Exclusive, |it| it);
         assert_eq!(drain(&mut f, &mut consumer), "1a2bc1d");
 
-        let (to, counts) = std::sync::mpsc::channel();
+        let (to, counts) = mpsc::channel();
         let handler = f.topic.subscribe("z").begin_handler(move |entry| {
             to.send(entry.missed()).unwrap();
             Verdict::Ack

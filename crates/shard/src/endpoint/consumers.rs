@@ -288,6 +288,15 @@ impl Consumers {
         self.ports.get(id.slot).is_some_and(|port| port.has_had(id))
     }
 
+    /// Sets the final counts of a handler that the broker is about to close. A handle sets its own.
+    pub(crate) fn prepare_close(&mut self, id: ConsumerId) {
+        if self.is_attached(id)
+            && let Some(handler) = self.handler(id.slot)
+        {
+            handler.set_final_counts();
+        }
+    }
+
     /// Returns whether a handler waits for a shard to store or refuse an output.
     pub(crate) fn any_forwarding(&self) -> bool {
         let mut ports = self.ports.values();

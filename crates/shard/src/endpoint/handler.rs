@@ -12,6 +12,7 @@ use pelton_broker::Run;
 use pelton_broker::flow::{Grant, Granter};
 use pelton_sys::Clock;
 
+use crate::endpoint::skipped::Skipped;
 use crate::endpoint::verdicts::Verdicts;
 use crate::port::{Called, Forwarding, Handler, HandlerDelivery, Shared, Verdict};
 
@@ -36,8 +37,7 @@ pub(crate) struct HandlerPort {
     rewinds: bool,
     /// The first may be partly handled, but still has the messages of all its entries.
     runs: VecDeque<Run>,
-    /// The missed messages of runs that were stale, which the next run reports instead.
-    missed: u64,
+    skipped: Skipped,
     forwarding: Forwarding,
     postponed_until_ns: Option<u64>,
     closing: Option<Closing>,
@@ -84,7 +84,7 @@ impl HandlerPort {
             granter,
             rewinds,
             runs: VecDeque::new(),
-            missed: 0,
+            skipped: Skipped::default(),
             forwarding: Forwarding::default(),
             postponed_until_ns: None,
             closing: None,
@@ -110,7 +110,7 @@ impl HandlerPort {
     /// Grants the window again after a seek. Returns true if the dispatcher must be woken.
     pub(super) fn reset(&mut self, granter: Granter) -> bool {
         self.runs.clear();
-        self.missed = 0;
+        self.skipped = Skipped::default();
         self.postponed_until_ns = None;
         self.handler.with(|it| it.reset());
         granter.ask_always();
@@ -180,6 +180,11 @@ impl HandlerPort {
         })
     }
 
+    /// Passes on the missed messages that the handler has not reported. It must precede the broker's close.
+    pub(crate) fn set_final_counts(&mut self) {
+        mem::take(&mut self.skipped).close(&self.runs, &self.granter);
+    }
+
     /// Handles the first run as far as possible, and continues to forward. The verdicts must be applied
     /// next. Returns whether there is more to handle.
     #[inline(never)]
@@ -226,12 +231,8 @@ impl HandlerPort {
         let Some(run) = self.runs.front_mut() else {
             return;
         };
-        // A rewind leaves no run partly stale.
-        if self.granter.is_next_stale() {
-            run.count = 0;
-            self.missed += run.missed;
-        } else if self.missed > 0 {
-            run.missed += mem::take(&mut self.missed);
+        if self.granter.notices().needs_attention() {
+            self.skipped.screen(run, &self.granter);
         }
         // The run was sized by an earlier measurement, and they vary.
         let is_short = run.count / 2 < self.entries_per_turn;
@@ -257,7 +258,7 @@ impl HandlerPort {
                     }
                     if verdict == Verdict::Nack && self.rewinds {
                         verdicts.rewinds = true;
-                        run.count = 1;
+                        self.skipped.truncate(run, 1, &self.granter);
                     }
                 }
                 Some(Called::Sent) => {}

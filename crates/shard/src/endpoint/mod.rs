@@ -7,5 +7,6 @@ pub(crate) mod producer_port;
 pub(crate) mod producers;
 mod receipts;
 pub(crate) mod reservations;
+mod skipped;
 pub(crate) mod slots;
 pub(crate) mod verdicts;

@@ -220,6 +220,7 @@ impl Shard {
             }
             (Request::CloseProducer { producer }, _) => PortChange::CloseProducer(*producer),
             (Request::Consumer(consumer, ConsumerOp::Close), _) => {
+                self.consumers.prepare_close(*consumer);
                 PortChange::CloseConsumer(*consumer)
             }
             _ => PortChange::None,

@@ -131,6 +131,7 @@ impl Shard {
             .monitor
             .report(FailureKind::HandlerPanicked, format_args!("{note}"));
         self.observer.note(note);
+        self.consumers.prepare_close(consumer);
         self.consumers.close(consumer, CloseReason::HandlerPanicked);
         self.requests.submit(
             &mut self.broker,

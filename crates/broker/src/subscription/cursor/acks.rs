@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use pelton_flow::Account;
 use pelton_metrics::Counter;
 use pelton_storage::{Log, Position, TopicSlot};
 
@@ -331,9 +330,7 @@ impl Subscription {
     pub(crate) fn discard(&mut self, ordinals: Range<u64>, cause: Removal, cx: &mut Ctx) {
         let before = self.stats.acked();
         self.stop_before(ordinals.clone(), cx);
-        // A consumer may still receive an entry that it has prefetched, so only it can count that as missed.
-        let report = |account: &Account, ordinal| account.report_removed(ordinal, false);
-        let held = self.exclude_from_stats(ordinals.clone(), report, cx);
+        let held = self.prepare_removal(ordinals.clone(), cx);
         self.ack(ordinals.clone(), cx);
         if !matches!(cause, Removal::DeadLettered | Removal::Rejected) {
             let undelivered = self.stats.acked() - before - held;
@@ -344,23 +341,28 @@ impl Subscription {
     }
 
     /// Keeps entries that end without an ack out of the latency samples and their consumers' ack
-    /// counts. Calls `on_held` for each that a consumer holds, and returns the messages of those.
-    fn exclude_from_stats(
-        &mut self,
-        mut ordinals: Range<u64>,
-        on_held: impl Fn(&Account, u64),
-        cx: &mut Ctx,
-    ) -> u64 {
+    /// counts. Returns the messages of those that consumers hold.
+    ///
+    /// A consumer may still receive an entry that it has prefetched, so only it can count that as missed.
+    /// It gets a notice for each run of such entries.
+    fn prepare_removal(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) -> u64 {
         let mut held = 0;
         self.samples.remove(&ordinals);
-        while let Some(ordinal) = self.cursor.first_active(ordinals.clone()) {
-            let messages = self.cursor.window().messages(ordinal);
-            if let State::Held(port) = self.cursor.state(ordinal) {
-                cx.consumers[port].count_discarded(messages);
-                on_held(cx.consumers[port].account(), ordinal);
+        while let Some(first) = self.cursor.first_active(ordinals.clone()) {
+            let (state, held_before) = (self.cursor.state(first), held);
+            ordinals.start = first;
+            while !ordinals.is_empty() && self.cursor.state(ordinals.start) == state {
+                let messages = self.cursor.window().messages(ordinals.start);
+                if let State::Held(port) = state {
+                    cx.consumers[port].count_discarded(messages);
+                }
+                held += u64::from(messages);
+                ordinals.start += 1;
             }
-            held += u64::from(messages);
-            ordinals.start = ordinal + 1;
+            if let State::Held(port) = state {
+                let account = cx.consumers[port].account();
+                account.report_removed(first..ordinals.start, held - held_before);
+            }
         }
         held
     }
@@ -368,8 +370,7 @@ impl Subscription {
     /// Moves a non-durable cursor past entries that are being trimmed or removed.
     pub(crate) fn jump(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.stop_before(ordinals.clone(), cx);
-        // Trimming overtakes the window of a reader all the time, and notices would slow down its receives.
-        self.exclude_from_stats(ordinals.clone(), |_, _| {}, cx);
+        self.prepare_removal(ordinals.clone(), cx);
         let (mut rest, mut missed) = (ordinals.clone(), 0);
         while let Some(ordinal) = self.cursor.window().find(rest.clone(), |_| true) {
             let (end, messages) = match self.cursor.unacked_in(ordinal, self.slot(), &cx.log) {

@@ -121,7 +121,7 @@ impl Subscription {
                 return Ok(Cancellation::NotFound);
             }
             State::Held(port) => {
-                cx.consumers[port].account().report_removed(ordinal, true);
+                cx.consumers[port].account().report_cancelled(ordinal);
                 Cancellation::MayHaveStarted
             }
             _ => Cancellation::Cancelled,

@@ -392,6 +392,19 @@ fn a_consumer_that_closes_passes_on_what_it_has_missed() {
 }
 
 #[test]
+fn an_entry_that_expires_after_its_receive_is_not_missed_at_a_close() {
+    let mut f = with_ttl();
+    let mut consumer = f.join(Exclusive, |it| it);
+    f.send("abc");
+    f.next(&mut consumer).unwrap().keep();
+    expire_earlier(&mut f);
+    consumer.redeliver_unacked();
+    drop(consumer);
+    let mut next = f.join(Exclusive, |it| it);
+    assert_eq!(drain(&mut f, &mut next), "2z");
+}
+
+#[test]
 fn received_plus_missed_equals_sent_while_the_topic_moves() {
     const SENT: u64 = 60_000;
     let engine = Engine::in_memory().shards(2).open().unwrap();

@@ -66,6 +66,7 @@ pub(crate) enum Timestamp {
 }
 
 impl Timestamp {
+    #[inline]
     fn after(span: Duration) -> Timestamp {
         Timestamp::After(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
     }
@@ -178,6 +179,7 @@ impl<'a> Message<'a> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
+    #[inline]
     pub fn deliver_after(mut self, delay: Duration) -> Message<'a> {
         self.deliver = Timestamp::after(delay);
         self
@@ -196,6 +198,7 @@ impl<'a> Message<'a> {
 
     /// Like [`Message::deadline_ms`], but relative to the send. Rounds down to milliseconds.
     #[must_use]
+    #[inline]
     pub fn deadline_after(mut self, span: Duration) -> Message<'a> {
         self.deadline = Timestamp::after(span);
         self
@@ -268,6 +271,17 @@ impl<'a> Message<'a> {
     #[inline(always)]
     pub(crate) fn needs_shard(&self) -> bool {
         !matches!(self.deliver, Timestamp::Unset) || self.id.is_some()
+    }
+
+    /// Returns a copy to pass to a function that is not inlined.
+    ///
+    /// Once the address of a message is passed to such a function, the compiler keeps the message in
+    /// memory on every path, and forgets which of its options the application has set. A send then
+    /// takes twice the instructions. The copy is made field by field, because the compiler would
+    /// replace `*self` by the original.
+    #[inline(always)]
+    pub(crate) fn for_slow_path(&self) -> Message<'a> {
+        Message { ..*self }
     }
 
     /// Returns the encoded size of the message, including its header.

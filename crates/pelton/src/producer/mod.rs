@@ -198,10 +198,17 @@ impl Producer {
     #[inline(always)]
     pub fn send_message(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
         self.check_message(&message)?;
-        match self.append(&message) {
-            Some(receipt) => Ok(receipt),
-            None => self.queue(&message),
+        if let Some(receipt) = self.append(&message) {
+            return Ok(receipt);
         }
+        // Not a tail call, for the same reason as in `send`.
+        let receipt = self.queue_message(&message.for_slow_path())?;
+        Ok(receipt)
+    }
+
+    #[inline(never)]
+    fn queue_message(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
+        self.queue(message)
     }
 
     /// Sends a checked message that could not be appended to the shared tail. Blocks while the

@@ -27,7 +27,7 @@ impl Producer {
             return None;
         }
         if message.frame().has_attributes() {
-            return self.append_framed(message);
+            return self.append_framed(&message.for_slow_path());
         }
         if message.has_extras() {
             return self.append_with_options(message);
@@ -35,7 +35,9 @@ impl Producer {
         self.append_in_place(message, Outline::default(), self.clock.now_ns())
     }
 
-    #[inline(never)]
+    /// Appends a message that has delivery options. The code is separate from that for plain
+    /// messages, which therefore test for all options at once.
+    #[inline(always)]
     fn append_with_options(&mut self, message: &Message<'_>) -> Option<Receipt> {
         if message.needs_shard() {
             return None;

@@ -237,7 +237,10 @@ impl<R: Route, P: ReceiptPages> ProducerHandle<R, P> {
     /// shared tail that is the publish time of an append, and rarely needs a read of the wall clock.
     #[inline(always)]
     pub fn wall_ms(&mut self, now_ns: u64, clock: &Clock) -> u64 {
-        (self.tail.as_mut()).map_or_else(|| clock.wall_ms(), |it| it.wall_ms(now_ns, clock))
+        match &mut self.tail {
+            Some(tail) => tail.wall_ms(now_ns, clock),
+            None => clock.wall_ms(),
+        }
     }
 
     /// Records the highest sequence id of an entry that is pushed. No entry with that id or a lower

@@ -150,6 +150,19 @@ pub struct StoredBlock<'a> {
     bytes: &'a [u8],
 }
 
+/// An intact record of a [`StoredBlock`].
+#[derive(Clone, Copy, Debug)]
+pub struct StoredRecord<'a> {
+    /// The index of its cell.
+    pub index: u64,
+    /// Its head.
+    pub head: &'a [u8],
+    /// Its body.
+    pub body: &'a [u8],
+    /// The tag of its [`Shape`].
+    pub tag: u32,
+}
+
 impl<'a> StoredBlock<'a> {
     /// Divides the memory of a block with a capacity of `bytes`. Returns `None` if it is too short.
     #[must_use]
@@ -164,17 +177,22 @@ impl<'a> StoredBlock<'a> {
         })
     }
 
-    /// Returns the head, body and tag of each record, up to the first that `stamper` has not stamped
-    /// for its cell.
-    pub fn records(self, stamper: Stamper) -> impl Iterator<Item = (&'a [u8], &'a [u8], u32)> {
-        (0..).zip(self.cells).map_while(move |(index, &cell)| {
+    /// Returns the records that `stamper` has stamped for their cells, in order. Any others are left
+    /// out, so the indexes can have gaps.
+    pub fn records(self, stamper: Stamper) -> impl Iterator<Item = StoredRecord<'a>> {
+        (0..).zip(self.cells).filter_map(move |(index, &cell)| {
             let word = Some(u64::from_le_bytes(cell)).filter(|&word| word >= RECORD)?;
             let (shape, start) = (Shape::of(word), offset_of(word).checked_sub(STAMP_BYTES)?);
             let (stamp, rest) = self.bytes.get(start..)?.split_first_chunk()?;
             let record = rest.get(..shape.len())?;
             let (head, body) = record.split_at(shape.head.into());
             let is_intact = u64::from_le_bytes(*stamp) == stamper.stamp(shape, record) | index;
-            is_intact.then_some((head, body, shape.tag))
+            is_intact.then_some(StoredRecord {
+                index,
+                head,
+                body,
+                tag: shape.tag,
+            })
         })
     }
 }

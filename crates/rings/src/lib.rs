@@ -70,7 +70,7 @@ mod ready;
 mod tests;
 
 pub use block::{BLOCK_BYTES_MAX, Block, BlockWriter, Filled, Found};
-pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, lent_words};
+pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredRecord, lent_words};
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Urgency, Wake};

@@ -309,10 +309,10 @@ fn a_power_cut_leaves_a_prefix_and_no_position_is_used_again() {
     });
 }
 
-/// Returns a copy whose tail file has lost the 200th message from the end.
-fn copy_with_gap(mapped: &mut Mapped) -> PathBuf {
+/// Returns a copy whose tail file has lost the message that is `from_end` before the end.
+fn copy_with_gap(mapped: &mut Mapped, from_end: usize) -> PathBuf {
     mapped.append(300);
-    let (copy, lost) = (mapped.copy(), payload(mapped.sent.len() - 200));
+    let (copy, lost) = (mapped.copy(), payload(mapped.sent.len() - from_end));
     let mut tail = fs::read(copy.join(TAIL)).unwrap();
     // A free block may have the start of the message too, from an append that did not fit.
     while let Some(at) = tail.windows(lost.len()).position(|it| it == lost) {
@@ -324,15 +324,20 @@ fn copy_with_gap(mapped: &mut Mapped) -> PathBuf {
 
 #[test]
 fn entries_after_a_damaged_one_are_discarded_and_reported() {
-    let Some(mut mapped) = Mapped::open() else {
-        return;
-    };
-    let engine = builder(&copy_with_gap(&mut mapped)).open().unwrap();
-    assert_eq!(
-        mapped.backlog(&engine),
-        mapped.all()[..mapped.sent.len() - 200]
-    );
-    assert_eq!(engine.health()[0].failures(FailureKind::TailCut), 1);
+    // The intact entries may be in later blocks, or only in that of the damaged one.
+    for from_end in [200, 3, 2] {
+        let Some(mut mapped) = Mapped::open() else {
+            return;
+        };
+        let engine = builder(&copy_with_gap(&mut mapped, from_end))
+            .open()
+            .unwrap();
+        assert_eq!(
+            mapped.backlog(&engine),
+            mapped.all()[..mapped.sent.len() - from_end]
+        );
+        assert_eq!(engine.health()[0].failures(FailureKind::TailCut), 1);
+    }
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Barrier};
 use std::thread;
 
-use crate::{Block, BlockWriter, Shape, Stamper, StoredBlock, lent_words};
+use crate::{Block, BlockWriter, Shape, Stamper, StoredBlock, StoredRecord, lent_words};
 
 const BYTES: usize = 4 << 10;
 
@@ -36,7 +36,7 @@ fn stamper(seed: u32) -> Stamper {
 }
 
 /// Fills a block from `writers` threads. Returns its memory, and the tags in the order of its cells.
-fn fill(writers: u32, seed: u32) -> (Vec<u8>, Vec<u32>) {
+fn fill(writers: u32, seed: u32) -> (Vec<u8>, Vec<(u64, u32)>) {
     let (sender, returned) = channel();
     let memory = Box::new(Lent(vec![0; lent_words(BYTES)], sender));
     let (block, start) = (
@@ -62,22 +62,28 @@ fn fill(writers: u32, seed: u32) -> (Vec<u8>, Vec<u32>) {
         }
     };
     thread::scope(|threads| (0..writers).for_each(|it| drop(threads.spawn(move || write(it)))));
-    let tags = block.shapes_from(0).map(|it| it.tag).collect();
+    let tags = (0..).zip(block.shapes_from(0).map(|it| it.tag)).collect();
     drop(block);
     (returned.recv().unwrap(), tags)
 }
 
-fn stored_tags(memory: &[u8], seed: u32) -> Vec<u32> {
+/// Returns the cell and the tag of each intact record.
+fn stored_tags(memory: &[u8], seed: u32) -> Vec<(u64, u32)> {
     let records = StoredBlock::new(memory, BYTES)
         .unwrap()
         .records(stamper(seed));
-    let check = |(head, body, tag): (&[u8], &[u8], u32)| {
+    let check = |StoredRecord {
+                     index,
+                     head,
+                     body,
+                     tag,
+                 }| {
         assert_eq!(
             (head, body.len()),
             (&[tag as u8; 3][..], tag as usize * 29 % 120)
         );
         assert!(body.iter().all(|&it| it == seed as u8));
-        tag
+        (index, tag)
     };
     records.map(check).collect()
 }
@@ -94,20 +100,20 @@ fn a_copy_has_the_records_of_all_writers_in_order() {
 }
 
 #[test]
-fn any_damage_leaves_a_prefix() {
+fn damage_leaves_only_intact_records_in_their_cells() {
     let ((memory, tags), (earlier, _)) = (fill(1, 1), fill(2, 2));
-    let mut shortest = tags.len();
+    let mut shortest = [tags.len(); 2];
     for at in 0..memory.len() {
         let (mut flipped, mut mixed) = (memory.clone(), memory.clone());
         flipped[at] ^= 1 << (at % 8);
         let end = memory.len().min(at + 512);
         mixed[at..end].copy_from_slice(&earlier[at..end]);
-        for found in [stored_tags(&flipped, 1), stored_tags(&mixed, 1)] {
-            assert!(tags.starts_with(&found));
-            shortest = shortest.min(found.len());
-        }
+        let [flipped, mixed] = [flipped, mixed].map(|it| stored_tags(&it, 1));
+        assert!(flipped.iter().chain(&mixed).all(|it| tags.contains(it)));
+        shortest = [shortest[0].min(flipped.len()), shortest[1].min(mixed.len())];
     }
-    assert_eq!(shortest, 0);
+    // A flipped bit costs one record, and a sector of cells nearly all of them.
+    assert!(shortest[0] == tags.len() - 1 && shortest[1] < tags.len() / 2);
 }
 
 #[test]
@@ -115,5 +121,5 @@ fn a_record_counts_only_in_its_own_cell() {
     let (mut memory, tags) = fill(1, 1);
     let second_cell = (crate::LABEL_WORDS + 1) * 8;
     memory[second_cell..second_cell + 16].rotate_left(8);
-    assert_eq!(stored_tags(&memory, 1), tags[..1]);
+    assert_eq!(stored_tags(&memory, 1), [&tags[..1], &tags[3..]].concat());
 }

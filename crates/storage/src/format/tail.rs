@@ -20,7 +20,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use pelton_rings::{LABEL_WORDS, Stamper, StoredBlock, lent_words};
+use pelton_rings::{LABEL_WORDS, Stamper, StoredBlock, StoredRecord, lent_words};
 
 use crate::entry::TopicKey;
 
@@ -102,16 +102,16 @@ pub(crate) fn block_capacities() -> impl Iterator<Item = usize> {
     (BLOCKS.into_iter()).flat_map(|(bytes, count)| std::iter::repeat_n(bytes, count))
 }
 
-/// The intact records at the start of a block of a [`TailFile`].
+/// The intact records of a block of a [`TailFile`].
 #[derive(Debug)]
 pub(crate) struct StoredRun<'a> {
     pub(crate) topic: TopicKey,
     pub(crate) ledger: u64,
-    /// The entry number of the first record.
+    /// The entry number of the record in the first cell.
     pub(crate) first: u64,
     pub(crate) synced_end: u64,
-    /// The head, the body and the number of messages of each.
-    pub(crate) records: Vec<(&'a [u8], &'a [u8], u32)>,
+    /// The tag of each is its number of messages.
+    pub(crate) records: Vec<StoredRecord<'a>>,
 }
 
 impl StoredRun<'_> {

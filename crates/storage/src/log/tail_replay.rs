@@ -59,10 +59,10 @@ impl Log {
             return;
         };
         for run in runs {
-            for (index, &(head, body, messages)) in (0..).zip(&run.records) {
-                let (ledger, entry) = (run.ledger, run.first.wrapping_add(index));
+            for record in &run.records {
+                let (ledger, entry) = (run.ledger, run.first.wrapping_add(record.index));
                 let position = Position { ledger, entry };
-                let meta = parse_record(head, body.len(), messages, position);
+                let meta = parse_record(record.head, record.body.len(), record.tag, position);
                 let Some(meta) = meta.filter(|_| position >= next) else {
                     continue;
                 };
@@ -72,7 +72,7 @@ impl Log {
                 }
                 let slot =
                     *slot.get_or_insert_with(|| self.open_topic(run.topic, Durability::Synced));
-                let entry = meta.to_published(body);
+                let entry = meta.to_published(record.body);
                 self.topics.continue_at(slot, position);
                 let writer = self.store.as_mut().expect("it was recovered").writer_mut();
                 self.last_mapped = writer.append(&mut self.topics, slot, &entry, 0).ticket;

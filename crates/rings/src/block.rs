@@ -305,6 +305,14 @@ impl<H> BlockWriter<H> {
     /// Creates a writer. The block cannot be reset while it exists.
     #[must_use]
     pub fn new(block: Arc<Block<H>>) -> BlockWriter<H> {
+        // Each append prefetches for a later one, which leaves out the start of the block. In a small
+        // block that is most of it.
+        for index in (0..PREFETCH_CELLS).step_by(CACHE_LINE_BYTES / size_of::<u64>()) {
+            prefetch_for_write(block.cells().as_ptr().wrapping_add(index));
+        }
+        for offset in (0..PREFETCH_BYTES.min(block.capacity())).step_by(CACHE_LINE_BYTES) {
+            prefetch_for_write(block.at(offset));
+        }
         BlockWriter {
             block,
             index: 0,
@@ -390,6 +398,11 @@ impl<H> BlockWriter<H> {
     fn prefetch(&self, record: *const u8, bytes: usize) {
         let cell = (self.block.cells().as_ptr()).wrapping_add(self.index as usize);
         prefetch_for_write(cell.wrapping_add(PREFETCH_CELLS));
+        // The memory after the block is often another block. Prefetching it would take its cache lines
+        // away from the threads that use it.
+        if self.offset.wrapping_add(PREFETCH_BYTES) > self.block.capacity() {
+            return;
+        }
         let ahead = record.wrapping_add(PREFETCH_BYTES);
         prefetch_for_write(ahead);
         prefetch_for_write(ahead.wrapping_add(CACHE_LINE_BYTES));
@@ -425,7 +438,7 @@ impl<H> BlockWriter<H> {
             let [cell, _, ..] = &self.block.cells()[index as usize..] else {
                 return Err(self.seal());
             };
-            // Recovery stops at the first record whose stamp does not match its bytes and its cell.
+            // Recovery stops at a record whose stamp does not match its bytes and its cell.
             // Once the cell is filled, other writers can append after it, and the process can die
             // before this thread runs again. So the stamp has to be in place first, and is
             // rewritten for each cell that is tried.

@@ -724,21 +724,35 @@ fn a_shard_that_never_sleeps_finds_the_appends_of_more_tails_than_it_polls() {
     }
 }
 
-#[test]
-fn a_busy_tail_grows_at_once_among_many_idle_ones() {
-    let builder = Engine::in_memory().clock(pelton::Clock::manual().0);
-    let (engine, mut driver) = builder.open_driven().unwrap();
-    let [.., busy] = &mut std::array::from_fn::<_, 40, _>(|index| {
+/// Returns how many messages one of many topics takes without the shard, after the first and the last
+/// of some turns that are `gap_ms` apart.
+fn appended_between_turns(topics: usize, gap_ms: u64) -> (usize, usize) {
+    let (clock, manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let mut producers = Vec::from_iter((0..topics).map(|index| {
         let topic = driver.run_until(engine.topic(format!("t{index}")).begin());
         let mut producer = driver.run_until(topic.unwrap().producer().begin()).unwrap();
         driver.run_until(producer.try_send("-").unwrap()).unwrap();
         producer
-    });
-    let appended_between_turns = [(); 8].map(|()| {
+    }));
+    let busy = producers.last_mut().unwrap();
+    let [first, .., last] = std::array::from_fn::<_, 8, _>(|turn| {
+        manual_clock.set_ns(turn as u64 * gap_ms * 1_000_000);
         driver.run_once();
         let is_appended = |_: &u32| busy.try_send([0; 64]).unwrap().try_get().is_some();
         (0..).take_while(is_appended).count()
     });
-    let [first, .., last] = appended_between_turns;
-    assert!(first < 32 && last > 500, "{appended_between_turns:?}");
+    (first, last)
+}
+
+#[test]
+fn a_busy_tail_grows_at_once_among_many_idle_ones() {
+    let (first, last) = appended_between_turns(40, 0);
+    assert!(first < 32 && last > 500, "{first}, {last}");
+}
+
+#[test]
+fn a_slower_tail_grows_only_among_hundreds() {
+    let [(_, few), (_, many)] = [40, 300].map(|topics| appended_between_turns(topics, 20));
+    assert!(2 * few < many, "{few}, {many}");
 }

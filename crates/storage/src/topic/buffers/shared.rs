@@ -30,8 +30,10 @@ const CROWD_BYTES: usize = 1 << 10;
 const SPARE_BYTES_MAX: usize = 1 << 20;
 /// Blocks grow once there are this many spares.
 const SPARES_BEFORE_GROWTH: usize = 4;
-/// The spares grow if they are refilled more often than this.
+/// The spares grow if they are refilled more often than this; see [`grow_ns`].
 const GROW_NS: u64 = 10_000_000;
+/// The least time between two refills of any tails that a shard should have to sustain.
+const REFILL_GAP_NS: u64 = 100_000;
 /// A tail that has grown rests, and then is too large, if it needed no refill for this long.
 const REST_NS: u64 = 50_000_000;
 const SHRINK_NS: u64 = 1_000_000_000;
@@ -116,6 +118,14 @@ fn record_ids(buffer: &EntryBuf, slots: Range<u32>, sequences: &mut Sequences) {
     }
 }
 
+/// Returns the time between two refills below which a tail's spares grow.
+///
+/// With hundreds of tails, each may need a refill only now and then, and yet all of them together keep
+/// the shard so busy that producers run out of blocks. So the time rises with their number.
+fn grow_ns(cache: &Cache) -> u64 {
+    (cache.open_tails() * REFILL_GAP_NS).clamp(GROW_NS, REST_NS)
+}
+
 impl OpenTail {
     fn spares_wanted(&self) -> usize {
         (self.spare_bytes / class_bytes(self.class)).max(1)
@@ -143,9 +153,14 @@ impl OpenTail {
         }
     }
 
-    /// Doubles the spares, or quadruples them if producers have used them all.
+    /// Doubles the spares, or quadruples them if producers have used them all. One of many tails has
+    /// started smaller and waits longer for its refills, so it then grows eightfold.
     fn grow(&mut self, cache: &Cache) {
-        let factor = if self.spares.is_empty() { 4 } else { 2 };
+        let factor = match cache.open_tails() {
+            _ if !self.spares.is_empty() => 2,
+            ..=CROWD_TAILS => 4,
+            _ => 8,
+        };
         let most = match self.owner {
             // Mapped blocks take log space, which has to suffice for new tails too.
             Some(_) => SPARE_BYTES_MAX / cache.open_tails() as usize,
@@ -203,7 +218,7 @@ impl Buffers {
             class,
             spare_bytes: class_bytes(class),
             // The first refill says nothing about the rate.
-            refilled_ns: now_ns.wrapping_sub(GROW_NS),
+            refilled_ns: now_ns.wrapping_sub(REST_NS),
             has_demand: true,
         };
         let Some(block) = tail.new_block(cache) else {
@@ -296,7 +311,7 @@ impl Buffers {
         };
         // While room or memory is short, every turn tries again. That says nothing about the rate.
         if std::mem::take(&mut tail.has_demand) {
-            if now_ns.wrapping_sub(tail.refilled_ns) < GROW_NS {
+            if now_ns.wrapping_sub(tail.refilled_ns) < grow_ns(cache) {
                 tail.grow(cache);
             }
             tail.refilled_ns = now_ns;

@@ -104,7 +104,11 @@ impl Shard {
         let in_flight = self.backend.in_flight();
         let end_ns = self.parker.spin_until_ns(start_ns, in_flight);
         self.observer.begin_idle(start_ns, self.inbox.stalled());
-        let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, in_flight.commit);
+        // In two cases another thread is likely to be waiting for this very CPU, so the spin yields
+        // it. A commit in flight needs a kernel worker to complete it. And while the log gathers
+        // entries for its next write, the consumers of the previous write have just been woken.
+        let yields = in_flight.commit || self.broker.log().is_lingering();
+        let spun = end_ns > start_ns && self.spin(start_ns, end_ns, deadline_ns, yields);
         if !spun {
             // Deferrable work is new entries of `Synced` topics. They cannot be committed before
             // the sync or commit in flight has completed, and that completion wakes the shard
@@ -123,8 +127,6 @@ impl Shard {
     /// polls.
     fn spin(&mut self, start_ns: u64, end_ns: u64, deadline_ns: Option<u64>, yields: bool) -> bool {
         let until_ns = deadline_ns.map_or(end_ns, |deadline_ns| end_ns.min(deadline_ns));
-        // The caller sets `yields` while a commit is in flight, because the kernel worker that
-        // completes it may be waiting for this very CPU.
         let polls = if yields { 1 } else { POLLS_PER_CLOCK_READ };
         loop {
             for _ in 0..polls {

@@ -260,6 +260,12 @@ impl Log {
         }
     }
 
+    /// Returns whether entries are waiting because of [`Log::enable_lingering`].
+    #[must_use]
+    pub fn is_lingering(&self) -> bool {
+        (self.store.as_ref()).is_some_and(|store| store.writer().is_lingering())
+    }
+
     /// Lets the next [`Log::flush_turn`] keep a small block open, if appends are filling it quickly.
     /// [`Log::next_deadline`] then asks for another turn at once.
     pub fn expect_more_appends(&mut self) {

@@ -41,10 +41,12 @@ fn a_steady_stream_shares_pages_and_its_last_entry_has_a_deadline() {
     assert!((0..50).all(|_| turn(&mut world, slot, 10, 1) == 0));
     world.log.enable_lingering();
     let waiting = [(); 11].map(|()| turn(&mut world, slot, 10, 1));
-    assert_eq!(waiting, [1, 2, 3, 4, 0, 1, 2, 3, 4, 0, 1]);
+    assert_eq!(waiting, [1, 2, 3, 0, 1, 2, 3, 0, 1, 2, 3]);
+    assert!(world.log.is_lingering());
     let due_ns = world.log.next_deadline().unwrap();
-    assert!((1..=40_000).contains(&(due_ns - world.now_ns)));
-    assert_eq!(turn(&mut world, slot, 40, 0), 0);
+    assert!((1..=10_000).contains(&(due_ns - world.now_ns)));
+    assert_eq!(turn(&mut world, slot, 10, 0), 0);
+    assert!(!world.log.is_lingering());
 }
 
 #[test]

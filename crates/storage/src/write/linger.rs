@@ -20,7 +20,7 @@ const BACKLOG_STEP_BYTES: usize = 4 << 10;
 const BACKLOG_BYTES_MAX: usize = 64 << 10;
 
 /// The least time between two blocks of a stream, unless they fill most of a page.
-const INTERVAL_NS: u64 = 50_000;
+const INTERVAL_NS: u64 = 40_000;
 const SMALL_BYTES_MAX: usize = PAGE_BYTES * 3 / 4;
 /// A longer pause between two blocks ends a streak.
 const PAUSE_NS: u64 = 4 * INTERVAL_NS;
@@ -66,6 +66,11 @@ impl Linger {
         if std::mem::replace(&mut self.ticket, ticket) != ticket {
             (self.bytes, self.waiting_since_ns) = (0, None);
         }
+    }
+
+    /// Returns whether the open batch waits for a stream.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting_since_ns.is_some()
     }
 
     /// Returns when the open batch stops waiting for a stream, or 0 if it does not.

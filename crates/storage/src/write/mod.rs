@@ -164,6 +164,10 @@ impl Writer {
         self.linger.enable();
     }
 
+    pub(crate) fn is_lingering(&self) -> bool {
+        self.linger.is_waiting()
+    }
+
     pub(crate) fn expect_more_appends(&mut self) {
         self.linger.set_expects_more(true);
     }

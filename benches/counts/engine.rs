@@ -161,7 +161,7 @@ fn keyed_backlog() -> (Driven, [Consumer; 2]) {
     (driven, consumers)
 }
 
-// A backlog is delivered by passes, and most entries wait for their owner's permits.
+// A backlog is delivered by passes. The entries of a consumer without permits wait in its queue.
 #[library_benchmark(config = limit("key_shared_backlog_x10000"))]
 #[bench::run(keyed_backlog())]
 fn key_shared_backlog_x10000(mut all: (Driven, [Consumer; 2])) -> (Driven, [Consumer; 2]) {

@@ -52,13 +52,21 @@ impl KnownOwners {
 
 /// A bit set of port slots.
 #[derive(Debug, Default)]
-pub(super) struct Slots(Vec<u64>);
+pub(super) struct Slots {
+    words: Vec<u64>,
+    len: usize,
+}
 
 impl Slots {
     #[inline]
     pub(super) fn contains(&self, slot: u32) -> bool {
-        let word = self.0.get(slot as usize / 64);
+        let word = self.words.get(slot as usize / 64);
         word.is_some_and(|word| word >> (slot % 64) & 1 == 1)
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.len == 0
     }
 
     /// Returns true if the set changed.
@@ -66,8 +74,9 @@ impl Slots {
         let changes = self.contains(slot) != is_in;
         if changes {
             let at = slot as usize / 64;
-            self.0.resize(self.0.len().max(at + 1), 0);
-            self.0[at] ^= 1 << (slot % 64);
+            self.words.resize(self.words.len().max(at + 1), 0);
+            self.words[at] ^= 1 << (slot % 64);
+            self.len = if is_in { self.len + 1 } else { self.len - 1 };
         }
         changes
     }

@@ -245,6 +245,12 @@ impl KeyOrder {
         }
     }
 
+    /// Returns whether any consumer can receive entries.
+    #[inline]
+    pub(crate) fn has_eligible(&self) -> bool {
+        !self.eligible.is_empty()
+    }
+
     fn apply(&mut self, changes: &[Change]) {
         // Without busy hashes there is no state to update.
         let busy = self.states.len() > self.free.len();

@@ -468,6 +468,30 @@ fn key_replay_wrong_consumer() {
 }
 
 #[test]
+fn keys_are_not_read_ahead_while_no_consumer_has_permits() {
+    let mut world = world(SubscriptionKind::KeyShared);
+    world.policy(Policy {
+        subscription_key_shared_use_consistent_hashing: false,
+        ..Policy::default()
+    });
+    // The second consumer owns the lower half of the hashes.
+    let (high, low) = (world.attach(0), world.attach(1));
+    for hash in [100, 60_000].repeat(50) {
+        world.publish_keyed(hash, 1);
+    }
+    assert_eq!(world.flow(low, 2), 2);
+    // Reading has stopped at the first entry for which `low` had no permit, which is the fifth.
+    assert_eq!(world.stats().replay_entries, 3);
+    assert_eq!(world.flow(high, 100), 50);
+    assert_eq!(world.flow(low, 100), 48);
+    let got = world.take_entries();
+    for (consumer, first) in [(low, 0), (high, 1)] {
+        let own = got.iter().filter(|it| it.0 == consumer.slot);
+        assert!(own.map(|it| it.1).eq((first..100).step_by(2)));
+    }
+}
+
+#[test]
 fn permits_or_owner_disconnect_release_deferred_entries() {
     for closes in [false, true] {
         let mut world = world(SubscriptionKind::KeyShared);

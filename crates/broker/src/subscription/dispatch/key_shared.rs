@@ -64,6 +64,12 @@ impl Subscription {
             let Selector::KeyShared(order) = &mut self.selector else {
                 return;
             };
+            // Reading on serves only to reach the entries of consumers that can take them. If there
+            // are none, every entry would be set aside, which doubles the cost of its delivery.
+            // Whatever makes a consumer eligible again, such as a grant of permits, schedules a pass.
+            if next.state == State::Unread && !order.has_eligible() {
+                return;
+            }
             let Some(port) = ready_owner(order, next, hash, &mut cx.consumers) else {
                 // The hash has no owner, its owner has no permits, the previous owner still holds
                 // entries of it, or an earlier entry of it waits. An unread entry is set aside. One

@@ -83,13 +83,17 @@ impl Subscription {
 
     /// The oldest consumer represents all blocked consumers, and the oldest waiting entry all keys.
     fn wait_for_consumer(&self, cx: &Ctx) -> Wait {
-        let Selector::KeyShared(order) = &self.selector else {
-            let slot = self.selector.active().unwrap_or(self.ports()[0]);
-            let consumer = cx.consumers.get(slot);
-            // A grant may have arrived since the pass.
-            return consumer
-                .and_then(Consumer::blocked_by)
-                .unwrap_or(Wait::NoPermits);
+        let order = match &self.selector {
+            // While no consumer can take an entry, a pass sets none aside, and no key is to blame.
+            Selector::KeyShared(order) if order.has_eligible() || order.in_replay() > 0 => order,
+            _ => {
+                let slot = self.selector.active().unwrap_or(self.ports()[0]);
+                let consumer = cx.consumers.get(slot);
+                // A grant may have arrived since the pass.
+                return consumer
+                    .and_then(Consumer::blocked_by)
+                    .unwrap_or(Wait::NoPermits);
+            }
         };
         if order.in_replay() >= self.look_ahead() {
             return Wait::KeyLookAheadFull;

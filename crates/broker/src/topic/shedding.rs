@@ -21,6 +21,13 @@ struct LossyBacklog {
     bytes: u64,
 }
 
+/// Returns the memory that the backlogs keep. Those of one topic must be adjacent. They hold the same
+/// entries, so only the largest of them counts.
+fn total_bytes(backlogs: &[LossyBacklog]) -> u64 {
+    let topics = backlogs.chunk_by(|a, b| a.topic == b.topic);
+    (topics.filter_map(|all| all.iter().map(|it| it.bytes).max())).sum()
+}
+
 impl Topics {
     /// Frees memory after the memory topic `starved` could not take an entry. The caller retries later.
     #[cold]
@@ -38,13 +45,12 @@ impl Topics {
         let topics = topics.filter(|it| !it.is_stored() && !it.is_frozen());
         let mut backlogs = Vec::from_iter(topics.flat_map(|it| it.lossy_backlogs(subs, cx)));
 
-        let total = |all: &[LossyBacklog]| all.iter().map(|it| it.bytes).sum::<u64>();
         let slot = self[starved].info.slot;
-        if total(&backlogs) < cx.log.bytes_from(slot, cx.log.first(slot)) {
+        if total_bytes(&backlogs) < cx.log.bytes_from(slot, cx.log.first(slot)) {
             // The topic is itself what fills the memory, so other topics lose nothing for it.
             backlogs.retain(|it| it.topic == starved);
         }
-        if total(&backlogs) < SHED_BYTES_MIN {
+        if total_bytes(&backlogs) < SHED_BYTES_MIN {
             return;
         }
         let largest = backlogs.iter().map(|it| it.bytes).max().unwrap_or(0);

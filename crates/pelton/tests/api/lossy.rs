@@ -191,6 +191,34 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
 }
 
 #[test]
+fn lossy_subscriptions_that_share_a_small_backlog_lose_nothing_to_a_full_topic() {
+    let builder = Engine::in_memory().memory_backlog_bytes(4 << 20);
+    let (engine, mut driver) = builder.open_driven().unwrap();
+    let [(feed, mut to_feed), (orders, mut to_orders)] = ["feed", "orders"].map(|name| {
+        let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+        let producer = driver.run_until(topic.producer().begin()).unwrap();
+        (topic, producer)
+    });
+    // Their backlogs add up to 10 MB, but are the same 100 kB.
+    for index in 0..100 {
+        let subscribe = feed.subscribe(format!("s{index}")).keep_newest(1 << 30);
+        drop(driver.run_until(subscribe.begin()).unwrap());
+    }
+    for _ in 0..100 {
+        driver.run_until(to_feed.send_async([0; 1_000])).unwrap();
+    }
+    drop(driver.run_until(orders.subscribe("s").begin()).unwrap());
+    while to_orders.try_send([0; 1_000]).is_ok() {
+        driver.run_once();
+    }
+
+    let stats = driver.run_until(engine.begin_stats()).unwrap();
+    assert!(stats.subscription("orders", "s").unwrap().backlog_messages > 1_000);
+    let first = stats.subscription("feed", "s0").unwrap();
+    assert_eq!((first.backlog_messages, first.evicted_messages), (100, 0));
+}
+
+#[test]
 fn many_small_lossy_backlogs_hold_up_no_producer() {
     let engine = small_memory();
     let mut producers = Vec::from_iter((0..128).map(|index| {

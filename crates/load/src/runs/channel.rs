@@ -245,15 +245,19 @@ pub(crate) fn run(
     let (running, ended) = crossbeam_channel::bounded::<()>(0);
     thread::scope(|scope| {
         let watchdog = scope.spawn(move || {
-            let is_stuck = ended.recv_timeout(patience) == Err(RecvTimeoutError::Timeout);
+            // Waiting a second at a time leaves out the time for which the process is suspended.
+            let times_out =
+                |_| ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
+            let is_stuck = (0..patience.as_secs()).all(times_out);
             is_stuck.then(|| engine.shutdown(Duration::ZERO)).is_some()
         });
         let part = measure(bench, engine, durability, seconds);
         drop(running);
         if watchdog.join().expect("it does not panic") {
-            return Err(LoadError::engine(
-                "a message did not arrive; check that the disk of --dir has free space",
-            ));
+            return Err(LoadError::engine(match durability.is_stored() {
+                true => "a message did not arrive; check that the disk of --dir has free space",
+                false => "a message did not arrive",
+            }));
         }
         part
     })

@@ -153,9 +153,10 @@ impl Consumer {
         let Some(counts) = self.account.notices().final_counts() else {
             return 0;
         };
-        // It has counted those itself, except for any whose notices came too late, and those of a
-        // non-persistent topic, which have none. The messages that it could not account for and no longer
-        // holds were either removed in that way or taken back by a rewind.
+        // The consumer has counted the removed messages in its queue by their notices. It cannot count those
+        // whose notices came after it had closed, or those of a non-persistent topic, which get none. We
+        // find these among the delivered messages that it has not accounted for and no longer holds. The
+        // rest of those were taken back by a rewind, so the removals without a notice are the limit.
         let unaccounted = self.account.delivered().saturating_sub(counts.accounted);
         let removed = unaccounted
             .saturating_sub(self.unacked())

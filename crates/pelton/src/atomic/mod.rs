@@ -34,7 +34,7 @@ const WRITE_BYTES_MAX: u64 = 256 << 10;
 ///
 /// A topic can be both a source and a destination. A write then passes the quota of its inputs' subscription
 /// if it acks at least as many bytes as it sends, or if its acks bring that backlog below the limit.
-/// Otherwise it waits 30 seconds for other consumers to make room, and is then refused with
+/// Otherwise other consumers have to make room. Once quotas have held it for 30 seconds, it is refused with
 /// [`ReceiptError::BacklogQuota`](crate::ReceiptError::BacklogQuota).
 ///
 /// # Examples

@@ -109,7 +109,7 @@ impl Consumer {
             }
         };
         self.screen.removals.update(self.handle.granter());
-        // The shard sets the flag once for each notice, but some take several receives to deal
+        // The shard sets the flag only once for a notice, but some take several receives to deal
         // with. The fast path checks none of the following, so set the flag again while any of them
         // holds: a rewind is unanswered, stale entries remain, the shard waits to hear of demand,
         // missed messages are yet to be reported, an exemption is being counted down, or a

@@ -580,6 +580,8 @@ impl Topic {
     ) {
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
+            // A topic without subscriptions needs no limit on the rounds. Its tail is watched only
+            // while it is dormant, and reconciling an append ends that.
             if let (None, Some(&sub)) = (rounds.next(), self.subs.first()) {
                 // A fast producer can append between each reconciliation and the next attempt to
                 // watch the tail, which would hold the shard here. A queued pass makes the next turn
@@ -596,6 +598,8 @@ impl Topic {
                 self.reconcile_tail(subs, cx);
             }
         }
+        // Each reconciliation above has asked for another renewal. The flag stays set until here,
+        // or else the topic would be queued again in this turn, and escape the limit on the rounds.
         if let Some(tail) = &mut self.tail {
             tail.renewal_queued = false;
         }

@@ -175,6 +175,7 @@ impl Consumer {
         self.screen.removals.update(self.handle.granter());
         let ordinal = match (next, &self.current) {
             (Next::Run, Some(run)) => run.first_ordinal + u64::from(self.taken),
+            // The entry has been decoded, so it is in the converter.
             _ => self.converter.next_ordinal().unwrap_or(u64::MAX),
         };
         // A cancelled entry was removed on purpose, so it is not missed. One that a lossy

@@ -168,10 +168,16 @@ impl Subscription {
         messages
     }
 
+    /// Takes a held entry from its consumer. It becomes a dead letter, waits for a redelivery
+    /// delay, is queued for redelivery, or is discarded.
     fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         let messages = self.return_held(port, ordinal, cx);
         let dead = match &self.policy.dead_letter {
+            // A rejected entry is never redelivered. Without a policy, `dead_letter` discards it.
             _ if why == Return::Rejected => Some(DeadReason::Rejected),
+            // An Exclusive or Failover subscription without a backoff or an ack timeout rewinds on
+            // a nack. That returns all held entries, and not only the one that has failed, so the
+            // limits on attempts do not apply to it.
             Some(policy) if self.members.reorders().nacks => {
                 self.redeliveries.check_limits(ordinal, why, policy)
             }
@@ -183,10 +189,13 @@ impl Subscription {
             // For a chunked message it belongs to the first chunk, which dispatch reaches first.
             let chunks = self.chunks.entries_with(ordinal).unwrap_or_default();
             let first = chunks.first().copied().unwrap_or(ordinal);
+            // Without a policy the entry is discarded at once, so there is no copy to wait for.
             if self.policy.dead_letter.is_some() {
                 self.redeliveries.set_dead(first, reason);
             }
             self.store_attempts(first, cx);
+            // The entry is still marked as held, and `dead_letter` ignores held entries. So it is
+            // queued first, and `dead_letter` removes it from the queue again.
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }
@@ -210,6 +219,8 @@ impl Subscription {
                 .watch_redelivery(ordinal, messages, &self.info, cx);
         }
         self.store_attempts(ordinal, cx);
+        // The entry may have passed its deadline while it was held. The sweep for deadlines skips
+        // held entries and does not return to them, so it is checked here.
         if let Timing::Undeliverable(why) = self.timing(ordinal, cx) {
             self.discard_undeliverable(ordinal, why, cx);
         }

@@ -126,6 +126,9 @@ impl Subscription {
         let passed = front.saturating_sub(leases.front);
         leases.left_behind = leases.left_behind + passed - taken.entries;
         leases.front += passed;
+        // Lessees with filters keep blocks from being trimmed until they have passed them, and
+        // `u64::MAX` stands for no such block. That ends when the slowest advances or the leases
+        // are revoked.
         let kept_from = leases.kept_from;
         leases.update_kept_from(slot, &cx.log);
         if kept_from < leases.kept_from || (is_revoked && kept_from != u64::MAX) {
@@ -138,6 +141,9 @@ impl Subscription {
         if is_revoked {
             self.end_leases(cx);
         }
+        // The takes have added unacked entries without a pass, which normally checks the memory
+        // that tracks them. A subscription that is not stored is exempt from that limit while it is
+        // leased.
         if self.info.is_stored() {
             self.check_tracking(cx);
         }

@@ -211,7 +211,7 @@ fn the_fast_handlers_of_a_topic_share_one_short_turn() {
             let handler = topic
                 .subscribe(format!("s{index}"))
                 .begin_handler(move |_| {
-                    hands.set_ns(clock.now_ns() + 100);
+                    hands.set_ns(clock.now_ns() + 40);
                     Verdict::Ack
                 });
             driver.run_until(handler).unwrap()
@@ -225,6 +225,6 @@ fn the_fast_handlers_of_a_topic_share_one_short_turn() {
             longest_ns = longest_ns.max(clock.now_ns() - start_ns);
             while driver.run_once().items > 0 {}
         }
-        assert_eq!(longest_ns, 50_000, "{handlers} handlers");
+        assert_eq!(longest_ns, 20_000, "{handlers} handlers");
     }
 }

@@ -23,7 +23,8 @@ const LONG_RUN_NS: u64 = 5_000;
 /// So are those with this many entries, so that a handler that turns slow loses its large passes.
 const LARGE_RUN_ENTRIES: u32 = 64;
 /// A handler gets larger passes than the policy's as far as it is expected to finish them in this time.
-const SHORT_TURN_NS: u64 = 50_000;
+/// A request that arrives meanwhile waits for the whole turn.
+const SHORT_TURN_NS: u64 = 20_000;
 /// How long a close waits for the outputs that have been sent.
 const CLOSE_WAIT_NS: u64 = 1_000_000_000;
 

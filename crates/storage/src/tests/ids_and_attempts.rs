@@ -256,6 +256,30 @@ fn an_id_survives_with_its_entry_and_attempts_last_until_an_ack_or_a_reset() {
 }
 
 #[test]
+fn a_checkpoint_omits_the_id_of_an_entry_in_a_later_block() {
+    let mut queue = Queue::new(0);
+    let other = queue.world.topic(2);
+    for round in 0.. {
+        let stats = queue.world.log.stats();
+        assert!(round < 1_000, "{stats:?}");
+        if stats.checkpoints > 3 {
+            break;
+        }
+        // The large entry closes the first job's block early, which leaves room for a checkpoint
+        // part. That part is encoded when the second job already has its id, but not its block.
+        queue.send().unwrap();
+        queue.world.append(other, &[7; 3_900]).unwrap();
+        queue.send().unwrap();
+        queue.world.turn();
+        // Each cut keeps other sectors of the write in flight.
+        (0..8).for_each(|_| queue.cut_power());
+        queue.commit();
+        let log = &mut queue.world.log;
+        log.trim(other, log.ready_end(other));
+    }
+}
+
+#[test]
 fn a_full_disk_keeps_ids_with_their_entries() {
     for seed in 0..3 {
         let mut queue = Queue::new(seed);

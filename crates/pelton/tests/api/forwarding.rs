@@ -513,7 +513,7 @@ fn a_failover_handler_that_is_no_longer_active_drops_what_waits_for_it() {
 fn passes_follow_a_handlers_pace_and_any_verdict_interrupts_them() {
     const FORWARDS_FROM: u64 = 3_000;
     const PANICS_AT: u64 = 4_950;
-    for (call_ns, expected_pass) in [(10, 1_000), (125, 400), (10_000, 100)] {
+    for (call_ns, expected_pass) in [(10, 1_000), (50, 400), (10_000, 100)] {
         let (clock, hands) = pelton::Clock::manual();
         let (engine, mut driver) = Engine::in_memory()
             .clock(clock.clone())

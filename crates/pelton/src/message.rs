@@ -277,7 +277,7 @@ impl<'a> Message<'a> {
     ///
     /// Once the address of a message is passed to such a function, the compiler keeps the message in
     /// memory on every path, and forgets which of its options the application has set. A send then
-    /// takes twice the instructions. The copy is made field by field, because the compiler would
+    /// has to load and test them all. The copy is made field by field, because the compiler would
     /// replace `*self` by the original.
     #[inline(always)]
     pub(crate) fn for_slow_path(&self) -> Message<'a> {

@@ -314,7 +314,7 @@ fn expire_earlier(f: &mut Fixture) {
 struct Scripted {
     guard: HandlerGuard,
     verdicts: mpsc::Sender<Verdict>,
-    /// What it has settled, in the form of [`drain`].
+    /// The entries that have had a verdict, formatted as by [`drain`].
     seen: mpsc::Receiver<String>,
 }
 

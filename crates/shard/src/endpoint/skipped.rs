@@ -6,7 +6,7 @@ use std::mem;
 use pelton_broker::Run;
 use pelton_broker::flow::{Granter, Removals};
 
-/// What a handler has missed through rewinds.
+/// The count of missed messages among the entries that rewinds have dropped for a handler.
 #[derive(Debug, Default)]
 pub(super) struct Skipped {
     removals: Removals,

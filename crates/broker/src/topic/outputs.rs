@@ -114,24 +114,17 @@ impl Producers {
             match topic.check_publish(producer, &as_publish(send, write), subs, cx) {
                 Ok(_) => {}
                 Err(Rejection::Held) => return Err(Unaccepted::Waits(Obstacle::Full, id)),
+                Err(Rejection::HeldByQuota) if admitted.contains(&topic.info.id) => {}
                 Err(Rejection::HeldByQuota) => {
-                    let (topic_id, encoding) = (producer.topic(), producer.encoding());
-                    if !admitted.contains(&topic_id) {
-                        let added = self.bytes_for(topic_id, write);
-                        let mut blocking = topic.blocking_write(added, acks, subs, cx).peekable();
-                        if blocking.peek().is_some() {
-                            return Err(match blocking.any(|it| stuck.contains(&it.info().id)) {
-                                true => refused(Refusal::BacklogQuota),
-                                false => Unaccepted::Waits(Obstacle::BacklogQuota, id),
-                            });
-                        }
-                        admitted.push(topic_id);
+                    let added = self.bytes_for(topic.info.id, write);
+                    let mut blocking = topic.blocking_write(added, acks, subs, cx).peekable();
+                    if blocking.peek().is_some() {
+                        return Err(match blocking.any(|it| stuck.contains(&it.info().id)) {
+                            true => refused(Refusal::BacklogQuota),
+                            false => Unaccepted::Waits(Obstacle::BacklogQuota, id),
+                        });
                     }
-                    // This is the only check that follows the quota's.
-                    let delay_ms = send.deliver_at_ms.saturating_sub(cx.now.wall_ms);
-                    if delay_ms > 0 && !topic.allows_delay(delay_ms, encoding) {
-                        return Err(refused(Refusal::DelayTooLong));
-                    }
+                    admitted.push(topic.info.id);
                 }
                 Err(Rejection::Refused(why)) => return Err(refused(why)),
                 Err(Rejection::Duplicate(outcome)) => {

@@ -471,6 +471,13 @@ impl Topic {
                 return refuse(Refusal::PartlyDuplicate);
             }
         }
+        let delay_ms = entry.deliver_at_ms.saturating_sub(cx.now.wall_ms);
+        if delay_ms > 0 && !self.allows_delay(delay_ms, producer.encoding()) {
+            return refuse(Refusal::DelayTooLong);
+        }
+        // The quota is checked last: an entry must not wait for room only to be refused for another
+        // reason, and an atomic write whose acks make room needs no further check.
+        //
         // The quota applies only to the first chunk of a message. If it cut a message off, no
         // consumer could reassemble and ack the chunks that are stored, so they would stay in the
         // backlog.
@@ -485,10 +492,6 @@ impl Topic {
             (Some(_), StopOn::Permanent) => return Err(Rejection::HeldByQuota),
             (Some(_), _) => return refuse(Refusal::BacklogQuota),
         }
-        let delay_ms = entry.deliver_at_ms.saturating_sub(cx.now.wall_ms);
-        if delay_ms > 0 && !self.allows_delay(delay_ms, producer.encoding()) {
-            return refuse(Refusal::DelayTooLong);
-        }
         Ok(chunk)
     }
 
@@ -497,7 +500,7 @@ impl Topic {
     /// A TTL counts from the publish time, so it would remove an entry with a longer delay before
     /// that is due. The library refuses such an entry. Pulsar accepts it, so entries of Pulsar
     /// clients are accepted here too.
-    pub(super) fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
+    fn allows_delay(&self, delay_ms: u64, encoding: Encoding) -> bool {
         /// The time that the TTL must leave for delivery. An entry that is due in its last millisecond
         /// usually expires before the shard's timer has fired.
         const DELIVERY_MS: u64 = 100;

@@ -137,10 +137,9 @@ impl Topic {
         if !self.has_quota() || !limits.is_limited() {
             return None;
         }
-        let end = cx.log.end(self.info.slot);
         let mut unfinished_at = None;
         let (mut bytes, mut old_at_ms, mut is_empty) = (0, u64::MAX, true);
-        for sub in (self.subs_in(subs)).filter(|sub| has_backlog(sub) && sub.floor() < end) {
+        for sub in self.backlogs(subs, cx) {
             let ((size, unloaded), oldest) =
                 (bytes_of(sub, limits, cx), oldest_of(sub, limits, cx));
             (bytes, is_empty) = (size.max(bytes), false);
@@ -163,6 +162,17 @@ impl Topic {
         action
     }
 
+    /// Returns the subscriptions that count against the quota and have unacked entries.
+    fn backlogs<'a>(
+        &'a self,
+        subs: &'a Subscriptions,
+        cx: &Ctx,
+    ) -> impl Iterator<Item = &'a Subscription> + use<'a> {
+        let end = cx.log.end(self.info.slot);
+        self.subs_in(subs)
+            .filter(move |sub| has_backlog(sub) && sub.floor() < end)
+    }
+
     /// Returns the subscriptions whose backlogs have no room for an atomic write that adds `added` bytes to
     /// this topic.
     ///
@@ -177,9 +187,7 @@ impl Topic {
         cx: &'a Ctx,
     ) -> impl Iterator<Item = &'a Subscription> {
         let (limits, slot) = (self.blocking_limits(), self.info.slot);
-        let backlogs = (self.subs_in(subs))
-            .filter(move |sub| has_backlog(sub) && sub.floor() < cx.log.end(slot));
-        backlogs.filter(move |sub| {
+        self.backlogs(subs, cx).filter(move |sub| {
             let (bytes, _) = bytes_of(sub, limits, cx);
             let freed = (acks.iter())
                 .filter(|it| it.slot == slot && it.sub == sub.info().key)

@@ -391,6 +391,23 @@ pub struct Run {
     pub still: Option<Box<[u64]>>,
 }
 
+impl Run {
+    /// Returns the unacked messages of the entry in a slot of the block.
+    pub fn messages_at(&self, slot: u32) -> u32 {
+        match self.still {
+            Some(_) => self.messages,
+            None => self.block.messages(slot),
+        }
+    }
+
+    /// Returns the ordinal and the unacked messages of each entry from `slot` to the end of the run.
+    /// `ordinal` is that of the entry in `slot`.
+    pub fn entries_from(&self, slot: u32, ordinal: u64) -> impl Iterator<Item = (u64, u32)> {
+        let slots = slot..self.first_slot + self.count;
+        (ordinal..).zip(slots.map(|slot| self.messages_at(slot)))
+    }
+}
+
 /// Outcome of `count` sequences from `first_sequence` on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipts {

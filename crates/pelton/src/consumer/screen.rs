@@ -230,11 +230,5 @@ impl Consumer {
 
 /// Returns the ordinal and the unacked messages of each entry of a run after the first `taken`.
 fn entries(run: &Run, taken: u32) -> impl Iterator<Item = (u64, u32)> {
-    (taken..run.count).map(|index| {
-        let messages = match run.still {
-            Some(_) => run.messages,
-            None => run.block.messages(run.first_slot + index),
-        };
-        (run.first_ordinal + u64::from(index), messages)
-    })
+    run.entries_from(run.first_slot + taken, run.first_ordinal + u64::from(taken))
 }

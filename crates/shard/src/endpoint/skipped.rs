@@ -68,16 +68,11 @@ impl Skipped {
 /// Handling an entry advances `first_slot`, but leaves `first_ordinal` and `messages` as they are. So the
 /// slot of `first_ordinal` is found by counting messages back from the end.
 fn unhandled(run: &Run) -> impl Iterator<Item = (u64, u32)> {
-    let messages = |slot| match run.still {
-        Some(_) => run.messages,
-        None => run.block.messages(slot),
-    };
-    let end = run.first_slot + run.count;
-    let (mut start, mut left) = (end, run.messages);
+    let (mut start, mut left) = (run.first_slot + run.count, run.messages);
     while left > 0 {
         start -= 1;
-        left -= messages(start);
+        left -= run.messages_at(start);
     }
-    (run.first_slot..end)
-        .map(move |slot| (run.first_ordinal + u64::from(slot - start), messages(slot)))
+    let handled = u64::from(run.first_slot - start);
+    run.entries_from(run.first_slot, run.first_ordinal + handled)
 }

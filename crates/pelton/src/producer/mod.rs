@@ -202,18 +202,13 @@ impl Producer {
             return Ok(receipt);
         }
         // Not a tail call, for the same reason as in `send`.
-        let receipt = self.queue_message(&message.for_slow_path())?;
+        let receipt = self.queue(&message.for_slow_path())?;
         Ok(receipt)
-    }
-
-    #[inline(never)]
-    fn queue_message(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
-        self.queue(message)
     }
 
     /// Sends a checked message that could not be appended to the shared tail. Blocks while the
     /// queue has no room.
-    #[inline(always)]
+    #[inline(never)]
     fn queue(&mut self, message: &Message<'_>) -> Result<Receipt, SendError> {
         // The tail may be open, and refused only because earlier entries are still queued. If the
         // queue drains after a short wait, try the tail again. A message that no tail can take has
@@ -289,7 +284,7 @@ impl Producer {
             return Ok(receipt);
         }
         let room = checked.and_then(|()| self.reserve(message.framed_bytes(), None));
-        self.queue_if_reserved(message, room)
+        self.queue_if_reserved(message.for_slow_path(), room)
     }
 
     /// Queues `message` if `room` was reserved for it, and otherwise returns it with the cause.

@@ -3,10 +3,13 @@
 //! A thread that spins keeps its CPU. That is the fastest way to wait while every waiter has a CPU of
 //! its own, but otherwise it starves the waiter that does have a message. Yielding is no cure for all
 //! cases: on a host that other work keeps busy, it gives up a whole time slice. So waiters count each
-//! other, across all engines of the process, and yield only when they are crowded.
+//! other, across all engines of the process, and yield only when they are crowded. A thread whose
+//! yields keep losing time slices parks instead, because the scheduler runs a woken thread promptly.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use crate::Clock;
 
 /// Time is divided into periods of 2 to this power of nanoseconds, about 8 ms.
 const PERIOD_BITS: u32 = 23;
@@ -53,12 +56,59 @@ impl Census {
     }
 }
 
+/// A yield that lasts this long has given a time slice to a thread that does not wait.
+const SLOW_YIELD_NS: u64 = 500_000;
+
+/// A slow yield adds this to a thread's score, and a fast one takes 1 off.
+const SLOW_YIELD_SCORE: u32 = 8;
+
+/// At this score, a thread stops yielding.
+const SCORE_MAX: u32 = 8 * SLOW_YIELD_SCORE;
+
+/// It stops for this many times as long as its last yield took, so that trying again loses at
+/// most about 3% of its time.
+const PAUSE_FACTOR: u64 = 32;
+
+/// The longest pause. It bounds the effect of a process that was suspended during a yield.
+const PAUSE_NS_MAX: u64 = 1_000_000_000;
+
+/// How a thread's recent yields went.
+///
+/// One slow yield proves little: a sender that spins takes whole time slices too, until the
+/// scheduler has moved the waiters to another CPU. If they parked instead, the sender would have to
+/// wake each of them for every message. So only a run of mostly slow yields counts.
+#[derive(Clone, Copy, Debug)]
+struct Yields {
+    score: u32,
+    paused_until_ns: u64,
+}
+
+impl Yields {
+    const NONE: Yields = Yields {
+        score: 0,
+        paused_until_ns: 0,
+    };
+
+    fn record(&mut self, start_ns: u64, end_ns: u64) {
+        let took_ns = end_ns.saturating_sub(start_ns);
+        if took_ns < SLOW_YIELD_NS {
+            self.score = self.score.saturating_sub(1);
+            return;
+        }
+        self.score = (self.score + SLOW_YIELD_SCORE).min(SCORE_MAX);
+        if self.score == SCORE_MAX {
+            self.paused_until_ns = end_ns + took_ns.saturating_mul(PAUSE_FACTOR).min(PAUSE_NS_MAX);
+        }
+    }
+}
+
 static CENSUS: AtomicU64 = AtomicU64::new(0);
 static CPUS: AtomicU32 = AtomicU32::new(u32::MAX);
 
 thread_local! {
     /// The period in which this thread was last counted.
     static COUNTED: Cell<Option<u32>> = const { Cell::new(None) };
+    static YIELDS: Cell<Yields> = const { Cell::new(Yields::NONE) };
 }
 
 /// Sets the number of CPUs that the process may use.
@@ -78,6 +128,19 @@ pub(crate) fn join(now_ns: u64) -> bool {
     u32::from(census.threads()) >= CPUS.load(Ordering::Relaxed)
 }
 
+/// Yields the CPU at `now_ns`. Returns `false` without doing so if the thread's yields have been
+/// slow lately, and it should park instead.
+pub(crate) fn try_yield(clock: &Clock, now_ns: u64) -> bool {
+    let mut yields = YIELDS.get();
+    if now_ns < yields.paused_until_ns {
+        return false;
+    }
+    std::thread::yield_now();
+    yields.record(now_ns, clock.now_ns());
+    YIELDS.set(yields);
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -90,5 +153,27 @@ mod tests {
             census.threads()
         });
         assert_eq!(threads, [1, 2, 3, 3, 3, 3, 2, 1]);
+    }
+
+    const SLICE_NS: u64 = 3_000_000;
+
+    /// Records yields of these lengths, back to back. Returns the pause that follows them.
+    fn pause_after(lengths_ns: impl IntoIterator<Item = u64>) -> u64 {
+        let (mut yields, mut now_ns) = (Yields::NONE, 0);
+        for took_ns in lengths_ns {
+            yields.record(now_ns, now_ns + took_ns);
+            now_ns += took_ns;
+        }
+        yields.paused_until_ns.saturating_sub(now_ns)
+    }
+
+    #[test]
+    fn only_a_run_of_mostly_slow_yields_pauses_yielding() {
+        let one_slow_in = |n| (1..=1_000).map(move |i| if i % n == 0 { SLICE_NS } else { 1_000 });
+        assert_eq!(pause_after([SLICE_NS; 7]), 0);
+        assert_eq!(pause_after([SLICE_NS; 8]), 32 * SLICE_NS);
+        assert_eq!(pause_after(one_slow_in(4)), 32 * SLICE_NS);
+        assert_eq!(pause_after(one_slow_in(10)), 0);
+        assert_eq!(pause_after([60 * PAUSE_NS_MAX; 8]), PAUSE_NS_MAX);
     }
 }

@@ -214,7 +214,7 @@ impl Waiter {
     /// - If [`MISSES_MAX`] spins in a row end without a value, this handle's waits are evidently
     ///   long, and the next [`SKIPPED_WAITS`] park at once. Then it tries spinning again.
     /// - If as many threads wait as there are CPUs, the thread that would end this wait may need
-    ///   this CPU. The spin then yields between polls.
+    ///   this CPU. The spin then yields between polls, or ends if yielding has been slow.
     fn spin<T>(
         &mut self,
         clock: &Clock,
@@ -248,7 +248,9 @@ impl Waiter {
             // arrives sooner than a yield returns.
             let does_yield = is_crowded && now_ns.saturating_sub(start_ns) >= CROWDED_SPIN_NS;
             if does_yield {
-                std::thread::yield_now();
+                if !crowd::try_yield(clock, now_ns) {
+                    break;
+                }
                 yields += 1;
             }
             // A clock read costs more than a poll, so poll many times for each. After a yield, poll

@@ -175,10 +175,7 @@ fn a_loss_ends_the_receipts() {
         let mut sender = after_loss(root.path(), lose);
         // Nothing asks for the health here, so the shard has to notice by itself.
         let send = |sender: &mut Sender| sender.producer.send("x").map(|it| it.wait().is_ok());
-        assert!(
-            (0..1_000_000).any(|_| send(&mut sender) != Ok(true)),
-            "{cause}"
-        );
+        until(cause, || send(&mut sender) != Ok(true));
         let error = (0..1_000).find_map(|_| {
             let sent = send(&mut sender);
             assert_ne!(sent, Ok(true), "a receipt after a failure");
@@ -262,7 +259,7 @@ fn a_log_that_is_restored_under_a_running_engine_is_not_changed() {
     fs::rename(other.join("meta.redb"), dir.join("meta.redb")).unwrap();
     fs::remove_file(dir.join("LOCK")).unwrap();
     assert!(matches!(small(&dir).open(), Err(OpenError::Lock(_))));
-    while running.send(1) {}
+    until("the receipts end", || !running.send(1));
     assert!(!running.engine.shutdown(LONG).clean);
     assert_holds(&dir, &first.receipted);
 }

@@ -117,6 +117,23 @@ impl LedgerList {
         (ordinal < self.span_end(index, end)).then_some(ordinal)
     }
 
+    /// Returns a function from an entry number to its ordinal, in the ledger that has `ordinal`.
+    ///
+    /// An index page resolves a thousand entries, which are nearly always in one span. So that span
+    /// is searched for only once.
+    pub(crate) fn ordinals_beside(&self, ordinal: u64, end: u64) -> impl Fn(u64) -> Option<u64> {
+        let after = self.spans.partition_point(|it| it.first_ordinal <= ordinal);
+        let found = (after.checked_sub(1)).map(|at| (self.spans[at], self.span_end(at, end)));
+        move |entry| {
+            let (span, span_end) = found?;
+            let offset = entry.checked_sub(span.first_entry);
+            let guess = offset.and_then(|it| span.first_ordinal.checked_add(it));
+            let ledger = span.ledger;
+            (guess.filter(|&it| it < span_end))
+                .or_else(|| self.ordinal(Position { ledger, entry }, end))
+        }
+    }
+
     /// Returns the first ordinal after `at`, which may be trimmed or in a gap.
     pub(crate) fn ordinal_after(&self, at: Position, first: u64, end: u64) -> u64 {
         let Some(index) = self.index_at_or_before(at) else {

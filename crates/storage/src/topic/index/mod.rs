@@ -17,7 +17,6 @@ use self::dense::Dense;
 use self::extent::{Extent, Pinned};
 use crate::entry::Hints;
 use crate::format::pack::{EXTENT_ENTRIES_MAX, Summary};
-use crate::position::Position;
 use crate::segment::slot::SegmentSlot;
 use crate::segment::table::Segments;
 use crate::topic::ledgers::LedgerList;
@@ -419,11 +418,7 @@ impl Index {
         now_ns: u64,
         segments: &mut Segments,
     ) -> bool {
-        let (end, ledger) = (
-            self.end(),
-            ledgers.span_of(ordinal).map_or(0, |it| it.ledger),
-        );
-        let ordinal_of = |entry| ledgers.ordinal(Position { ledger, entry }, end);
+        let ordinal_of = ledgers.ordinals_beside(ordinal, self.end());
         self.update(ordinal, segments, |it| it.load(page, ordinal_of, now_ns))
     }
 

@@ -54,7 +54,7 @@ pub(super) fn memory_mib(key: &str) -> f64 {
     pelton_testkit::status_kib(std::process::id(), key) as f64 / 1_024.0
 }
 
-fn cpu_seconds() -> f64 {
+pub(super) fn cpu_seconds() -> f64 {
     let usage = getrusage(UsageWho::RUSAGE_SELF).unwrap();
     (usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6
 }
@@ -126,6 +126,12 @@ impl Run {
 
     /// Records the [`COSTS`] of `work` to the whole process.
     pub(super) fn phase<T>(&self, name: &str, work: impl FnOnce() -> T) -> T {
+        self.phase_with_probe(name, || (work(), 0.0))
+    }
+
+    /// Like [`Run::phase`]. `work` also returns the CPU seconds that a probe has used beside it,
+    /// which are not counted.
+    pub(super) fn phase_with_probe<T>(&self, name: &str, work: impl FnOnce() -> (T, f64)) -> T {
         // Earlier work, such as preparing segments, goes on in the background.
         let mut written = written_mib();
         for _ in 0..100 {
@@ -135,9 +141,9 @@ impl Run {
             }
         }
         let cpu = cpu_seconds();
-        let output = work();
+        let (output, probe_cpu) = work();
         let costs = [
-            cpu_seconds() - cpu,
+            (cpu_seconds() - cpu - probe_cpu).max(0.0),
             written_mib() - written,
             memory_mib("VmHWM"),
         ];

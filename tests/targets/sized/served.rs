@@ -9,8 +9,10 @@ use pelton::server::Server;
 use pelton_testkit::{Client, Request};
 use serde_json::Value;
 
-use super::run::{LONG, Run};
+use super::run::{LONG, Run, await_idle, cpu_seconds};
 use crate::bound::Bound::Timing;
+
+const SAMPLE_VISITS: u32 = 20;
 
 pub(super) struct Served {
     server: Server,
@@ -72,21 +74,31 @@ impl Served {
             start.elapsed()
         };
         visit();
-        let (output, longest) = run.phase(name, || {
+        // The visits come every 25 ms, so their number follows the duration of the phase and not its
+        // work. A phase that the limit on requests slows down has fifty times as many at ten times the
+        // size. So the cost of a visit is measured here, and taken off. These visits run back to back
+        // with warm caches, so less is taken off than the later ones cost.
+        await_idle();
+        let before = cpu_seconds();
+        (0..SAMPLE_VISITS).for_each(|_| _ = visit());
+        let visit_cpu = (cpu_seconds() - before) / f64::from(SAMPLE_VISITS);
+        let (output, longest) = run.phase_with_probe(name, || {
             thread::scope(|scope| {
                 let (running, ended) = mpsc::channel::<()>();
                 let visitor = scope.spawn(move || {
-                    let mut longest = visit();
+                    let (mut longest, mut visits) = (visit(), 1);
                     while ended.recv_timeout(Duration::from_millis(25))
                         == Err(RecvTimeoutError::Timeout)
                     {
                         longest = longest.max(visit());
+                        visits += 1;
                     }
-                    longest
+                    (longest, visits)
                 });
                 let output = work();
                 drop(running);
-                (output, visitor.join().unwrap())
+                let (longest, visits) = visitor.join().unwrap();
+                ((output, longest), f64::from(visits) * visit_cpu)
             })
         });
         run.target("others_wait_ms", longest.as_secs_f64() * 1e3, Timing(100.0));

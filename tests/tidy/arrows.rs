@@ -102,11 +102,12 @@ const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
 ];
 
 /// Packages that may depend on any workspace crate but must have no dependents.
-const OUTSIDE: [&str; 7] = [
+const OUTSIDE: [&str; 8] = [
     "pelton-example-feed",
     "pelton-example-gateway",
     "pelton-example-jobs",
     "pelton-example-service",
+    "pelton-overview",
     "pelton-tests",
     "pelton-benches",
     "pelton-fuzz",

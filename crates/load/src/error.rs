@@ -36,6 +36,7 @@ pub enum LoadError {
     #[error("{0}")]
     Engine(String),
     /// The target server is unreachable or rejected a request.
+    #[cfg(feature = "scenarios")]
     #[error(transparent)]
     Server(#[from] pelton_client::ClientError),
     /// A baseline could not be measured.

@@ -10,7 +10,17 @@
 //!   overruns.
 //! - Results are compared with host baselines measured in alternating rounds. Ratios are medians
 //!   over rounds, and noisy measurements are flagged.
+//!
+//! Without the default feature `scenarios`, the crate can only run the [`overview`]. That leaves out
+//! most of its code, the Pulsar client and TLS, so that a first look at Pelton is quick to build.
 #![forbid(unsafe_code)]
+#![cfg_attr(
+    not(feature = "scenarios"),
+    expect(
+        dead_code,
+        reason = "the overview needs only a part of the shared code"
+    )
+)]
 
 pub mod parse;
 pub mod render;
@@ -18,13 +28,19 @@ pub mod units;
 
 mod baseline;
 mod bench;
+mod channel;
+#[cfg(feature = "scenarios")]
 mod driver;
 mod error;
+#[cfg(feature = "scenarios")]
 mod flow;
+#[cfg(feature = "scenarios")]
 mod regression;
 mod report;
+#[cfg(feature = "scenarios")]
 mod runs;
 mod scenario;
+#[cfg(feature = "scenarios")]
 mod sweep;
 mod timeline;
 mod verify;
@@ -32,22 +48,30 @@ mod workdir;
 mod workload;
 
 pub use bench::Watch;
+pub use channel::overview::overview;
 pub use error::LoadError;
+#[cfg(feature = "scenarios")]
 pub use flow::{
     Expected, Figure as FlowFigure, FlowOptions, FlowReport, Scene, SceneClock, SceneResult, Value,
     flow,
 };
 pub use pelton_sys::text;
+#[cfg(feature = "scenarios")]
 pub use regression::Changes;
 pub use report::compare::{Comparison, Figure, Round};
+#[cfg(feature = "scenarios")]
 pub use report::hgrm::hgrm;
+#[cfg(feature = "scenarios")]
 pub use report::hlog::IntervalLog;
 pub use report::{Cpu, Limits, Moves, Part, Report};
+#[cfg(feature = "scenarios")]
 pub use runs::runner::run;
 pub use scenario::{DiskDriver, Options, Scenario, Server};
+#[cfg(feature = "scenarios")]
 pub use sweep::{Objective, Sweep, sweep};
 pub use timeline::{Interval, Point};
 pub use verify::Verdict;
+#[cfg(feature = "scenarios")]
 pub use workload::events::{Events, InputFormat, TimeUnit};
 pub use workload::faults::Fault;
 pub use workload::schedule::Lag;

@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use pelton::{Durability, Idle};
+#[cfg(feature = "scenarios")]
 use pelton_client::{Address, Security};
 
 use crate::error::LoadError;
+#[cfg(feature = "scenarios")]
 use crate::workload::events::InputFormat;
 use crate::workload::payload::HEADER_BYTES;
 use crate::workload::spec::{Arrivals, Workload};
@@ -195,10 +197,13 @@ pub enum DiskDriver {
 #[derive(Clone, Debug)]
 pub struct Server {
     /// Its Pulsar address.
+    #[cfg(feature = "scenarios")]
     pub url: Address,
     /// Its admin API, if that is not at the usual port.
+    #[cfg(feature = "scenarios")]
     pub admin: Option<Address>,
     /// Credentials and trusted certificates for both.
+    #[cfg(feature = "scenarios")]
     pub security: Security,
     /// The namespace for the run's topics, as `tenant/name`.
     pub namespace: String,
@@ -216,6 +221,7 @@ pub struct Options {
     /// File to replay.
     pub input: Option<PathBuf>,
     /// How to read it.
+    #[cfg(feature = "scenarios")]
     pub format: InputFormat,
     /// Replay speed relative to the recording; must be positive.
     pub speed: Option<f64>,
@@ -257,6 +263,7 @@ impl Options {
             scenario,
             server: None,
             input: None,
+            #[cfg(feature = "scenarios")]
             format: InputFormat::default(),
             workload: Workload::default(),
             speed: None,
@@ -311,9 +318,11 @@ impl Options {
 
     /// Returns `embedded` or the server's URL.
     pub(crate) fn target(&self) -> String {
-        self.server
-            .as_ref()
-            .map_or_else(|| "embedded".into(), |it| it.url.to_string())
+        #[cfg(feature = "scenarios")]
+        if let Some(server) = &self.server {
+            return server.url.to_string();
+        }
+        "embedded".into()
     }
 
     pub(crate) fn durability(&self) -> Durability {
@@ -371,6 +380,7 @@ impl Options {
             () if !replay && self.input.is_some() => {
                 invalid(not_applicable("--input"), "use it with replay, or omit it")
             }
+            #[cfg(feature = "scenarios")]
             () if !replay && (self.format != InputFormat::default() || self.speed.is_some()) => {
                 invalid(
                     not_applicable(

@@ -2,7 +2,9 @@
 
 pub(crate) mod channel;
 pub(crate) mod commit;
+#[cfg(feature = "scenarios")]
 pub(crate) mod crossbeam;
+#[cfg(feature = "scenarios")]
 pub(crate) mod echo;
 pub(crate) mod limits;
 pub(crate) mod neighbours;

@@ -1,5 +1,6 @@
 //! Setup and measurements shared by all scenarios.
 
+#[cfg(feature = "scenarios")]
 mod baselines;
 pub(crate) mod rounds;
 
@@ -20,10 +21,11 @@ use pelton_metrics::Counter;
 
 use crate::error::LoadError;
 use crate::report::compare::{Comparison, Figure, Round};
-use crate::report::{Cpu, Limits, Part};
+use crate::report::{Cpu, Limits, Part, Report};
 use crate::scenario::{DiskDriver, Options};
 use crate::timeline::{Interval, Timeline};
 use crate::workdir::WorkDir;
+use crate::workload::busy::BusyThreads;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -132,6 +134,44 @@ impl<'a> Bench<'a> {
             watch,
             work: None,
         }
+    }
+
+    /// Calls `measure`, which returns the parts of a run and the index of its headline part, and
+    /// assembles their report.
+    pub(crate) fn report(
+        options: &'a Options,
+        watch: &'a Watch<'a>,
+        measure: impl FnOnce(&mut Bench<'a>) -> Result<(Vec<Part>, usize), LoadError>,
+    ) -> Result<Report, LoadError> {
+        let mut bench = Bench::new(options, watch);
+        let busy = options.busy.then(BusyThreads::start).transpose()?;
+        let (mut parts, headline) = measure(&mut bench)?;
+        let busy_threads = busy.map_or(0, |busy| busy.count());
+        let interrupted = bench.stopped();
+        if interrupted {
+            // Keep a part without measurements only if it found a violation.
+            parts.retain(|part| {
+                let broken = !part.broken.is_empty() || !part.verdict.violations().is_empty();
+                part.achieved_per_s > 0.0 || broken
+            });
+        }
+        let last = parts.len().checked_sub(1).ok_or(LoadError::Interrupted)?;
+        Ok(Report {
+            scenario: options.scenario.name(),
+            target: options.target(),
+            shards: options.shards(),
+            input: options
+                .input
+                .as_ref()
+                .map(|path| path.display().to_string()),
+            busy_threads,
+            interrupted,
+            parts,
+            headline: headline.min(last),
+            limits: bench.limits,
+            host: bench.host(),
+            trace: bench.trace,
+        })
     }
 
     /// Reports the current step.

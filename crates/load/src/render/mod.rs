@@ -2,9 +2,11 @@
 
 pub mod style;
 
+#[cfg(feature = "scenarios")]
 mod plot;
 mod table;
 
+#[cfg(feature = "scenarios")]
 pub use plot::{Curve, Panel, Plot, Scale};
 pub use table::{Table, table};
 

@@ -1,9 +1,13 @@
 //! Benchmark results. Submodules render them.
 
 pub(crate) mod compare;
+#[cfg(feature = "scenarios")]
 pub(crate) mod hgrm;
+#[cfg(feature = "scenarios")]
 pub(crate) mod hlog;
+#[cfg(feature = "scenarios")]
 pub(crate) mod html;
+#[cfg(feature = "scenarios")]
 pub(crate) mod json;
 mod overview;
 pub(crate) mod table;

@@ -3,7 +3,6 @@
 mod backlog;
 mod balance;
 mod blocking;
-mod channel;
 mod churn;
 mod consumers;
 mod control;

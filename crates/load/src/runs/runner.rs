@@ -3,13 +3,16 @@
 use pelton::{Durability, Engine};
 
 use crate::bench::{Bench, Watch, close};
+use crate::channel::{
+    self,
+    overview::{Shares, each_durability},
+};
 use crate::error::LoadError;
 use crate::report::{Part, Report};
 use crate::runs;
 use crate::runs::session::Target;
 use crate::runs::synced::SizeCase;
-use crate::scenario::{Options, Scenario, durability_name};
-use crate::workload::busy::BusyThreads;
+use crate::scenario::{Options, Scenario};
 
 /// Runs the scenario selected by `options` and removes its working directory afterwards.
 ///
@@ -19,36 +22,7 @@ use crate::workload::busy::BusyThreads;
 /// If the run cannot be carried out or is stopped before it measures anything.
 pub fn run(options: &Options, watch: &Watch<'_>) -> Result<Report, LoadError> {
     options.check()?;
-    let mut bench = Bench::new(options, watch);
-    let busy = options.busy.then(BusyThreads::start).transpose()?;
-    let (mut parts, headline) = parts(&mut bench)?;
-    let busy_threads = busy.map_or(0, |busy| busy.count());
-    let interrupted = bench.stopped();
-    if interrupted {
-        // Keep a part without measurements only if it found a violation.
-        parts.retain(|part| {
-            let broken = !part.broken.is_empty() || !part.verdict.violations().is_empty();
-            part.achieved_per_s > 0.0 || broken
-        });
-    }
-    let last = parts.len().checked_sub(1).ok_or(LoadError::Interrupted)?;
-    let report = Report {
-        scenario: options.scenario.name(),
-        target: options.target(),
-        shards: options.shards(),
-        input: options
-            .input
-            .as_ref()
-            .map(|path| path.display().to_string()),
-        busy_threads,
-        interrupted,
-        parts,
-        headline: headline.min(last),
-        limits: bench.limits,
-        host: bench.host(),
-        trace: bench.trace,
-    };
-    Ok(report)
+    Bench::report(options, watch, parts)
 }
 
 /// Returns the scenario's parts and the index of the headline part.
@@ -104,7 +78,7 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
         Scenario::Channel => {
-            let part = runs::channel::run(bench, &engine, options.durability(), seconds)?;
+            let part = channel::run(bench, &engine, options.durability(), seconds)?;
             (vec![part], 0)
         }
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),
@@ -143,62 +117,21 @@ fn synced(bench: &mut Bench<'_>, engine: &Engine, seconds: f64) -> Result<Vec<Pa
 /// startup and shutdown.
 const MEASURED_SHARE: f64 = 0.6;
 
-/// The topics that `mix` compares with their peers, each with its shares of the time. A synced topic
-/// has the slowest round trips, so it needs longer to collect enough of them for a p99.
-const CHANNELS: [(Durability, u32); 3] = [
-    (Durability::Memory, 1),
-    (Durability::Written, 1),
-    (Durability::Synced, 2),
-];
-
-/// Divides the time of `mix` among its parts. A part that overruns shortens the later ones.
-struct Shares {
-    end_ns: u64,
-    /// The time that counts as left however late it is.
-    least_s: f64,
-    left: u32,
-}
-
-impl Shares {
-    /// Returns the seconds for the next part.
-    fn take(&mut self, bench: &Bench<'_>, shares: u32) -> f64 {
-        let left_s = self.end_ns.saturating_sub(bench.clock.now_ns()) as f64 / 1e9;
-        let seconds = left_s.max(self.least_s) * f64::from(shares) / f64::from(self.left);
-        self.left -= shares;
-        seconds
-    }
-}
-
 /// Runs `channel` at each durability, in `seconds` overall. Unless only the overview is wanted,
 /// five other parts come first.
 fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
     let has_all_parts = bench.options.saves_report || !bench.options.has_overview();
-    let mut shares = Shares {
-        end_ns: bench.clock.now_ns() + (seconds * 1e9) as u64,
-        least_s: seconds / 10.0,
-        left: CHANNELS.iter().map(|it| it.1).sum(),
-    };
-    // Fail early if the directory cannot be created.
-    bench.work()?;
+    let mut shares = Shares::new(bench, seconds, if has_all_parts { 5 } else { 0 });
     let mut parts = Vec::new();
     if has_all_parts {
+        // Fail early if the directory cannot be created.
+        bench.work()?;
         bench.announce("measuring rtt, throughput, batch and synced");
-        shares.left += 5;
         parts = single_thread_parts(bench, &mut shares)?;
     }
     // A trace is that of the synced parts.
     let trace = bench.trace.take();
-    for (durability, share) in CHANNELS {
-        if bench.stopped() {
-            break;
-        }
-        let name = durability_name(durability);
-        bench.announce(&format!("measuring a {name} topic"));
-        let engine = bench.engine(durability, &format!("channel-{name}"))?;
-        let seconds = shares.take(bench, share);
-        parts.push(runs::channel::run(bench, &engine, durability, seconds)?);
-        close(bench, &engine)?;
-    }
+    parts.extend(each_durability(bench, shares)?);
     bench.trace = trace.or(bench.trace.take());
     // The headline is `throughput`, if it ran.
     Ok((parts, usize::from(has_all_parts)))

@@ -1,6 +1,8 @@
 //! The `channel` scenario: a topic in place of a channel, with default handles and the calls of the
 //! README. The topic and its [`Peer`] run the same loops, which do no more than check the order.
 
+pub(crate) mod overview;
+
 use std::thread;
 use std::time::Duration;
 

@@ -1,0 +1,77 @@
+//! Runs the `channel` scenario at each durability.
+
+use pelton::Durability;
+
+use crate::bench::{Bench, Watch, close};
+use crate::error::LoadError;
+use crate::report::{Part, Report};
+use crate::scenario::{Options, Scenario, durability_name};
+
+/// Runs what `pelton bench` runs without arguments. [`Report::overview`] renders the result.
+///
+/// # Errors
+/// If the run cannot be carried out or is stopped before it measures anything.
+pub fn overview(watch: &Watch<'_>) -> Result<Report, LoadError> {
+    let options = Options::new(Scenario::Mix);
+    Bench::report(&options, watch, |bench| {
+        let shares = Shares::new(bench, options.seconds(), 0);
+        Ok((each_durability(bench, shares)?, 0))
+    })
+}
+
+/// The topics that are compared with their peers, each with its shares of the time. A synced topic
+/// has the slowest round trips, so it needs longer to collect enough of them for a p99.
+const CHANNELS: [(Durability, u32); 3] = [
+    (Durability::Memory, 1),
+    (Durability::Written, 1),
+    (Durability::Synced, 2),
+];
+
+/// Divides the time of a run among its parts. A part that overruns shortens the later ones.
+pub(crate) struct Shares {
+    end_ns: u64,
+    /// The time that counts as left however late it is.
+    least_s: f64,
+    left: u32,
+}
+
+impl Shares {
+    /// Divides `seconds` among the topics of [`each_durability`], and `others` shares that come first.
+    pub(crate) fn new(bench: &Bench<'_>, seconds: f64, others: u32) -> Shares {
+        Shares {
+            end_ns: bench.clock.now_ns() + (seconds * 1e9) as u64,
+            least_s: seconds / 10.0,
+            left: others + CHANNELS.iter().map(|it| it.1).sum::<u32>(),
+        }
+    }
+
+    /// Returns the seconds for the next part.
+    pub(crate) fn take(&mut self, bench: &Bench<'_>, shares: u32) -> f64 {
+        let left_s = self.end_ns.saturating_sub(bench.clock.now_ns()) as f64 / 1e9;
+        let seconds = left_s.max(self.least_s) * f64::from(shares) / f64::from(self.left);
+        self.left -= shares;
+        seconds
+    }
+}
+
+/// Measures a memory, a written and a synced topic, each in an engine of its own.
+pub(crate) fn each_durability(
+    bench: &mut Bench<'_>,
+    mut shares: Shares,
+) -> Result<Vec<Part>, LoadError> {
+    // Fail before the first part if the later ones cannot have their directory.
+    bench.work()?;
+    let mut parts = Vec::new();
+    for (durability, share) in CHANNELS {
+        if bench.stopped() {
+            break;
+        }
+        let name = durability_name(durability);
+        bench.announce(&format!("measuring a {name} topic"));
+        let engine = bench.engine(durability, &format!("channel-{name}"))?;
+        let seconds = shares.take(bench, share);
+        parts.push(super::run(bench, &engine, durability, seconds)?);
+        close(bench, &engine)?;
+    }
+    Ok(parts)
+}

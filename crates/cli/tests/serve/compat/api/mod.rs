@@ -13,6 +13,8 @@
 mod release_19aa724;
 #[rustfmt::skip]
 mod release_72dcd2d;
+#[rustfmt::skip]
+mod release_8cc0515f;
 mod root_paths;
 
 /// Stands for an argument whose type the crate does not export.

@@ -173,6 +173,23 @@ fn a_delay_beyond_the_policy_is_refused_by_its_receipt() {
 }
 
 #[test]
+fn a_delay_beyond_the_policy_does_not_wait_for_a_full_quota() {
+    let engine = memory();
+    let (topic, _consumer) = shared(&engine, "t", "s");
+    let mut policy = Policy {
+        delayed_delivery_max_delay_in_millis: 60_000,
+        ..Policy::default()
+    };
+    policy.backlog_quota.limit_size = 1;
+    topic.set_policy(&policy).unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    stored(producer.send("fills the quota").unwrap()).unwrap();
+    let hour = Message::from("m").deliver_after(Duration::from_secs(3_600));
+    let refused = stored(producer.send_message(hour).unwrap());
+    assert_eq!(refused, Err(ReceiptError::DelayTooLong));
+}
+
+#[test]
 fn times_survive_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let deliver_at_ms = Clock::new().wall_ms() + 300;

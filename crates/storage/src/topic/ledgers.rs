@@ -235,6 +235,15 @@ mod tests {
     }
 
     #[test]
+    fn entries_beside_an_ordinal_resolve_in_every_span_of_its_ledger() {
+        let list = list();
+        let resolve = |beside| [0, 3, 4, 9, 10, 11, 12].map(list.ordinals_beside(beside, 8));
+        let of_ledger_3 = [Some(0), Some(3), None, None, Some(4), Some(5), None];
+        assert_eq!((resolve(1), resolve(5)), (of_ledger_3, of_ledger_3));
+        assert_eq!(resolve(7), [Some(6), None, None, None, None, None, None]);
+    }
+
+    #[test]
     fn a_range_is_clamped_to_its_ledger_and_the_live_entries() {
         let list = list();
         let at = |ledger, entry| Position { ledger, entry };

@@ -12,7 +12,8 @@ use serde_json::Value;
 use super::run::{LONG, Run, await_idle, cpu_seconds};
 use crate::bound::Bound::Timing;
 
-const SAMPLE_VISITS: u32 = 20;
+const SAMPLES: u32 = 5;
+const SAMPLE_VISITS: u32 = 8;
 
 pub(super) struct Served {
     server: Server,
@@ -76,12 +77,15 @@ impl Served {
         visit();
         // The visits come every 25 ms, so their number follows the duration of the phase and not its
         // work. A phase that the limit on requests slows down has fifty times as many at ten times the
-        // size. So the cost of a visit is measured here, and taken off. These visits run back to back
-        // with warm caches, so less is taken off than the later ones cost.
+        // size. So the cost of a visit is measured here, and taken off. It is the cheapest of several
+        // samples with warm caches, so that background work cannot inflate it.
+        let sample = |_| {
+            let before = cpu_seconds();
+            (0..SAMPLE_VISITS).for_each(|_| _ = visit());
+            (cpu_seconds() - before) / f64::from(SAMPLE_VISITS)
+        };
         await_idle();
-        let before = cpu_seconds();
-        (0..SAMPLE_VISITS).for_each(|_| _ = visit());
-        let visit_cpu = (cpu_seconds() - before) / f64::from(SAMPLE_VISITS);
+        let visit_cpu = (0..SAMPLES).map(sample).fold(f64::MAX, f64::min);
         let (output, longest) = run.phase_with_probe(name, || {
             thread::scope(|scope| {
                 let (running, ended) = mpsc::channel::<()>();

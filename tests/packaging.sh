@@ -76,6 +76,8 @@ from_git() {
   git init -q
   git add -A
   git -c user.name=test -c user.email=test@localhost commit -qm snapshot
+  # The README's first command. Only it runs the load generator without its default features.
+  cargo run --locked --profile "$profile" --package pelton-overview
   cd "$work/git"
   readme_programs "git = \"$url\""
   cargo install --git "$url" --locked --profile "$profile" --root "$work" pelton-cli

@@ -1,7 +1,8 @@
 //! Compares a memory, a written and a synced topic with channels, for 10 s.
 //!
 //! This is `pelton bench` without arguments, as a program of its own. It needs little besides the
-//! library, so it builds much sooner than the `pelton` binary.
+//! library, so it builds much sooner than the `pelton` binary. Like most programs, it uses the
+//! system's allocator, where the binary has mimalloc.
 #![forbid(unsafe_code)]
 
 use std::error::Error;
@@ -30,8 +31,9 @@ fn run() -> Result<ExitCode, Box<dyn Error>> {
         announce: &|line| eprintln!("{line}"),
         ..Watch::new(&|_| ())
     };
-    // A signal ends the run early, so that it can remove its files.
+    // The first signal ends the run early, so that it can remove its files. The second exits at once.
     for signal in [SIGINT, SIGTERM, SIGHUP] {
+        signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&watch.stop))?;
         signal_hook::flag::register(signal, Arc::clone(&watch.stop))?;
     }
     let report = pelton_load::overview(&watch)?;

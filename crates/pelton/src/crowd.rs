@@ -76,7 +76,8 @@ const PAUSE_NS_MAX: u64 = 1_000_000_000;
 ///
 /// One slow yield proves little: a sender that spins takes whole time slices too, until the
 /// scheduler has moved the waiters to another CPU. If they parked instead, the sender would have to
-/// wake each of them for every message. So only a run of mostly slow yields counts.
+/// wake each of them for every message. So yielding stops only after eight slow yields in
+/// a row, or when more than one in nine stays slow for longer.
 #[derive(Clone, Copy, Debug)]
 struct Yields {
     score: u32,
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_run_of_mostly_slow_yields_pauses_yielding() {
+    fn only_frequent_slow_yields_pause_yielding() {
         let one_slow_in = |n| (1..=1_000).map(move |i| if i % n == 0 { SLICE_NS } else { 1_000 });
         assert_eq!(pause_after([SLICE_NS; 7]), 0);
         assert_eq!(pause_after([SLICE_NS; 8]), 32 * SLICE_NS);

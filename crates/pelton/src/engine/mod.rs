@@ -253,6 +253,20 @@ impl Engine {
     ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// topic.subscribe("billing").open()?.close()?;
+    /// topic.producer().open()?.send("order 1")?.wait()?;
+    ///
+    /// // The subscription has a backlog, but no consumer.
+    /// let stalled = engine.explain()?;
+    /// assert_eq!(stalled[0].subscription, "billing");
+    /// println!("{:?}", stalled[0].reasons);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn explain(&self) -> Result<Vec<Explanation>, StatsError> {
         self.wait_policy()
             .call(StatsError::WouldBlock, || self.begin_explain())

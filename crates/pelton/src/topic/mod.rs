@@ -102,6 +102,21 @@ impl Topic {
     }
 
     /// Returns a builder for a [`Reader`](crate::Reader) that begins at `start`.
+    ///
+    /// # Examples
+    /// ```
+    /// # let engine = pelton::Engine::in_memory().open()?;
+    /// # let topic = engine.topic("orders").open()?;
+    /// # let _billing = topic.subscribe("billing").open()?;
+    /// use pelton::InitialPosition;
+    ///
+    /// topic.producer().open()?.send("order 1")?.wait()?;
+    ///
+    /// // The topic still has the message, because a subscription has not acked it.
+    /// let mut reader = topic.reader(InitialPosition::Earliest).open()?;
+    /// assert_eq!(reader.recv()?.payload(), b"order 1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {
         ReaderBuilder::new(Arc::clone(&self.inner), start)
     }

@@ -121,7 +121,7 @@ loop {
 
 ("docs/EMBEDDING.md", 10) => {
 let metrics = engine.metrics()?;
-let page = metrics.to_prometheus(); // serve it as pelton::PROMETHEUS_CONTENT_TYPE
+let page = metrics.to_prometheus(); // serve it as pelton::stats::PROMETHEUS_CONTENT_TYPE
 let interval = metrics.merged().since(&earlier);
 let p99_ns = interval.stages.end_to_end().as_hdr().value_at_quantile(0.99);
 }

@@ -114,7 +114,7 @@ impl Topic {
     ///
     /// // The topic still has the message, because a subscription has not acked it.
     /// let mut reader = topic.reader(InitialPosition::Earliest).open()?;
-    /// assert_eq!(reader.recv()?.payload(), b"order 1");
+    /// assert_eq!(reader.read()?.payload(), b"order 1");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn reader(&self, start: InitialPosition) -> ReaderBuilder {

@@ -44,12 +44,9 @@ need() { # PROGRAM PEER
   exit 1
 }
 
-profile=lto
-[[ " $* " != *" --"@(scenes|uses)[\ =]* ]] || profile=release
 # An empty RUSTFLAGS turns off the frame pointers of this repository's configuration.
-[[ $profile == lto ]] || export RUSTFLAGS=${RUSTFLAGS:-}
-cargo build --profile "$profile" --locked --manifest-path "$here/Cargo.toml" --target-dir "$home/build"
-client=("$home/build/$profile/pelton-peers" --home "$home")
+RUSTFLAGS=${RUSTFLAGS:-} cargo build --release --locked --manifest-path "$here/Cargo.toml" --target-dir "$home/build"
+client=("$home/build/release/pelton-peers" --home "$home")
 for argument; do
   [[ $argument != -h && $argument != --help && ${argument%%=*} != --@(scenes|uses) ]] || exec "${client[@]}" "$@"
 done

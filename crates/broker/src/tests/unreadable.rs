@@ -118,6 +118,21 @@ fn replay_waits_for_pending_reads_and_read_buffers() {
 }
 
 #[test]
+fn a_redelivery_takes_the_buffer_of_a_later_entry_that_waits_for_it() {
+    let (mut world, c) = cold(SubscriptionKind::Shared, |disk| disk.read_buffers = Some(1));
+    assert_eq!([world.flow(c, 1), world.flow(c, 1)], [1, 1]);
+    world.disk.holds_reads = true;
+    assert_eq!(world.flow(c, 1), 0);
+    world.nack(c, world.got[0].1);
+    world.run_until_idle();
+    // The only buffer now has entry 2, but entry 0 comes first. No time passes.
+    world.disk.let_go(true);
+    assert_eq!(world.run_until_idle(), 1);
+    assert_eq!(world.flow(c, 1), 1);
+    assert!(world.got.iter().map(|got| got.1.entry).eq([0, 1, 0, 2]));
+}
+
+#[test]
 fn corrupt_entry_is_reported_until_acked_skipped_or_sought_past() {
     for end in ["ack", "skip", "seek"] {
         let (mut world, c) = damaged(SubscriptionKind::Shared);

@@ -103,6 +103,16 @@ impl EvictionList {
         expired
     }
 
+    /// Treats the read buffers of a topic that start after `ordinal` as accessed.
+    pub(super) fn touch_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
+        let mut next = self.read.head;
+        while let Some(id) = next {
+            let node = self.node(id);
+            node.accessed |= node.key.slot == slot && node.key.first > ordinal;
+            next = node.next;
+        }
+    }
+
     fn link(&mut self, key: BufKey, origin: Origin) -> NodeId {
         let prev = self.ends(origin).last;
         let node = Node {

@@ -15,7 +15,7 @@ use crate::cache::limits::{MemoryLimits, MemoryUse, SharedLimit};
 use crate::cache::mapped::MappedBlocks;
 use crate::cache::pool::{BufKind, BufPool, Fit, class_charge, class_for, shared_charge};
 use crate::cache::record::Origin;
-use crate::entry::EntryMeta;
+use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::tail::Owner;
 use crate::page::PageBuf;
@@ -354,6 +354,11 @@ impl Cache {
     pub(crate) fn read_victim(&self, now_ns: u64) -> Option<BufKey> {
         self.eviction
             .oldest_read(now_ns.saturating_sub(UNUSED_READ_NS))
+    }
+
+    /// Lets the unused read buffers of a topic that start after `ordinal` be evicted at once.
+    pub(crate) fn release_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
+        self.eviction.touch_reads_after(slot, ordinal);
     }
 
     /// Returns true if any topic may add `bytes`. If not, [`Cache::backlog_admits`] decides.

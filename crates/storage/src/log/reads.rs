@@ -66,6 +66,12 @@ impl Log {
         }
     }
 
+    /// Lets other reads take the buffers of the entries after `ordinal`. A buffer that nobody has
+    /// used yet is otherwise kept for a second.
+    pub fn release_reads_after(&mut self, slot: TopicSlot, ordinal: u64) {
+        self.topics.cache_mut().release_reads_after(slot, ordinal);
+    }
+
     /// Returns whether two entries are so close on disk that one read is cheaper than two.
     #[must_use]
     pub fn can_merge_reads(&self, slot: TopicSlot, earlier: u64, later: u64) -> bool {

@@ -61,10 +61,12 @@ impl Subscription {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
                 if first == next.ordinal {
+                    self.reads.release_if_behind(slot, first, &mut cx.log);
                     self.reads.wait_for_buffer(self.info.id, &mut cx.scheduler);
                 }
                 return;
             }
+            self.reads.on_read(first);
         }
     }
 
@@ -82,8 +84,9 @@ impl Subscription {
     ) {
         if self.plan_for(next, port, allowance, cx).is_sequential() {
             let bytes = self.policy.dispatcher_read_ahead_bytes;
-            cx.log
-                .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
+            let ordinal = next.ordinal + u64::from(entries);
+            cx.log.read_ahead(self.slot(), ordinal, bytes);
+            self.reads.on_read(ordinal);
         }
     }
 

@@ -28,6 +28,8 @@ pub(crate) struct Reads {
     waiting_ns: Option<u64>,
     /// True while waiting for a read buffer.
     starved: bool,
+    /// The highest ordinal at which dispatch has begun a read since it last released any.
+    farthest: u64,
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
     /// Entries in [`State::Damaged`].
@@ -69,6 +71,24 @@ impl Reads {
     pub(crate) fn wait_for_buffer(&mut self, id: SubId, scheduler: &mut Scheduler) {
         self.starved = true;
         scheduler.starved.push(id);
+    }
+
+    pub(super) fn on_read(&mut self, ordinal: u64) {
+        self.farthest = self.farthest.max(ordinal);
+    }
+
+    /// Releases what was read ahead if dispatch has gone back to `ordinal`, which has no buffer.
+    ///
+    /// A nack, a seek or a delayed entry that comes due can put an earlier entry first. If the entries
+    /// that were read ahead then fill every buffer, they wait for that entry and it waits for their
+    /// buffers. A subscription that only moves forward releases nothing, because the later buffers
+    /// belong to others, and readers that took each other's buffers would read everything repeatedly.
+    pub(super) fn release_if_behind(&mut self, slot: TopicSlot, ordinal: u64, log: &mut Log) {
+        // A read in flight may be the reason for the refusal. It ends with another pass.
+        if ordinal < self.farthest && log.reads(slot).0 == 0 {
+            log.release_reads_after(slot, ordinal);
+            self.farthest = ordinal;
+        }
     }
 
     pub(crate) fn end_buffer_wait(&mut self) {

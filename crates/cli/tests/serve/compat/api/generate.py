@@ -74,7 +74,8 @@ def path(node: Any) -> str:
     if node["id"] in names:
         name = names[node["id"]]
     elif parts[0] in ("core", "alloc", "std"):
-        name = parts[-1] if parts[-1] in PRELUDE and parts[1] not in ("io", "fmt") else f"std::{parts[1]}::{parts[-1]}"
+        module = "::".join(parts[1:3]) if parts[1] == "os" else parts[1]
+        name = parts[-1] if parts[-1] in PRELUDE and module not in ("io", "fmt") else f"std::{module}::{parts[-1]}"
     elif parts[0].startswith("serde"):
         name = f"serde::{parts[-1]}"
     elif parts[0] == "hdrhistogram":

@@ -51,7 +51,7 @@ fn _7(it: &pelton::DeleteError) { match it {
     _ => {}
 } }
 fn _8(a0: &pelton::Delivery, a1: impl AsRef<[u8]>) -> bool { pelton::Delivery::reply(a0, a1) }
-fn _9(it: pelton::Driver) -> impl Unpin + std::os::AsFd + std::os::AsRawFd + std::fmt::Debug { it }
+fn _9(it: pelton::Driver) -> impl Unpin + std::os::fd::AsFd + std::os::fd::AsRawFd + std::fmt::Debug { it }
 fn _10<'a>(a0: &pelton::Entry<'a>, a1: impl AsRef<[u8]>) -> bool { pelton::Entry::reply(a0, a1) }
 fn _11(a0: &pelton::HandlerDelivery<'_>, a1: std::time::Duration) -> pelton::Verdict { pelton::HandlerDelivery::postpone(a0, a1) }
 fn _12<'s>(a0: &'s pelton::HandlerDelivery<'_>) -> &'s std::task::Waker { pelton::HandlerDelivery::waker(a0) }

@@ -35,8 +35,14 @@ pub(crate) struct BufKey {
 
 #[derive(Clone, Copy, Debug)]
 enum Origin {
-    TailCache { charge: u64 },
-    Read { at_ns: u64 },
+    TailCache {
+        charge: u64,
+    },
+    /// `is_copy` if the entries were copied out of a read buffer, and do not hold one.
+    Read {
+        at_ns: u64,
+        is_copy: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -55,8 +61,8 @@ impl EvictionList {
         self.link(BufKey { slot, first }, Origin::TailCache { charge })
     }
 
-    pub(super) fn push_read(&mut self, slot: TopicSlot, first: u64, at_ns: u64) -> NodeId {
-        self.link(BufKey { slot, first }, Origin::Read { at_ns })
+    pub(super) fn push_read(&mut self, key: BufKey, at_ns: u64, is_copy: bool) -> NodeId {
+        self.link(key, Origin::Read { at_ns, is_copy })
     }
 
     #[inline]
@@ -88,6 +94,9 @@ impl EvictionList {
     }
 
     /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.
+    ///
+    /// An unused copy from before that time counts as accessed. Only read buffers are limited in
+    /// number, so such copies would pile up for as long as there are accessed buffers to evict.
     pub(super) fn oldest_read(&self, before_ns: u64) -> Option<BufKey> {
         let (mut next, mut expired) = (self.read.head, None);
         while let Some(id) = next {
@@ -95,7 +104,12 @@ impl EvictionList {
             if node.accessed {
                 return Some(node.key);
             }
-            if matches!(node.origin, Origin::Read { at_ns } if at_ns < before_ns) {
+            if let Origin::Read { at_ns, is_copy } = node.origin
+                && at_ns < before_ns
+            {
+                if is_copy {
+                    return Some(node.key);
+                }
                 expired.get_or_insert(node.key);
             }
             next = node.next;
@@ -167,11 +181,26 @@ mod tests {
         assert_eq!(list.tail_bytes(), 0);
     }
 
+    fn key(first: u64) -> BufKey {
+        let slot = TopicSlot(0);
+        BufKey { slot, first }
+    }
+
+    #[test]
+    fn an_expired_copy_does_not_outlast_accessed_reads() {
+        let mut list = EvictionList::default();
+        list.push_read(key(1), 100, true);
+        let accessed = list.push_read(key(2), 200, false);
+        list.touch(accessed);
+        assert_eq!(list.oldest_read(50).map(|node| node.first), Some(2));
+        assert_eq!(list.oldest_read(150).map(|node| node.first), Some(1));
+    }
+
     #[test]
     fn accessed_reads_are_evicted_before_older_unused_ones() {
         let mut list = EvictionList::default();
-        list.push_read(TopicSlot(0), 1, 100);
-        let second = list.push_read(TopicSlot(0), 2, 200);
+        list.push_read(key(1), 100, false);
+        let second = list.push_read(key(2), 200, false);
         assert!(list.oldest_read(50).is_none());
         assert_eq!(list.oldest_read(150).map(|node| node.first), Some(1));
         list.touch(second);

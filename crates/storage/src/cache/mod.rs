@@ -300,10 +300,11 @@ impl Cache {
         kind: BufKind,
         now_ns: u64,
     ) -> FrozenBuf {
+        let is_copy = !matches!(kind, BufKind::Read);
         FrozenBuf {
             first: key.first,
             count: entries.len(),
-            node: Some(self.eviction.push_read(key.slot, key.first, now_ns)),
+            node: Some(self.eviction.push_read(key, now_ns, is_copy)),
             kind,
             entries,
         }

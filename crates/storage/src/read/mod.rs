@@ -423,8 +423,12 @@ impl Fetcher {
         }
     }
 
-    /// Caches the intact entries. The longest run keeps the buffer, and any others are copied.
+    /// Caches the intact entries. The first run keeps the buffer, and any others are copied.
     /// Returns the buffer if no entry is intact.
+    ///
+    /// A read can span entries that nobody wants, between two that are wanted. If a run of those
+    /// kept the buffer, it would stay unused, and other reads could not have it for a second. The
+    /// first run has the entry that was asked for.
     fn install(
         &self,
         slot: TopicSlot,
@@ -432,28 +436,26 @@ impl Fetcher {
         topics: &mut Topics,
         now_ns: u64,
     ) -> Option<PageBuf> {
-        let runs = || {
-            let mut end = 0;
-            std::iter::from_fn(move || {
-                let start = (end..self.metas.len()).find(|&at| !is_bad(&self.metas[at]))?;
-                let first = self.ordinals[start];
-                let rest = self.metas[start..].iter().zip(&self.ordinals[start..]);
-                let run = (first..).zip(rest);
-                let run = run.take_while(|(expected, (meta, at))| expected == *at && !is_bad(meta));
-                end = start + run.count();
-                Some((BufKey { slot, first }, &self.metas[start..end]))
-            })
-        };
-        let Some((kept, longest)) = runs().max_by_key(|(_, run)| run.len()) else {
+        let mut end = 0;
+        let mut runs = std::iter::from_fn(move || {
+            let start = (end..self.metas.len()).find(|&at| !is_bad(&self.metas[at]))?;
+            let first = self.ordinals[start];
+            let rest = self.metas[start..].iter().zip(&self.ordinals[start..]);
+            let run = (first..).zip(rest);
+            let run = run.take_while(|(expected, (meta, at))| expected == *at && !is_bad(meta));
+            end = start + run.count();
+            Some((BufKey { slot, first }, &self.metas[start..end]))
+        });
+        let Some((kept, metas)) = runs.next() else {
             return Some(buffer);
         };
-        for (key, run) in runs().filter(|(key, _)| key.first != kept.first) {
+        for (key, run) in runs {
             let buf = topics
                 .cache_mut()
                 .copy_read(key, buffer.as_slice(), run, now_ns);
             topics.get_or_default(slot).insert_read(buf);
         }
-        let buf = topics.cache_mut().adopt_read(kept, buffer, longest, now_ns);
+        let buf = topics.cache_mut().adopt_read(kept, buffer, metas, now_ns);
         topics.get_or_default(slot).insert_read(buf);
         None
     }

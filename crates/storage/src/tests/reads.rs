@@ -171,6 +171,23 @@ fn a_reader_without_a_buffer_is_notified_when_one_is_free() {
     assert!(matches!(world.log.locate(slot, 50), Place::Memory(..)));
 }
 
+#[test]
+fn using_the_first_entry_of_a_read_with_a_gap_frees_its_buffer() {
+    let options = Options {
+        read_buffers: 1,
+        ..small()
+    };
+    let (mut world, slot) = cold(100, options);
+    // The damage splits the read into entry 0 and a longer run, which nobody uses.
+    let (segment, offset) = place(&world, slot, 1);
+    world.disk.files.get_mut(&segment).unwrap().cached[offset + 200] ^= 4;
+    assert_eq!(world.log.fetch(slot, 0, 5, 0), Fetch::Started);
+    world.run_until_idle();
+    assert!(matches!(world.log.locate(slot, 4), Place::Memory(..)));
+    assert!(world.log.run(slot, 0, 1).is_some());
+    assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);
+}
+
 /// Starves a reader of the only buffer while half of the unsynced limit is in use.
 fn starved_during_appends(fail: bool) -> World {
     let options = Options {

@@ -3,8 +3,8 @@
 //! A thread that spins keeps its CPU. That is the fastest way to wait while every waiter has a CPU of
 //! its own, but otherwise it starves the waiter that does have a message. Yielding is no cure for all
 //! cases: on a host that other work keeps busy, it gives up a whole time slice. So waiters count each
-//! other, across all engines of the process, and yield only when they are crowded. A thread whose
-//! yields keep losing time slices parks instead, because the scheduler runs a woken thread promptly.
+//! other, across all engines of the process, and yield only when they are crowded. If their
+//! yields keep losing time slices they park instead, because the scheduler runs a woken thread promptly.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -59,57 +59,73 @@ impl Census {
 /// A yield that lasts this long has given a time slice to a thread that does not wait.
 const SLOW_YIELD_NS: u64 = 500_000;
 
-/// A slow yield adds this to a thread's score, and a fast one takes 1 off.
+/// A slow yield adds this to the score, and a fast one takes 1 off.
 const SLOW_YIELD_SCORE: u32 = 8;
 
-/// At this score, a thread stops yielding.
-const SCORE_MAX: u32 = 8 * SLOW_YIELD_SCORE;
+/// At this score, yielding is paused.
+const SCORE_MAX: u32 = 64 * SLOW_YIELD_SCORE;
 
-/// It stops for this many times as long as its last yield took, so that trying again loses at
-/// most about 3% of its time.
-const PAUSE_FACTOR: u64 = 32;
+/// The score after a pause. A few more slow yields then start the next one.
+const SCORE_AFTER_PAUSE: u32 = SCORE_MAX - 8 * SLOW_YIELD_SCORE;
+
+/// A pause is this many times as long as the last yield, so that trying again loses little time.
+const PAUSE_FACTOR: u64 = 128;
 
 /// The longest pause. It bounds the effect of a process that was suspended during a yield.
 const PAUSE_NS_MAX: u64 = 1_000_000_000;
 
-/// How a thread's recent yields went.
+/// How the recent yields of all threads went.
 ///
-/// One slow yield proves little: a sender that spins takes whole time slices too, until the
-/// scheduler has moved the waiters to another CPU. If they parked instead, the sender would have to
-/// wake each of them for every message. So yielding stops only after eight slow yields in
-/// a row, or when more than one in nine stays slow for longer.
-#[derive(Clone, Copy, Debug)]
+/// One thread's slow yields prove little. A sender that spins takes whole time slices from the
+/// waiters on its CPU, while those on the other CPUs yield quickly. If the former parked, the sender
+/// would have to wake each of them for every message, and would fall behind. So yielding stops only
+/// when more than one in nine of the whole process's yields stays slow.
+///
+/// Threads may overwrite each other's updates. That only delays a pause or its end a little.
+#[derive(Debug)]
 struct Yields {
-    score: u32,
-    paused_until_ns: u64,
+    score: AtomicU32,
+    paused_until_ns: AtomicU64,
 }
 
 impl Yields {
-    const NONE: Yields = Yields {
-        score: 0,
-        paused_until_ns: 0,
-    };
+    const fn new() -> Yields {
+        Yields {
+            score: AtomicU32::new(0),
+            paused_until_ns: AtomicU64::new(0),
+        }
+    }
 
-    fn record(&mut self, start_ns: u64, end_ns: u64) {
+    fn pause_left_ns(&self, now_ns: u64) -> u64 {
+        let until_ns = self.paused_until_ns.load(Ordering::Relaxed);
+        until_ns.saturating_sub(now_ns)
+    }
+
+    fn record(&self, start_ns: u64, end_ns: u64) {
         let took_ns = end_ns.saturating_sub(start_ns);
-        if took_ns < SLOW_YIELD_NS {
-            self.score = self.score.saturating_sub(1);
-            return;
-        }
-        self.score = (self.score + SLOW_YIELD_SCORE).min(SCORE_MAX);
-        if self.score == SCORE_MAX {
-            self.paused_until_ns = end_ns + took_ns.saturating_mul(PAUSE_FACTOR).min(PAUSE_NS_MAX);
-        }
+        let score = match self.score.load(Ordering::Relaxed) {
+            // The usual case writes nothing, so that the waiters can share the cache line.
+            0 if took_ns < SLOW_YIELD_NS => return,
+            score if took_ns < SLOW_YIELD_NS => score - 1,
+            score if score + SLOW_YIELD_SCORE < SCORE_MAX => score + SLOW_YIELD_SCORE,
+            _ => {
+                let pause_ns = took_ns.saturating_mul(PAUSE_FACTOR).min(PAUSE_NS_MAX);
+                self.paused_until_ns
+                    .store(end_ns + pause_ns, Ordering::Relaxed);
+                SCORE_AFTER_PAUSE
+            }
+        };
+        self.score.store(score, Ordering::Relaxed);
     }
 }
 
+static YIELDS: Yields = Yields::new();
 static CENSUS: AtomicU64 = AtomicU64::new(0);
 static CPUS: AtomicU32 = AtomicU32::new(u32::MAX);
 
 thread_local! {
     /// The period in which this thread was last counted.
     static COUNTED: Cell<Option<u32>> = const { Cell::new(None) };
-    static YIELDS: Cell<Yields> = const { Cell::new(Yields::NONE) };
 }
 
 /// Sets the number of CPUs that the process may use.
@@ -129,16 +145,14 @@ pub(crate) fn join(now_ns: u64) -> bool {
     u32::from(census.threads()) >= CPUS.load(Ordering::Relaxed)
 }
 
-/// Yields the CPU at `now_ns`. Returns `false` without doing so if the thread's yields have been
-/// slow lately, and it should park instead.
+/// Yields the CPU at `now_ns`. Returns `false` without doing so if yields have been slow lately,
+/// and the thread should park instead.
 pub(crate) fn try_yield(clock: &Clock, now_ns: u64) -> bool {
-    let mut yields = YIELDS.get();
-    if now_ns < yields.paused_until_ns {
+    if YIELDS.pause_left_ns(now_ns) > 0 {
         return false;
     }
     std::thread::yield_now();
-    yields.record(now_ns, clock.now_ns());
-    YIELDS.set(yields);
+    YIELDS.record(now_ns, clock.now_ns());
     true
 }
 
@@ -158,23 +172,30 @@ mod tests {
 
     const SLICE_NS: u64 = 3_000_000;
 
-    /// Records yields of these lengths, back to back. Returns the pause that follows them.
-    fn pause_after(lengths_ns: impl IntoIterator<Item = u64>) -> u64 {
-        let (mut yields, mut now_ns) = (Yields::NONE, 0);
-        for took_ns in lengths_ns {
-            yields.record(now_ns, now_ns + took_ns);
-            now_ns += took_ns;
-        }
-        yields.paused_until_ns.saturating_sub(now_ns)
+    /// Records yields of these lengths until they are paused. Returns their number and the pause.
+    fn first_pause(yields: &Yields, lengths_ns: impl Fn(u64) -> u64) -> Option<(u64, u64)> {
+        let mut now_ns = yields.pause_left_ns(0);
+        (1..=10_000).find_map(|count| {
+            let start_ns = now_ns;
+            now_ns += lengths_ns(count);
+            yields.record(start_ns, now_ns);
+            Some((count, yields.pause_left_ns(now_ns))).filter(|it| it.1 > 0)
+        })
     }
 
     #[test]
     fn only_frequent_slow_yields_pause_yielding() {
-        let one_slow_in = |n| (1..=1_000).map(move |i| if i % n == 0 { SLICE_NS } else { 1_000 });
-        assert_eq!(pause_after([SLICE_NS; 7]), 0);
-        assert_eq!(pause_after([SLICE_NS; 8]), 32 * SLICE_NS);
-        assert_eq!(pause_after(one_slow_in(4)), 32 * SLICE_NS);
-        assert_eq!(pause_after(one_slow_in(10)), 0);
-        assert_eq!(pause_after([60 * PAUSE_NS_MAX; 8]), PAUSE_NS_MAX);
+        let one_slow_in = |n| move |count| if count % n == 0 { SLICE_NS } else { 1_000 };
+        assert_eq!(first_pause(&Yields::new(), one_slow_in(10)), None);
+        assert!(first_pause(&Yields::new(), one_slow_in(4)).is_some());
+        let yields = Yields::new();
+        assert_eq!(
+            first_pause(&yields, |_| SLICE_NS),
+            Some((64, 128 * SLICE_NS))
+        );
+        assert_eq!(
+            first_pause(&yields, |_| 60 * PAUSE_NS_MAX),
+            Some((8, PAUSE_NS_MAX))
+        );
     }
 }

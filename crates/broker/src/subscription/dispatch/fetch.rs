@@ -66,7 +66,11 @@ impl Subscription {
                 }
                 return;
             }
-            self.reads.on_read(first);
+            // Unread entries are taken in order. But an entry can join the replay set between those
+            // whose reads have begun, or can have waited for its page while later ones were read.
+            let is_replay = next.state == State::Replay;
+            let reached = if is_replay { first } else { next.ordinal };
+            self.reads.advance_to(reached);
         }
     }
 
@@ -84,9 +88,9 @@ impl Subscription {
     ) {
         if self.plan_for(next, port, allowance, cx).is_sequential() {
             let bytes = self.policy.dispatcher_read_ahead_bytes;
-            let ordinal = next.ordinal + u64::from(entries);
-            cx.log.read_ahead(self.slot(), ordinal, bytes);
-            self.reads.on_read(ordinal);
+            cx.log
+                .read_ahead(self.slot(), next.ordinal + u64::from(entries), bytes);
+            self.reads.advance_to(next.ordinal);
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) struct Reads {
     waiting_ns: Option<u64>,
     /// True while waiting for a read buffer.
     starved: bool,
-    /// The highest ordinal at which dispatch has begun a read since it last released any.
+    /// The highest ordinal that dispatch has reached with a read, since it last released buffers.
     farthest: u64,
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
@@ -73,7 +73,7 @@ impl Reads {
         scheduler.starved.push(id);
     }
 
-    pub(super) fn on_read(&mut self, ordinal: u64) {
+    pub(super) fn advance_to(&mut self, ordinal: u64) {
         self.farthest = self.farthest.max(ordinal);
     }
 

@@ -38,6 +38,5 @@ fn run() -> Result<ExitCode, Box<dyn Error>> {
     }
     let report = pelton_load::overview(&watch)?;
     write!(anstream::stdout(), "{}", report.overview())?;
-    let has_passed = report.violations().is_empty() && !report.interrupted;
-    Ok(ExitCode::from(u8::from(!has_passed)))
+    Ok(ExitCode::from(u8::from(!report.passed())))
 }

@@ -14,7 +14,7 @@ use crate::scenario::{Options, Scenario, durability_name};
 pub fn overview(watch: &Watch<'_>) -> Result<Report, LoadError> {
     let options = Options::new(Scenario::Mix);
     Bench::report(&options, watch, |bench| {
-        let shares = Shares::new(bench, options.seconds(), 0);
+        let shares = Shares::begin(bench, options.seconds(), 0)?;
         Ok((each_durability(bench, shares)?, 0))
     })
 }
@@ -37,12 +37,20 @@ pub(crate) struct Shares {
 
 impl Shares {
     /// Divides `seconds` among the topics of [`each_durability`], and `others` shares that come first.
-    pub(crate) fn new(bench: &Bench<'_>, seconds: f64, others: u32) -> Shares {
-        Shares {
+    ///
+    /// The first part needs no directory. It is created here all the same, so that a run which
+    /// cannot have one fails at once.
+    pub(crate) fn begin(
+        bench: &mut Bench<'_>,
+        seconds: f64,
+        others: u32,
+    ) -> Result<Shares, LoadError> {
+        bench.work()?;
+        Ok(Shares {
             end_ns: bench.clock.now_ns() + (seconds * 1e9) as u64,
             least_s: seconds / 10.0,
             left: others + CHANNELS.iter().map(|it| it.1).sum::<u32>(),
-        }
+        })
     }
 
     /// Returns the seconds for the next part.
@@ -59,8 +67,6 @@ pub(crate) fn each_durability(
     bench: &mut Bench<'_>,
     mut shares: Shares,
 ) -> Result<Vec<Part>, LoadError> {
-    // Fail before the first part if the later ones cannot have their directory.
-    bench.work()?;
     let mut parts = Vec::new();
     for (durability, share) in CHANNELS {
         if bench.stopped() {

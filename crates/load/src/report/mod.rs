@@ -251,6 +251,12 @@ impl Report {
         found
     }
 
+    /// Returns whether every check held. An interrupted run is incomplete, so it does not pass.
+    #[must_use]
+    pub fn passed(&self) -> bool {
+        self.violations().is_empty() && !self.interrupted
+    }
+
     /// Lists the reasons to doubt the results, and what is left to do.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {

@@ -121,11 +121,9 @@ const MEASURED_SHARE: f64 = 0.6;
 /// five other parts come first.
 fn mix(bench: &mut Bench<'_>, seconds: f64) -> Result<(Vec<Part>, usize), LoadError> {
     let has_all_parts = bench.options.saves_report || !bench.options.has_overview();
-    let mut shares = Shares::new(bench, seconds, if has_all_parts { 5 } else { 0 });
+    let mut shares = Shares::begin(bench, seconds, if has_all_parts { 5 } else { 0 })?;
     let mut parts = Vec::new();
     if has_all_parts {
-        // Fail early if the directory cannot be created.
-        bench.work()?;
         bench.announce("measuring rtt, throughput, batch and synced");
         parts = single_thread_parts(bench, &mut shares)?;
     }

@@ -96,8 +96,7 @@ fn measure(mut options: Options, outputs: &Outputs, input: Option<&Path>) -> Res
             None => return Err(no_latency(path, report.scenario, "--hgrm")),
         }
     }
-    // An interrupted run is incomplete, so it does not pass.
-    pass_if(report.violations().is_empty() && !report.interrupted)
+    pass_if(report.passed())
 }
 
 fn sweep(args: &Sweep) -> Result<(), CliError> {

@@ -70,6 +70,6 @@ pub use host::limits::{
 pub use host::loopback::loopback_rtt_ns;
 pub use host::{
     Fact, HostReport, Verdict, disable_huge_pages, host_report, raise_open_files,
-    release_free_memory,
+    release_arena_end, release_free_memory,
 };
 pub use send::{SendLimit, check_writable, send};

@@ -168,7 +168,7 @@ fn run_shard(
     start_rx: &Receiver<()>,
 ) {
     ON_SHARD_THREAD.set(true);
-    let index = config.links.shared.index;
+    let (index, is_durable) = (config.links.shared.index, config.options.is_durable());
     let mut shard = match build(config, guard.resources()) {
         Ok(shard) => shard,
         Err(error) => {
@@ -190,7 +190,12 @@ fn run_shard(
             );
             resume_unwind(panic);
         }
-        guard.exit(shard.finish());
+        let report = shard.finish();
+        if is_durable {
+            // The shards that open the directory next are other threads, with other arenas.
+            pelton_sys::release_arena_end();
+        }
+        guard.exit(report);
     }
 }
 

@@ -140,6 +140,28 @@ pub fn release_free_memory() {
     }
 }
 
+/// Returns the free end of the calling thread's glibc arena to the kernel. It takes a few milliseconds.
+///
+/// [`release_free_memory`] does that only for the main thread's arena. glibc shortens the others when
+/// a `free` leaves more at their end than a threshold, which rises to as much as 64 MiB once the process
+/// has freed a large allocation. An exiting thread would leave that much resident. So this extends the
+/// arena with allocations whose contents it does not touch, and frees them again. That fails to reach the
+/// threshold only if the arena has large free gaps, or the threshold is near its maximum.
+pub fn release_arena_end() {
+    const THRESHOLD_BYTES_MAX: usize = 64 << 20;
+    /// A larger allocation could get a mapping of its own instead of extending the arena.
+    const CHUNK_BYTES: usize = 120 << 10;
+    if cfg!(all(target_env = "gnu", not(miri))) {
+        // SAFETY: it takes only an integer.
+        let allocate = |_| std::hint::black_box(unsafe { libc::malloc(CHUNK_BYTES) });
+        let chunks: [_; THRESHOLD_BYTES_MAX / CHUNK_BYTES] = std::array::from_fn(allocate);
+        for chunk in chunks {
+            // SAFETY: each pointer is null or from `malloc`, and is freed once.
+            unsafe { libc::free(chunk) };
+        }
+    }
+}
+
 impl fmt::Display for HostReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = self

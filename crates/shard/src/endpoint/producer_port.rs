@@ -17,6 +17,13 @@ const PREFETCH_AHEAD: usize = 4;
 /// positions of its ring and its rows in the shard and the broker.
 const FIXED_BYTES: usize = 2_304;
 
+/// The most that is counted for the buffers that a queue has outgrown.
+///
+/// A queue that grows frees its earlier buffers, which together are about as large as the current
+/// one. glibc rarely reuses the small ones, because it pads a request for aligned memory, and they stay
+/// resident. This is about what they were measured to take after a burst.
+const OUTGROWN_BYTES_MAX: usize = 4_096;
+
 /// The result of offering a producer's next entry to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Popped {
@@ -148,7 +155,8 @@ impl ProducerPort {
         let slots = self.ring.allocated();
         let buffers = slots.min(self.next_sequence as usize) * self.buffer_bytes;
         let receipts = self.signal.receipt_bytes.load(Ordering::Relaxed);
-        FIXED_BYTES + slots * size_of::<(Publish, usize)>() + buffers + receipts
+        let queue = slots * size_of::<(Publish, usize)>();
+        FIXED_BYTES + queue + queue.min(OUTGROWN_BYTES_MAX) + buffers + receipts
     }
 
     /// Returns the number of entries waiting.

@@ -17,6 +17,20 @@ pub struct Paged<T> {
     pub next: Option<String>,
 }
 
+/// The parts of a shard's memory that can only be found by visiting its topics, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicMemory {
+    /// The state of the topics and their subscriptions, without that of their entries.
+    pub state: u64,
+    /// The state with which the subscriptions track unacked and delayed entries.
+    pub tracking: u64,
+    /// The index records that count both in `tracking` and in the log's index.
+    pub tracked_index: u64,
+    /// The part of the log's backlog that was never written, and so is not resident.
+    pub untouched_backlog: u64,
+}
+
 /// Disk use and collection work of one shard.
 ///
 /// Counters start at 0 when the engine is opened.

@@ -260,6 +260,7 @@ impl Broker {
             ShardOp::StorageStats => {
                 Reply::StorageStats(Box::new(StorageStats::of(&cx.log.stats())))
             }
+            ShardOp::MemoryPage { after } => Reply::MemoryPage(self.memory_page(&after)),
             ShardOp::NamesPage { after } => Reply::NamesPage(self.names_page(&after)),
             ShardOp::SummariesPage { after } => Reply::SummariesPage(self.summaries_page(&after)),
             ShardOp::Explain => Reply::Explain(self.explain(None, self.cx.now, |_| Vec::new())),

@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use pelton_storage::MemoryUse;
 
 use super::Broker;
-use crate::api::{Explanation, MemoryPart, Now, Reason, TopicId, Why};
+use crate::api::{Explanation, MemoryPart, Now, Paged, Reason, TopicId, TopicMemory, Why};
 use crate::subscription::Subscription;
 use crate::topic::Topic;
 
@@ -32,15 +32,33 @@ impl Broker {
         Some(&self.topics.find(id).ok()?.info().name)
     }
 
-    /// Returns the memory of the log, without the index records that [`Broker::tracking_bytes`] counts.
+    /// Returns the memory of the log. It still includes the `tracked_index` and `untouched_backlog` of
+    /// each [page](Broker::memory_page), which a report subtracts.
     pub fn log_memory(&mut self) -> MemoryUse {
         self.cx.log.reclaim_deliveries();
-        let mut memory = self.cx.log.resident_memory();
-        for topic in self.topics.iter() {
-            let records = topic.subs_in(&self.subs).map(Subscription::record_bytes);
-            memory.index = memory.index.saturating_sub(records.max().unwrap_or(0));
+        self.cx.log.resident_memory()
+    }
+
+    /// Estimates the memory of the next few topics, whose names follow `after`.
+    #[must_use]
+    pub fn memory_page(&self, after: &str) -> Paged<TopicMemory> {
+        let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
+        let (mut sum, log) = (TopicMemory::default(), &self.cx.log);
+        for topic in content {
+            let slot = topic.info().slot;
+            let mut state = size_of::<Topic>() + TOPIC_EXTRA_BYTES + log.topic_bytes(slot);
+            let mut records = 0;
+            for sub in topic.subs_in(&self.subs) {
+                state += size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
+                state += sub.key_table_bytes();
+                records = records.max(sub.record_bytes());
+                sum.tracking += sub.tracking_bytes(log);
+            }
+            sum.state += state as u64;
+            sum.tracked_index += records;
+            sum.untouched_backlog += log.untouched_bytes(slot);
         }
-        memory
+        Paged { content: sum, next }
     }
 
     /// Frees the capacity that bursts have left in some topics and subscriptions. Call it about ten
@@ -49,28 +67,6 @@ impl Broker {
     pub fn shrink(&mut self, now: Now) {
         self.cx.now = now;
         (self.shrinker).run(&mut self.topics, &mut self.subs, &mut self.cx);
-    }
-
-    /// Estimates the memory with which subscriptions track unacked and delayed entries.
-    #[must_use]
-    pub fn tracking_bytes(&self) -> u64 {
-        self.subs
-            .iter()
-            .map(|it| it.tracking_bytes(&self.cx.log))
-            .sum()
-    }
-
-    /// Estimates the memory of topics and subscriptions, without that of their entries.
-    #[must_use]
-    pub fn topic_bytes(&self) -> u64 {
-        let topics = self.topics.count() * (size_of::<Topic>() + TOPIC_EXTRA_BYTES);
-        let fixed = size_of::<Subscription>() + SUBSCRIPTION_EXTRA_BYTES;
-        let subs: usize = self
-            .subs
-            .iter()
-            .map(|it| fixed + it.key_table_bytes())
-            .sum();
-        (topics + subs + self.cx.log.topic_bytes()) as u64
     }
 
     /// Adds to the result of [`Broker::explain`] why the sends of each topic wait, if they do.

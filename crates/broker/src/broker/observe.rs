@@ -52,7 +52,7 @@ impl Broker {
         Paged { content, next }
     }
 
-    fn page(&self, after: &str, cost: impl Fn(&Topic) -> usize) -> Paged<Vec<&Topic>> {
+    pub(super) fn page(&self, after: &str, cost: impl Fn(&Topic) -> usize) -> Paged<Vec<&Topic>> {
         let mut topics = self.topics.after(after);
         let (mut content, mut spent) = (Vec::new(), 0);
         while spent < PAGE_OBJECTS
@@ -66,7 +66,7 @@ impl Broker {
         Paged { content, next }
     }
 
-    fn objects_in(&self, topic: &Topic) -> usize {
+    pub(super) fn objects_in(&self, topic: &Topic) -> usize {
         let subs = topic.subs_in(&self.subs);
         1 + subs.map(|sub| 1 + sub.ports().len()).sum::<usize>()
     }

@@ -70,7 +70,7 @@ fn is_held(world: &mut World) -> bool {
         } => Some(used_bytes),
         _ => None,
     });
-    assert!(used <= Some(world.broker.tracking_bytes()));
+    assert!(used <= Some(world.broker.memory_page("").content.tracking));
     used.is_some()
 }
 
@@ -280,10 +280,11 @@ fn the_table_of_key_hashes_is_allocated_on_first_use_and_reported() {
     let mut world = World::with(Durability::Memory);
     world.config.kind = SubscriptionKind::KeyShared;
     world.attach(1);
-    let unused = world.broker.topic_bytes();
+    let state = |world: &World| world.broker.memory_page("").content.state;
+    let unused = state(&world);
     world.publish_with(|publish| publish.key_hash = 1);
     world.run_until_idle();
-    assert!(unused < 16 << 10 && world.broker.topic_bytes() > unused + (128 << 10));
+    assert!(unused < 16 << 10 && state(&world) > unused + (128 << 10));
 }
 
 #[test]

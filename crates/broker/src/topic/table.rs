@@ -82,10 +82,6 @@ impl Topics {
         self.get(*self.by_slot.get(slot)?)
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.by_name.len()
-    }
-
     /// Iterates in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.values().map(|&id| &self[id])

@@ -11,6 +11,8 @@ impl Engine {
     /// Returns the memory of each shard by use, and its share of the
     /// [limit](crate::Builder::memory_limit). Blocks until every shard has replied.
     ///
+    /// A shard with many topics visits them over several turns, so the figures are not from one instant.
+    ///
     /// # Errors
     /// Fails if the engine is closed or this thread runs a shard.
     pub fn memory(&self) -> Result<Vec<MemoryStats>, StatsError> {

@@ -79,3 +79,17 @@ fn a_topic_and_an_attached_subscription_shrink_once_the_traffic_has_fallen() {
         assert_eq!(it.stats().backlog_entries, 0);
     }
 }
+
+#[test]
+fn the_report_counts_every_topic_although_a_turn_visits_only_some() {
+    let mut it = Fixture::new(Durability::Memory);
+    let sizes = [0, 1, 2].map(|group| {
+        for number in 0..200 {
+            let topic = it.engine.topic(format!("t-{group}-{number}"));
+            it.driver.run_until(topic.begin()).unwrap();
+        }
+        it.memory().topics
+    });
+    assert!(sizes[1] - sizes[0] >= 200 * 1_024, "{sizes:?}");
+    assert_eq!(sizes[2] - sizes[1], sizes[1] - sizes[0]);
+}

@@ -112,8 +112,8 @@ pub enum Control {
         /// The topic's load.
         hot: HotTopic,
     },
-    /// Requests the shard's memory by use.
-    Memory(ReplyTo<MemoryStats>),
+    /// Requests the shard's memory by use, with that of its first few topics.
+    Memory(ReplyTo<Paged<MemoryStats>>),
     /// Requests the contents of the flight recorder.
     Trace {
         /// Memory for the copy, so that the shard need not allocate it.

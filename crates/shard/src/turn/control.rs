@@ -78,7 +78,7 @@ impl Shard {
             Control::Memory(reply) => {
                 self.broker.reconcile_tails(now);
                 let handles = self.inbox.producers().memory_bytes() + self.consumers.memory_bytes();
-                reply.send(MemoryStats::new(
+                reply.send(MemoryStats::first_page(
                     self.shared.index,
                     &self.shared.memory,
                     &mut self.broker,

@@ -56,25 +56,29 @@ impl Log {
         }
     }
 
-    /// Like [`Log::memory_use`], without the parts of shared tails' blocks that were never written.
-    ///
-    /// After a burst, a tail has large spare blocks that it may never use. They count in full against
-    /// the limits, but take no physical memory yet. This visits every topic, so it is for reports only.
+    /// Like [`Log::memory_use`], without the parts of free blocks that were never written. The
+    /// backlog still includes the [`Log::untouched_bytes`] of each topic.
     #[must_use]
     pub fn resident_memory(&self) -> MemoryUse {
         let mut memory = self.memory_use();
-        let states = self.topics.iter_from(TopicSlot(0));
-        let offered = states.map(|(.., it)| it.buffers().untouched_bytes());
-        memory.backlog -= offered.sum::<u64>();
         memory.free -= self.topics.cache().untouched_free_bytes();
         memory
     }
 
-    /// Returns the memory of the topics' state that [`Log::memory_use`] does not include.
+    /// Returns the part of a topic's backlog that was never written.
+    ///
+    /// After a burst, a shared tail has large spare blocks that it may never use. They count in full
+    /// against the limits, but take no physical memory yet.
     #[must_use]
-    pub fn topic_bytes(&self) -> usize {
-        let states = self.topics.iter_from(TopicSlot(0));
-        states.map(|(.., it)| it.fixed_bytes()).sum()
+    pub fn untouched_bytes(&self, slot: TopicSlot) -> u64 {
+        let topic = self.topics.get(slot);
+        topic.map_or(0, |it| it.buffers().untouched_bytes())
+    }
+
+    /// Returns the memory of a topic's state that [`Log::memory_use`] does not include.
+    #[must_use]
+    pub fn topic_bytes(&self, slot: TopicSlot) -> usize {
+        self.topics.get(slot).map_or(0, |it| it.fixed_bytes())
     }
 
     /// Returns the bytes of the memory topics' backlog, and its limit.

@@ -7,8 +7,8 @@ use pelton_storage::{Durability, Position};
 use super::{RequestError, SkipTo};
 use crate::api::{
     BrokerStats, ConsumerId, ConsumerStats, CopyId, Explanation, Paged, Policy, ProducerId, Run,
-    Settings, StorageStats, SubscriptionSettings, TopicId, TopicStats, TopicSummary, TopicTimes,
-    TopicTotals,
+    Settings, StorageStats, SubscriptionSettings, TopicId, TopicMemory, TopicStats, TopicSummary,
+    TopicTimes, TopicTotals,
 };
 
 /// The result of a successful request.
@@ -82,6 +82,8 @@ pub enum Reply {
     },
     /// Disk use and collection work.
     StorageStats(Box<StorageStats>),
+    /// The memory of some topics.
+    MemoryPage(Paged<TopicMemory>),
     /// The names of some topics.
     NamesPage(Paged<Vec<String>>),
     /// The summaries of some topics.

@@ -42,6 +42,11 @@ pub enum ShardOp {
     },
     /// Returns the log's disk use and collection work.
     StorageStats,
+    /// Returns the memory of the next few topics.
+    MemoryPage {
+        /// From [`crate::Paged::next`]; empty for the first page.
+        after: String,
+    },
     /// Returns the names of the next few topics.
     NamesPage {
         /// From [`crate::Paged::next`]; empty for the first page.
@@ -62,7 +67,7 @@ pub enum ShardOp {
 }
 
 impl ShardOp {
-    /// Each brings the shared tails of the topics that it visits up to date when it is executed.
+    /// Those that need the shared tails of topics to be up to date see to that when they are executed.
     pub(super) fn handling(&self) -> Handling<'_> {
         match self {
             Self::SetDispatchRate(_) => Handling::changes(Needs::Nothing),
@@ -75,6 +80,7 @@ impl ShardOp {
             | Self::Stats
             | Self::StatsPage { .. }
             | Self::StorageStats
+            | Self::MemoryPage { .. }
             | Self::NamesPage { .. }
             | Self::SummariesPage { .. }
             | Self::Explain

@@ -10,7 +10,8 @@ use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
     Reply, Request, RequestError, ShardOp, SkipPlan, SkipTo, StorageStats, Subscribe,
-    SubscriptionOp, TopicId, TopicOp, TopicStats, TopicSummary, TopicTotals, WriterState,
+    SubscriptionOp, TopicId, TopicMemory, TopicOp, TopicStats, TopicSummary, TopicTotals,
+    WriterState,
 };
 
 use crate::port::{Control, NoReply, Ports, PushError, ReplyFrom, RequestResult, ShardHandle};
@@ -266,6 +267,10 @@ impl ShardCall<()> {
 
     pub(super) fn explain_page(after: String) -> ShardCall<Paged<Vec<Explanation>>> {
         call!(Request::Shard(ShardOp::ExplainPage { after }), Reply::ExplainPage(page) => page)
+    }
+
+    pub(super) fn memory_page(after: String) -> ShardCall<Paged<TopicMemory>> {
+        call!(Request::Shard(ShardOp::MemoryPage { after }), Reply::MemoryPage(page) => page)
     }
 
     pub(super) fn storage_stats() -> ShardCall<StorageStats> {

@@ -97,9 +97,14 @@ impl ShardHandle {
         async move { reply.await.map_err(|_| NoReply) }
     }
 
-    /// Returns the shard's memory by use. The request is sent immediately.
+    /// Returns the shard's memory by use. The first request is sent immediately.
     pub fn memory_stats(&self) -> impl Future<Output = Result<MemoryStats, NoReply>> + use<> {
-        self.ask(Control::Memory)
+        let (shard, first) = (self.clone(), self.ask(Control::Memory));
+        async move {
+            let Paged { content, next } = first.await?;
+            let rest = shard.pages(next, ShardCall::memory_page, content, MemoryStats::include);
+            rest.await
+        }
     }
 
     /// Sends a control item, through the overflow queue if the lane is full.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use pelton_broker::Broker;
+use pelton_broker::{Broker, Paged, TopicMemory};
 
 use super::client::ClientMemory;
 
@@ -32,7 +32,8 @@ pub struct MemoryStats {
     pub writes: u64,
     /// The cache of recent entries of durable topics.
     pub tail: u64,
-    /// Disk reads, in flight or cached.
+    /// Disk reads, in flight or cached. It includes entries that were copied out of them, which are
+    /// outside the limit.
     pub reads: u64,
     /// Entries of durable topics that have left the caches and that consumers still hold.
     pub deliveries: u64,
@@ -51,15 +52,16 @@ pub struct MemoryStats {
 }
 
 impl MemoryStats {
-    pub(crate) fn new(
+    /// Returns the shard's totals with the first few topics. [`MemoryStats::include`] takes the others.
+    pub(crate) fn first_page(
         shard: u32,
         clients: &ClientMemory,
         broker: &mut Broker,
         handles: u64,
-    ) -> MemoryStats {
+    ) -> Paged<MemoryStats> {
         let log = broker.log_memory();
         let socket_input = clients.input.load(Relaxed);
-        MemoryStats {
+        let mut content = MemoryStats {
             shard,
             limit: clients.budget().limit,
             producer_slots: clients.slots.load(Relaxed),
@@ -72,11 +74,26 @@ impl MemoryStats {
             reads: log.reads,
             deliveries: log.deliveries,
             index: log.index,
-            tracking: broker.tracking_bytes(),
-            topics: broker.topic_bytes(),
+            tracking: 0,
+            topics: 0,
             handles,
             free: log.free + clients.pool.bytes(),
-        }
+        };
+        let Paged {
+            content: topics,
+            next,
+        } = broker.memory_page("");
+        content.include(&topics);
+        Paged { content, next }
+    }
+
+    /// Adds the state of some topics, and subtracts what the totals have counted too much for them.
+    pub(crate) fn include(&mut self, topics: &TopicMemory) {
+        self.topics += topics.state;
+        self.tracking += topics.tracking;
+        // These topics may have grown since the totals were taken.
+        self.index = self.index.saturating_sub(topics.tracked_index);
+        self.backlog = self.backlog.saturating_sub(topics.untouched_backlog);
     }
 
     /// Returns each use with its name, which is that of its field and of its metric's label.

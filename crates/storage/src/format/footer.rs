@@ -243,7 +243,7 @@ fn push_hints(out: &mut Vec<u8>, last_ms: &mut u64, hints: &Hints) {
 }
 
 /// Decodes the index record of the entry at `offset`, and advances that past the entry.
-#[inline]
+#[inline(always)]
 pub(super) fn decode_indexed(
     r: &mut Reader<'_>,
     last_ms: &mut u64,
@@ -343,6 +343,7 @@ impl<'a> Group<'a> {
     }
 }
 
+#[inline(always)]
 fn decode_hints(r: &mut Reader<'_>, follow: bool, last_ms: &mut u64) -> Option<Hints> {
     let mut hints = Hints::default();
     let flags = if follow { r.u8()? } else { 0 };

@@ -435,12 +435,19 @@ impl<'a> Reader<'a> {
         Some(Position { ledger, entry })
     }
 
+    #[inline]
     pub(crate) fn varint_u32(&mut self) -> Option<u32> {
         self.varint()?.try_into().ok()
     }
 
     /// Reads an unsigned LEB128 number.
+    #[inline]
     pub(crate) fn varint(&mut self) -> Option<u64> {
+        // An index page has thousands of numbers, and nearly all take one byte.
+        if let [byte @ ..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Some(u64::from(*byte));
+        }
         let mut value = 0;
         for shift in (0..64).step_by(7) {
             let (&byte, rest) = self.rest.split_first()?;

@@ -75,10 +75,12 @@ impl LedgerList {
 
     /// Returns the span of an ordinal, unless it was removed.
     pub(crate) fn span_of(&self, ordinal: u64) -> Option<&LedgerSpan> {
-        let after = self
-            .spans
-            .partition_point(|span| span.first_ordinal <= ordinal);
-        self.spans.get(after.checked_sub(1)?)
+        self.spans.get(self.index_of(ordinal)?)
+    }
+
+    fn index_of(&self, ordinal: u64) -> Option<usize> {
+        let after = self.spans.partition_point(|it| it.first_ordinal <= ordinal);
+        after.checked_sub(1)
     }
 
     pub(crate) fn position(&self, ordinal: u64) -> Option<Position> {
@@ -122,8 +124,7 @@ impl LedgerList {
     /// An index page resolves a thousand entries, which are nearly always in one span. So that span
     /// is searched for only once.
     pub(crate) fn ordinals_beside(&self, ordinal: u64, end: u64) -> impl Fn(u64) -> Option<u64> {
-        let after = self.spans.partition_point(|it| it.first_ordinal <= ordinal);
-        let found = (after.checked_sub(1)).map(|at| (self.spans[at], self.span_end(at, end)));
+        let found = (self.index_of(ordinal)).map(|at| (self.spans[at], self.span_end(at, end)));
         move |entry| {
             let (span, span_end) = found?;
             let offset = entry.checked_sub(span.first_entry);

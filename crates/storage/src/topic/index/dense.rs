@@ -134,6 +134,16 @@ impl Dense {
         }
     }
 
+    /// Reserves a [`Timed`] record for each entry of the capacity.
+    pub(super) fn reserve_times(&mut self) {
+        self.timed.reserve_exact(self.locations.capacity());
+    }
+
+    /// Frees the room for times that no entry has used.
+    pub(super) fn fit_times(&mut self) {
+        self.timed.shrink_to_fit();
+    }
+
     #[inline]
     pub(crate) fn first(&self) -> u64 {
         self.first
@@ -174,12 +184,13 @@ impl Dense {
         });
         self.totals.count(location.messages, location.bytes);
         if published == FAR || hints.is_timed() {
-            self.push_rare(ordinal, published == FAR, hints);
+            self.push_times(ordinal, published == FAR, hints);
         }
     }
 
-    #[cold]
-    fn push_rare(&mut self, ordinal: u64, is_far: bool, hints: &Hints) {
+    /// Records the times that do not fit in a [`Location`].
+    #[inline(never)]
+    fn push_times(&mut self, ordinal: u64, is_far: bool, hints: &Hints) {
         if is_far {
             self.far.push_back((ordinal, hints.publish_ms));
         }
@@ -224,6 +235,7 @@ impl Dense {
     }
 
     /// Returns an entry's hints. Logarithmic in the number of timed entries.
+    #[inline]
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {
         let times = self.times(ordinal);
         Some(Hints {
@@ -248,6 +260,7 @@ impl Dense {
         before(ordinals.end) - before(ordinals.start)
     }
 
+    #[inline]
     fn times(&self, ordinal: u64) -> Option<&Timed> {
         // No search is needed if all entries are timed.
         let offset = ordinal.checked_sub(self.timed.front()?.ordinal)?;
@@ -264,6 +277,7 @@ impl Dense {
         self.timed.get(at.ok()?)
     }
 
+    #[inline]
     pub(super) fn publish_ms(&self, ordinal: u64) -> Option<u64> {
         let published = self.get(ordinal)?.published;
         if published == FAR {

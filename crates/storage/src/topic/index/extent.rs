@@ -1,5 +1,6 @@
 //! The index of up to 1,024 entries of one ledger in one file.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -19,11 +20,11 @@ struct Run {
 
 /// The index record of an unacked entry, kept without its page.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pinned {
+struct Pinned {
     ordinal: u64,
-    pub(super) messages: u32,
-    pub(super) bytes: u32,
-    pub(super) hints: Hints,
+    messages: u32,
+    bytes: u32,
+    hints: Hints,
 }
 
 /// A summary that is always in memory, and a page of per-entry records that may not be.
@@ -33,6 +34,8 @@ pub(super) struct Pinned {
 #[derive(Clone, Debug)]
 pub(crate) struct Extent {
     runs: Vec<Run>,
+    /// The run of the last lookup, which is usually that of the next.
+    recent: Cell<u16>,
     file: SegmentSlot,
     /// Where the page is in a pack.
     region: Region,
@@ -63,6 +66,7 @@ impl Extent {
         }
         Extent {
             runs,
+            recent: Cell::default(),
             file,
             region: Region::default(),
             totals: page.totals_from(0),
@@ -83,6 +87,7 @@ impl Extent {
         let runs = summary.runs.iter();
         Extent {
             runs: runs_of(runs.map(|run| ordinal(run.start)..ordinal(run.end))),
+            recent: Cell::default(),
             file,
             region: summary.page,
             totals: Totals { messages, bytes },
@@ -99,6 +104,7 @@ impl Extent {
         let times = parts.iter().map(|it| it.times).reduce(Times::then);
         Extent {
             runs: runs_of(parts.iter().flat_map(Extent::runs)),
+            recent: Cell::default(),
             file,
             region: summary.page,
             totals: (parts.iter()).fold(Totals::default(), |sum, it| sum + it.totals),
@@ -135,6 +141,7 @@ impl Extent {
         (0..self.runs.len()).map(|index| self.run(index))
     }
 
+    #[inline]
     fn run(&self, index: usize) -> Range<u64> {
         let Run { start, left } = self.runs[index];
         let later = self.runs.get(index + 1).map_or(0, |next| next.left);
@@ -143,14 +150,24 @@ impl Extent {
 
     /// Returns the live ordinals from `ordinal` or the next live one, up to the next gap, and the
     /// number of entries from there on.
+    #[inline]
     pub(super) fn run_from(&self, ordinal: u64) -> Option<(Range<u64>, u64)> {
-        let after = self.runs.partition_point(|run| run.start <= ordinal);
-        let index = after.saturating_sub(1);
-        let index = index + usize::from(self.run(index).end <= ordinal);
+        let mut index = usize::from(self.recent.get());
+        if index >= self.runs.len() || !self.run(index).contains(&ordinal) {
+            index = self.find(ordinal);
+            self.recent.set(index as u16);
+        }
         let left = u64::from(self.runs.get(index)?.left);
         let Range { start, end } = self.run(index);
         let from = start.max(ordinal);
         Some((from..end, left - (from - start)))
+    }
+
+    /// Returns the index of the first run that ends after `ordinal`.
+    fn find(&self, ordinal: u64) -> usize {
+        let after = self.runs.partition_point(|run| run.start <= ordinal);
+        let index = after.saturating_sub(1);
+        index + usize::from(self.run(index).end <= ordinal)
     }
 
     pub(super) fn contains(&self, ordinal: u64) -> bool {
@@ -187,9 +204,27 @@ impl Extent {
         self.is_loaded() || !self.pinned.is_empty()
     }
 
-    pub(super) fn pinned(&self, ordinal: u64) -> Option<&Pinned> {
+    fn pinned(&self, ordinal: u64) -> Option<&Pinned> {
         let at = self.pinned.binary_search_by_key(&ordinal, |it| it.ordinal);
         self.pinned.get(at.ok()?)
+    }
+
+    /// Returns the messages and bytes of an entry that is pinned or on the loaded page.
+    pub(super) fn size(&self, ordinal: u64) -> Option<(u32, u32)> {
+        if let Some(pinned) = self.pinned(ordinal) {
+            return Some((pinned.messages, pinned.bytes));
+        }
+        let (page, at) = self.record(ordinal)?;
+        page.get(at).map(|it| (it.messages, it.bytes))
+    }
+
+    /// Returns the hints of an entry that is pinned or on the loaded page.
+    pub(super) fn hints(&self, ordinal: u64) -> Option<Hints> {
+        if let Some(pinned) = self.pinned(ordinal) {
+            return Some(pinned.hints);
+        }
+        let (page, at) = self.record(ordinal)?;
+        page.hints(at)
     }
 
     /// Returns whether keeping only this many pinned records would save memory.
@@ -306,6 +341,9 @@ impl Extent {
         now_ns: u64,
     ) -> bool {
         let (mut page, mut is_inside) = (Dense::with_capacity(self.entries().into()), true);
+        if self.times.is_timed {
+            page.reserve_times();
+        }
         let mut run = 0..0;
         let decoded = decode_page(stored, |entry, it| {
             let Some(ordinal) = ordinal_of(entry) else {
@@ -324,6 +362,7 @@ impl Extent {
         let agrees =
             is_inside && decoded.is_some() && (page.end(), page.totals_from(0)) == expected;
         if agrees {
+            page.fit_times();
             (self.page, self.loaded_ns) = (Some(Arc::new(page)), now_ns);
             self.pinned = Box::default();
         }
@@ -355,14 +394,8 @@ impl Extent {
 
     /// Frees all records but those of the ascending ranges in `pinned`.
     pub(super) fn unload(&mut self, pinned: &[Range<u64>]) {
-        let from_page = |ordinal| {
-            let (page, at) = self.record(ordinal)?;
-            let (
-                &Location {
-                    messages, bytes, ..
-                },
-                hints,
-            ) = page.get(at).zip(page.hints(at))?;
+        let record = |ordinal| {
+            let ((messages, bytes), hints) = self.size(ordinal).zip(self.hints(ordinal))?;
             Some(Pinned {
                 ordinal,
                 messages,
@@ -370,7 +403,6 @@ impl Extent {
                 hints,
             })
         };
-        let record = |ordinal| self.pinned(ordinal).copied().or_else(|| from_page(ordinal));
         self.pinned = pinned
             .iter()
             .cloned()
@@ -394,6 +426,7 @@ impl Extent {
             page: None,
             pinned: Box::default(),
             runs: self.runs.clone(),
+            recent: Cell::default(),
             ..*self
         }
     }

@@ -14,7 +14,7 @@ use std::ops::Range;
 pub(crate) use self::dense::{Location, Totals};
 
 use self::dense::Dense;
-use self::extent::{Extent, Pinned};
+use self::extent::Extent;
 use crate::entry::Hints;
 use crate::format::pack::{EXTENT_ENTRIES_MAX, Summary};
 use crate::segment::slot::SegmentSlot;
@@ -80,6 +80,7 @@ impl Index {
     }
 
     /// Returns the index of the first extent that ends after `ordinal`.
+    #[inline]
     fn find(&self, ordinal: u64) -> usize {
         let recent = self.extents.get(self.recent.get());
         if !recent.is_some_and(|it| it.ordinals().contains(&ordinal)) {
@@ -130,28 +131,21 @@ impl Index {
         Some(location)
     }
 
-    #[inline]
-    fn pinned(&self, ordinal: u64) -> Option<&Pinned> {
-        if ordinal >= self.tail.first() {
-            return None;
-        }
-        self.extent_from(ordinal)?.pinned(ordinal)
-    }
-
     /// Returns the messages and bytes of an entry. A pinned one needs no page.
     #[inline]
     pub(crate) fn size(&self, ordinal: u64) -> Option<(u32, u32)> {
-        let pinned = self.pinned(ordinal).map(|it| (it.messages, it.bytes));
-        pinned.or_else(|| self.get(ordinal).map(|it| (it.messages, it.bytes)))
+        match ordinal >= self.tail.first() {
+            true => self.tail.get(ordinal).map(|it| (it.messages, it.bytes)),
+            false => self.extent_from(ordinal)?.size(ordinal),
+        }
     }
 
     /// Returns the hints of an entry. A pinned one needs no page.
     pub(crate) fn hints(&self, ordinal: u64) -> Option<Hints> {
-        if let Some(pinned) = self.pinned(ordinal) {
-            return Some(pinned.hints);
+        match ordinal >= self.tail.first() {
+            true => self.tail.hints(ordinal),
+            false => self.extent_from(ordinal)?.hints(ordinal),
         }
-        let (records, at) = self.record(ordinal)?;
-        records.hints(at)
     }
 
     /// Returns an entry's publish time. The first entry of an extent needs no page.

@@ -45,7 +45,7 @@ pub enum Refused {
 pub enum Fetch {
     /// Reads were planned: [`LogEvent::Fetched`] follows for each.
     Started,
-    /// No read buffer is free. Retry after [`LogEvent::Room`].
+    /// No read buffer is free, or too many reads are in flight. Retry after [`LogEvent::Room`].
     NoBuffer,
     /// The entry is being read.
     AlreadyReading,

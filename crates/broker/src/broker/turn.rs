@@ -308,6 +308,8 @@ impl Broker {
             LogEvent::Room => {
                 self.scans.wake();
                 subs.wake_starved(cx);
+                // A dead letter may be waiting for a read buffer too, and no other turn need follow.
+                subs.send_dead_letters(cx);
             }
             // The log counts these itself.
             LogEvent::SegmentAllocated(_) | LogEvent::Quarantined(_) => {}

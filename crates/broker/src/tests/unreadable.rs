@@ -4,9 +4,10 @@ use pelton_storage::Durability;
 
 use super::disk::FakeDisk;
 use super::explain::{kinds, run_until_durable, whys};
-use super::world::World;
+use super::world::{DeadLetterMode, World};
 use crate::{
-    ConsumerId, InitialPosition, Policy, Request, SkipTo, SubscriptionKind, SubscriptionOp, Why,
+    ConsumerId, DeadLetter, InitialPosition, Policy, Request, Settlement, SkipTo, SubscriptionKind,
+    SubscriptionOp, Why,
 };
 
 /// The body of entry 10.
@@ -130,6 +131,50 @@ fn a_redelivery_takes_the_buffer_of_a_later_entry_that_waits_for_it() {
     assert_eq!(world.run_until_idle(), 1);
     assert_eq!(world.flow(c, 1), 1);
     assert!(world.got.iter().map(|got| got.1.entry).eq([0, 1, 0, 2]));
+}
+
+#[test]
+fn two_subscriptions_at_different_places_share_one_read_buffer() {
+    let kind = SubscriptionKind::Shared;
+    let (mut world, ahead) = cold(kind, |disk| disk.read_buffers = Some(1));
+    let behind = world.subscribe("z", 1, |_| {}).unwrap();
+    assert_eq!(world.flow(ahead, 50), 50);
+    // Both ask while the disk is busy, and neither may have to wait for a buffer to expire.
+    for _ in 0..10 {
+        world.disk.holds_reads = true;
+        let at_once = world.flow(ahead, 5) + world.flow(behind, 5);
+        world.disk.let_go(true);
+        assert_eq!(at_once + world.run_until_idle(), 10);
+    }
+    for (consumer, end) in [(ahead, 100), (behind, 50)] {
+        let got = world.got.iter().filter(|got| got.0 == consumer);
+        assert!(got.map(|got| got.1.entry).eq(0..end));
+    }
+}
+
+#[test]
+fn a_dead_letter_that_waits_for_a_read_buffer_needs_no_other_event() {
+    let (mut world, c) = cold(SubscriptionKind::Shared, |disk| disk.read_buffers = Some(1));
+    world.policy(Policy {
+        dead_letter: Some(DeadLetter::default()),
+        ..Policy::default()
+    });
+    world.dead_letter_mode = DeadLetterMode::Holds;
+    assert_eq!(world.flow(c, 1), 1);
+    // The only buffer is taken for entry 1, which nobody uses because the consumer closes.
+    world.disk.holds_reads = true;
+    assert_eq!(world.flow(c, 1), 0);
+    world.send_from(c, Settlement::Reject(world.got[0].1));
+    world.close(c);
+    world.disk.let_go(true);
+    world.run_until_idle();
+    assert!(world.letters.is_empty());
+    while world.letters.is_empty() {
+        let due_ns = world.broker.next_deadline().expect("a timer");
+        assert!(due_ns < 2_000_000_000, "the buffer expires after a second");
+        world.now.mono_ns = world.now.mono_ns.max(due_ns);
+        world.run_until_idle();
+    }
 }
 
 #[test]

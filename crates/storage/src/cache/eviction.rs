@@ -8,16 +8,19 @@ use crate::entry::TopicSlot;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeId(u32);
 
-/// Two doubly linked FIFO lists in one slab: appended buffers (the tail cache) and buffers read
-/// from disk.
+/// Three doubly linked FIFO lists in one slab: appended buffers (the tail cache), buffers read
+/// from disk, and entries that were copied out of those.
 ///
-/// Every node is in exactly one list, and `tail_bytes` is the sum of the tail cache's charges.
+/// Every node is in exactly one list. `tail_bytes` and `copy_bytes` are the sums of the charges in
+/// the first and the last.
 #[derive(Debug, Default)]
 pub(super) struct EvictionList {
     nodes: Slab<Node>,
     tail_cache: Ends,
     read: Ends,
+    copies: Ends,
     tail_bytes: u64,
+    copy_bytes: u64,
 }
 
 #[derive(Debug, Default)]
@@ -35,14 +38,9 @@ pub(crate) struct BufKey {
 
 #[derive(Clone, Copy, Debug)]
 enum Origin {
-    TailCache {
-        charge: u64,
-    },
-    /// `is_copy` if the entries were copied out of a read buffer, and do not hold one.
-    Read {
-        at_ns: u64,
-        is_copy: bool,
-    },
+    TailCache { charge: u64 },
+    Read { at_ns: u64 },
+    Copy { at_ns: u64, charge: u32 },
 }
 
 #[derive(Debug)]
@@ -54,6 +52,15 @@ struct Node {
     next: Option<NodeId>,
 }
 
+impl Node {
+    fn was_read_before(&self, before_ns: u64) -> bool {
+        match self.origin {
+            Origin::Read { at_ns } | Origin::Copy { at_ns, .. } => at_ns < before_ns,
+            Origin::TailCache { .. } => false,
+        }
+    }
+}
+
 impl EvictionList {
     /// Adds a buffer of appended entries.
     pub(super) fn push(&mut self, slot: TopicSlot, first: u64, charge: u64) -> NodeId {
@@ -61,8 +68,13 @@ impl EvictionList {
         self.link(BufKey { slot, first }, Origin::TailCache { charge })
     }
 
-    pub(super) fn push_read(&mut self, key: BufKey, at_ns: u64, is_copy: bool) -> NodeId {
-        self.link(key, Origin::Read { at_ns, is_copy })
+    pub(super) fn push_read(&mut self, key: BufKey, at_ns: u64) -> NodeId {
+        self.link(key, Origin::Read { at_ns })
+    }
+
+    pub(super) fn push_copy(&mut self, key: BufKey, at_ns: u64, charge: u32) -> NodeId {
+        self.copy_bytes += u64::from(charge);
+        self.link(key, Origin::Copy { at_ns, charge })
     }
 
     #[inline]
@@ -80,8 +92,10 @@ impl EvictionList {
             Some(next) => self.node(next).prev = node.prev,
             None => self.ends(node.origin).last = node.prev,
         }
-        if let Origin::TailCache { charge } = node.origin {
-            self.tail_bytes -= charge;
+        match node.origin {
+            Origin::TailCache { charge } => self.tail_bytes -= charge,
+            Origin::Copy { charge, .. } => self.copy_bytes -= u64::from(charge),
+            Origin::Read { .. } => {}
         }
     }
 
@@ -89,32 +103,26 @@ impl EvictionList {
         self.tail_bytes
     }
 
+    pub(super) fn copy_bytes(&self) -> u64 {
+        self.copy_bytes
+    }
+
     pub(super) fn oldest_tail(&self) -> Option<BufKey> {
         Some(self.nodes[self.tail_cache.head?.0 as usize].key)
     }
 
     /// Returns the oldest read buffer that was accessed, or else one read before `before_ns`.
-    ///
-    /// An unused copy from before that time counts as accessed. Only read buffers are limited in
-    /// number, so such copies would pile up for as long as there are accessed buffers to evict.
     pub(super) fn oldest_read(&self, before_ns: u64) -> Option<BufKey> {
-        let (mut next, mut expired) = (self.read.head, None);
-        while let Some(id) = next {
-            let node = &self.nodes[id.0 as usize];
-            if node.accessed {
-                return Some(node.key);
-            }
-            if let Origin::Read { at_ns, is_copy } = node.origin
-                && at_ns < before_ns
-            {
-                if is_copy {
-                    return Some(node.key);
-                }
-                expired.get_or_insert(node.key);
-            }
-            next = node.next;
-        }
-        expired
+        let accessed = self.iter(&self.read).find(|node| node.accessed);
+        let oldest = self.iter(&self.read).next();
+        let victim = accessed.or(oldest.filter(|node| node.was_read_before(before_ns)));
+        victim.map(|node| node.key)
+    }
+
+    /// Returns the copies that were accessed, or read before `before_ns`.
+    pub(super) fn spent_copies(&self, before_ns: u64) -> impl Iterator<Item = BufKey> {
+        let is_spent = move |node: &&Node| node.accessed || node.was_read_before(before_ns);
+        self.iter(&self.copies).filter(is_spent).map(|it| it.key)
     }
 
     /// Treats the read buffers of a topic that start after `ordinal` as accessed.
@@ -125,6 +133,12 @@ impl EvictionList {
             node.accessed |= node.key.slot == slot && node.key.first > ordinal;
             next = node.next;
         }
+    }
+
+    /// Returns the nodes of a list, oldest first.
+    fn iter(&self, list: &Ends) -> impl Iterator<Item = &Node> {
+        let node = |id: NodeId| &self.nodes[id.0 as usize];
+        std::iter::successors(list.head.map(node), move |it| it.next.map(node))
     }
 
     fn link(&mut self, key: BufKey, origin: Origin) -> NodeId {
@@ -154,6 +168,7 @@ impl EvictionList {
         match origin {
             Origin::TailCache { .. } => &mut self.tail_cache,
             Origin::Read { .. } => &mut self.read,
+            Origin::Copy { .. } => &mut self.copies,
         }
     }
 }
@@ -187,20 +202,22 @@ mod tests {
     }
 
     #[test]
-    fn an_expired_copy_does_not_outlast_accessed_reads() {
+    fn copies_are_counted_and_spent_apart_from_read_buffers() {
         let mut list = EvictionList::default();
-        list.push_read(key(1), 100, true);
-        let accessed = list.push_read(key(2), 200, false);
+        let [old, accessed, _] = [1, 2, 3].map(|first| list.push_copy(key(first), 100 * first, 10));
         list.touch(accessed);
-        assert_eq!(list.oldest_read(50).map(|node| node.first), Some(2));
-        assert_eq!(list.oldest_read(150).map(|node| node.first), Some(1));
+        let spent = |before_ns| Vec::from_iter(list.spent_copies(before_ns).map(|it| it.first));
+        assert_eq!((spent(50), spent(150)), (vec![2], vec![1, 2]));
+        assert!(list.oldest_read(u64::MAX).is_none());
+        list.remove(old);
+        assert_eq!((list.copy_bytes(), list.tail_bytes()), (20, 0));
     }
 
     #[test]
     fn accessed_reads_are_evicted_before_older_unused_ones() {
         let mut list = EvictionList::default();
-        list.push_read(key(1), 100, false);
-        let second = list.push_read(key(2), 200, false);
+        list.push_read(key(1), 100);
+        let second = list.push_read(key(2), 200);
         assert!(list.oldest_read(50).is_none());
         assert_eq!(list.oldest_read(150).map(|node| node.first), Some(1));
         list.touch(second);

@@ -24,7 +24,7 @@ pub struct MemoryUse {
     pub backlog: u64,
     /// Recent entries of durable topics.
     pub tail: u64,
-    /// Reads in flight or cached.
+    /// Reads in flight or cached, and the entries that were copied out of them.
     pub reads: u64,
     /// Entries of durable topics that only deliveries hold.
     pub deliveries: u64,

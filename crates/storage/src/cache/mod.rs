@@ -24,6 +24,9 @@ use crate::stats::LogStats;
 /// Time after which a read buffer that was never accessed may be evicted.
 const UNUSED_READ_NS: u64 = 1_000_000_000;
 
+/// [Copies](Cache::copy_read) may always take this much, however few read buffers there are.
+const COPY_BYTES_MIN: u64 = 1 << 20;
+
 /// Spare blocks, and buffers of memory topics that only handles hold, may take this part of the
 /// backlog's limit. Beyond it, no block is added to a shared tail.
 const SPARE_DIVISOR: u64 = 8;
@@ -62,6 +65,17 @@ pub(crate) struct FrozenBuf {
 }
 
 impl FrozenBuf {
+    #[inline(always)]
+    fn new(first: u64, entries: Arc<EntryBuf>, kind: BufKind, node: Option<NodeId>) -> FrozenBuf {
+        FrozenBuf {
+            first,
+            count: entries.len(),
+            node,
+            kind,
+            entries,
+        }
+    }
+
     /// Returns the ordinal of the first entry.
     #[inline]
     pub(crate) fn first(&self) -> u64 {
@@ -191,13 +205,7 @@ impl Cache {
             }
             _ => None,
         };
-        FrozenBuf {
-            first: key.first,
-            count: entries.len(),
-            node,
-            kind,
-            entries,
-        }
+        FrozenBuf::new(key.first, entries, kind, node)
     }
 
     /// Returns a block for a shared tail, unless memory is short. It counts in the backlog at once,
@@ -269,7 +277,8 @@ impl Cache {
         for &meta in metas {
             inner.push_read(meta);
         }
-        self.freeze_read(key, entries, BufKind::Read, now_ns)
+        let node = self.eviction.push_read(key, now_ns);
+        FrozenBuf::new(key.first, entries, BufKind::Read, Some(node))
     }
 
     /// Copies the entries that `metas` describe out of a read buffer.
@@ -290,24 +299,20 @@ impl Cache {
             let start = (meta.offset - meta.properties_bytes) as usize;
             inner.push_copy(*meta, &bytes[start..][..meta.payload_bytes() as usize]);
         }
-        self.freeze_read(key, entries, BufKind::TailCache(class), now_ns)
+        let node = (self.eviction).push_copy(key, now_ns, class_charge(class) as u32);
+        FrozenBuf::new(key.first, entries, BufKind::TailCache(class), Some(node))
     }
 
-    fn freeze_read(
-        &mut self,
-        key: BufKey,
-        entries: Arc<EntryBuf>,
-        kind: BufKind,
-        now_ns: u64,
-    ) -> FrozenBuf {
-        let is_copy = !matches!(kind, BufKind::Read);
-        FrozenBuf {
-            first: key.first,
-            count: entries.len(),
-            node: Some(self.eviction.push_read(key, now_ns, is_copy)),
-            kind,
-            entries,
-        }
+    /// Returns whether the copies take less than half as much memory as the read buffers may, or less
+    /// than [`COPY_BYTES_MIN`].
+    pub(crate) fn has_room_for_copy(&self) -> bool {
+        self.eviction.copy_bytes() < (self.pool.read_bytes_max() / 2).max(COPY_BYTES_MIN)
+    }
+
+    /// Returns the copies that may be evicted to make room for others, oldest first.
+    pub(crate) fn copy_victims(&self, now_ns: u64) -> impl Iterator<Item = BufKey> {
+        self.eviction
+            .spent_copies(now_ns.saturating_sub(UNUSED_READ_NS))
     }
 
     /// Records an access, after which a buffer read from disk may be evicted.
@@ -496,7 +501,7 @@ impl Cache {
         MemoryUse {
             backlog: self.backlog_bytes,
             tail: self.eviction.tail_bytes(),
-            reads: self.pool.read_bytes(),
+            reads: self.pool.read_bytes() + self.eviction.copy_bytes(),
             deliveries: self.pool.lent_stored_bytes(),
             writes: 0,
             index: 0,

@@ -319,8 +319,13 @@ impl BufPool {
         if self.refused_read_bytes > 0 && !self.has_room_for_read(self.refused_read_bytes) {
             return (self.large_read_bytes, self.large_read_bytes_max);
         }
-        let bytes = |buffers| u64::from(buffers) * u64::from(self.read_buffer_bytes);
-        (bytes(self.read_out), bytes(self.read_buffers))
+        let used = u64::from(self.read_out) * u64::from(self.read_buffer_bytes);
+        (used, self.read_bytes_max())
+    }
+
+    /// Returns the size of all read buffers, if none is oversized.
+    pub(super) fn read_bytes_max(&self) -> u64 {
+        u64::from(self.read_buffers) * u64::from(self.read_buffer_bytes)
     }
 
     /// Returns the bytes recycled from memory topics since the last call.

@@ -63,8 +63,11 @@ pub(crate) struct Fetcher {
     pages: PageReader,
     in_flight_bytes_max: u64,
     read_bytes_max: u64,
-    /// A fetch returned `NoBuffer` and waits for a `Room` event.
+    /// A fetch returned `NoBuffer` because no buffer was free, and waits for a `Room` event.
     starved: bool,
+    /// A fetch returned `NoBuffer` because too many reads are in flight. It counts as starved only
+    /// once one of them completes, or it would be retried in every turn until then.
+    throttled: bool,
     /// Damaged entries that have not been polled.
     damage: VecDeque<(TopicSlot, SegmentId, u32)>,
     /// Scratch space for the entries of the read being verified.
@@ -105,8 +108,6 @@ impl Fetcher {
     pub(crate) fn poll_room(&mut self, cache: &Cache, now_ns: u64) -> bool {
         self.starved
             && (cache.pool().has_read_buffer() || cache.read_victim(now_ns).is_some())
-            && self.saturation().is_none()
-            && self.pages.has_room()
             && std::mem::take(&mut self.starved)
     }
 
@@ -135,7 +136,7 @@ impl Fetcher {
                 Fetch::Started
             }
             _ => {
-                self.starved = true;
+                self.throttled = true;
                 Fetch::NoBuffer
             }
         }
@@ -181,7 +182,10 @@ impl Fetcher {
         if next > ordinal {
             return Fetch::Started;
         }
-        self.starved = true;
+        match self.may_start(topics.get_or_default(slot)) {
+            true => self.starved = true,
+            false => self.throttled = true,
+        }
         Fetch::NoBuffer
     }
 
@@ -227,6 +231,13 @@ impl Fetcher {
         }
     }
 
+    /// Returns whether the limits on reads in flight allow another one of `topic`.
+    fn may_start(&self, topic: &TopicState) -> bool {
+        self.in_flight.len() < READS_MAX
+            && self.saturation().is_none()
+            && topic.reads().in_flight() < TOPIC_READS_MAX
+    }
+
     /// Starts one read from `ordinal` on, if there is anything to read and the limits allow it.
     fn start(
         &mut self,
@@ -236,13 +247,7 @@ impl Fetcher {
         topics: &mut Topics,
         io: &mut Io,
     ) -> Option<ReadPlan> {
-        let topic = topics.get(slot)?;
-        if self.in_flight.len() >= READS_MAX
-            || self.saturation().is_some()
-            || topic.reads().in_flight() >= TOPIC_READS_MAX
-        {
-            return None;
-        }
+        let topic = topics.get(slot).filter(|it| self.may_start(it))?;
         let unread = ordinal..topic.unread_end(ordinal);
         let plan = ReadPlan::new(topic.index(), unread, demand, self.read_bytes_max)?;
         let buffer = topics.take_read_buffer(plan.len as usize, io.now_ns)?;
@@ -261,6 +266,7 @@ impl Fetcher {
         io: &mut Io,
         events: &mut Events,
     ) {
+        self.starved |= std::mem::take(&mut self.throttled);
         if self.pages.awaits(&done) {
             let damage = self.pages.on_done(done, topics, io, events);
             return self.damage.extend(damage);
@@ -429,6 +435,8 @@ impl Fetcher {
     /// A read can span entries that nobody wants, between two that are wanted. If a run of those
     /// kept the buffer, it would stay unused, and other reads could not have it for a second. The
     /// first run has the entry that was asked for.
+    ///
+    /// The memory for copies is limited. Runs that find no room are dropped, and read again on demand.
     fn install(
         &self,
         slot: TopicSlot,
@@ -449,7 +457,16 @@ impl Fetcher {
         let Some((kept, metas)) = runs.next() else {
             return Some(buffer);
         };
-        for (key, run) in runs {
+        // Finding the victims looks at every copy, so it is done at most once for a read.
+        let mut victims = None;
+        'runs: for (key, run) in runs {
+            while !topics.cache().has_room_for_copy() {
+                let find = || Vec::from_iter(topics.cache().copy_victims(now_ns)).into_iter();
+                match victims.get_or_insert_with(find).next() {
+                    Some(victim) => topics.evict(victim),
+                    None => break 'runs,
+                };
+            }
             let buf = topics
                 .cache_mut()
                 .copy_read(key, buffer.as_slice(), run, now_ns);

@@ -370,3 +370,49 @@ fn the_limit_on_bytes_in_flight_always_admits_one_read() {
     assert!(world.events.contains(&LogEvent::Room));
     assert_eq!(world.log.fetch(slot, 50, 1, 0), Fetch::Started);
 }
+
+#[test]
+fn a_topic_with_too_many_reads_in_flight_is_notified_only_when_one_completes() {
+    let options = Options {
+        read_buffers: 16,
+        ..small()
+    };
+    let (mut world, slot) = cold(100, options);
+    for ordinal in (0..80).step_by(10) {
+        assert_eq!(world.log.fetch(slot, ordinal, 1, 0), Fetch::Started);
+    }
+    assert_eq!(world.log.fetch(slot, 90, 1, 0), Fetch::NoBuffer);
+    world.events.clear();
+    world.turn();
+    assert!(!world.events.contains(&LogEvent::Room));
+    world.complete(0);
+    world.turn();
+    assert!(world.events.contains(&LogEvent::Room));
+    assert_eq!(world.log.fetch(slot, 90, 1, 0), Fetch::Started);
+}
+
+#[test]
+fn copies_that_nobody_uses_are_limited_and_hold_up_no_read() {
+    const ENTRIES: u64 = 3_000;
+    let options = Options {
+        read_buffers: 1,
+        read_buffer_bytes: 32 << 10,
+        ..small()
+    };
+    let (mut world, slot) = cold(ENTRIES as usize, options);
+    // Every second entry is damaged, so a read copies all intact ones but its first.
+    for ordinal in (1..ENTRIES).step_by(2) {
+        let (segment, offset) = place(&world, slot, ordinal);
+        world.disk.files.get_mut(&segment).unwrap().cached[offset + 200] ^= 4;
+    }
+    for step in [20, 2] {
+        for ordinal in (0..ENTRIES).step_by(step) {
+            world.log.fetch(slot, ordinal, 20, 0);
+            world.run_until_idle();
+            let (buf, at, _) = world.log.run(slot, ordinal, 1).unwrap();
+            assert_eq!(buf.body(at), body(ordinal as usize));
+            assert!(world.log.memory_use().reads < (1 << 20) + (64 << 10));
+        }
+        assert!(step == 2 || world.log.memory_use().reads > 1 << 20);
+    }
+}

@@ -460,7 +460,7 @@ impl Topics {
     }
 
     /// Evicts a buffer. Returns false if some of its entries are not written yet.
-    fn evict(&mut self, key: BufKey) -> bool {
+    pub(crate) fn evict(&mut self, key: BufKey) -> bool {
         let state = self.get_mut(key.slot);
         let buf = state.and_then(|state| state.buffers.remove(key.first, state.written));
         buf.map(|buf| self.cache.release(buf)).is_some()

@@ -57,6 +57,7 @@ impl Subscription {
         };
         let now_ns = cx.now.mono_ns;
         self.reads.begin_wait(now_ns);
+        let is_replay = next.state == State::Replay;
         for &(first, last) in &plan.ranges[..plan.used] {
             let entries = u32::try_from(last - first + 1).unwrap_or(u32::MAX);
             if cx.log.fetch(slot, first, entries, ahead_bytes) == Fetch::NoBuffer {
@@ -68,7 +69,6 @@ impl Subscription {
             }
             // Unread entries are taken in order. But an entry can join the replay set between those
             // whose reads have begun, or can have waited for its page while later ones were read.
-            let is_replay = next.state == State::Replay;
             let reached = if is_replay { first } else { next.ordinal };
             self.reads.advance_to(reached);
         }

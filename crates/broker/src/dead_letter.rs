@@ -71,7 +71,8 @@ struct Job {
 pub(crate) enum SendOutcome {
     /// This many bytes were sent.
     Sent(u64),
-    /// The entry is being read, or follows a copy in flight. The completion causes another turn.
+    /// The entry is being read, or follows a copy in flight, and the completion causes another turn.
+    /// Or it waits for a read buffer, and is retried when the log reports room.
     Waiting,
     /// The read or an earlier copy failed. Other entries go first until this monotonic time.
     RetryAt(u64),

@@ -308,7 +308,8 @@ impl Broker {
             LogEvent::Room => {
                 self.scans.wake();
                 subs.wake_starved(cx);
-                // A dead letter may be waiting for a read buffer too, and no other turn need follow.
+                // A dead letter may also wait for a read buffer. `commit` has already tried it, and
+                // there may be no next turn.
                 subs.send_dead_letters(cx);
             }
             // The log counts these itself.

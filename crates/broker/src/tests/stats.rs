@@ -190,7 +190,7 @@ fn stats_report_delayed_messages_and_timer_lateness() {
     world.publish_with(|entry| entry.deadline_ms = 90);
     world.run_until_idle();
     let sub = world.stats();
-    assert_eq!((sub.delayed_messages, sub.delayed_index_bytes), (8, 176));
+    assert_eq!((sub.delayed_messages, sub.delayed_index_bytes), (8, 144));
     assert_eq!(sub.read_position.map(|at| at.entry), Some(2));
     world.at_ms(103);
     world.run_until_idle();

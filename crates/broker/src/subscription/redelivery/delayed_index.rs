@@ -17,9 +17,10 @@ use crate::scheduler::{Deadline, DueQueue, Scheduler, WallTimer};
 const GROUP_ENTRIES: u64 = 1_024;
 /// A scan lists the entries that are due this soon, even beyond the group's share.
 const SOON_MS: u64 = 1_000;
-/// The memory of a listed entry and of a group, in B-trees that are half full.
-pub(crate) const LISTED_BYTES: u64 = 48;
-const GROUP_BYTES: u64 = 80;
+/// The memory of a listed entry.
+pub(crate) const LISTED_BYTES: u64 = size_of::<Listed>() as u64;
+/// The memory of a group, in B-trees that are half full, and the allocator's overhead for its list.
+const GROUP_BYTES: u64 = 128;
 
 /// Returns the ordinals of an entry's group.
 pub(super) fn group_of(ordinal: u64) -> Range<u64> {
@@ -34,30 +35,47 @@ pub(super) struct Delay {
     pub(super) messages: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
+/// An entry's time and its place in its group, in one word that sorts by time.
+///
+/// It is small so that more entries can be listed. That makes scans rarer, each of which reads all
+/// times of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Listed(u64);
+
+impl Listed {
+    /// Returns `None` for a time that is too large, half a million years from now.
+    fn new(due_ms: u64, ordinal: u64) -> Option<Listed> {
+        let word = due_ms.checked_mul(GROUP_ENTRIES)?;
+        Some(Listed(word + ordinal % GROUP_ENTRIES))
+    }
+
+    fn due_ms(self) -> u64 {
+        self.0 / GROUP_ENTRIES
+    }
+
+    /// Returns the ordinal, given the first one of the group.
+    fn ordinal(self, start: u64) -> u64 {
+        start + self.0 % GROUP_ENTRIES
+    }
+}
+
+#[derive(Debug)]
 struct Group {
+    /// Earliest first. It may include entries that were acked without their index page.
+    listed: Box<[Listed]>,
     /// No entry that is not listed is due before this time.
     scan_ms: u64,
     entries: u32,
     messages: u32,
 }
 
-const EMPTY: Group = Group {
-    scan_ms: u64::MAX,
-    entries: 0,
-    messages: 0,
-};
-
-/// The group, time and ordinal of each listed entry.
-type Listed = BTreeSet<(u64, u64, u64)>;
-
 /// Covers the entries that wait for their delivery time. A group is named by its first ordinal, and is
 /// in either `queue` or `round`.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedIndex {
     groups: BTreeMap<u64, Group>,
-    /// May include entries that were acked without their index page.
-    listed: Listed,
+    /// The number of listed entries in all groups.
+    listed: u64,
     queue: DueQueue,
     round: BTreeSet<u64>,
     round_ms: u64,
@@ -78,7 +96,7 @@ impl DelayedIndex {
     }
 
     pub(crate) fn listed_entries(&self) -> u64 {
-        self.listed.len() as u64
+        self.listed
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -118,31 +136,26 @@ impl DelayedIndex {
         group.is_some_and(|it| it.start < ordinals.end && ordinals.start < it.end)
     }
 
-    fn due_ms(&self, start: u64, group: Group) -> u64 {
-        let first = self.listed.range((start, 0, 0)..(start + 1, 0, 0)).next();
-        first.map_or(u64::MAX, |it| it.1).min(group.scan_ms)
-    }
-
     /// Changes a group, and keeps the queue and the sums in step.
-    fn update(&mut self, start: u64, change: impl FnOnce(&mut Group, &mut Listed)) {
-        let old = self.groups.get(&start).copied().unwrap_or(EMPTY);
-        self.queue.disarm(self.due_ms(start, old), start);
-        let mut new = old;
-        change(&mut new, &mut self.listed);
-        if new.entries == 0 {
-            new = EMPTY;
-            unlist(&mut self.listed, start, u64::MAX);
+    fn update(&mut self, start: u64, change: impl FnOnce(&mut Group)) {
+        let group = self.groups.entry(start).or_default();
+        self.queue.disarm(group.due_ms(), start);
+        self.listed -= group.listed.len() as u64;
+        self.entries -= u64::from(group.entries);
+        self.messages -= u64::from(group.messages);
+        change(group);
+        if group.entries == 0 {
             self.groups.remove(&start);
             self.awaited.take_if(|at| group_of(*at).start == start);
             self.round.remove(&start);
-        } else {
-            self.groups.insert(start, new);
-            if !self.round.contains(&start) {
-                self.queue.arm(self.due_ms(start, new), start);
-            }
+            return;
         }
-        self.entries = self.entries + u64::from(new.entries) - u64::from(old.entries);
-        self.messages = self.messages + u64::from(new.messages) - u64::from(old.messages);
+        self.listed += group.listed.len() as u64;
+        self.entries += u64::from(group.entries);
+        self.messages += u64::from(group.messages);
+        if !self.round.contains(&start) {
+            self.queue.arm(group.due_ms(), start);
+        }
     }
 
     /// Adds entries of one group. Half of `listed_max` is left to scans, which list earlier times.
@@ -152,17 +165,21 @@ impl DelayedIndex {
         delays: impl Iterator<Item = Delay>,
         listed_max: u64,
     ) {
-        self.update(start, |group, listed| {
-            delays.for_each(|it| group.add(it, listed, listed_max / 2));
-        });
+        let room = (listed_max / 2).saturating_sub(self.listed);
+        self.update(start, |group| group.add(delays, room));
     }
 
     /// Removes an entry. Its time and its unacked messages are `known` only with its page.
     pub(crate) fn remove(&mut self, ordinal: u64, known: Option<(u64, u32)>) {
         let start = group_of(ordinal).start;
-        self.update(start, |group, listed| {
+        self.update(start, |group| {
             match known {
-                Some((due_ms, _)) => _ = listed.remove(&(start, due_ms, ordinal)),
+                Some((due_ms, _)) => {
+                    let listed = Listed::new(due_ms, ordinal);
+                    if let Some(at) = listed.and_then(|it| group.listed.binary_search(&it).ok()) {
+                        group.unlist(at..at + 1);
+                    }
+                }
                 // It may be a batch, so a scan has to count again.
                 None if group.messages > group.entries => group.scan_ms = 0,
                 None => {}
@@ -172,9 +189,7 @@ impl DelayedIndex {
     }
 
     pub(crate) fn ack_part(&mut self, ordinal: u64, messages: u32) {
-        self.update(group_of(ordinal).start, |group, _| {
-            group.subtract(0, messages)
-        });
+        self.update(group_of(ordinal).start, |group| group.subtract(0, messages));
     }
 
     pub(crate) fn clear(&mut self) {
@@ -201,14 +216,13 @@ impl DelayedIndex {
         start: u64,
         until_ms: u64,
     ) -> Option<impl Iterator<Item = u64>> {
-        let listed = self
-            .listed
-            .range((start, 0, 0)..(start, until_ms, u64::MAX));
-        (until_ms < self.groups[&start].scan_ms).then(|| listed.map(|it| it.2))
+        let group = &self.groups[&start];
+        let listed = group.listed[..group.count_due(until_ms)].iter();
+        (until_ms < group.scan_ms).then(|| listed.map(move |it| it.ordinal(start)))
     }
 
     /// Takes a group out of the round. `delays` are the entries that [`Self::listed_until`] returned, or
-    /// else all of the group. Only those that are released remain in it.
+    /// else all of the group. Afterwards `delays` holds only the released entries.
     pub(super) fn release(
         &mut self,
         start: u64,
@@ -217,29 +231,25 @@ impl DelayedIndex {
         listed_max: u64,
     ) {
         let share = listed_max / 2 / self.groups.len() as u64;
+        let listed = self.listed;
         self.round.remove(&start);
-        self.update(start, |group, listed| {
+        self.update(start, |group| {
             if until_ms < group.scan_ms {
-                unlist(listed, start, until_ms);
+                group.unlist(0..group.count_due(until_ms));
                 return delays.iter().for_each(|it| group.subtract(1, it.messages));
             }
-            unlist(listed, start, u64::MAX);
-            *group = EMPTY;
+            let others = listed - group.listed.len() as u64;
+            *group = Group::default();
             let mut later = Vec::from_iter(delays.extract_if(.., |it| it.due_ms > until_ms));
             let soon = later
                 .iter()
                 .filter(|it| it.due_ms - until_ms <= SOON_MS)
                 .count() as u64;
-            let room = share
-                .max(soon)
-                .min(listed_max.saturating_sub(listed.len() as u64));
+            let room = share.max(soon).min(listed_max.saturating_sub(others));
             if room < later.len() as u64 {
                 later.select_nth_unstable(room as usize);
             }
-            let listed_max = listed.len() as u64 + room;
-            later
-                .into_iter()
-                .for_each(|it| group.add(it, listed, listed_max));
+            group.add(later.into_iter(), room);
         });
     }
 
@@ -263,31 +273,59 @@ impl DelayedIndex {
     }
 }
 
-impl Group {
-    fn add(&mut self, delay: Delay, listed: &mut Listed, listed_max: u64) {
-        if (listed.len() as u64) < listed_max && delay.due_ms < self.scan_ms {
-            listed.insert((group_of(delay.ordinal).start, delay.due_ms, delay.ordinal));
-        } else {
-            self.scan_ms = self.scan_ms.min(delay.due_ms);
+impl Default for Group {
+    fn default() -> Group {
+        Group {
+            listed: Box::default(),
+            scan_ms: u64::MAX,
+            entries: 0,
+            messages: 0,
         }
-        self.entries += 1;
-        self.messages += delay.messages;
+    }
+}
+
+impl Group {
+    fn due_ms(&self) -> u64 {
+        let first = self.listed.first();
+        first.map_or(u64::MAX, |it| it.due_ms()).min(self.scan_ms)
+    }
+
+    /// Returns how many listed entries are due by `until_ms`.
+    fn count_due(&self, until_ms: u64) -> usize {
+        self.listed.partition_point(|it| it.due_ms() <= until_ms)
+    }
+
+    /// Adds entries, and lists up to `room` of them.
+    fn add(&mut self, delays: impl Iterator<Item = Delay>, mut room: u64) {
+        let mut listed = Vec::from(std::mem::take(&mut self.listed));
+        listed.reserve_exact(room.min(delays.size_hint().0 as u64) as usize);
+        for delay in delays {
+            let may_list = room > 0 && delay.due_ms < self.scan_ms;
+            match Listed::new(delay.due_ms, delay.ordinal).filter(|_| may_list) {
+                Some(entry) => {
+                    if let Err(at) = listed.binary_search(&entry) {
+                        listed.insert(at, entry);
+                        room -= 1;
+                    }
+                }
+                None => self.scan_ms = self.scan_ms.min(delay.due_ms),
+            }
+            self.entries += 1;
+            self.messages += delay.messages;
+        }
+        self.listed = listed.into();
+    }
+
+    fn unlist(&mut self, places: Range<usize>) {
+        let mut listed = Vec::from(std::mem::take(&mut self.listed));
+        listed.drain(places);
+        self.listed = listed.into();
     }
 
     fn subtract(&mut self, entries: u32, messages: u32) {
         self.entries -= entries;
         // The placeholder of a damaged page has other counts than the entries had.
         self.messages = self.messages.saturating_sub(messages);
-    }
-}
-
-/// Removes a group's entries that are due by `until_ms`.
-fn unlist(listed: &mut Listed, start: u64, until_ms: u64) {
-    while let Some(&first) = listed
-        .range((start, 0, 0)..(start, until_ms, u64::MAX))
-        .next()
-    {
-        listed.remove(&first);
     }
 }
 
@@ -310,5 +348,22 @@ mod tests {
         assert_eq!((index.messages(), index.next_due_ms()), (1, Some(60)));
         index.remove(1, None);
         assert_eq!((index.bytes(), index.next_due_ms()), (0, None));
+    }
+
+    #[test]
+    fn a_time_that_is_too_large_to_list_is_found_by_a_scan() {
+        let mut index = DelayedIndex::default();
+        let last_ms = u64::MAX / GROUP_ENTRIES;
+        let delay = |(ordinal, due_ms)| Delay {
+            due_ms,
+            ordinal,
+            messages: 1,
+        };
+        let delays = [(2_047, last_ms), (1_025, 7), (1_024, last_ms + 1)];
+        index.insert(1_024, delays.into_iter().map(delay), 100);
+        let listed = |until_ms| index.listed_until(1_024, until_ms).map(Vec::from_iter);
+        assert_eq!(listed(7), Some(vec![1_025]));
+        assert_eq!(listed(last_ms), Some(vec![1_025, 2_047]));
+        assert_eq!(listed(last_ms + 1), None);
     }
 }

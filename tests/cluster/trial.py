@@ -25,6 +25,7 @@ class Trial:
         self.cluster = cluster
         self.history = History(cluster.work / "history.jsonl")
         self._loads = []
+        self._producers: set[tuple[str, str]] = set()
         cluster.start(**options)
         self.topics = self.create_topics()
         self.start_load(FIRST, "fill,produce,consume", cluster.nodes, self.topics)
@@ -62,6 +63,8 @@ class Trial:
         load = self.cluster.adopt(Process(self.cluster.work / f"{name}.log", [*command, *topics]))
         load.start()
         self._loads.append(load)
+        if "produce" in roles.split(","):
+            self._producers |= {(topic, name) for topic in topics}
 
     def confirm_acks(self):
         """Records acks that may never be lost: the owner has shown them, and has since receipted a later message."""
@@ -123,6 +126,9 @@ class Trial:
         print(f"     {sum(event.kind == 'receipted' for event in events)} receipts checked")
 
     def stop_load(self, patience_s=PATIENCE_S):
+        def have_all_sent() -> bool:
+            return self._producers <= {(e.topic, e.producer) for e in self.history.events("sent")}
+
         def is_drained():
             sent, stopped, receipted, refused, delivered = (
                 {(e.topic, e.producer, e.number) for e in self.history.events(kind)}
@@ -131,9 +137,12 @@ class Trial:
             has_stopped = {key[:2] for key in stopped} == {key[:2] for key in sent}
             return has_stopped and sent <= receipted | refused and receipted <= delivered
 
-        for load in self._loads:
-            load.signal(signal.SIGTERM)
         try:
+            # A load that was started just now may still be connecting. If it got the signal first, some of its
+            # producers would stop without a message, which `is_drained` never accepts.
+            self._until("every producer has sent a message", have_all_sent, patience_s)
+            for load in self._loads:
+                load.signal(signal.SIGTERM)
             self._until("every message is receipted and delivered", is_drained, patience_s)
         finally:
             kill_all(self._loads)

@@ -1,12 +1,13 @@
-//! Load balancing strategies and a simulator to compare them.
+//! Plans the moves that balance load between shards, and compares strategies in a simulator.
 //!
 //! A *shard* carries *units*, which move whole: topics on the cores of one process, or the same
 //! thing on the machines of a cluster. Load is counted in *points*, one percent of one shard. Each
-//! *round* every shard submits a [`Report`]; [`plan`] returns the moves of that round, each with
+//! *round* every shard submits a [`Report`]; `plan` returns the moves of that round, each with
 //! its reason, and an event for every hot unit that no move can help.
 //!
 //! ```
-//! use pelton_balance::{Outcome, Policy, Report, ShardId, State, UnitId, UnitLoad, plan};
+//! # mod pelton { pub use pelton_balance as strategy; }
+//! use pelton::strategy::{Outcome, Policy, Report, ShardId, State, UnitId, UnitLoad, plan};
 //!
 //! // Two shards at 60 and 0 points, the first with three topics of 20.
 //! let unit = |unit| UnitLoad { unit: UnitId(unit), load: 20.0 };

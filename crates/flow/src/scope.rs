@@ -28,7 +28,7 @@ pub enum ScopeKind {
 }
 
 impl ScopeKind {
-    /// All, in the order of the arrays in [`crate::ThrottleCounts`].
+    /// All scopes, in the order of the arrays that count throttling.
     pub const ALL: [Self; 3] = [Self::Broker, Self::Topic, Self::Subscription];
 }
 
@@ -44,7 +44,7 @@ pub enum Unit {
 }
 
 impl Unit {
-    /// Both, in the order of the arrays in [`crate::ThrottleCounts`].
+    /// Both units, in the order of the arrays that count throttling.
     pub const ALL: [Self; 2] = [Self::Messages, Self::Bytes];
 }
 

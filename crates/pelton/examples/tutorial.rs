@@ -13,9 +13,9 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use pelton::{
-    Consumer, DeadLetter, Engine, InitialPosition, Producer, RecvError, SubscriptionKind, Topic,
-};
+use pelton::error::RecvError;
+use pelton::policy::DeadLetter;
+use pelton::{Consumer, Engine, InitialPosition, Producer, SubscriptionKind, Topic};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 

@@ -3,8 +3,8 @@
 /// The address of an entry: a ledger id and an entry number within that ledger.
 ///
 /// Ledger ids increase with gaps, and entry numbers are consecutive within a ledger. Within a
-/// topic, positions compare in publish order. To step between entries, use [`crate::Log::position`]
-/// and [`crate::Log::ordinal_after`].
+/// topic, positions compare in publish order. Adding 1 to the entry number does not always give the
+/// next entry, because that may be the first of another ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     /// Ledger id, unique within the log; never 0 for a stored entry.

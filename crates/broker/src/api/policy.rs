@@ -71,7 +71,7 @@ pub struct Policy {
     /// off are not tracked.
     pub deduplication_enabled: bool,
     /// The age at which messages are removed, even if delivered; 0 means never. The library
-    /// refuses a message whose delay is this long or longer.
+    /// refuses a message whose delay does not end at least 100 ms before that age.
     #[serde(rename = "messageTTL")]
     pub message_ttl_seconds: u64,
     /// The age after which messages are no longer delivered; 0 means never. A delayed message ages
@@ -169,8 +169,8 @@ pub enum BacklogPolicy {
     ConsumerBacklogEviction,
 }
 
-/// When and where to dead-letter entries. The counts apply to Shared and KeyShared subscriptions;
-/// rejected entries are dead-lettered on all types.
+/// When and where to dead-letter entries. The counts apply to Shared and KeyShared subscriptions,
+/// and to others with a backoff or an ack timeout. A rejected entry is always dead-lettered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeadLetter {

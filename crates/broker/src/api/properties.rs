@@ -21,7 +21,7 @@ pub struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
-    /// Parses the output of [`push_property`].
+    /// Parses names and values in turn, each after its length as a little-endian `u32`.
     #[must_use]
     pub fn of(bytes: &'a [u8]) -> Properties<'a> {
         Properties { rest: bytes }

@@ -75,7 +75,7 @@ impl KeyRange {
     /// Validates a client's range.
     ///
     /// # Errors
-    /// [`AssignError::OutOfRange`].
+    /// Fails if a bound is outside `0..=65535`, or if `first` is above `last`.
     pub fn new(first: i64, last: i64) -> Result<Self, AssignError> {
         match (u16::try_from(first), u16::try_from(last)) {
             (Ok(low), Ok(high)) if low <= high => Ok(Self {

@@ -35,8 +35,8 @@ impl Topic {
     ///
     /// # Errors
     /// Fails with [`ReturnError::Incomplete`], after returning the others, if a position is not in the
-    /// backlog or a source is gone, terminated or full. So it does for an entry that is no dead letter,
-    /// and for a Pulsar message with chunks or a schema.
+    /// backlog or a source is gone, terminated or full. It also fails for an entry that is not a
+    /// dead letter, and for a Pulsar message with chunks or a schema.
     ///
     /// # Examples
     /// ```no_run

@@ -303,7 +303,7 @@ pub struct ShardStats {
     pub broker: BrokerStats,
     /// Metrics recorded since statistics were last requested.
     pub metrics: Box<ShardMetrics>,
-    /// The last turns that were longer than [`crate::LONG_TURN_NS`], oldest first.
+    /// The last turns that were longer than 5 ms, oldest first.
     pub long_turns: Vec<LongTurn>,
     /// The current depths of the shard's lanes.
     pub lanes: LaneLevels,

@@ -31,7 +31,7 @@ pub enum SeekTo {
     Part {
         /// The entry.
         position: Position,
-        /// A bit set of the messages to deliver, as in [`crate::AckPart::still`].
+        /// A bit set of the messages to deliver. Missing words are 0.
         still: Box<[u64]>,
     },
 }

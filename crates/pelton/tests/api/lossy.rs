@@ -167,6 +167,42 @@ fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
     assert!(received + missed == 1_700 && missed > 0);
 }
 
+/// The interleavings of the test above in which the shard takes only a few sends in each turn. Each
+/// turn then starts a buffer, and the large ones of the dropped entries are free to be used for that.
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_that_sends_little_in_each_turn() {
+    for sends_per_turn in [1, 3, 6] {
+        let builder = Engine::in_memory().memory_backlog_bytes(4 << 20);
+        let (engine, mut driver) = builder.open_driven().unwrap();
+        let [(feed, mut to_feed), (orders, mut to_orders)] = ["feed", "orders"].map(|name| {
+            let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+            let producer = driver.run_until(topic.producer().begin()).unwrap();
+            (topic, producer)
+        });
+        let lossy = feed.subscribe("s").keep_newest(1 << 30);
+        drop(driver.run_until(lossy.begin()).unwrap());
+        let _consumer = driver.run_until(orders.subscribe("s").begin()).unwrap();
+        let mut send = |producer: &mut Producer, count: u32, per_turn: u32| {
+            for index in 1..=count {
+                // Ids keep the topics off the fast path, where turns do not matter.
+                let id = index.to_le_bytes();
+                let message = Message::new(&[0; 1_000]).id(&id);
+                producer.try_send_message(message).unwrap();
+                if index % per_turn == 0 || index == count {
+                    while driver.run_once().more {}
+                }
+            }
+        };
+        send(&mut to_feed, 1_700, 50);
+        send(&mut to_orders, 700, sends_per_turn);
+
+        let stats = driver.run_until(engine.begin_stats()).unwrap();
+        let orders = stats.subscription("orders", "s").unwrap();
+        assert_eq!(orders.backlog_messages, 700, "{sends_per_turn} in a turn");
+        assert!(stats.subscription("feed", "s").unwrap().evicted_messages > 0);
+    }
+}
+
 #[test]
 fn a_lossy_backlog_holds_up_no_dead_letter() {
     let engine = small_memory();

@@ -31,6 +31,9 @@ const COPY_BYTES_MIN: u64 = 1 << 20;
 /// backlog's limit. Beyond it, no block is added to a shared tail.
 const SPARE_DIVISOR: u64 = 8;
 
+/// See [`Cache::backlog_is_low`].
+const LOW_DIVISOR: u64 = 8;
+
 /// Where a topic's entries are stored, which decides the limit that applies to deliveries of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Home {
@@ -370,11 +373,25 @@ impl Cache {
     /// Returns true if any topic may add `bytes`. If not, [`Cache::backlog_admits`] decides.
     #[inline]
     pub(crate) fn backlog_has_room(&self, bytes: u64) -> bool {
+        self.backlog_with(bytes) <= self.backlog_bytes_open
+    }
+
+    /// Returns whether the backlog would take only a small part of its limit even with `bytes` more.
+    ///
+    /// Only then does a topic get a buffer with room to spare, which saves time. A buffer counts with
+    /// its whole size until its entries are trimmed, so this bounds the memory that such buffers waste.
+    #[inline]
+    pub(crate) fn backlog_is_low(&self, bytes: u64) -> bool {
+        self.backlog_with(bytes) <= self.backlog_bytes_open / LOW_DIVISOR
+    }
+
+    #[inline]
+    fn backlog_with(&self, bytes: u64) -> u64 {
         // All three are sizes of memory.
         let used = self
             .backlog_bytes
             .wrapping_add(self.pool.lent_stored_bytes());
-        used.wrapping_add(bytes) <= self.backlog_bytes_open
+        used.wrapping_add(bytes)
     }
 
     /// Returns the size of the backlog and its limit, which falls while deliveries hold memory.

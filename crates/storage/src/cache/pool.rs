@@ -25,6 +25,12 @@ pub(crate) fn class_for(bytes: usize) -> u8 {
     ((bits - CLASS_BITS_MIN) as u8).min(CLASSES as u8 - 1)
 }
 
+/// Returns the smallest class that holds `bytes`, and whose charge covers the metadata of that many
+/// `entries`. The metadata decides if they are tiny.
+pub(crate) fn class_holding(entries: usize, bytes: usize) -> u8 {
+    class_for(bytes.max(entries * size_of::<EntryMeta>()))
+}
+
 pub(crate) fn class_bytes(class: u8) -> usize {
     1 << (CLASS_BITS_MIN + u32::from(class))
 }
@@ -98,7 +104,7 @@ impl BufKind {
 /// Whether a free buffer of a larger class may stand in for the requested one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fit {
-    /// The buffer is charged exactly what its class costs. Needed near a limit.
+    /// The buffer is charged exactly what its class costs. Needed where memory is scarce.
     Exact,
     /// The buffer may be charged up to [`LOOSE_FACTOR`] times as much.
     Loose,

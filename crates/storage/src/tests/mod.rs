@@ -1,6 +1,7 @@
 //! Tests of the log on a fake disk. `World` executes its operations and collects its events.
 mod atomic;
 mod atomic_cuts;
+mod buffer_sizes;
 mod commit;
 mod copy;
 mod crash;

@@ -6,10 +6,13 @@ mod shared;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use self::holes::class_of;
 use self::shared::OpenTail;
 use crate::cache::buffer::EntryBuf;
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{BufKind, BufPool, CLASS_GROW_MAX, Fit, class_charge, class_for};
+use crate::cache::pool::{
+    BufKind, BufPool, CLASS_GROW_MAX, Fit, class_charge, class_for, class_holding,
+};
 use crate::cache::{Cache, FrozenBuf, unshared};
 use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
@@ -70,6 +73,23 @@ impl Buffers {
         self.next_class.max(class_for(bytes))
     }
 
+    /// Like [`Buffers::next_class`], for a memory topic whose shard cannot afford unused room.
+    ///
+    /// The class only just holds the entries of the previous buffer, and `bytes` too if that buffer is
+    /// still open and has no room for them. A large buffer can still end up almost empty, but only
+    /// after one that was well used. So the memory stays in proportion to the entries, however the
+    /// traffic varies.
+    pub(super) fn tight_class(&self, bytes: usize) -> u8 {
+        let class = match self.frozen.back() {
+            _ if !self.open.is_empty() => {
+                class_holding(self.open.len() as usize + 1, self.open.data_bytes() + bytes)
+            }
+            Some(Frozen { buf, .. }) => class_of(buf, &(buf.first()..buf.end())),
+            None => self.next_class,
+        };
+        class.min(CLASS_GROW_MAX).max(class_for(bytes))
+    }
+
     #[inline(always)]
     pub(super) fn push<const IN_REGISTERS: bool>(
         &mut self,
@@ -123,7 +143,7 @@ impl Buffers {
     }
 
     /// Freezes the open buffer unless it is empty. The next one is a class larger if this one was
-    /// `full`, and otherwise sized for twice its contents.
+    /// `full`, and otherwise sized for twice its contents, but falls by at most one class.
     #[inline(always)]
     pub(super) fn freeze(&mut self, slot: TopicSlot, durable: bool, full: bool, cache: &mut Cache) {
         if self.open.is_empty() {
@@ -136,7 +156,9 @@ impl Buffers {
             (self.open_class + 1).min(CLASS_GROW_MAX)
         } else {
             let wanted = class_for(self.open.data_bytes().saturating_mul(2)).min(CLASS_GROW_MAX);
-            wanted.max(self.open_class.min(CLASS_GROW_MAX).saturating_sub(1))
+            // The pool may have given a larger buffer than was asked for. Falling from `open_class`
+            // would ask for a large one again, and so on for as long as the pool has any.
+            wanted.max(self.next_class.saturating_sub(1))
         };
         unshared(&mut shell).swap(&mut self.open);
         let (first, before) = (self.open_first, self.open_before);

@@ -373,17 +373,18 @@ impl Topics {
             return Err(Refused::TooLarge);
         }
         let class = self.get_or_default(slot).buffers.next_class(bytes);
-        let size = match (self.cache).backlog_has_room(LOOSE_FACTOR * class_charge(class)) {
+        let size = match (self.cache).backlog_is_low(LOOSE_FACTOR * class_charge(class)) {
             true => (class, Fit::Loose),
-            false => (self.admit_near_limit(slot, bytes, events)?, Fit::Exact),
+            false => (self.admit_tight(slot, bytes, events)?, Fit::Exact),
         };
         self.open_memory_buffer(slot, size);
         Ok(self.with_ledger(slot))
     }
 
-    /// Returns the class of a buffer for `bytes` that the backlog limit admits.
+    /// Returns the class of a buffer for `bytes` that has little room to spare, and that the backlog
+    /// limit admits.
     #[cold]
-    fn admit_near_limit(
+    fn admit_tight(
         &mut self,
         slot: TopicSlot,
         bytes: usize,
@@ -394,7 +395,7 @@ impl Topics {
         }
         let durability = self.durability(slot);
         let (state, cache) = self.with_cache(slot);
-        let class = state.buffers.next_class(bytes);
+        let class = state.buffers.tight_class(bytes);
         if cache.backlog_has_room(class_charge(class)) {
             return Ok(class);
         }

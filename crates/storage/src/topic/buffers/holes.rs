@@ -8,7 +8,7 @@ use std::ops::Range;
 use super::{Buffers, Frozen};
 use crate::cache::buffer::PADDING_MAX;
 use crate::cache::eviction::BufKey;
-use crate::cache::pool::{BufKind, Fit, class_charge, class_for};
+use crate::cache::pool::{BufKind, Fit, class_charge, class_holding};
 use crate::cache::{Cache, FrozenBuf, unshared};
 use crate::entry::TopicSlot;
 use crate::topic::index::Totals;
@@ -144,11 +144,11 @@ fn totals_of(buf: &FrozenBuf, run: &Range<u64>) -> Totals {
     Totals { messages, bytes }
 }
 
-/// Returns the size class of a copy. Its charge has to cover the metadata of tiny entries too.
-fn class_of(buf: &FrozenBuf, run: &Range<u64>) -> u8 {
+/// Returns the size class that a copy of `run` needs.
+pub(super) fn class_of(buf: &FrozenBuf, run: &Range<u64>) -> u8 {
     let entries = slots_of(buf, run).len();
     let bytes = totals_of(buf, run).bytes as usize + entries * PADDING_MAX;
-    class_for(bytes.max(entries * size_of::<crate::EntryMeta>()))
+    class_holding(entries, bytes)
 }
 
 fn copy_of(buf: &FrozenBuf, run: &Range<u64>, slot: TopicSlot, cache: &mut Cache) -> FrozenBuf {

@@ -31,7 +31,8 @@ const COPY_BYTES_MIN: u64 = 1 << 20;
 /// backlog's limit. Beyond it, no block is added to a shared tail.
 const SPARE_DIVISOR: u64 = 8;
 
-/// See [`Cache::backlog_is_low`].
+/// The backlog is [low](Cache::backlog_is_low) up to this part of its limit. That is little to waste,
+/// and yet far more than topics hold whose consumers keep up.
 const LOW_DIVISOR: u64 = 8;
 
 /// Where a topic's entries are stored, which decides the limit that applies to deliveries of them.
@@ -378,8 +379,9 @@ impl Cache {
 
     /// Returns whether the backlog would take only a small part of its limit even with `bytes` more.
     ///
-    /// Only then does a topic get a buffer with room to spare, which saves time. A buffer counts with
-    /// its whole size until its entries are trimmed, so this bounds the memory that such buffers waste.
+    /// A memory topic then gets an oversized buffer, which saves allocations and changes of buffer.
+    /// A buffer counts with its whole size until its entries are trimmed, so beyond this it would
+    /// take the place of other entries.
     #[inline]
     pub(crate) fn backlog_is_low(&self, bytes: u64) -> bool {
         self.backlog_with(bytes) <= self.backlog_bytes_open / LOW_DIVISOR

@@ -26,7 +26,7 @@ pub(crate) fn class_for(bytes: usize) -> u8 {
 }
 
 /// Returns the smallest class that holds `bytes`, and whose charge covers the metadata of that many
-/// `entries`. The metadata decides if they are tiny.
+/// `entries`. For tiny entries, the metadata sets the class.
 pub(crate) fn class_holding(entries: usize, bytes: usize) -> u8 {
     class_for(bytes.max(entries * size_of::<EntryMeta>()))
 }

@@ -73,21 +73,21 @@ impl Buffers {
         self.next_class.max(class_for(bytes))
     }
 
-    /// Like [`Buffers::next_class`], for a memory topic whose shard cannot afford unused room.
+    /// Like [`Buffers::next_class`], but no larger than the entries of the previous buffer needed.
     ///
-    /// The class only just holds the entries of the previous buffer, and `bytes` too if that buffer is
-    /// still open and has no room for them. A large buffer can still end up almost empty, but only
-    /// after one that was well used. So the memory stays in proportion to the entries, however the
-    /// traffic varies.
+    /// A large buffer can still end up almost empty, but only after one that was well used. So apart
+    /// from its first buffer, a topic's memory stays in proportion to its entries.
     pub(super) fn tight_class(&self, bytes: usize) -> u8 {
-        let class = match self.frozen.back() {
-            _ if !self.open.is_empty() => {
-                class_holding(self.open.len() as usize + 1, self.open.data_bytes() + bytes)
-            }
-            Some(Frozen { buf, .. }) => class_of(buf, &(buf.first()..buf.end())),
-            None => self.next_class,
+        let needed = if !self.open.is_empty() {
+            // The open buffer has no room for `bytes`, and more entries may follow in this turn.
+            class_holding(self.open.len() as usize + 1, self.open.data_bytes() + bytes)
+        } else if let Some(Frozen { buf, .. }) = self.frozen.back() {
+            class_of(buf, &(buf.first()..buf.end()))
+        } else {
+            // The topic has no backlog, so its consumers keep up and will soon free this buffer too.
+            self.next_class
         };
-        class.min(CLASS_GROW_MAX).max(class_for(bytes))
+        needed.min(self.next_class).max(class_for(bytes))
     }
 
     #[inline(always)]
@@ -143,7 +143,7 @@ impl Buffers {
     }
 
     /// Freezes the open buffer unless it is empty. The next one is a class larger if this one was
-    /// `full`, and otherwise sized for twice its contents, but falls by at most one class.
+    /// `full`. Otherwise it is sized for twice the contents, but `next_class` falls by at most one.
     #[inline(always)]
     pub(super) fn freeze(&mut self, slot: TopicSlot, durable: bool, full: bool, cache: &mut Cache) {
         if self.open.is_empty() {

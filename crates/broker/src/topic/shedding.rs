@@ -9,8 +9,8 @@ use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::subscription::Subscriptions;
 
-/// Lossy backlogs that add up to less are not what makes a shard short of memory.
-const SHED_BYTES_MIN: u64 = 64 << 10;
+/// Lossy backlogs that add up to less than this part of the limit are not what fills the memory.
+const LIMIT_DIVISOR: u64 = 64;
 
 /// The entries that only lossy subscriptions keep, from the oldest of one such subscription on.
 struct LossyBacklog {
@@ -18,6 +18,8 @@ struct LossyBacklog {
     sub: SubId,
     /// The first ordinal that a lossless subscription keeps. Dropping later entries would free nothing.
     end: u64,
+    /// The memory that dropping them would free. It counts whole buffers, as the limit does, so it can
+    /// be many times the size of the payloads.
     bytes: u64,
 }
 
@@ -45,13 +47,15 @@ impl Topics {
         let topics = topics.filter(|it| !it.is_stored() && !it.is_frozen());
         let mut backlogs = Vec::from_iter(topics.flat_map(|it| it.lossy_backlogs(subs, cx)));
 
-        let slot = self[starved].info.slot;
-        if total_bytes(&backlogs) < cx.log.bytes_from(slot, cx.log.first(slot)) {
-            // The topic is itself what fills the memory, so other topics lose nothing for it.
+        // A topic that fills the memory itself would take whatever is freed and then wait again, and
+        // every retry would halve the lossy backlogs until consumers that keep up miss messages too. So
+        // other topics lose nothing if their backlogs are small, or small beside the starved topic.
+        // Its own lossy backlog always gives way: while another topic is full, even a small one can
+        // be what keeps it out of the reserve.
+        let held = cx.log.memory_bytes_of(self[starved].info.slot);
+        let (_, limit) = cx.log.backlog_memory();
+        if total_bytes(&backlogs) < (held / 2).max(limit / LIMIT_DIVISOR) {
             backlogs.retain(|it| it.topic == starved);
-        }
-        if total_bytes(&backlogs) < SHED_BYTES_MIN {
-            return;
         }
         let largest = backlogs.iter().map(|it| it.bytes).max().unwrap_or(0);
         for backlog in backlogs.iter().filter(|it| it.bytes > largest / 2) {
@@ -66,13 +70,13 @@ impl Topic {
         let lossless =
             (self.subs_in(subs)).filter(|it| !it.is_lossy() && !it.info().is_compaction());
         let end = (lossless.filter_map(|it| it.kept_from())).fold(cx.log.ready_end(slot), u64::min);
-        let kept_bytes = cx.log.bytes_from(slot, end);
+        let kept_bytes = cx.log.memory_bytes_from(slot, end);
         let lossy = (self.subs_in(subs)).filter(move |it| it.is_lossy() && it.floor() < end);
         lossy.map(move |sub| LossyBacklog {
             topic: self.info.id,
             sub: sub.info().id,
             end,
-            bytes: (cx.log.bytes_from(slot, sub.floor())).saturating_sub(kept_bytes),
+            bytes: (cx.log.memory_bytes_from(slot, sub.floor())).saturating_sub(kept_bytes),
         })
     }
 }

@@ -79,6 +79,7 @@ mod rewinds;
 mod select;
 mod shared_producers;
 mod shared_tail;
+mod shedding;
 mod shrink;
 mod shutdown;
 mod simulated;

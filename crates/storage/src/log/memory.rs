@@ -87,6 +87,13 @@ impl Log {
         self.topics.cache().backlog_memory()
     }
 
+    /// Returns the part of the backlog that a memory topic's entries from `ordinal` on keep in use.
+    /// Each buffer with such an entry counts with its whole size.
+    #[must_use]
+    pub fn memory_bytes_from(&self, slot: TopicSlot, ordinal: u64) -> u64 {
+        (self.topics.get(slot)).map_or(0, |it| it.backlog_charge_from(ordinal))
+    }
+
     /// Returns whether the backlog has room for an entry of `bytes` in this memory topic.
     #[must_use]
     pub fn has_backlog_room(&self, slot: TopicSlot, bytes: usize) -> bool {

@@ -332,7 +332,18 @@ impl Buffers {
     }
 
     pub(super) fn backlog_charge(&self) -> u64 {
-        match self.frozen.front() {
+        self.charge_from(self.frozen.front())
+    }
+
+    /// Returns the charge of the buffer that holds `ordinal`, or of the next one, and of all later ones.
+    pub(super) fn backlog_charge_from(&self, ordinal: u64) -> u64 {
+        let index = self.frozen.partition_point(|it| it.buf.end() <= ordinal);
+        self.charge_from(self.frozen.get(index))
+    }
+
+    /// Sums the charges of the frozen buffers from `first` on, and that of the open one.
+    fn charge_from(&self, first: Option<&Frozen>) -> u64 {
+        match first {
             Some(first) => self.charged.wrapping_sub(first.charged) + first.buf.backlog_charge(),
             None if self.shell.is_some() => class_charge(self.open_class),
             None => 0,

@@ -216,6 +216,14 @@ impl TopicState {
         self.buffers.backlog_charge()
     }
 
+    /// See [`crate::Log::memory_bytes_from`].
+    pub(crate) fn backlog_charge_from(&self, ordinal: u64) -> u64 {
+        match ordinal < self.end {
+            true => self.buffers.backlog_charge_from(ordinal),
+            false => 0,
+        }
+    }
+
     /// Returns the end of the range from `ordinal` on that can and must be read from disk.
     pub(crate) fn unread_end(&self, ordinal: u64) -> u64 {
         let cached = self.buffers.next_cached(ordinal).unwrap_or(u64::MAX);

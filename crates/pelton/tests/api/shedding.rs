@@ -1,0 +1,262 @@
+//! Lossy subscriptions give up their backlog when the memory topics of a shard have no memory left.
+
+use pelton::SubscriptionKind::Shared;
+use pelton::{Consumer, Driver, Engine, Message, Producer, Topic};
+
+use crate::common::{LONG, receive};
+
+#[test]
+fn a_limit_above_the_memory_holds_up_no_producer() {
+    for (bytes, count) in [(1_000, 40_000), (100_000, 400)] {
+        let engine = small_memory();
+        let topic = engine.topic("t").open().unwrap();
+        let mut stalled = topic.subscribe("s").keep_newest(1 << 30).open().unwrap();
+        let (mut producer, payload) = (topic.producer().open().unwrap(), vec![0; bytes]);
+        for _ in 0..count {
+            let receipt = producer.send_timeout(&payload, LONG);
+            assert!(receipt.is_ok());
+        }
+        assert!(
+            producer
+                .send("end")
+                .unwrap()
+                .wait_timeout(LONG)
+                .unwrap()
+                .is_some()
+        );
+        let mut seen = 0;
+        while seen <= count {
+            let message = stalled.recv_message().unwrap();
+            seen += 1 + message.missed();
+            assert_eq!(message.payload() == b"end", seen == count + 1);
+            message.ack();
+        }
+    }
+}
+
+/// Opens an engine whose backlog has 4 MiB.
+fn small_memory() -> Engine {
+    let builder = Engine::in_memory().shards(1).memory_backlog_bytes(4 << 20);
+    builder.open().unwrap()
+}
+
+/// Sends `count` messages of 1,000 bytes, and waits until the topic has taken them.
+fn send_kilobytes(producer: &mut Producer, count: usize) {
+    let send = |_| producer.send_timeout([0; 1_000], LONG).unwrap();
+    let last = (0..count).map(send).last().unwrap();
+    assert!(last.wait_timeout(LONG).unwrap().is_some(), "it is held up");
+}
+
+/// Fills most of [`small_memory`] with the backlog of a lossy subscription.
+fn stall_on_most_of_the_memory(engine: &Engine) -> Consumer {
+    let feed = engine.topic("feed").open().unwrap();
+    let stalled = feed.subscribe("s").keep_newest(1 << 30).open().unwrap();
+    let mut producer = feed.producer().open().unwrap();
+    // Ids keep the topic off the fast path, whose spare blocks would fill the rest of the memory.
+    for id in (0..1_700_u32).map(u32::to_le_bytes) {
+        producer
+            .send_message(Message::new(&[0; 1_000]).id(&id))
+            .unwrap();
+    }
+    producer.flush().unwrap();
+    let stats = engine.stats().unwrap();
+    assert_eq!(
+        stats.subscription("feed", "s").unwrap().backlog_messages,
+        1_700
+    );
+    stalled
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
+    let engine = small_memory();
+    let mut stalled = stall_on_most_of_the_memory(&engine);
+    let orders = engine.topic("orders").open().unwrap();
+    let mut consumer = orders.subscribe("s").open().unwrap();
+    send_kilobytes(&mut orders.producer().open().unwrap(), 700);
+    assert_eq!(receive(&mut consumer, 700).len(), 700);
+
+    let (mut received, mut missed) = (0, 0);
+    while received + missed < 1_700 {
+        let message = stalled.recv_message_timeout(LONG).unwrap().unwrap();
+        (received, missed) = (received + 1, missed + message.missed());
+        message.ack();
+    }
+    assert!(received + missed == 1_700 && missed > 0);
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_dead_letter() {
+    let engine = small_memory();
+    // An open consumer would keep what it has prefetched, and how much that is depends on timing.
+    drop(stall_on_most_of_the_memory(&engine));
+    let jobs = engine.topic("jobs").open().unwrap();
+    jobs.update_policy(|it| it.dead_letter = Some(pelton::DeadLetter::default()))
+        .unwrap();
+    let mut worker = jobs.subscribe("s").kind(Shared).open().unwrap();
+    let letters = engine.topic("jobs-s-DLQ").open().unwrap();
+    let mut letters = letters.subscribe("dlq").open().unwrap();
+    let mut producer = jobs.producer().open().unwrap();
+    // Each letter takes a buffer of its own, so only about four fit beside the whole lossy backlog.
+    for _ in 0..12 {
+        producer.send([0; 20_000]).unwrap();
+        worker.recv().unwrap().reject();
+        let letter = letters.recv_timeout(LONG).unwrap();
+        letter.expect("the letter is held up").keep();
+    }
+    let stats = engine.stats().unwrap();
+    assert!(stats.subscription("feed", "s").unwrap().evicted_messages > 0);
+}
+
+#[test]
+fn lossy_subscriptions_that_share_a_small_backlog_lose_nothing_to_a_full_topic() {
+    let builder = Engine::in_memory().memory_backlog_bytes(4 << 20);
+    let (engine, mut driver) = builder.open_driven().unwrap();
+    let [(feed, mut to_feed), (orders, mut to_orders)] = ["feed", "orders"].map(|name| {
+        let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+        let producer = driver.run_until(topic.producer().begin()).unwrap();
+        (topic, producer)
+    });
+    // Their backlogs add up to 10 MB, but are the same 100 kB.
+    for index in 0..100 {
+        let subscribe = feed.subscribe(format!("s{index}")).keep_newest(1 << 30);
+        drop(driver.run_until(subscribe.begin()).unwrap());
+    }
+    for _ in 0..100 {
+        driver.run_until(to_feed.send_async([0; 1_000])).unwrap();
+    }
+    drop(driver.run_until(orders.subscribe("s").begin()).unwrap());
+    while to_orders.try_send([0; 1_000]).is_ok() {
+        driver.run_once();
+    }
+
+    let stats = driver.run_until(engine.begin_stats()).unwrap();
+    assert!(stats.subscription("orders", "s").unwrap().backlog_messages > 1_000);
+    let first = stats.subscription("feed", "s0").unwrap();
+    assert_eq!((first.backlog_messages, first.evicted_messages), (100, 0));
+}
+
+#[test]
+fn many_small_lossy_backlogs_hold_up_no_producer() {
+    let engine = small_memory();
+    let mut producers = Vec::from_iter((0..128).map(|index| {
+        let topic = engine.topic(format!("t{index}")).open().unwrap();
+        drop(topic.subscribe("s").keep_newest(1 << 30).open().unwrap());
+        topic.producer().open().unwrap()
+    }));
+    for _ in 0..10 {
+        producers.iter_mut().for_each(|it| send_kilobytes(it, 10));
+    }
+}
+
+/// An engine with two topics, whose turns the test runs. `feed` has a lossy subscription `s` without a
+/// consumer, and `orders` a lossless one whose consumer never receives.
+struct Driven {
+    engine: Engine,
+    driver: Driver,
+    topics: [(Topic, Producer); 2],
+    ids: std::ops::RangeFrom<u32>,
+    _consumer: Consumer,
+}
+
+const FEED: usize = 0;
+const ORDERS: usize = 1;
+
+impl Driven {
+    fn new(backlog_bytes: u64) -> Driven {
+        let builder = Engine::in_memory().memory_backlog_bytes(backlog_bytes);
+        let (engine, mut driver) = builder.open_driven().unwrap();
+        let topics = ["feed", "orders"].map(|name| {
+            let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+            let producer = driver.run_until(topic.producer().begin()).unwrap();
+            (topic, producer)
+        });
+        let lossy = topics[FEED].0.subscribe("s").keep_newest(1 << 30);
+        drop(driver.run_until(lossy.begin()).unwrap());
+        let lossless = topics[ORDERS].0.subscribe("s");
+        Driven {
+            _consumer: driver.run_until(lossless.begin()).unwrap(),
+            engine,
+            driver,
+            topics,
+            ids: 0..,
+        }
+    }
+
+    /// Sends `count` messages of `bytes` in one turn. Returns `false` if the topic does not take them
+    /// although the shard tries again many times.
+    fn send(&mut self, topic: usize, count: usize, bytes: usize) -> bool {
+        let payload = vec![0; bytes];
+        // Ids keep the topic off the fast path, where turns do not matter.
+        let send = |id: u32| {
+            let (producer, id) = (&mut self.topics[topic].1, id.to_le_bytes());
+            (producer.try_send_message(Message::new(&payload).id(&id))).unwrap()
+        };
+        let last = self.ids.by_ref().take(count).map(send).last().unwrap();
+        (0..100).any(|_| {
+            self.driver.run_once();
+            last.try_get().transpose().unwrap().is_some()
+        })
+    }
+
+    /// Returns the number of messages that the lossy subscription has dropped.
+    fn evicted(&mut self) -> u64 {
+        let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
+        stats.subscription("feed", "s").unwrap().evicted_messages
+    }
+}
+
+/// Each turn then starts a buffer, and the large ones of the dropped entries are free to be used for it.
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_that_sends_little_in_each_turn() {
+    for per_turn in [1, 3, 6] {
+        let mut f = Driven::new(4 << 20);
+        assert!((0..34).all(|_| f.send(FEED, 50, 1_000)));
+        assert_eq!(f.evicted(), 0);
+        let mut turns = 0..700_usize.div_ceil(per_turn);
+        assert!(turns.all(|_| f.send(ORDERS, per_turn, 1_000)), "{per_turn}");
+        assert!(f.evicted() > 0);
+    }
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_under_the_smallest_limit() {
+    let mut f = Driven::new(64 << 10);
+    for bytes in [0, 1_000, 20_000, 1_000] {
+        assert!((0..300).all(|_| f.send(FEED, 1, bytes)), "{bytes}");
+    }
+    assert!((0..10).all(|_| f.send(ORDERS, 1, 1_000)));
+}
+
+#[test]
+fn a_lossy_backlog_of_tiny_messages_in_buffers_of_their_own_holds_up_no_producer() {
+    for starved in [FEED, ORDERS] {
+        let mut f = Driven::new(1 << 20);
+        // Each delivery to this consumer ends a buffer, which counts as 1 KiB.
+        let subscribe = f.topics[FEED].0.subscribe("live");
+        let mut live = f.driver.run_until(subscribe.begin()).unwrap();
+        for _ in 0..if starved == FEED { 2_000 } else { 850 } {
+            assert!(f.send(FEED, 1, 1));
+            f.driver.run_until(live.recv_async()).unwrap().ack();
+        }
+        assert!((0..100).all(|_| f.send(ORDERS, 1, 1_000)));
+        assert!(f.evicted() > 0);
+    }
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_producer_while_another_topic_is_full() {
+    let mut f = Driven::new(1 << 20);
+    assert!((0..1_000).any(|_| !f.send(ORDERS, 1, 1_000)));
+    // Only its part of the reserve is left for the feed, which is 25 KiB.
+    assert!((0..300).all(|_| f.send(FEED, 1, 1_000)));
+    assert!(f.evicted() > 0);
+}
+
+#[test]
+fn a_topic_that_is_full_of_tiny_messages_leaves_a_small_lossy_backlog_alone() {
+    let mut f = Driven::new(1 << 20);
+    assert!(f.send(FEED, 100, 1_000));
+    assert!((0..1_000).any(|_| !f.send(ORDERS, 1, 1)));
+    assert_eq!(f.evicted(), 0);
+}

@@ -11,6 +11,9 @@ use crate::subscription::Subscriptions;
 
 /// Lossy backlogs that add up to less than this part of the limit are not what fills the memory.
 const LIMIT_DIVISOR: u64 = 64;
+/// Nor are they if they have less than this part of the memory of the topic that waits. So a topic can
+/// take four fifths of the memory from them.
+const HELD_DIVISOR: u64 = 4;
 
 /// The entries that only lossy subscriptions keep, from the oldest of one such subscription on.
 struct LossyBacklog {
@@ -18,8 +21,8 @@ struct LossyBacklog {
     sub: SubId,
     /// The first ordinal that a lossless subscription keeps. Dropping later entries would free nothing.
     end: u64,
-    /// The memory that dropping them would free. It counts whole buffers, as the limit does, so it can
-    /// be many times the size of the payloads.
+    /// The most memory that dropping them can free. It counts whole buffers, as the limit does, so it
+    /// can be many times the size of the payloads.
     bytes: u64,
 }
 
@@ -50,11 +53,13 @@ impl Topics {
         // A topic that fills the memory itself would take whatever is freed and then wait again, and
         // every retry would halve the lossy backlogs until consumers that keep up miss messages too. So
         // other topics lose nothing if their backlogs are small, or small beside the starved topic.
-        // Its own lossy backlog always gives way: while another topic is full, even a small one can
-        // be what keeps it out of the reserve.
+        //
+        // The starved topic's own lossy backlog always gives way. While another topic is full, only
+        // topics that hold very little may append (`SharedLimit::has_room`), so even a small backlog
+        // could stop its producers for good.
         let held = cx.log.memory_bytes_of(self[starved].info.slot);
         let (_, limit) = cx.log.backlog_memory();
-        if total_bytes(&backlogs) < (held / 2).max(limit / LIMIT_DIVISOR) {
+        if total_bytes(&backlogs) < (held / HELD_DIVISOR).max(limit / LIMIT_DIVISOR) {
             backlogs.retain(|it| it.topic == starved);
         }
         let largest = backlogs.iter().map(|it| it.bytes).max().unwrap_or(0);

@@ -26,7 +26,7 @@ fn a_limit_above_the_memory_holds_up_no_producer() {
         );
         let mut seen = 0;
         while seen <= count {
-            let message = stalled.recv_message().unwrap();
+            let message = stalled.recv_message_timeout(LONG).unwrap().unwrap();
             seen += 1 + message.missed();
             assert_eq!(message.payload() == b"end", seen == count + 1);
             message.ack();
@@ -206,10 +206,11 @@ impl Driven {
     }
 }
 
-/// Each turn then starts a buffer, and the large ones of the dropped entries are free to be used for it.
+/// A delivery ends the buffer of its turn, so the buffers of `orders` are partly empty. They are the
+/// emptiest with 17 messages, or if they are the large ones that the feed has just given up.
 #[test]
 fn a_lossy_backlog_holds_up_no_producer_that_sends_little_in_each_turn() {
-    for per_turn in [1, 3, 6] {
+    for per_turn in [1, 3, 6, 9, 17] {
         let mut f = Driven::new(4 << 20);
         assert!((0..34).all(|_| f.send(FEED, 50, 1_000)));
         assert_eq!(f.evicted(), 0);
@@ -255,8 +256,8 @@ fn a_lossy_backlog_holds_up_no_producer_while_another_topic_is_full() {
 
 #[test]
 fn a_topic_that_is_full_of_tiny_messages_leaves_a_small_lossy_backlog_alone() {
-    let mut f = Driven::new(1 << 20);
+    let mut f = Driven::new(2 << 20);
     assert!(f.send(FEED, 100, 1_000));
-    assert!((0..1_000).any(|_| !f.send(ORDERS, 1, 1)));
+    assert!((0..10_000).any(|_| !f.send(ORDERS, 1, 1)));
     assert_eq!(f.evicted(), 0);
 }

@@ -51,7 +51,7 @@ fn buffers_shrink_after_a_burst_although_large_ones_are_free() {
 }
 
 #[test]
-fn payloads_are_a_quarter_of_a_full_backlog_however_many_arrive_in_a_turn() {
+fn payloads_are_at_least_a_quarter_of_a_full_backlog_however_many_arrive_in_a_turn() {
     const LIMIT: u64 = 4 << 20;
     let turns: [&[usize]; 8] = [
         &[1],

@@ -73,10 +73,10 @@ impl Buffers {
         self.next_class.max(class_for(bytes))
     }
 
-    /// Like [`Buffers::next_class`], but no larger than the entries of the previous buffer needed.
+    /// Like [`Buffers::next_class`], but no larger than the latest entries have needed.
     ///
     /// A large buffer can still end up almost empty, but only after one that was well used. So apart
-    /// from its first buffer, a topic's memory stays in proportion to its entries.
+    /// from its oldest buffer, a topic's memory stays in proportion to its entries.
     pub(super) fn tight_class(&self, bytes: usize) -> u8 {
         let needed = if !self.open.is_empty() {
             // The open buffer has no room for `bytes`, and more entries may follow in this turn.
@@ -84,7 +84,8 @@ impl Buffers {
         } else if let Some(Frozen { buf, .. }) = self.frozen.back() {
             class_of(buf, &(buf.first()..buf.end()))
         } else {
-            // The topic has no backlog, so its consumers keep up and will soon free this buffer too.
+            // There is nothing to measure. Starting from the smallest class would make a topic whose
+            // consumers keep up go through every class in each turn.
             self.next_class
         };
         needed.min(self.next_class).max(class_for(bytes))

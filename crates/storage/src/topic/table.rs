@@ -383,7 +383,7 @@ impl Topics {
 
     /// Returns the class of a buffer for `bytes` that has little room to spare, and that the backlog
     /// limit admits.
-    #[cold]
+    #[inline(never)]
     fn admit_tight(
         &mut self,
         slot: TopicSlot,

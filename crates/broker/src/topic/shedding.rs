@@ -19,7 +19,8 @@ const HELD_DIVISOR: u64 = 4;
 struct LossyBacklog {
     topic: TopicId,
     sub: SubId,
-    /// The first ordinal that a lossless subscription keeps. Dropping later entries would free nothing.
+    /// The first ordinal that stays. Dropping entries that a lossless subscription keeps would free
+    /// nothing.
     end: u64,
     /// The most memory that dropping them can free. It counts whole buffers, as the limit does, so it
     /// can be many times the size of the payloads.
@@ -48,7 +49,16 @@ impl Topics {
         (cx.scheduler.lossy_topics).retain(|&id| self.get(id).is_some_and(has_lossy));
         let topics = cx.scheduler.lossy_topics.iter().map(|&id| &self[id]);
         let topics = topics.filter(|it| !it.is_stored() && !it.is_frozen());
-        let mut backlogs = Vec::from_iter(topics.flat_map(|it| it.lossy_backlogs(subs, cx)));
+
+        // A feed's newest entry is the one that its consumers need most, and they learn of missed
+        // entries only with a later one. So it is dropped only for the topic's next entry, or for a
+        // topic that holds nothing, and therefore cannot get room from its own consumers.
+        let held = cx.log.memory_bytes_of(self[starved].info.slot);
+        let backlogs = topics.flat_map(|topic| {
+            let keeps_newest = topic.info.id != starved && held > 0;
+            topic.lossy_backlogs(keeps_newest, subs, cx)
+        });
+        let mut backlogs = Vec::from_iter(backlogs);
 
         // A topic that fills the memory itself would take whatever is freed and then wait again, and
         // every retry would halve the lossy backlogs until consumers that keep up miss messages too. So
@@ -57,7 +67,6 @@ impl Topics {
         // The starved topic's own lossy backlog always gives way. While another topic is full, only
         // topics that hold very little may append (`SharedLimit::has_room`), so even a small backlog
         // could stop its producers for good.
-        let held = cx.log.memory_bytes_of(self[starved].info.slot);
         let (_, limit) = cx.log.backlog_memory();
         if total_bytes(&backlogs) < (held / HELD_DIVISOR).max(limit / LIMIT_DIVISOR) {
             backlogs.retain(|it| it.topic == starved);
@@ -70,11 +79,17 @@ impl Topics {
 }
 
 impl Topic {
-    fn lossy_backlogs(&self, subs: &Subscriptions, cx: &Ctx) -> impl Iterator<Item = LossyBacklog> {
+    fn lossy_backlogs(
+        &self,
+        keeps_newest: bool,
+        subs: &Subscriptions,
+        cx: &Ctx,
+    ) -> impl Iterator<Item = LossyBacklog> {
         let slot = self.info.slot;
         let lossless =
             (self.subs_in(subs)).filter(|it| !it.is_lossy() && !it.info().is_compaction());
-        let end = (lossless.filter_map(|it| it.kept_from())).fold(cx.log.ready_end(slot), u64::min);
+        let end = cx.log.ready_end(slot).saturating_sub(keeps_newest.into());
+        let end = (lossless.filter_map(|it| it.kept_from())).fold(end, u64::min);
         let kept_bytes = cx.log.memory_bytes_from(slot, end);
         let lossy = (self.subs_in(subs)).filter(move |it| it.is_lossy() && it.floor() < end);
         lossy.map(move |sub| LossyBacklog {

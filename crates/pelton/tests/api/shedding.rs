@@ -261,3 +261,20 @@ fn a_topic_that_is_full_of_tiny_messages_leaves_a_small_lossy_backlog_alone() {
     assert!((0..10_000).any(|_| !f.send(ORDERS, 1, 1)));
     assert_eq!(f.evicted(), 0);
 }
+
+#[test]
+fn a_feed_keeps_its_newest_message_beside_a_full_topic() {
+    let mut f = Driven::new(1 << 20);
+    assert!((0..2).all(|_| f.send(FEED, 1, 200_000)));
+    assert!((0..1_000).any(|_| !f.send(ORDERS, 1, 1_000)));
+    assert_eq!(f.evicted(), 1);
+}
+
+#[test]
+fn the_newest_message_of_a_feed_gives_way_to_a_topic_that_holds_nothing() {
+    let mut f = Driven::new(64 << 10);
+    // Its buffer counts as the whole limit.
+    assert!(f.send(FEED, 1, 20_000));
+    assert!(f.send(ORDERS, 1, 1_000));
+    assert_eq!(f.evicted(), 1);
+}

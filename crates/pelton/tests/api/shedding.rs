@@ -108,15 +108,22 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
     assert!(stats.subscription("feed", "s").unwrap().evicted_messages > 0);
 }
 
-#[test]
-fn lossy_subscriptions_that_share_a_small_backlog_lose_nothing_to_a_full_topic() {
-    let builder = Engine::in_memory().memory_backlog_bytes(4 << 20);
+/// Opens a driven engine with the topics `feed` and `orders`, and a producer for each.
+fn feed_and_orders(backlog_bytes: u64) -> (Engine, Driver, [(Topic, Producer); 2]) {
+    let builder = Engine::in_memory().memory_backlog_bytes(backlog_bytes);
     let (engine, mut driver) = builder.open_driven().unwrap();
-    let [(feed, mut to_feed), (orders, mut to_orders)] = ["feed", "orders"].map(|name| {
+    let topics = ["feed", "orders"].map(|name| {
         let topic = driver.run_until(engine.topic(name).begin()).unwrap();
         let producer = driver.run_until(topic.producer().begin()).unwrap();
         (topic, producer)
     });
+    (engine, driver, topics)
+}
+
+#[test]
+fn lossy_subscriptions_that_share_a_small_backlog_lose_nothing_to_a_full_topic() {
+    let (engine, mut driver, topics) = feed_and_orders(4 << 20);
+    let [(feed, mut to_feed), (orders, mut to_orders)] = topics;
     // Their backlogs add up to 10 MB, but are the same 100 kB.
     for index in 0..100 {
         let subscribe = feed.subscribe(format!("s{index}")).keep_newest(1 << 30);
@@ -164,13 +171,7 @@ const ORDERS: usize = 1;
 
 impl Driven {
     fn new(backlog_bytes: u64) -> Driven {
-        let builder = Engine::in_memory().memory_backlog_bytes(backlog_bytes);
-        let (engine, mut driver) = builder.open_driven().unwrap();
-        let topics = ["feed", "orders"].map(|name| {
-            let topic = driver.run_until(engine.topic(name).begin()).unwrap();
-            let producer = driver.run_until(topic.producer().begin()).unwrap();
-            (topic, producer)
-        });
+        let (engine, mut driver, topics) = feed_and_orders(backlog_bytes);
         let lossy = topics[FEED].0.subscribe("s").keep_newest(1 << 30);
         drop(driver.run_until(lossy.begin()).unwrap());
         let lossless = topics[ORDERS].0.subscribe("s");

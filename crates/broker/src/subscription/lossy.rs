@@ -96,7 +96,8 @@ impl Subscription {
         self.drop_before(middle.min(needed), cx);
     }
 
-    fn drop_before(&mut self, end: u64, cx: &mut Ctx) {
+    /// Drops the entries before `end`. A long run of delivered ones can take several calls.
+    pub(crate) fn drop_before(&mut self, end: u64, cx: &mut Ctx) {
         // What a consumer has acked meanwhile must not count as dropped.
         for index in 0..self.ports().len() {
             self.collect_acks(self.ports()[index], cx);

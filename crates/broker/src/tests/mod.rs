@@ -37,6 +37,7 @@ mod regressions;
 mod retention;
 mod seek_by_producer_time;
 mod seeks;
+mod shedding;
 mod stats;
 mod subscription_types;
 mod terminated_and_non_persistent;

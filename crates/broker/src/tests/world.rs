@@ -142,7 +142,7 @@ impl World {
         World::of(broker, disk, durability)
     }
 
-    fn of(broker: Broker, disk: FakeDisk, durability: Durability) -> Self {
+    pub(super) fn of(broker: Broker, disk: FakeDisk, durability: Durability) -> Self {
         let mut world = World {
             broker,
             disk,

@@ -3,6 +3,7 @@
 use pelton_storage::{NewEntry, Refused, Ticket};
 
 use super::Topics;
+use super::shedding::WaitingEntry;
 use crate::api::{AckSet, Chunk, Letter, RequestError, Resource, TopicId};
 use crate::context::Ctx;
 use crate::subscription::Subscriptions;
@@ -63,7 +64,12 @@ impl Topics {
             Err(cause @ (Refused::NoMemory | Refused::DiskFull | Refused::NoDisk)) => {
                 // As for a publish. Otherwise a stalled lossy subscription could keep the memory for good.
                 if matches!(cause, Refused::NoMemory) && !topic.is_stored() {
-                    self.make_room(id, subs, cx);
+                    let waiting = WaitingEntry {
+                        topic: id,
+                        bytes: entry.payload_bytes(),
+                        chunk,
+                    };
+                    self.make_room(waiting, subs, cx);
                 }
                 return refuse("has no room now: the append will be retried");
             }

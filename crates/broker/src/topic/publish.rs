@@ -20,6 +20,7 @@ use super::dedup::Duplicates;
 use super::producer::Producer;
 use super::receipts::{Append, ReceiptQueue};
 use super::refusals::Barrier;
+use super::shedding::WaitingEntry;
 use super::table::Topics;
 use crate::api::{
     BacklogPolicy, Chunk, ChunkAction, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome,
@@ -360,8 +361,13 @@ impl Producers {
                 if topic.is_stored() {
                     topics.reclaim_memory(subs, cx);
                 } else {
-                    topic.record_starved(entry.body.len(), cx);
-                    topics.make_room(self.by_port[id].topic(), subs, cx);
+                    let waiting = WaitingEntry {
+                        topic: topic.info.id,
+                        bytes: entry.body.len() + entry.chunk.map_or(0, |it| it.properties().len()),
+                        chunk: entry.chunk,
+                    };
+                    topic.record_starved(waiting.bytes, cx);
+                    topics.make_room(waiting, subs, cx);
                 }
                 return Handled::Held;
             }

@@ -260,8 +260,8 @@ impl SubscribeBuilder {
     }
 
     /// Makes the subscription lossy: it keeps the topic's newest `messages` and drops older ones, so it
-    /// never holds up a producer. Other subscriptions are not affected. The next message tells how many
-    /// were [missed](crate::Entry::missed).
+    /// never holds up the topic's producers. Other subscriptions are not affected. The next message tells
+    /// how many were [missed](crate::Entry::missed).
     ///
     /// A batch is kept whole, and dropping can lag by up to 100 ms, so a consumer may get more. If the
     /// shard runs out of memory first, it gets fewer. Backlog quotas do not apply.

@@ -85,11 +85,8 @@ fn a_lossy_backlog_holds_up_no_producer_of_another_topic() {
     assert!(received + missed == 1_700 && missed > 0);
 }
 
-#[test]
-fn a_lossy_backlog_holds_up_no_dead_letter() {
-    let engine = small_memory();
-    // An open consumer would keep what it has prefetched, and how much that is depends on timing.
-    drop(stall_on_most_of_the_memory(&engine));
+/// Rejects twelve jobs, and asserts that their dead letters arrive although none is acked.
+fn keep_dead_letters(engine: &Engine) {
     let jobs = engine.topic("jobs").open().unwrap();
     jobs.update_policy(|it| it.dead_letter = Some(pelton::DeadLetter::default()))
         .unwrap();
@@ -97,13 +94,21 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
     let letters = engine.topic("jobs-s-DLQ").open().unwrap();
     let mut letters = letters.subscribe("dlq").open().unwrap();
     let mut producer = jobs.producer().open().unwrap();
-    // Each letter takes a buffer of its own, so only about four fit beside the whole lossy backlog.
+    // Each letter takes a buffer of its own, so only a few fit beside the lossy backlogs.
     for _ in 0..12 {
         producer.send([0; 20_000]).unwrap();
         worker.recv().unwrap().reject();
         let letter = letters.recv_timeout(LONG).unwrap();
         letter.expect("the letter is held up").keep();
     }
+}
+
+#[test]
+fn a_lossy_backlog_holds_up_no_dead_letter() {
+    let engine = small_memory();
+    // An open consumer would keep what it has prefetched, and how much that is depends on timing.
+    drop(stall_on_most_of_the_memory(&engine));
+    keep_dead_letters(&engine);
     let stats = engine.stats().unwrap();
     assert!(stats.subscription("feed", "s").unwrap().evicted_messages > 0);
 }
@@ -112,12 +117,14 @@ fn a_lossy_backlog_holds_up_no_dead_letter() {
 fn feed_and_orders(backlog_bytes: u64) -> (Engine, Driver, [(Topic, Producer); 2]) {
     let builder = Engine::in_memory().memory_backlog_bytes(backlog_bytes);
     let (engine, mut driver) = builder.open_driven().unwrap();
-    let topics = ["feed", "orders"].map(|name| {
-        let topic = driver.run_until(engine.topic(name).begin()).unwrap();
-        let producer = driver.run_until(topic.producer().begin()).unwrap();
-        (topic, producer)
-    });
+    let topics = ["feed", "orders"].map(|name| open_topic(&engine, &mut driver, name));
     (engine, driver, topics)
+}
+
+fn open_topic(engine: &Engine, driver: &mut Driver, name: &str) -> (Topic, Producer) {
+    let topic = driver.run_until(engine.topic(name).begin()).unwrap();
+    let producer = driver.run_until(topic.producer().begin()).unwrap();
+    (topic, producer)
 }
 
 #[test]
@@ -161,7 +168,7 @@ fn many_small_lossy_backlogs_hold_up_no_producer() {
 struct Driven {
     engine: Engine,
     driver: Driver,
-    topics: [(Topic, Producer); 2],
+    topics: Vec<(Topic, Producer)>,
     ids: std::ops::RangeFrom<u32>,
     _consumer: Consumer,
 }
@@ -179,9 +186,35 @@ impl Driven {
             _consumer: driver.run_until(lossless.begin()).unwrap(),
             engine,
             driver,
-            topics,
+            topics: topics.into(),
             ids: 0..,
         }
+    }
+
+    /// Adds a topic whose subscription `s` has no consumer and this limit. Returns its index.
+    fn add_topic(&mut self, keep_newest: u64) -> usize {
+        let index = self.topics.len();
+        let opened = open_topic(&self.engine, &mut self.driver, &format!("t{index}"));
+        let subscribe = opened.0.subscribe("s").keep_newest(keep_newest);
+        drop(self.driver.run_until(subscribe.begin()).unwrap());
+        self.topics.push(opened);
+        index
+    }
+
+    /// Adds `count` feeds that each keep one message, and sends them one that takes 112 KiB.
+    fn add_latest_values(&mut self, count: usize) -> Vec<usize> {
+        let feeds = Vec::from_iter((0..count).map(|_| self.add_topic(1)));
+        assert!(feeds.iter().all(|&it| self.send(it, 1, 40_000)));
+        assert_eq!(self.emptied(&feeds), 0);
+        feeds
+    }
+
+    /// Returns how many of these added topics have no backlog.
+    fn emptied(&mut self, topics: &[usize]) -> usize {
+        let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
+        let sub = |index| stats.subscription(&format!("t{index}"), "s").unwrap();
+        let subs = topics.iter().map(sub);
+        subs.filter(|it| it.backlog_messages == 0).count()
     }
 
     /// Sends `count` messages of `bytes` in one turn. Returns `false` if the topic does not take them
@@ -278,4 +311,118 @@ fn the_newest_message_of_a_feed_gives_way_to_a_topic_that_holds_nothing() {
     assert!(f.send(FEED, 1, 20_000));
     assert!(f.send(ORDERS, 1, 1_000));
     assert_eq!(f.evicted(), 1);
+}
+
+#[test]
+fn a_large_newest_message_gives_way_to_a_topic_that_holds_little() {
+    let mut f = Driven::new(1 << 20);
+    assert!(f.send(FEED, 1, 300_000));
+    assert!(f.send(ORDERS, 1, 1_000));
+    assert_eq!(f.evicted(), 0);
+    assert!(f.send(ORDERS, 1, 300_000));
+    assert_eq!(f.evicted(), 1);
+}
+
+#[test]
+fn newest_messages_and_a_full_topic_get_half_of_the_memory_each() {
+    let mut f = Driven::new(4 << 20);
+    let feeds = f.add_latest_values(36);
+    let sent = (0..4_000).take_while(|_| f.send(ORDERS, 1, 1_000)).count();
+    // Each side has half of the 3.5 MiB outside the reserve: 896 buffers of 2 KiB, or 16 of 112 KiB.
+    assert!((880..=960).contains(&sent), "{sent}");
+    assert_eq!(f.emptied(&feeds), 36 - 16);
+}
+
+#[test]
+fn only_as_many_feeds_lose_their_newest_message_as_a_send_needs() {
+    for (bytes, needed) in [(40_000, 1), (200_000, 3)] {
+        let mut f = Driven::new(4 << 20);
+        let feeds = f.add_latest_values(36);
+        assert!(f.send(ORDERS, 1, bytes));
+        assert_eq!(f.emptied(&feeds), needed);
+    }
+}
+
+#[test]
+fn a_feed_that_replaces_its_newest_message_takes_none_from_other_feeds() {
+    let mut f = Driven::new(4 << 20);
+    let feeds = f.add_latest_values(36);
+    for &feed in &feeds {
+        assert!(f.send(feed, 1, 40_000));
+        assert_eq!(f.emptied(&feeds), 0);
+    }
+}
+
+#[test]
+fn older_messages_are_dropped_before_a_larger_newest_one() {
+    let mut f = Driven::new(1 << 20);
+    let large = f.add_topic(1);
+    assert!(f.send(large, 1, 300_000));
+    assert!((0..8).all(|_| f.send(FEED, 1, 10_000)));
+    assert!((0..2).all(|_| f.send(ORDERS, 1, 40_000)));
+    assert!(f.evicted() > 0);
+    assert_eq!(f.emptied(&[large]), 0);
+}
+
+#[test]
+fn a_feed_keeps_its_newest_message_if_dropping_it_would_not_make_room() {
+    let mut f = Driven::new(1 << 20);
+    let feeds = f.add_latest_values(4);
+    assert!(f.send(ORDERS, 1, 200_000) && f.send(ORDERS, 1, 40_000));
+    // `orders` has 416 KiB and needs 560 more, but only 896 are outside the reserve.
+    assert!(!f.send(ORDERS, 1, 300_000));
+    assert_eq!(f.emptied(&feeds), 0);
+}
+
+#[test]
+fn producers_that_wait_in_the_same_turn_share_the_room_of_one_feed() {
+    let mut f = Driven::new(1 << 20);
+    let feeds = f.add_latest_values(8);
+    // Together with this message, the feeds fill all that `orders` may use.
+    assert!(f.send(ORDERS, 1, 10_000));
+    let open = |_| (f.driver.run_until(f.topics[ORDERS].0.producer().begin())).unwrap();
+    let mut producers = [(); 8].map(open);
+    let receipts = (producers.each_mut()).map(|it| it.try_send([0; 1_000]).unwrap());
+    for receipt in receipts {
+        f.driver.run_until(receipt.into_future()).unwrap();
+    }
+    assert_eq!(f.emptied(&feeds), 1);
+}
+
+#[test]
+fn retained_messages_are_dropped_before_the_newest_one_of_a_feed() {
+    let mut f = Driven::new(1 << 20);
+    assert!(f.send(FEED, 1, 300_000));
+    let (topic, producer) = open_topic(&f.engine, &mut f.driver, "history");
+    let retain = topic.update_policy_async(|it| {
+        it.retention.retention_time_in_minutes = -1;
+        it.retention.retention_size_in_mb = -1;
+    });
+    f.driver.run_until(retain).unwrap();
+    let history = f.topics.len();
+    f.topics.push((topic, producer));
+    assert!((0..20).all(|_| f.send(history, 1, 40_000)));
+    assert_eq!(f.evicted(), 0);
+}
+
+#[test]
+fn a_feed_keeps_its_newest_message_if_a_third_topic_has_most_of_the_memory() {
+    let mut f = Driven::new(1 << 20);
+    assert!(f.send(FEED, 1, 100_000));
+    for lossless in [ORDERS, f.add_topic(u64::MAX)] {
+        assert!((0..1_000).any(|_| !f.send(lossless, 1, 1_000)));
+    }
+    assert_eq!(f.evicted(), 0);
+}
+
+#[test]
+fn newest_messages_hold_up_no_dead_letter() {
+    let engine = small_memory();
+    for index in 0..32 {
+        let feed = engine.topic(format!("t{index}")).open().unwrap();
+        drop(feed.subscribe("s").keep_newest(1).open().unwrap());
+        let mut producer = feed.producer().open().unwrap();
+        producer.send([0; 40_000]).unwrap().wait().unwrap();
+    }
+    keep_dead_letters(&engine);
 }

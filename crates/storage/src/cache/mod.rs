@@ -425,7 +425,7 @@ impl Cache {
     /// Trimmed entries that a stalled reader has prefetched cannot be taken back from it. They count
     /// for at most three quarters of the limit, so that readers never stop the producers. The limit on
     /// [deliveries](Cache::delivery_memory) bounds the rest.
-    fn counted_backlog(&self) -> (u64, SharedLimit) {
+    pub(crate) fn counted_backlog(&self) -> (u64, SharedLimit) {
         let (used, limit) = self.backlog_memory();
         let uncounted = (self.pool.lent_memory_bytes()).saturating_sub(limit / 4 * 3);
         let limit = SharedLimit {

@@ -97,8 +97,26 @@ impl Log {
     /// Returns whether the backlog has room for an entry of `bytes` in this memory topic.
     #[must_use]
     pub fn has_backlog_room(&self, slot: TopicSlot, bytes: usize) -> bool {
-        let (held, charge) = (self.memory_bytes_of(slot), class_charge(class_for(bytes)));
-        self.topics.cache().backlog_admits(held, charge)
+        self.would_have_backlog_room(slot, bytes, 0, 0)
+    }
+
+    /// Like [`Log::has_backlog_room`], once memory topics have freed `freed` bytes, of which this topic
+    /// has freed `own`.
+    #[must_use]
+    pub fn would_have_backlog_room(
+        &self,
+        slot: TopicSlot,
+        bytes: usize,
+        freed: u64,
+        own: u64,
+    ) -> bool {
+        let (used, limit) = self.topics.cache().counted_backlog();
+        let held = self.memory_bytes_of(slot).saturating_sub(own);
+        limit.has_room(
+            used.saturating_sub(freed),
+            held,
+            class_charge(class_for(bytes)),
+        )
     }
 
     /// Makes room for one entry of `bytes` beyond the backlog's limit, if this is a memory topic

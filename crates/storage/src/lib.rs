@@ -58,6 +58,7 @@ pub use format::attempts::{Attempts, DeadReason, Running};
 
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
+pub use log::memory::PlannedTrim;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
 pub use log::recent::RecentSegments;
 pub use log::salvaged::FoundTopic;

@@ -7,7 +7,7 @@
 
 use std::cmp::Reverse;
 
-use pelton_storage::Log;
+use pelton_storage::{Log, PlannedTrim};
 
 use super::{Topic, Topics};
 use crate::api::{Chunk, TopicId};
@@ -41,6 +41,8 @@ struct LossyBacklog<'a> {
     end: u64,
     /// What dropping all of them frees in addition to `older_bytes`.
     newest_bytes: u64,
+    /// Whether a consumer holds the buffer of the newest entry, so that dropping it frees nothing yet.
+    is_prefetched: bool,
 }
 
 impl Topics {
@@ -66,29 +68,26 @@ impl Topics {
         let topics = topics.filter(|it| it.can_free_memory());
         let backlogs = topics.filter_map(|it| LossyBacklog::new(it, entry, subs, &cx.log));
         let mut backlogs = Vec::from_iter(backlogs);
+        backlogs.sort_by_key(|it| (it.is_prefetched, Reverse(it.newest_bytes)));
 
-        // A topic that fills the memory itself would take whatever is freed and then wait again, and
-        // every retry would halve the lossy backlogs until consumers that keep up miss messages too. So
-        // other topics are not halved if their backlogs are small, or small beside the waiting topic.
-        //
-        // The waiting topic's own lossy backlog always gives way. While another topic is full, only
-        // topics that hold very little may append (`SharedLimit::has_room`), so even a small backlog
-        // could stop its producers for good.
         let (held, (_, limit)) = (self.ackable_bytes(entry, &cx.log), cx.log.backlog_memory());
         let older: u64 = backlogs.iter().map(|it| it.older_bytes).sum();
-        if older < (held / HELD_DIVISOR).max(limit / LIMIT_DIVISOR) {
-            let others = (backlogs.iter_mut()).filter(|it| it.topic.info.id != entry.topic);
-            others.for_each(LossyBacklog::spare_older);
+        if let Some(count) = self.count_to_empty(entry, &backlogs, subs, cx) {
+            backlogs.drain(..count).for_each(|it| it.drop_all(subs, cx));
+        } else if older < (held / HELD_DIVISOR).max(limit / LIMIT_DIVISOR) {
+            // A topic that fills the memory itself would take whatever is freed and then wait again, and
+            // every retry would halve the lossy backlogs until consumers that keep up miss messages too. So
+            // other topics lose nothing if their backlogs are small, or small beside the waiting topic.
+            //
+            // The waiting topic's own lossy backlog always gives way. While another topic is full, only
+            // topics that hold very little may append (`SharedLimit::has_room`), so even a small backlog
+            // could stop its producers for good.
+            backlogs.retain(|it| it.topic.info.id == entry.topic);
         }
 
         // Only the largest are halved. Smaller ones belong to consumers that keep up better.
         let largest = backlogs.iter().map(|it| it.older_bytes).max().unwrap_or(0);
-        backlogs.sort_by_key(|it| Reverse(it.newest_bytes));
-        let (emptied, rest) = backlogs.split_at(self.count_to_empty(entry, &backlogs, subs, cx));
-        for backlog in emptied {
-            backlog.drop_all(subs, cx);
-        }
-        for backlog in rest.iter().filter(|it| it.older_bytes > largest / 2) {
+        for backlog in &backlogs {
             backlog.halve_above(largest / 2, subs, cx);
         }
     }
@@ -102,38 +101,67 @@ impl Topics {
         log.memory_bytes_of(slot).saturating_sub(unfinished)
     }
 
-    /// Returns how many of the first `backlogs` must lose their newest entry too.
+    /// Decides whether other topics must make room for the entry, if need be with their newest entries. If
+    /// so, returns how many of the first `backlogs` lose those, which is 0 if the older ones are enough.
     fn count_to_empty(
         &self,
         entry: WaitingEntry,
         backlogs: &[LossyBacklog],
         subs: &Subscriptions,
         cx: &Ctx,
-    ) -> usize {
-        let (log, slot) = (&cx.log, self[entry.topic].info.slot);
-        // The older entries count as freed, because the retries go on halving them.
-        let older: u64 = backlogs.iter().map(|it| it.older_bytes).sum();
-        let freed = older + self.untrimmed_bytes(subs, cx);
+    ) -> Option<usize> {
+        let (log, waiting) = (&cx.log, &self[entry.topic]);
+        let fits = |trim| log.has_backlog_room_after(waiting.info.slot, entry.bytes, trim);
         let own = backlogs.iter().find(|it| it.topic.info.id == entry.topic);
-        let own = own.map_or(0, |it| it.older_bytes) + self[entry.topic].untrimmed_bytes(subs, log);
-        let newest: u64 = backlogs.iter().map(|it| it.newest_bytes).sum();
-        let ((used, limit), (delivered, _)) = (log.backlog_memory(), log.delivery_memory(slot));
-        let lossless = used.saturating_sub(delivered + freed + newest);
-
-        // Without a bound on one side, a full topic would empty every feed. Without one on the other,
-        // many feeds would leave no room for any other backlog. So whichever has more memory gives way.
-        // But a topic whose consumers have nothing to free could wait for good, so it always gets room.
-        let can_wait = self.ackable_bytes(entry, log) > own;
-        if newest < limit / LIMIT_DIVISOR || (can_wait && newest <= lossless) {
-            return 0;
+        let own = own.map_or(0, |it| it.older_bytes);
+        let mut trim = PlannedTrim {
+            freed: own + self.untrimmed_bytes(subs, cx),
+            own: own + waiting.untrimmed_bytes(subs, log),
+            lent: 0,
+        };
+        if fits(trim) {
+            return None;
         }
-        // If the entry would not even fit without all the newest ones, they are not what it waits for.
-        let sums = backlogs.iter().scan(freed, |sum, backlog| {
-            *sum += backlog.newest_bytes;
-            Some(*sum)
+
+        let older = backlogs.iter().map(|it| it.older_bytes).sum::<u64>() - own;
+        let [newest, prefetched] = [false, true].map(|is_prefetched| {
+            let backlogs = backlogs
+                .iter()
+                .filter(|it| it.is_prefetched == is_prefetched);
+            backlogs.map(|it| it.newest_bytes).sum::<u64>()
         });
-        let fits = |freed| log.would_have_backlog_room(slot, entry.bytes, freed, own);
-        [freed].into_iter().chain(sums).position(fits).unwrap_or(0)
+        let lossy = older + newest + prefetched;
+        let ((used, limit), (lent, _)) =
+            (log.backlog_memory(), log.delivery_memory(waiting.info.slot));
+        let lossless = used.saturating_sub(lent + trim.freed + lossy);
+
+        // If feeds always gave way, a full topic would empty them all. If they never did, many feeds would
+        // leave no room for any other backlog. So they give way while they can free more memory than the
+        // lossless backlogs have. They also do for a topic whose consumers have nothing to ack, which would
+        // otherwise wait for good.
+        let can_wait = self.ackable_bytes(entry, log) > trim.own;
+        if lossy < limit / LIMIT_DIVISOR || (can_wait && older + newest <= lossless) {
+            return None;
+        }
+
+        // The older entries count as freed, because the retries go on halving them.
+        trim.freed += older;
+        let mut count = 0;
+        while !fits(trim) {
+            // If the entry does not fit without any of them, they are not what it waits for.
+            let backlog = backlogs.get(count)?;
+            if !backlog.is_prefetched {
+                trim.freed += backlog.newest_bytes;
+            } else if can_wait {
+                // Dropped entries that consumers still hold stop counting only beyond three quarters of
+                // the limit. A little room then costs most feeds their value, so this is the last resort.
+                return None;
+            } else {
+                trim.lent += backlog.newest_bytes;
+            }
+            count += 1;
+        }
+        Some(count)
     }
 
     /// Returns the memory that [`Topics::make_room`] has given up, but that is freed only by the next trim.
@@ -162,18 +190,22 @@ impl<'a> LossyBacklog<'a> {
         } else {
             end.min(ready_end - 1)
         };
-        Some(LossyBacklog {
+        let newest_bytes = topic.memory_bytes_between(older_end, end, log);
+        // A compacted view keeps the newest entry in any case. Its buffer can still shrink, once the
+        // superseded entries in it are dropped.
+        let end = if topic.view(subs).is_some() {
+            older_end
+        } else {
+            end
+        };
+        (start < end).then(|| LossyBacklog {
             topic,
             older_end,
             older_bytes: topic.memory_bytes_between(start, older_end, log),
             end,
-            newest_bytes: topic.memory_bytes_between(older_end, end, log),
+            newest_bytes,
+            is_prefetched: log.is_buffer_in_use(topic.info.slot, older_end),
         })
-    }
-
-    /// Keeps the older entries for as long as the newest one.
-    fn spare_older(&mut self) {
-        self.newest_bytes += std::mem::take(&mut self.older_bytes);
     }
 
     /// Halves the backlog of each lossy subscription whose older entries take more than `bytes`.

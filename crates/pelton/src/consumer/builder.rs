@@ -260,7 +260,7 @@ impl SubscribeBuilder {
     }
 
     /// Makes the subscription lossy: it keeps the topic's newest `messages` and drops older ones, so it
-    /// never holds up the topic's producers. Other subscriptions are not affected. The next message tells
+    /// never holds up the topic's producers. Other subscriptions lose nothing. The next message tells
     /// how many were [missed](crate::Entry::missed).
     ///
     /// A batch is kept whole, and dropping can lag by up to 100 ms, so a consumer may get more. If the

@@ -209,6 +209,15 @@ impl Driven {
         feeds
     }
 
+    /// Attaches a consumer to each of these feeds, which prefetches and never receives.
+    fn stall(&mut self, feeds: &[usize]) -> Vec<Consumer> {
+        let subscribe = |&index: &usize| self.topics[index].0.subscribe("s").begin();
+        let opening = feeds.iter().map(subscribe);
+        let consumers = Vec::from_iter(opening.map(|it| self.driver.run_until(it).unwrap()));
+        assert_eq!(self.emptied(feeds), 0);
+        consumers
+    }
+
     /// Returns how many of these added topics have no backlog.
     fn emptied(&mut self, topics: &[usize]) -> usize {
         let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
@@ -425,4 +434,61 @@ fn newest_messages_hold_up_no_dead_letter() {
         producer.send([0; 40_000]).unwrap().wait().unwrap();
     }
     keep_dead_letters(&engine);
+}
+
+#[test]
+fn prefetched_newest_messages_are_dropped_last() {
+    let mut f = Driven::new(4 << 20);
+    let feeds = f.add_latest_values(36);
+    let _consumers = f.stall(&feeds[..20]);
+    assert!(f.send(ORDERS, 1, 40_000));
+    assert_eq!((f.emptied(&feeds[..20]), f.emptied(&feeds)), (0, 1));
+}
+
+#[test]
+fn prefetched_newest_messages_give_way_only_to_a_topic_that_holds_nothing() {
+    let mut f = Driven::new(4 << 20);
+    let feeds = f.add_latest_values(36);
+    let _consumers = f.stall(&feeds);
+    assert!((0..1_000).any(|_| !f.send(ORDERS, 1, 1_000)));
+    assert_eq!(f.emptied(&feeds), 0);
+    assert!(f.send(FEED, 1, 40_000));
+}
+
+#[test]
+fn a_newest_message_that_a_compacted_view_keeps_is_not_dropped() {
+    let mut f = Driven::new(1 << 20);
+    let (feed, producer) = &mut f.topics[FEED];
+    f.driver.run_until(feed.begin_set_compaction(true)).unwrap();
+    let receipt = producer.try_send_message(Message::new(&[0; 300_000]).key(b"k"));
+    f.driver.run_until(receipt.unwrap().into_future()).unwrap();
+    let others = f.add_latest_values(4);
+    assert!(f.send(ORDERS, 1, 40_000));
+    assert_eq!((f.evicted(), f.emptied(&others)), (0, 1));
+}
+
+#[test]
+fn a_small_backlog_of_older_messages_goes_before_any_newest_one() {
+    let mut f = Driven::new(4 << 20);
+    let feeds = f.add_latest_values(20);
+    assert!((0..2).all(|_| f.send(FEED, 1, 40_000)));
+    // The feeds leave room for 560, and the older message takes as much as 56 more.
+    assert!((0..600).all(|_| f.send(ORDERS, 1, 1_000)));
+    assert_eq!((f.evicted(), f.emptied(&feeds)), (1, 0));
+}
+
+#[test]
+fn newest_messages_that_were_sent_on_the_fast_path_hold_up_no_producer() {
+    let engine = small_memory();
+    let _producers = Vec::from_iter((0..100).map(|index| {
+        let feed = engine.topic(format!("t{index}")).open().unwrap();
+        let consumer = feed.subscribe("s").keep_newest(1).open().unwrap();
+        let mut producer = feed.producer().open().unwrap();
+        send_kilobytes(&mut producer, 200);
+        drop(consumer);
+        producer
+    }));
+    let orders = engine.topic("orders").open().unwrap();
+    let _consumer = orders.subscribe("s").open().unwrap();
+    send_kilobytes(&mut orders.producer().open().unwrap(), 300);
 }

@@ -80,6 +80,11 @@ impl FrozenBuf {
         }
     }
 
+    /// Returns whether a delivery, or the previous block of a shared tail, refers to the buffer.
+    pub(crate) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.entries) > 1
+    }
+
     /// Returns the ordinal of the first entry.
     #[inline]
     pub(crate) fn first(&self) -> u64 {
@@ -406,14 +411,14 @@ impl Cache {
 
     /// Returns whether a topic that holds `held` of the backlog may add `bytes`.
     pub(crate) fn backlog_admits(&self, held: u64, bytes: u64) -> bool {
-        let (used, limit) = self.counted_backlog();
+        let (used, limit) = self.counted_backlog(0);
         limit.has_room(used, held, bytes)
     }
 
     /// Returns the bytes of memory topics that only deliveries hold, if the backlog has reached its
     /// reserve, and otherwise 0.
     pub(crate) fn lent_bytes_if_in_reserve(&self) -> u64 {
-        let (used, limit) = self.counted_backlog();
+        let (used, limit) = self.counted_backlog(0);
         match used > limit.bytes - limit.reserve {
             true => self.pool.lent_memory_bytes(),
             false => 0,
@@ -424,10 +429,11 @@ impl Cache {
     ///
     /// Trimmed entries that a stalled reader has prefetched cannot be taken back from it. They count
     /// for at most three quarters of the limit, so that readers never stop the producers. The limit on
-    /// [deliveries](Cache::delivery_memory) bounds the rest.
-    pub(crate) fn counted_backlog(&self) -> (u64, SharedLimit) {
+    /// [deliveries](Cache::delivery_memory) bounds the rest. To predict the effect of a trim, pass the
+    /// bytes that it would add to those entries as `more_lent`.
+    pub(crate) fn counted_backlog(&self, more_lent: u64) -> (u64, SharedLimit) {
         let (used, limit) = self.backlog_memory();
-        let uncounted = (self.pool.lent_memory_bytes()).saturating_sub(limit / 4 * 3);
+        let uncounted = (self.pool.lent_memory_bytes() + more_lent).saturating_sub(limit / 4 * 3);
         let limit = SharedLimit {
             bytes: limit,
             reserve: limit / 8,

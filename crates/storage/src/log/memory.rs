@@ -7,6 +7,17 @@ use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::topic::reads::Place;
 
+/// The memory of entries that memory topics could trim, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PlannedTrim {
+    /// What would be freed.
+    pub freed: u64,
+    /// The part of `freed` that belongs to the topic which needs room.
+    pub own: u64,
+    /// What would not be freed, because deliveries hold it.
+    pub lent: u64,
+}
+
 impl Log {
     /// Applies the limits of a memory budget.
     pub fn set_memory_limits(&mut self, limits: &MemoryLimits) {
@@ -97,26 +108,23 @@ impl Log {
     /// Returns whether the backlog has room for an entry of `bytes` in this memory topic.
     #[must_use]
     pub fn has_backlog_room(&self, slot: TopicSlot, bytes: usize) -> bool {
-        self.would_have_backlog_room(slot, bytes, 0, 0)
+        self.has_backlog_room_after(slot, bytes, PlannedTrim::default())
     }
 
-    /// Like [`Log::has_backlog_room`], once memory topics have freed `freed` bytes, of which this topic
-    /// has freed `own`.
+    /// Returns what [`Log::has_backlog_room`] would return after a trim.
     #[must_use]
-    pub fn would_have_backlog_room(
-        &self,
-        slot: TopicSlot,
-        bytes: usize,
-        freed: u64,
-        own: u64,
-    ) -> bool {
-        let (used, limit) = self.topics.cache().counted_backlog();
-        let held = self.memory_bytes_of(slot).saturating_sub(own);
-        limit.has_room(
-            used.saturating_sub(freed),
-            held,
-            class_charge(class_for(bytes)),
-        )
+    pub fn has_backlog_room_after(&self, slot: TopicSlot, bytes: usize, trim: PlannedTrim) -> bool {
+        let (used, limit) = self.topics.cache().counted_backlog(trim.lent);
+        let held = self.memory_bytes_of(slot).saturating_sub(trim.own);
+        let charge = class_charge(class_for(bytes));
+        limit.has_room(used.saturating_sub(trim.freed), held, charge)
+    }
+
+    /// Returns whether the buffer with this entry has another holder than its topic, such as a delivery.
+    #[must_use]
+    pub fn is_buffer_in_use(&self, slot: TopicSlot, ordinal: u64) -> bool {
+        let buffer = (self.topics.get(slot)).and_then(|it| it.buffers().get(ordinal));
+        buffer.is_some_and(|it| it.is_in_use())
     }
 
     /// Makes room for one entry of `bytes` beyond the backlog's limit, if this is a memory topic

@@ -7,7 +7,7 @@ mod holes;
 mod ids;
 mod lookup;
 mod mapped_tail;
-mod memory;
+pub(crate) mod memory;
 pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;

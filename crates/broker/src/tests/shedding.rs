@@ -9,6 +9,7 @@ use super::disk::FakeDisk;
 use super::world::World;
 use crate::{
     Broker, Chunk, Event, Handled, KeepNewest, OpenProducer, Options, Publish, Reply, Request,
+    ShardOp,
 };
 
 static BODY: [u8; 200_000] = [0; _];
@@ -65,7 +66,11 @@ fn send_chunks_beside_a_feed(count: u32) -> (usize, u64) {
         })
     };
     let taken = (0..5).take_while(is_taken).count();
-    (taken, world.stats().evicted_messages)
+    let Ok(Reply::Stats(stats)) = world.ask(Request::Shard(ShardOp::Stats)) else {
+        panic!("no stats")
+    };
+    let feed = stats.topics.iter().find(|it| it.name == "t").unwrap();
+    (taken, feed.subscriptions[0].evicted_messages)
 }
 
 #[test]

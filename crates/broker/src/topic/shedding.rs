@@ -37,7 +37,7 @@ struct LossyBacklog<'a> {
     /// The end of the older entries, which are dropped first.
     older_end: u64,
     older_bytes: u64,
-    /// The end of all of them. Dropping entries that a lossless subscription keeps would free nothing.
+    /// The first entry that is never dropped, because a lossless subscription or a compacted view keeps it.
     end: u64,
     /// What dropping all of them frees in addition to `older_bytes`.
     newest_bytes: u64,
@@ -191,10 +191,13 @@ impl<'a> LossyBacklog<'a> {
             end.min(ready_end - 1)
         };
         let newest_bytes = topic.memory_bytes_between(older_end, end, log);
-        // A compacted view keeps the newest entry in any case. Its buffer can still shrink, once the
-        // superseded entries in it are dropped.
-        let end = if topic.view(subs).is_some() {
-            older_end
+        // Dropping the newest entry frees nothing if a compacted view keeps it, not even for its own topic.
+        // Its buffer counts all the same, because that can shrink once the superseded entries in it are dropped.
+        let last_in_view = topic
+            .view(subs)
+            .and_then(|it| it.as_view().last_kept(ready_end));
+        let end = if last_in_view == Some(ready_end - 1) {
+            end.min(ready_end - 1)
         } else {
             end
         };
@@ -214,7 +217,7 @@ impl<'a> LossyBacklog<'a> {
             let sub = &mut subs[id];
             let older = (self.topic).memory_bytes_between(sub.floor(), self.older_end, &cx.log);
             if sub.is_lossy() && older > bytes {
-                sub.shed_backlog(self.older_end, cx);
+                sub.shed_backlog(self.older_end.min(self.end), cx);
             }
         }
     }

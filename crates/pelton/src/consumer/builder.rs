@@ -259,9 +259,9 @@ impl SubscribeBuilder {
         self
     }
 
-    /// Makes the subscription lossy: it keeps the topic's newest `messages` and drops older ones, so it
-    /// never holds up the topic's producers. Other subscriptions lose nothing. The next message tells
-    /// how many were [missed](crate::Entry::missed).
+    /// Makes the subscription lossy: it keeps the topic's newest `messages` and drops older ones, so its
+    /// backlog does not hold up the topic's producers. Other subscriptions lose nothing. The next message
+    /// tells how many were [missed](crate::Entry::missed).
     ///
     /// A batch is kept whole, and dropping can lag by up to 100 ms, so a consumer may get more. If the
     /// shard runs out of memory first, it gets fewer. Backlog quotas do not apply.

@@ -465,6 +465,9 @@ fn a_newest_message_that_a_compacted_view_keeps_is_not_dropped() {
     let others = f.add_latest_values(4);
     assert!(f.send(ORDERS, 1, 40_000));
     assert_eq!((f.evicted(), f.emptied(&others)), (0, 1));
+    // Nor is it dropped for the topic's next message, which cannot fit beside it.
+    assert!(!f.send(FEED, 1, 300_000));
+    assert_eq!((f.evicted(), f.emptied(&others)), (0, 1));
 }
 
 #[test]

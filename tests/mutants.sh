@@ -25,11 +25,13 @@ replace() { # FILE OLD NEW
 }
 
 # Runs `cargo test` on the simulation that has to catch the mutant $name.
+# A mutant can make a test hang. That names no seed or failed test, so it ends the script with an error.
 simulate() { # ARGUMENT...
+  local test=(timeout --verbose --kill-after=10 25m cargo test -q --locked)
   case $name in
-    mapped-* | stored-* | atomic-log-*) cargo test -q --locked -p pelton-storage --lib "$@" ;;
-    atomic-* | shard-* | library-*) cargo test -q --locked -p pelton --test api "$@" ;;
-    *) cargo test -q --locked -p pelton-sim --test sim "$@" ;;
+    mapped-* | stored-* | atomic-log-*) "${test[@]}" -p pelton-storage --lib "$@" ;;
+    atomic-* | shard-* | library-*) "${test[@]}" -p pelton --test api "$@" ;;
+    *) "${test[@]}" -p pelton-sim --test sim "$@" ;;
   esac
 }
 
@@ -58,7 +60,8 @@ try() { # NAME FILE OLD NEW
     # A simulation names the seed that has failed, and another test only itself.
     evidence='^(seed|PELTON_SIM_SEED:) '
     [[ ! $name =~ ^(shard|library)- ]] || evidence='^---- .* stdout'
-    seed=$(grep -m1 -E "$evidence" "$log" || { cat "$log" >&2; exit 3; })
+    seed=$(grep -m1 -E "$evidence" "$log" ||
+      { cat "$log" >&2; echo "mutants: $name hung or crashed its test" >&2; exit 3; })
     printf '%-44s %5d ms  %.70s\n' "$name" $((($(date +%s%N) - began) / 1000000)) "$seed"
   fi
   cp "$copy/original" "$copy/$file"

@@ -1,9 +1,9 @@
 //! Lossy subscriptions give up their backlog when the memory topics of a shard have no memory left.
 
 use pelton::SubscriptionKind::Shared;
-use pelton::{Consumer, Driver, Engine, Message, Producer, Topic};
+use pelton::{Consumer, Driver, Engine, Message, Producer, Receipt, Topic};
 
-use crate::common::{LONG, receive};
+use crate::common::{LONG, receive, until};
 
 #[test]
 fn a_limit_above_the_memory_holds_up_no_producer() {
@@ -242,6 +242,15 @@ impl Driven {
         })
     }
 
+    /// Runs turns until the message is stored. A send that gets no memory waits without an error, so
+    /// `Driver::run_until` would make the test hang instead of fail.
+    fn wait_for(&mut self, receipt: &Receipt) {
+        until("the message is stored", || {
+            self.driver.run_once();
+            receipt.try_get().transpose().unwrap().is_some()
+        });
+    }
+
     /// Returns the number of messages that the lossy subscription has dropped.
     fn evicted(&mut self) -> u64 {
         let stats = self.driver.run_until(self.engine.begin_stats()).unwrap();
@@ -392,9 +401,7 @@ fn producers_that_wait_in_the_same_turn_share_the_room_of_one_feed() {
     let open = |_| (f.driver.run_until(f.topics[ORDERS].0.producer().begin())).unwrap();
     let mut producers = [(); 8].map(open);
     let receipts = (producers.each_mut()).map(|it| it.try_send([0; 1_000]).unwrap());
-    for receipt in receipts {
-        f.driver.run_until(receipt.into_future()).unwrap();
-    }
+    receipts.iter().for_each(|it| f.wait_for(it));
     assert_eq!(f.emptied(&feeds), 1);
 }
 
@@ -461,7 +468,7 @@ fn a_newest_message_that_a_compacted_view_keeps_is_not_dropped() {
     let (feed, producer) = &mut f.topics[FEED];
     f.driver.run_until(feed.begin_set_compaction(true)).unwrap();
     let receipt = producer.try_send_message(Message::new(&[0; 300_000]).key(b"k"));
-    f.driver.run_until(receipt.unwrap().into_future()).unwrap();
+    f.wait_for(&receipt.unwrap());
     let others = f.add_latest_values(4);
     assert!(f.send(ORDERS, 1, 40_000));
     assert_eq!((f.evicted(), f.emptied(&others)), (0, 1));

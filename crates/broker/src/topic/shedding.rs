@@ -37,7 +37,8 @@ struct LossyBacklog<'a> {
     /// The end of the older entries, which are dropped first.
     older_end: u64,
     older_bytes: u64,
-    /// The first entry that is never dropped, because a lossless subscription or a compacted view keeps it.
+    /// The first entry that is never dropped: the oldest that a lossless subscription keeps, or the newest
+    /// one if a compacted view keeps it.
     end: u64,
     /// What dropping all of them frees in addition to `older_bytes`.
     newest_bytes: u64,
@@ -68,6 +69,8 @@ impl Topics {
         let topics = topics.filter(|it| it.can_free_memory());
         let backlogs = topics.filter_map(|it| LossyBacklog::new(it, entry, subs, &cx.log));
         let mut backlogs = Vec::from_iter(backlogs);
+        // Newest entries are dropped in this order. The largest go first, so that few feeds lose theirs, and
+        // prefetched ones last, because their consumers keep them in memory.
         backlogs.sort_by_key(|it| (it.is_prefetched, Reverse(it.newest_bytes)));
 
         let (held, (_, limit)) = (self.ackable_bytes(entry, &cx.log), cx.log.backlog_memory());
@@ -103,6 +106,7 @@ impl Topics {
 
     /// Decides whether other topics must make room for the entry, if need be with their newest entries. If
     /// so, returns how many of the first `backlogs` lose those, which is 0 if the older ones are enough.
+    /// With `None` they all keep their newest entry, and the caller decides whether they lose older ones.
     fn count_to_empty(
         &self,
         entry: WaitingEntry,
@@ -119,6 +123,7 @@ impl Topics {
             own: own + waiting.untrimmed_bytes(subs, log),
             lent: 0,
         };
+        // The topic's own lossy backlog and the pending trims make enough room.
         if fits(trim) {
             return None;
         }
@@ -138,7 +143,8 @@ impl Topics {
         // If feeds always gave way, a full topic would empty them all. If they never did, many feeds would
         // leave no room for any other backlog. So they give way while they can free more memory than the
         // lossless backlogs have. They also do for a topic whose consumers have nothing to ack, which would
-        // otherwise wait for good.
+        // otherwise wait for good. The exception is feeds that have very little between them: lossless
+        // backlogs then fill the memory, and even that topic waits for their consumers.
         let can_wait = self.ackable_bytes(entry, log) > trim.own;
         if lossy < limit / LIMIT_DIVISOR || (can_wait && older + newest <= lossless) {
             return None;
@@ -179,6 +185,8 @@ impl<'a> LossyBacklog<'a> {
     /// Returns `None` if the topic has no such entries.
     fn new(topic: &'a Topic, entry: WaitingEntry, subs: &Subscriptions, log: &Log) -> Option<Self> {
         let ready_end = log.ready_end(topic.info.slot);
+        // A compacted view is a subscription too, but needs only the last value of each key. Counting it
+        // here would protect all the superseded entries after its oldest value.
         let lossless =
             (topic.subs_in(subs)).filter(|it| !it.is_lossy() && !it.info().is_compaction());
         let end = (lossless.filter_map(|it| it.kept_from())).fold(ready_end, u64::min);
@@ -192,7 +200,8 @@ impl<'a> LossyBacklog<'a> {
         };
         let newest_bytes = topic.memory_bytes_between(older_end, end, log);
         // Dropping the newest entry frees nothing if a compacted view keeps it, not even for its own topic.
-        // Its buffer counts all the same, because that can shrink once the superseded entries in it are dropped.
+        // Its buffer still counts, as an upper bound: the superseded entries in it are freed only once the
+        // topic has a later buffer.
         let last_in_view = topic
             .view(subs)
             .and_then(|it| it.as_view().last_kept(ready_end));

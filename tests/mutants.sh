@@ -51,7 +51,7 @@ try() { # NAME FILE OLD NEW
   replace "$file" "$3" "$4" || { echo "mutants: $name does not fit $file" >&2; exit 3; }
   log=$copy/$name.log
   (cd "$copy" && simulate --no-run) >"$log" 2>&1 ||
-    { cat "$log" >&2; echo "mutants: $name does not compile" >&2; exit 3; }
+    { cat "$log" >&2; echo "mutants: $name does not compile, or its build timed out" >&2; exit 3; }
   began=$(date +%s%N)
   if (cd "$copy" && survives) >"$log" 2>&1; then
     survivors+=("$name")

@@ -37,8 +37,8 @@ struct LossyBacklog<'a> {
     /// The end of the older entries, which are dropped first.
     older_end: u64,
     older_bytes: u64,
-    /// The first entry that is never dropped: the oldest that a lossless subscription keeps, or the newest
-    /// one if a compacted view keeps it.
+    /// The end of the entries that may be dropped. It is the topic's end, unless a lossless subscription
+    /// keeps earlier entries or a compacted view keeps the newest one.
     end: u64,
     /// What dropping all of them frees in addition to `older_bytes`.
     newest_bytes: u64,
@@ -96,7 +96,8 @@ impl Topics {
     }
 
     /// Returns the memory that the consumers of the waiting topic can free. They cannot ack the earlier
-    /// chunks of the waiting message, which are normally the topic's last entries.
+    /// chunks of the waiting message, which are normally the topic's last entries. The values of a compacted
+    /// view are included, although no ack frees them.
     fn ackable_bytes(&self, entry: WaitingEntry, log: &Log) -> u64 {
         let slot = self[entry.topic].info.slot;
         let chunks = entry.chunk.map_or(0, |it| it.id.into());
@@ -106,7 +107,7 @@ impl Topics {
 
     /// Decides whether other topics must make room for the entry, if need be with their newest entries. If
     /// so, returns how many of the first `backlogs` lose those, which is 0 if the older ones are enough.
-    /// With `None` they all keep their newest entry, and the caller decides whether they lose older ones.
+    /// With `None`, other topics keep their newest entry, and the caller decides whether they lose older ones.
     fn count_to_empty(
         &self,
         entry: WaitingEntry,
@@ -142,9 +143,11 @@ impl Topics {
 
         // If feeds always gave way, a full topic would empty them all. If they never did, many feeds would
         // leave no room for any other backlog. So they give way while they can free more memory than the
-        // lossless backlogs have. They also do for a topic whose consumers have nothing to ack, which would
-        // otherwise wait for good. The exception is feeds that have very little between them: lossless
-        // backlogs then fill the memory, and even that topic waits for their consumers.
+        // lossless backlogs have. They also do for a topic without a lossless backlog, because none of its
+        // consumers could end its wait. A compacted view counts as such a backlog, so that a growing view
+        // cannot empty every feed.
+        //
+        // Feeds that together hold very little never give way, because something else then fills the memory.
         let can_wait = self.ackable_bytes(entry, log) > trim.own;
         if lossy < limit / LIMIT_DIVISOR || (can_wait && older + newest <= lossless) {
             return None;
@@ -200,8 +203,8 @@ impl<'a> LossyBacklog<'a> {
         };
         let newest_bytes = topic.memory_bytes_between(older_end, end, log);
         // Dropping the newest entry frees nothing if a compacted view keeps it, not even for its own topic.
-        // Its buffer still counts, as an upper bound: the superseded entries in it are freed only once the
-        // topic has a later buffer.
+        // `newest_bytes` still includes its buffer, and so is an upper bound: the superseded entries in that
+        // buffer are freed only once the topic has a later one.
         let last_in_view = topic
             .view(subs)
             .and_then(|it| it.as_view().last_kept(ready_end));

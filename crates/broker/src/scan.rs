@@ -117,7 +117,7 @@ impl Scans {
             let view = it
                 .view(subs)
                 .filter(|_| it.is_view_read_by(&request, subs))?;
-            (view.is_continuous() && view.compacted_end() < end).then_some(end)
+            view.is_compacting_to(end).then_some(end)
         });
         let goal = found.and_then(|it| self.goal_of(&mut request, it, subs, log));
         let Some((goal, next)) = goal.or(view_end.map(|_| (Goal::LoadPages, 0))) else {

@@ -27,7 +27,7 @@ pub struct Notices {
     /// One more than the argument of the last [`Notices::confirm_drained`], or 0.
     drained: AtomicU64,
     removed: OnceLock<Box<SegQueue<Removed>>>,
-    final_counts: OnceLock<Box<FinalCounts>>,
+    final_counts: OnceLock<FinalCounts>,
 }
 
 /// Consecutive entries that were removed after they were dispatched.
@@ -197,12 +197,12 @@ impl Notices {
 
     /// Must precede the consumer's request to close.
     pub fn set_final_counts(&self, counts: FinalCounts) {
-        self.final_counts.get_or_init(|| Box::new(counts));
+        self.final_counts.get_or_init(|| counts);
     }
 
     /// Returns the counts of a consumer or handler of the library that is closing.
     #[must_use]
     pub fn final_counts(&self) -> Option<FinalCounts> {
-        self.final_counts.get().map(|it| **it)
+        self.final_counts.get().copied()
     }
 }

@@ -22,6 +22,8 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
+pub(crate) const NS_PER_MS: u64 = 1_000_000;
+
 /// Returns the earlier of two deadlines.
 #[inline(always)]
 #[must_use]

@@ -5,9 +5,7 @@ use std::slice;
 use pelton_flow::Received;
 use pelton_storage::Position;
 
-use super::SubmittedWrite;
-
-const NS_PER_MS: u64 = 1_000_000;
+use super::{NS_PER_MS, SubmittedWrite};
 
 /// A consumer's ack or nack, in the data lane and in the core alike. The rare, large kinds are boxed,
 /// so that a lane item stays small.

@@ -250,8 +250,8 @@ impl Broker {
         self.disable_tails();
         self.producers.close();
         self.scans.cancel(&mut self.cx);
-        self.follow_wall_clock(self.cx.now);
         for id in self.subs.iter().map(|it| it.info().id).collect::<Vec<_>>() {
+            self.subs[id].on_clock_check(&mut self.cx);
             self.subs[id].refuse_later_acks(&self.cx);
             self.subs.collect_all_acks(id, &mut self.cx);
             let appended = self.topics[self.subs[id].info().topic.id].messages();

@@ -9,15 +9,15 @@ use std::collections::{BTreeSet, VecDeque};
 use pelton_flow::Spent;
 
 use self::tails::{SWEEP_NS, Tails};
-use crate::api::{Now, TopicId};
+use crate::api::{NS_PER_MS, Now, TopicId};
 use crate::ids::SubId;
 
 pub(crate) use due_queue::DueQueue;
 pub(crate) use tails::{BACKOFF_MAX, next_backoff};
 pub(crate) use timers::{Deadline, Timer, TimerSet, WallTimer};
 
-/// The longest sleep while a wall-clock timer is set, since a clock step causes no wake-up.
-const WALL_CLOCK_POLL_MS: u64 = 1_000;
+/// The longest sleep while something waits for a wall-clock time, since a clock step causes no wake-up.
+pub(crate) const WALL_CLOCK_POLL_MS: u64 = 1_000;
 
 /// Independent work lists and timers.
 ///
@@ -111,7 +111,7 @@ impl Scheduler {
     #[inline]
     pub(crate) fn next_wall_check_ns(&self, now: Now) -> Option<u64> {
         let wait_ms = self.wall_timers.next_due()?.saturating_sub(now.wall_ms);
-        Some(now.mono_ns + wait_ms.min(WALL_CLOCK_POLL_MS) * 1_000_000)
+        Some(now.mono_ns + wait_ms.min(WALL_CLOCK_POLL_MS) * NS_PER_MS)
     }
 }
 

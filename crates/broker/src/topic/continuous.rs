@@ -40,7 +40,7 @@ impl Topic {
     /// Returns whether continuous compaction is on its way to `end`.
     pub(crate) fn is_view_behind(&self, end: u64, subs: &Subscriptions, log: &Log) -> bool {
         let view = self.continuous_view(subs, log);
-        view.is_some_and(|it| subs[it].compacted_end() < end)
+        view.is_some_and(|it| subs[it].is_compacting_to(end))
             && !log.has_read_failure(self.info.slot)
     }
 
@@ -52,8 +52,7 @@ impl Topic {
         subs: &Subscriptions,
         log: &Log,
     ) -> Result<(), RequestError> {
-        let is_behind = |it: &Subscription| it.is_continuous() && it.compacted_end() < end;
-        if !self.view(subs).is_some_and(is_behind) {
+        if !self.view(subs).is_some_and(|it| it.is_compacting_to(end)) {
             return Ok(());
         }
         let why = match log.poisoned() {

@@ -118,13 +118,12 @@ impl Consumer {
     /// it is logged too.
     #[cfg(feature = "stream")]
     pub(crate) fn put_back(&mut self, error: RecvError) {
-        if matches!(error, RecvError::Undecodable { .. }) {
-            pelton_shard::log!(WARN, "undecodable_entry", "a stream has ended: {error}");
-        }
+        let text = error.to_string();
         if let RecvError::Undecodable {
             position, cause, ..
         } = error
         {
+            pelton_shard::log!(WARN, "undecodable_entry", "a stream has ended: {text}");
             (self.converter.ready).push_front(Ready::Failure(position, cause));
         }
     }

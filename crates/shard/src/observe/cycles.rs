@@ -9,8 +9,8 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use pelton_broker::{ConsumerId, Forward};
 
-/// A topic whose sends get no room for this long is taken to be stuck, and not just slow.
-pub(crate) const STUCK_NS: u64 = 5_000_000_000;
+/// A send or a backlog that makes no progress for this long is taken to be stuck, and not just slow.
+pub const STUCK_NS: u64 = 5_000_000_000;
 
 const SEARCH_INTERVAL_NS: u64 = 1_000_000_000;
 

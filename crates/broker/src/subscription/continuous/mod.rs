@@ -77,6 +77,11 @@ impl Subscription {
         self.compactor.is_some()
     }
 
+    /// Returns whether this is a view whose continuous compaction has yet to reach `end`.
+    pub(crate) fn is_compacting_to(&self, end: u64) -> bool {
+        self.is_continuous() && self.compacted_end() < end
+    }
+
     /// Starts continuous compaction if this is the view and its properties ask for it.
     pub(super) fn start_compactor(&mut self, cx: &mut Ctx) {
         if self.info.is_compaction() && self.properties.contains_key(CONTINUOUS_PROPERTY) {

@@ -5,15 +5,12 @@ use std::ops::Range;
 
 use pelton_storage::{Attempts, Running};
 
-use crate::api::{Backoff, DeadLetter, Now, Reason, Why, earlier};
+use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why, earlier};
 use crate::dead_letter::DeadReason;
-use crate::scheduler::DueQueue;
+use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
 use crate::subscription::cursor::window::Window;
 
-pub(super) const NS_PER_MS: u64 = 1_000_000;
-
-/// A smaller difference between the clocks is not taken for a step. It is also the time between two
-/// comparisons while a delay from before the restart is running, since a step causes no wake-up.
+/// A smaller difference between the clocks is not taken for a step.
 const CLOCK_STEP_MS: u64 = 1_000;
 
 /// Why an entry returns from its consumer unacked.
@@ -293,7 +290,7 @@ impl Redeliveries {
     /// Returns when to look for a step of the wall clock.
     pub(crate) fn next_clock_check_ns(&self, now_ns: u64) -> Option<u64> {
         // A multiple of the interval, so that asking again does not postpone it.
-        let at_ns = (now_ns + 1).next_multiple_of(CLOCK_STEP_MS * NS_PER_MS);
+        let at_ns = (now_ns + 1).next_multiple_of(WALL_CLOCK_POLL_MS * NS_PER_MS);
         (at_ns < self.restored_until_ns && self.timers.len() > 0).then_some(at_ns)
     }
 

@@ -200,7 +200,9 @@ impl Subscription {
             Return::Ended | Return::Unreceived => Counter::AgainEnded,
             Return::Rewound => Counter::AgainRewound,
         });
-        self.follow_wall_clock(cx);
+        if matches!(why, Return::Nacked { .. }) {
+            self.follow_wall_clock(cx);
+        }
         let own = cx.consumers[port].backoff();
         let backoff = own.unwrap_or(&self.policy.redelivery_backoff);
         if let Return::Nacked { delay_ns } = why

@@ -6,8 +6,8 @@
 
 use pelton_metrics::{Counter, ShardCounter};
 
-use super::history::{NS_PER_MS, Return};
-use crate::api::{DeliveryId, DeliveryOp, SubscribeOption};
+use super::history::Return;
+use crate::api::{DeliveryId, DeliveryOp, NS_PER_MS, SubscribeOption};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::Subscription;

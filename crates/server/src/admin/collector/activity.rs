@@ -6,13 +6,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use pelton_metrics::Counter;
-use pelton_shard::ShardStats;
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
+use pelton_shard::{STUCK_NS, ShardStats};
 
 use crate::admin::measured::RATE_NS_MIN;
-
-/// A due backlog is stuck after this long without an ack.
-const STUCK_NS: u64 = 5_000_000_000;
 
 /// The counters of the whole server at one instant.
 #[derive(Debug)]

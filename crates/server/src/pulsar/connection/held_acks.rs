@@ -3,8 +3,7 @@
 //! Commands are handled in order, so the acks behind a send that has no room are not read. If they are
 //! what would make that room, the wait never ends, and the client sees only its sends time out.
 
-/// A send that waits this long is taken to be stuck, and not just slow.
-const STUCK_NS: u64 = 5_000_000_000;
+use pelton_shard::STUCK_NS;
 
 #[derive(Debug, Default)]
 pub(super) struct HeldAcks {

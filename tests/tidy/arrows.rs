@@ -75,7 +75,12 @@ const ALLOWED: [(&str, &[&str]); 21] = [
     ("pelton-sim", &["pelton-broker"]),
     (
         "pelton-broker",
-        &["pelton-storage", "pelton-flow", "pelton-metrics"],
+        &[
+            "pelton-storage",
+            "pelton-flow",
+            "pelton-metrics",
+            "pelton-rings",
+        ],
     ),
     ("pelton-testkit", &["pelton-wire"]),
     ("pelton-rings", &[]),

@@ -50,6 +50,27 @@ impl Decoder {
         decoded
     }
 
+    /// Decodes one entry, or all chunks of one message.
+    ///
+    /// # Errors
+    /// Fails if an entry cannot be decoded, or a chunk is missing.
+    pub fn decode_whole<'a>(
+        entries: impl Iterator<Item = Stored<'a>>,
+    ) -> Result<Decoded, DecodeError> {
+        let mut decoder = Decoder::default();
+        for stored in entries {
+            if let Some(decoded) = decoder.try_decode(stored, 0)? {
+                return Ok(decoded);
+            }
+        }
+        decoder
+            .chunks
+            .expire(u64::MAX, u64::MAX, &mut decoder.failures);
+        Err(decoder
+            .next_failure()
+            .map_or_else(|| DecodeError::corrupt("it has no entry"), |it| it.1))
+    }
+
     /// Gives up the messages that `later`, an entry of any format, shows to be abandoned.
     pub fn expire(&mut self, later: &EntryMeta, now_ns: u64) {
         (self.chunks).expire(later.publish_ms, now_ns, &mut self.failures);

@@ -34,6 +34,7 @@ pub struct Permits {
     notices: Notices,
     acks: AckCounter,
     asked: Asked,
+    offered: Offered,
     timings: Timings,
 }
 
@@ -42,6 +43,15 @@ pub struct Permits {
 #[derive(Debug)]
 #[repr(align(64))]
 struct Asked(AtomicU64);
+
+/// The progress of a pool, whose workers have no common count of what they have received.
+#[derive(Debug)]
+struct Offered {
+    /// See [`AckSender::offered`].
+    messages: AtomicU64,
+    /// One more than the highest argument of [`AckSender::is_new_question`].
+    questioned: AtomicU64,
+}
 
 /// The outcome of a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +95,10 @@ impl Granter {
             notices: Notices::default(),
             acks: AckCounter::new(),
             asked: Asked(AtomicU64::new(0)),
+            offered: Offered {
+                messages: AtomicU64::new(0),
+                questioned: AtomicU64::new(0),
+            },
             timings: Timings::new(),
         });
         let account = Account {
@@ -223,6 +237,31 @@ impl AckSender {
         &self.0.notices
     }
 
+    /// Returns the messages that a pool has been offered. If a worker finds no offer afterwards, this is
+    /// what the pool has received.
+    #[must_use]
+    pub fn offered(&self) -> u64 {
+        self.0.offered.messages.load(Ordering::Acquire)
+    }
+
+    /// Like [`Granter::ask`], for a pool that has `received` this many messages.
+    pub fn ask(&self, received: u64) {
+        // Workers repeat this while they poll, and must not take the cache line from each other.
+        if self.0.asked.0.load(Ordering::Relaxed) <= received {
+            self.0.asked.0.fetch_max(received + 1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns `true` for the first worker of a pool that wants to know what follows `received` messages.
+    #[must_use]
+    pub fn is_new_question(&self, received: u64) -> bool {
+        self.0
+            .offered
+            .questioned
+            .fetch_max(received + 1, Ordering::Relaxed)
+            <= received
+    }
+
     /// Reads the clock if one of these entries is [sampled](Granter::start_timing).
     #[inline(always)]
     pub fn time_ack(&self, first: u64, entries: u32, now_ns: impl FnOnce() -> u64) {
@@ -330,6 +369,14 @@ impl Account {
     #[must_use]
     pub fn notices(&self) -> &Notices {
         &self.permits.notices
+    }
+
+    /// Records that the workers of a pool can see all deliveries so far.
+    pub fn set_offered(&self) {
+        self.permits
+            .offered
+            .messages
+            .store(self.delivered, Ordering::Release);
     }
 
     /// Debits the messages of one delivery.

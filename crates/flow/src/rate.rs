@@ -39,6 +39,13 @@ impl Rate {
         Self::new(tokens, 1, None)
     }
 
+    /// Returns the tokens that the whole limit allows in `ns`, rounded down.
+    #[must_use]
+    pub fn tokens_in(self, ns: u64) -> u64 {
+        let tokens = u128::from(self.nominal_tokens) * u128::from(ns) / u128::from(self.period_ns);
+        u64::try_from(tokens).unwrap_or(u64::MAX)
+    }
+
     /// Returns this limit without refill, for a bucket that is filled by token leases.
     #[must_use]
     pub fn leased(self) -> Self {

@@ -123,7 +123,8 @@ pub use api::{
     threading,
 };
 pub use consumer::{
-    Consumer, Delivery, Entry, Reader, ReaderBuilder, ReceivedMessage, Select, SubscribeBuilder,
+    Consumer, Delivery, Entry, Reader, ReaderBuilder, ReceivedMessage, Select, SharedConsumer,
+    SubscribeBuilder,
 };
 pub use engine::{Builder, Engine};
 pub use message::{Message, Messages};

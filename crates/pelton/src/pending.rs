@@ -164,6 +164,20 @@ impl<T> Pending<T> {
     }
 }
 
+impl<E: Send + 'static> Pending<Result<(), E>> {
+    /// Completes when all `requests` have, with the first error.
+    pub(crate) fn all(wait: WaitPolicy, requests: Vec<Self>) -> Self {
+        Pending::of_future(wait, async move {
+            let mut result = Ok(());
+            for request in requests {
+                let answer = request.await;
+                result = result.and(answer);
+            }
+            result
+        })
+    }
+}
+
 impl WaitPolicy {
     /// Blocks until `is_done` returns `true` or `timeout` elapses.
     ///

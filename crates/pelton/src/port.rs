@@ -9,21 +9,21 @@ pub(crate) use pelton_shard::broker::storage::{
     payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
-    AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerOp, Delays,
+    AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp, Delays,
     DeliveryId, DeliveryOp, IdWindow, KeepNewest, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
-    Numbered, OnGap, OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply,
-    Request, RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption,
-    Subscriber, SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
-    producer_number,
+    NewPool, Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId,
+    Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn,
+    SubmittedWrite, Subscribe, SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId,
+    TopicOp, WriteOutcome, WriteSend, WriterState, producer_number,
 };
 pub(crate) use pelton_shard::port::{
-    AckCoalescer, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason, ConsumerHandle,
-    ConsumerSignal, Control, Data, Forwarding, Handle, Handler, HandlerDelivery as ShardDelivery,
-    MoveTopic, NoReply, Outline, Popped, Ports, Precedence, Precedences, ProducerHandle,
-    ProducerSignal, ProducerState, PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage,
-    ReceiptPages, ReceiptState, ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle,
-    ShardStats, UnattachedConsumer, UnattachedProducer, UserWaker, block_on, on_shard_thread,
-    reply,
+    AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,
+    ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
+    HandlerDelivery as ShardDelivery, JobWatch, MoveTopic, NoReply, Outline, PoolPort, Popped,
+    Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState, PublishExtras,
+    PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestOrder,
+    Route, Settlement, ShardCall, ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer,
+    UserWaker, WorkerSeat, WorkerSet, block_on, on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
 pub(crate) use pelton_shard::{Owners, delete_topics, nanos, partition};

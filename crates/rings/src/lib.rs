@@ -6,6 +6,7 @@
 //! | [`slots()`] | one thread, in place: buffers inside a slot are reused | publishes |
 //! | [`Block`] | any thread, in place; any number of readers | the shared tail of a topic, in memory or in a mapped file |
 //! | [`priority_ring`] | any thread, two lanes | control and acks of in-process handles |
+//! | [`offers()`] | one thread, which can take items back; any number of readers | the entries of a pool, whose workers wait in an [`IdleSet`] |
 //! | [`ReplyState`] | the first responder, in place | the reply to a request |
 //! | [`ReadyWords`] | any thread, one bit a source | "this source has published something" |
 //!
@@ -37,12 +38,12 @@
 //! # Invariants
 //!
 //! - Nothing blocks, spins, makes a system call, or allocates after construction, except that
-//!   [`growing_spsc`] and [`slots()`] allocate until they are large enough. A full ring gives
+//!   [`growing_spsc`], [`slots()`] and [`IdleSet`] allocate until they are large enough. A full ring gives
 //!   the value back ([`Full`]).
 //! - FIFO per source and lane. A ring of N takes exactly N.
 //! - Positions are `usize`, run freely and wrap.
 //! - The only sequentially consistent operations are fences: one in [`Doorbell::ring`], one in
-//!   [`Doorbell::announce`], and the pair of [`ReadyWords`].
+//!   [`Doorbell::announce`], and the pairs of [`ReadyWords`] and [`IdleSet`].
 //! - A value left in a ring is dropped exactly once, with the last of its ends.
 #![expect(
     unsafe_code,
@@ -62,7 +63,9 @@ mod spsc;
 
 mod credit;
 mod doorbell;
+mod idle;
 mod mpsc;
+mod offers;
 mod priority;
 mod ready;
 
@@ -74,7 +77,9 @@ pub use block_memory::{LABEL_WORDS, LentMemory, Stamper, StoredBlock, StoredReco
 pub use cell::{RevocableCursor, Shape};
 pub use credit::{Credit, Lane};
 pub use doorbell::{Doorbell, Urgency, Wake};
+pub use idle::{IdleSet, Seat};
 pub use loan::{Lender, Loan};
+pub use offers::{Claim, OFFER_ITEMS_MAX, OfferReader, OfferWriter, Offered, Place, offers};
 pub use priority::{
     CONTROL_LANE_SLOTS, DATA_LANE_SLOTS, Item, PriorityReceiver, PriorityRing, priority_ring,
 };

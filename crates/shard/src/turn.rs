@@ -377,6 +377,7 @@ impl Shard {
                 false => Stopped::ExceptForwarders,
             };
             self.inbox.stop(stopped, request.abort);
+            self.broker.stop_pools();
             self.broker.disable_tails();
             // A shutdown does not wait for a backup.
             self.pending_freeze = None;

@@ -320,7 +320,12 @@ impl Driver {
                 Effect::EndOfTopic { consumer } => out.push(Output::EndOfTopic(consumer)),
                 Effect::Terminated { producer } => out.push(Output::Terminated(producer)),
                 Effect::DeadLetter { token, letter } => out.push(Output::Letter(token, letter)),
-                other @ (Effect::Fenced { .. } | Effect::Gap { .. } | Effect::Limit { .. }) => {
+                other @ (Effect::Fenced { .. }
+                | Effect::Dispatched { .. }
+                | Effect::Offered { .. }
+                | Effect::PoolReset { .. }
+                | Effect::Gap { .. }
+                | Effect::Limit { .. }) => {
                     unreachable!("unexpected effect {other:?}")
                 }
             }

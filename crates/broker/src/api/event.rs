@@ -260,6 +260,29 @@ pub enum Effect {
         /// The entries.
         run: Run,
     },
+    /// A pool has been given a run, which the shard counts as it does an [`Effect::HandOver`].
+    Dispatched {
+        /// The number of entries.
+        entries: u32,
+        /// The number of messages.
+        messages: u32,
+        /// Whether they needed no read.
+        was_cached: bool,
+    },
+    /// A pool has new offers. Wake one waiting worker for each entry.
+    Offered {
+        /// The pool.
+        consumer: ConsumerId,
+        /// The number of entries.
+        entries: u32,
+    },
+    /// Like [`Effect::Reset`], for a pool. Wake all of its workers.
+    PoolReset {
+        /// The old id.
+        consumer: ConsumerId,
+        /// The new id, with the same port.
+        becomes: ConsumerId,
+    },
     /// Lets the producer append entries with sequence ids above all that it has sent, during one
     /// opening of the shared tail.
     Credit {

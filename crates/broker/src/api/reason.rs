@@ -360,6 +360,41 @@ pub enum Why {
         /// The consumer's name.
         consumer: String,
     },
+    /// Messages are ready for a pool, but none of its workers is free.
+    #[non_exhaustive]
+    WorkersBusy {
+        /// The pool's name.
+        consumer: String,
+        /// The messages that a worker could start at once. The backlog may have more.
+        offered: u64,
+        /// The messages that workers have received and not settled.
+        running: u64,
+    },
+    /// Workers of a pool have not asked for another message since theirs timed out.
+    #[non_exhaustive]
+    WorkersHung {
+        /// The pool's name.
+        consumer: String,
+        /// The number of such workers.
+        workers: u32,
+    },
+    /// A pool has been stopped, and is not closed yet.
+    #[non_exhaustive]
+    WorkersStopped {
+        /// The pool's name.
+        consumer: String,
+    },
+    /// In a keyed pool, entries wait for an earlier one with their key.
+    #[non_exhaustive]
+    KeyBusy {
+        /// The hash of the key.
+        hash: u16,
+        /// The entry that is running, or waits for a worker or for its retry.
+        #[serde(serialize_with = "as_text")]
+        position: Option<Position>,
+        /// The number of entries that are known to wait for it.
+        waiting: u32,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -674,6 +709,30 @@ impl fmt::Display for Why {
             }
             Why::CrashRecovery { suspect: None } => {
                 f.write_str("after a crash, attempts are recorded before they are made")
+            }
+            Why::WorkersBusy {
+                consumer,
+                offered,
+                running,
+            } => write!(
+                f,
+                "pool {consumer:?} has no free worker: {running} message(s) are running and {offered} are ready"
+            ),
+            Why::WorkersHung { consumer, workers } => write!(
+                f,
+                "{workers} worker(s) of pool {consumer:?} have not returned from a job that has timed out"
+            ),
+            Why::WorkersStopped { consumer } => write!(f, "pool {consumer:?} is stopped"),
+            Why::KeyBusy {
+                hash,
+                position,
+                waiting,
+            } => {
+                write!(f, "{waiting} later job(s) with key hash {hash} wait for ")?;
+                match position {
+                    Some(at) => write!(f, "entry {}:{}", at.ledger, at.entry),
+                    None => f.write_str("an earlier one"),
+                }
             }
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {

@@ -109,6 +109,10 @@ pub enum DeliveryOp {
     Release,
     /// See [`Settlement::Reject`].
     Reject,
+    /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
+    Expired,
+    /// A worker of a pool cannot decode the entry. It is rejected if there is a dead-letter policy.
+    Undecodable,
 }
 
 /// See [`Settlement::AckPart`].

@@ -44,6 +44,8 @@ pub struct Subscriber {
     pub has_backlog: bool,
     /// Whether the consumer runs on the shard.
     pub is_handler: bool,
+    /// Whether the consumer is a pool.
+    pub is_pool: bool,
     /// Whether a nack rewinds the subscription.
     pub rewinds: bool,
 }
@@ -88,6 +90,21 @@ impl SubscribeOption {
             Self::AckTimeout if of.is_handler => {
                 return Support::Refused(
                     "a handler cannot have an ack_timeout, because its shard waits for it; use a consumer",
+                );
+            }
+            Self::ManualPermits if of.is_pool => {
+                return Support::Refused(
+                    "a pool cannot have manual_permits; its workers take a message when they are free",
+                );
+            }
+            Self::OutOfOrder if of.is_pool => {
+                return Support::Refused(
+                    "a pool cannot have allow_out_of_order_delivery; subscribe as Shared if order does not matter",
+                );
+            }
+            Self::KeyRanges if of.is_pool => {
+                return Support::Refused(
+                    "a pool cannot have key_ranges, because any of its workers takes any key",
                 );
             }
             Self::KeepNewest | Self::ReadCompacted | Self::AckTimeout => true,

@@ -244,6 +244,13 @@ impl Broker {
         }
     }
 
+    /// Lets the workers of pools start no further entry, whose ack a shutdown might not store.
+    pub fn stop_pools(&mut self) {
+        self.subs
+            .iter_mut()
+            .for_each(|it| it.stop_pools(&mut self.cx));
+    }
+
     /// Begins an orderly shutdown: refuses new publishes, commits the accepted ones and marks the
     /// log closed.
     pub fn close(&mut self) {

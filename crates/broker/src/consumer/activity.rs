@@ -160,6 +160,14 @@ impl Consumer {
         })
     }
 
+    /// Returns a reason that has applied to this consumer since its last delivery.
+    pub(crate) fn reason(&self, why: Why, now: Now) -> Reason {
+        Reason {
+            consumer: Some(self.first_id()),
+            ..now.reason(self.sent_ns, why)
+        }
+    }
+
     /// Adds the reason for `stall` to those of its subscription.
     pub(crate) fn explain_stall(&self, stall: Stall, reasons: &mut Vec<Reason>, now: Now) {
         let (consumer, id) = (self.name.clone(), Some(self.first_id()));

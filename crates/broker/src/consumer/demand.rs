@@ -48,7 +48,7 @@ impl Consumer {
     /// Stops deliveries until the application has received the earlier ones and wants another. Only the
     /// library's handles can report that, so other consumers go on.
     pub(crate) fn await_demand(&mut self) -> Option<Effect> {
-        (self.accepts_leases() && !self.awaits_demand).then(|| {
+        (self.is_handle() && !self.awaits_demand).then(|| {
             (self.awaits_demand, self.open) = (true, false);
             self.account
                 .notices()
@@ -94,6 +94,19 @@ impl Consumer {
         self.receives.is_some()
     }
 
+    pub(crate) fn ack_timeout_ns(&self) -> Option<u64> {
+        self.receives.as_ref().map(|it| it.timeout_ns)
+    }
+
+    /// Records how long a pool took to claim its last offers. Other consumers measure that themselves.
+    pub(crate) fn report_busy(&self, now_ns: u64) {
+        if self.awaits_demand {
+            self.account
+                .notices()
+                .report_busy(now_ns.saturating_sub(self.sent_ns));
+        }
+    }
+
     /// Records that the application has received a delivery. Returns when that times out, unless it is
     /// stale or was reported before, as it can be during a move.
     pub(crate) fn on_received(&mut self, number: u64, now_ns: u64) -> Option<u64> {
@@ -122,7 +135,7 @@ impl Consumer {
     pub(crate) fn seems_hung(&self, timed_out: u64, now_ns: u64) -> bool {
         let is_idle =
             |it: &Receives| it.last == timed_out || it.last_ns + it.timeout_ns / 2 <= now_ns;
-        self.receives.as_deref().is_some_and(is_idle)
+        !self.is_pool && self.receives.as_deref().is_some_and(is_idle)
     }
 
     /// Follows the delivery of a run that comes after `before` other messages.

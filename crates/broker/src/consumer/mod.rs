@@ -50,6 +50,7 @@ pub(crate) struct Consumer {
     /// Replaces the policy's redelivery backoff.
     backoff: Option<Box<Backoff>>,
     account: Account,
+    is_pool: bool,
     /// True while the selector considers this consumer.
     listed: bool,
     parked: bool,
@@ -82,14 +83,20 @@ pub(crate) struct Consumer {
     uncapped: u64,
     average: Average,
     activity: Activity,
-    /// Permits revoked by seeks.
+    /// Permits revoked by seeks, or because a pool may have less on offer.
     revoked_permits: i64,
     /// The time of the last delivery, or of attaching.
     sent_ns: u64,
 }
 
 impl Consumer {
-    pub(crate) fn new(request: Subscribe, serial: u32, sub: SubId, now_ns: u64) -> Self {
+    pub(crate) fn new(
+        request: Subscribe,
+        is_pool: bool,
+        serial: u32,
+        sub: SubId,
+        now_ns: u64,
+    ) -> Self {
         Self {
             id: ConsumerId {
                 slot: request.slot,
@@ -102,6 +109,7 @@ impl Consumer {
             priority_level: request.priority_level,
             backoff: request.delays.redelivery.map(Box::new),
             account: request.account,
+            is_pool,
             listed: false,
             parked: false,
             blocked: false,
@@ -181,7 +189,7 @@ impl Consumer {
     /// notification.
     pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Effect {
         let (granter, account) = self.account.renewed();
-        self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
+        self.revoke_permits();
         self.account = account;
         self.activity = Activity::default();
         self.average = Average::default();
@@ -247,13 +255,28 @@ impl Consumer {
         self.account.accepts_leases()
     }
 
+    #[inline(always)]
+    pub(crate) fn is_pool(&self) -> bool {
+        self.is_pool
+    }
+
+    /// Returns whether it is a consumer or a pool of the library, and not a handler or a Pulsar client.
+    pub(crate) fn is_handle(&self) -> bool {
+        self.accepts_leases() || self.is_pool
+    }
+
+    /// Takes back the unused permits.
+    pub(crate) fn revoke_permits(&mut self) {
+        self.revoked_permits = self.revoked_permits.saturating_add(self.account.revoke());
+    }
+
     pub(crate) fn set_handler_entries(&mut self, entries: u32) {
         self.handler_entries = entries;
     }
 
     /// Returns how many entries it is known to take without making the turn long.
     pub(crate) fn entries_per_turn(&self) -> u32 {
-        match self.accepts_leases() {
+        match self.is_handle() {
             true => u32::MAX,
             false => self.handler_entries,
         }

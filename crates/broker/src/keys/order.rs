@@ -5,6 +5,8 @@
 //! Entries in replay or in a redelivery delay are tracked here; those with a future delivery time
 //! are not.
 //!
+//! For keyed pools the order is *serial*: a hash also waits while its own owner holds an entry of it.
+//!
 //! A waiting entry is kept in one of two places:
 //!
 //! - Most wait only because their owner had no permits when they were read. They join the end of
@@ -19,9 +21,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pelton_flow::routing_hash;
+
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::queues::OwnerQueues;
 use crate::keys::{AssignError, Change, KeyRange, Owners};
+
+/// The hash of all entries without a key in a serial order. They never wait for each other.
+const KEYLESS: u16 = 1;
 
 /// The owners, holders and waiting entries of one Key_Shared subscription.
 ///
@@ -33,6 +40,7 @@ pub struct KeyOrder {
     known: KnownOwners,
     /// `allowOutOfOrderDelivery`: ignore holders and earlier entries.
     out_of_order: bool,
+    is_serial: bool,
     /// The index into `states` plus one, by hash. Empty until the first state is added.
     index: Box<[u16]>,
     states: Vec<HashState>,
@@ -58,6 +66,9 @@ struct HashState {
     holder: u32,
     /// Messages held and not acked.
     pending: u64,
+    /// Those of them that are chunks of incomplete messages, in a serial order.
+    parts: u32,
+    is_serial: bool,
     /// The ordinal listed in `ready`, in ordered mode.
     listed: Option<u64>,
     /// Waiting entries, of both kinds.
@@ -155,6 +166,7 @@ impl KeyOrder {
             owners,
             known: KnownOwners::default(),
             out_of_order,
+            is_serial: false,
             index: Box::default(),
             states: Vec::new(),
             free: Vec::new(),
@@ -166,6 +178,34 @@ impl KeyOrder {
             in_replay: 0,
             in_delay: 0,
         }
+    }
+
+    /// Creates an empty state in which at most one entry of a key is held.
+    pub(crate) fn serial(owners: Owners) -> Self {
+        Self {
+            is_serial: true,
+            ..Self::new(owners, false)
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_serial(&self) -> bool {
+        self.is_serial
+    }
+
+    /// Returns the hash of an entry. `key_hash` is 0 if it has no key.
+    #[inline]
+    pub(crate) fn hash(&self, key_hash: u32, ordinal: u64) -> u16 {
+        match (self.is_serial, key_hash) {
+            (false, _) => routing_hash(key_hash, ordinal),
+            (true, 0) => KEYLESS,
+            (true, _) => routing_hash(key_hash, ordinal).max(KEYLESS + 1),
+        }
+    }
+
+    #[inline]
+    fn is_unordered(&self, hash: u16) -> bool {
+        self.out_of_order || (self.is_serial && hash == KEYLESS)
     }
 
     /// Returns the hash assignment.
@@ -301,9 +341,10 @@ impl KeyOrder {
             let owner = self.known.owner(&self.owners, hash);
             return self.eligible_owner(owner);
         };
-        if !self.out_of_order {
+        if !self.is_unordered(hash) {
             let state = &mut self.states[at];
-            if let Some((holder, owner)) = state.draining().then_some(state.holder).zip(state.owner)
+            if let Some((holder, owner)) =
+                state.is_occupied().then_some(state.holder).zip(state.owner)
             {
                 state.refused += 1;
                 return Err(Blocked::Draining { holder, owner });
@@ -327,8 +368,8 @@ impl KeyOrder {
         let Some(state) = self.find(hash).map(|at| &self.states[at]) else {
             return self.owners.owner(hash);
         };
-        let waits = state.draining() || matches!(self.lowest(hash), Some((_, Wait::Delay)));
-        state.owner.filter(|_| self.out_of_order || !waits)
+        let waits = state.is_occupied() || matches!(self.lowest(hash), Some((_, Wait::Delay)));
+        state.owner.filter(|_| self.is_unordered(hash) || !waits)
     }
 
     fn eligible_owner(&self, owner: Option<u32>) -> Result<u32, Blocked> {
@@ -352,7 +393,7 @@ impl KeyOrder {
 
     /// Records a delivery. For a waiting entry, call [`Self::remove`] afterwards.
     pub fn hold(&mut self, hash: u16, consumer: u32, messages: u64) {
-        if self.out_of_order || messages == 0 {
+        if self.is_unordered(hash) || messages == 0 {
             return;
         }
         let at = self.find_or_add(hash);
@@ -363,16 +404,25 @@ impl KeyOrder {
         );
         state.holder = consumer;
         state.pending += messages;
-        let held_up = state.queue().filter(|&owner| owner != consumer);
+        let held_up = state.queue().filter(|_| state.is_occupied());
         self.relist(hash);
         if let Some(owner) = held_up {
             self.unblock_queue(owner);
         }
     }
 
+    /// Counts a chunk that completes no message, just before it is held (1) or released (-1). It cannot run
+    /// without the later chunks, so it must not hold those back.
+    pub(crate) fn count_part(&mut self, hash: u16, change: i32) {
+        if self.is_serial && !self.is_unordered(hash) {
+            let at = self.find_or_add(hash);
+            self.states[at].parts = self.states[at].parts.strict_add_signed(change);
+        }
+    }
+
     /// Releases messages that were acked or returned. Returns `Some` if this ends a drain.
     pub fn release(&mut self, hash: u16, messages: u64) -> Option<Unblocked> {
-        if self.out_of_order || messages == 0 {
+        if self.is_unordered(hash) || messages == 0 {
             return None;
         }
         let at = self.find(hash).expect("released hash was held");
@@ -380,6 +430,9 @@ impl KeyOrder {
         let was_draining = state.draining();
         state.pending -= messages;
         if state.pending > 0 {
+            if state.parts > 0 {
+                self.relist(hash);
+            }
             return None;
         }
         state.refused = 0;
@@ -436,7 +489,7 @@ impl KeyOrder {
             return;
         };
         self.count(hash, wait, false);
-        if self.out_of_order {
+        if self.is_unordered(hash) {
             self.unlist(self.state(hash).owner, ordinal, hash);
         } else {
             self.relist(hash);
@@ -465,7 +518,7 @@ impl KeyOrder {
             self.count(hash, before, false);
         }
         self.count(hash, wait, true);
-        if !self.out_of_order {
+        if !self.is_unordered(hash) {
             self.relist(hash);
         } else if wait == Wait::Replay {
             self.list(self.state(hash).owner, ordinal, hash);
@@ -561,6 +614,19 @@ impl KeyOrder {
         hottest.map(|state| (state.hash, state.replay))
     }
 
+    /// Returns the hashes of a serial order whose entries wait for an earlier one. Each comes with that entry
+    /// if it waits for a retry, and with the number of entries behind it.
+    pub(crate) fn busy_keys(&self) -> impl Iterator<Item = (u16, Option<u64>, u32)> {
+        let waiting = self
+            .busy()
+            .filter(|it| it.is_serial && it.hash != KEYLESS && it.replay > 0);
+        waiting.filter_map(|it| match self.lowest(it.hash) {
+            _ if it.is_occupied() => Some((it.hash, None, it.replay)),
+            Some((ordinal, Wait::Delay)) => Some((it.hash, Some(ordinal), it.replay)),
+            _ => None,
+        })
+    }
+
     /// Returns the unowned hashes that have waiting entries. Linear in the busy hashes.
     pub fn without_owner(&self) -> impl Iterator<Item = u16> {
         let waits = |state: &&HashState| state.waiting > 0 && state.owner.is_none();
@@ -597,6 +663,7 @@ impl KeyOrder {
         let state = HashState {
             hash,
             owner: self.known.owner(&self.owners, hash),
+            is_serial: self.is_serial,
             ..HashState::default()
         };
         let number = self.free.pop().unwrap_or_else(|| {
@@ -636,7 +703,7 @@ impl KeyOrder {
     fn relist(&mut self, hash: u16) {
         let at = self.find(hash).expect("hash has a state");
         let state = self.states[at];
-        let is_ready = state.waiting > state.queued && !state.draining();
+        let is_ready = state.waiting > state.queued && !state.is_occupied();
         let next = match is_ready.then(|| self.lowest(hash)).flatten() {
             Some((ordinal, Wait::Replay)) => Some(ordinal),
             _ => None,
@@ -660,7 +727,7 @@ impl KeyOrder {
         if let Some(ordinal) = self.states[at].listed.take() {
             self.unlist(owner, ordinal, hash);
         }
-        if self.out_of_order {
+        if self.is_unordered(hash) {
             for ordinal in self.replay_of(hash) {
                 self.unlist(owner, ordinal, hash);
             }
@@ -668,7 +735,7 @@ impl KeyOrder {
     }
 
     fn list_all(&mut self, hash: u16) {
-        if !self.out_of_order {
+        if !self.is_unordered(hash) {
             self.relist(hash);
             return;
         }
@@ -737,9 +804,14 @@ impl HashState {
         self.pending > 0 && self.owner != Some(self.holder)
     }
 
-    /// Returns whether the hash waits for a drain or a delay, which no permit would end.
+    /// Returns whether the entries that are held keep the next one from its owner.
+    fn is_occupied(&self) -> bool {
+        self.draining() || (self.is_serial && self.pending > self.parts.into())
+    }
+
+    /// Returns whether the hash waits for a holder or a delay, which no permit would end.
     fn is_held_up(&self) -> bool {
-        self.draining() || self.waiting > self.replay
+        self.is_occupied() || self.waiting > self.replay
     }
 
     /// Returns the owner, if its queue has entries of the hash.

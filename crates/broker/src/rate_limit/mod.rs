@@ -164,6 +164,11 @@ impl RateLimits {
             })
         });
         self.set_rate(topic, Some(id), rate, subs, cx);
+        let published = self.topics[topic.info().id].published;
+        let strictest = (self.engine_rate.limits((0, 0)))
+            .strictest(topic.policy().dispatch_rate.limits(published))
+            .strictest(rate.limits(published));
+        subs[id].set_pool_rate(strictest, cx);
         if topic.info().durability == Durability::NonPersistent {
             self.shared
                 .add_non_persistent(self.shared_ids(id), topic.info().id);

@@ -5,7 +5,7 @@ mod rotation;
 
 use self::election::{Election, ElectionOptions};
 use self::rotation::Rotation;
-use crate::api::{KeyShared, Policy, RequestError, Subscribe, SubscriptionKind};
+use crate::api::{Policy, RequestError, Subscribe, SubscriptionKind};
 use crate::consumer::{Consumer, Consumers};
 use crate::ids::Port;
 use crate::keys::{KeyOrder, KeyRange, Owners, Ring, Split, Sticky};
@@ -70,7 +70,10 @@ impl Selector {
                     Owners::Split(Split::default())
                 };
                 let out_of_order = first.key_shared.allow_out_of_order_delivery;
-                Selector::KeyShared(Box::new(KeyOrder::new(owners, out_of_order)))
+                Selector::KeyShared(Box::new(match first.pool {
+                    Some(_) => KeyOrder::serial(owners),
+                    None => KeyOrder::new(owners, out_of_order),
+                }))
             }
         }
     }
@@ -82,14 +85,16 @@ impl Selector {
         }
     }
 
-    /// Returns whether `mode` is compatible with the attached Key_Shared consumers.
-    pub(crate) fn accepts_key_mode(&self, mode: &KeyShared) -> bool {
+    /// Returns whether a new consumer is compatible with the attached Key_Shared consumers.
+    pub(crate) fn accepts_key_mode(&self, request: &Subscribe) -> bool {
+        let mode = &request.key_shared;
         let Selector::KeyShared(order) = self else {
             return true;
         };
         let sticky = matches!(order.owners(), Owners::Sticky(_));
         sticky != mode.ranges.is_empty()
             && order.is_out_of_order() == mode.allow_out_of_order_delivery
+            && order.is_serial() == request.pool.is_some()
     }
 
     /// Returns the key hashes of a reader that wants only some.

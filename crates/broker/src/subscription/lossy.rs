@@ -120,7 +120,10 @@ impl Subscription {
             let mut next = floor;
             while let Some(ordinal) = self.cursor.first_active(next..known.end) {
                 next = ordinal + 1;
-                if let State::Held(port) = self.cursor.state(ordinal) {
+                // A pool has no queue, and `discard` takes back its offers.
+                if let State::Held(port) = self.cursor.state(ordinal)
+                    && !cx.consumers[port].is_pool()
+                {
                     // More entries would only wait in its queue, and keep their memory.
                     cx.effects.extend(cx.consumers[port].await_demand());
                     cx.consumers[port].account().notices().drop_before(next);

@@ -48,7 +48,7 @@ impl Members {
 
     /// Returns whether every consumer is a handle of the library, to which a pass runs no user code.
     pub(crate) fn has_only_handles(&self, cx: &Ctx) -> bool {
-        self.attached(cx).all(|it| it.accepts_leases())
+        self.attached(cx).all(|it| it.is_handle())
     }
 
     /// Returns the least [`Consumer::entries_per_turn`], or 0 if there are too many consumers to check

@@ -25,7 +25,7 @@ impl Subscription {
                 kind,
                 consumers,
             })
-        } else if consumers > 0 && !self.selector.accepts_key_mode(&request.key_shared) {
+        } else if consumers > 0 && !self.selector.accepts_key_mode(request) {
             Err(RequestError::KeySharedMode {
                 topic,
                 subscription,
@@ -64,7 +64,7 @@ impl Subscription {
     /// Attaches a consumer. The first one determines the subscription type.
     pub(crate) fn attach(
         &mut self,
-        request: Subscribe,
+        mut request: Subscribe,
         serial: u32,
         cx: &mut Ctx,
     ) -> Result<ConsumerId, RequestError> {
@@ -92,8 +92,14 @@ impl Subscription {
         for &option in &request.ignored {
             self.warnings.warn_of_option(option, &self.info, cx);
         }
-        let rank = request.failover_rank;
-        let mut consumer = Consumer::new(request, serial, self.info.id, cx.now.mono_ns);
+        let (rank, pool) = (request.failover_rank, request.pool.take());
+        let mut consumer = Consumer::new(
+            request,
+            pool.is_some(),
+            serial,
+            self.info.id,
+            cx.now.mono_ns,
+        );
         consumer.set_paused(self.backpressure.is_paused());
         if self.is_searching() {
             // The application has no handle yet, so there is nobody to wake.
@@ -101,6 +107,9 @@ impl Subscription {
         }
         self.has_ack_timeouts |= consumer.has_ack_timeout();
         cx.consumers.insert(port, consumer);
+        if let Some(pool) = pool {
+            self.pools.add(*pool, port, cx);
+        }
         self.members.add(port);
         if self.ports().len() == 2 {
             // Until now, nobody could have taken over from the first consumer.
@@ -124,6 +133,8 @@ impl Subscription {
     /// Detaches a consumer and redelivers what it held. Returns false if its permits do not add up.
     pub(crate) fn detach(&mut self, port: Port, cx: &mut Ctx) -> bool {
         self.resume_consumer(port, cx);
+        self.recall_from(port, super::pool::ALL, cx);
+        self.pools.remove(port);
         self.missed.add(cx.consumers[port].unreported_at_close());
         self.members.remove(port);
         let is_last = self.ports().is_empty();

@@ -12,6 +12,7 @@
 //! | `cursor` | the state of each entry, acks, skips and the size of the backlog |
 //! | `dispatch` | passes, and what holds them back: caps, rates, reads, memory and chunks; read leases |
 //! | `redelivery` | nacks, timeouts, stored attempts, the replay set, delays, expiry and dead letters |
+//! | `pool` | the entries that are on offer to the workers of pools |
 //! | `observe` | counters, latency samples, wait times, explanations and warnings |
 //!
 //! Fields ending in `_ns` are monotonic times; those ending in `_ms` are Unix times.
@@ -27,6 +28,7 @@ mod members;
 mod membership;
 mod missed;
 mod observe;
+mod pool;
 mod redelivery;
 mod seek;
 mod table;
@@ -55,6 +57,7 @@ use self::missed::Missed;
 use self::observe::stages::Samples;
 use self::observe::stats::Stats;
 use self::observe::warnings::Warnings;
+use self::pool::Pools;
 use self::redelivery::Redeliveries;
 use self::redelivery::delayed_index::DelayedIndex;
 use self::redelivery::probation::Probation;
@@ -96,6 +99,7 @@ pub(crate) struct Subscription {
     /// Whether an atomic write has acked one of its entries.
     has_writes: bool,
     leasing: Leasing,
+    pools: Pools,
     backpressure: Backpressure,
     replay: Replay,
     redeliveries: Redeliveries,
@@ -137,6 +141,7 @@ impl Subscription {
             has_ack_timeouts: false,
             has_writes: false,
             leasing: Leasing::default(),
+            pools: Pools::default(),
             backpressure: Backpressure::default(),
             replay: Replay::default(),
             redeliveries: Redeliveries::default(),
@@ -325,6 +330,8 @@ impl Subscription {
 
     /// Applies a new policy, also to pending entries.
     pub(crate) fn set_policy(&mut self, policy: Arc<Settings>, cx: &mut Ctx) {
+        // An offer has the expiry time of the old policy.
+        self.recall(pool::ALL, cx);
         self.policy = policy;
         self.backpressure
             .apply_caps(&self.members, &self.policy, &mut cx.consumers);
@@ -366,6 +373,7 @@ impl Subscription {
                 .map(|it| it.max(cx.now.mono_ns + 1)),
             self.probation.as_ref().and_then(|it| it.next_deadline_ns()),
             self.chunks.next_due_ns(),
+            self.pools.next_tick_ns(),
             election,
             self.abandoned_at_ns(),
             self.rate.wake_ns(),
@@ -380,6 +388,7 @@ impl Subscription {
         let now_ns = cx.now.mono_ns;
         self.wakeup.on_timer(self.info.id, &mut cx.scheduler);
         self.rate.expire(now_ns);
+        self.tick_pools(cx);
         if let Selector::Failover(election) = &mut self.selector {
             let step = election.tick(now_ns);
             self.apply_election(step, cx);

@@ -195,6 +195,7 @@ impl Subscription {
     /// Takes back all entries and resets every consumer. Returns the number whose permits did not
     /// add up.
     pub(crate) fn reset_consumers(&mut self, serials: &mut Serials, cx: &mut Ctx) -> u64 {
+        self.recall(super::pool::ALL, cx);
         self.take_back_all(None, Return::Rewound, cx);
         self.wake_unblocked(cx);
         self.seeks.fence(*serials);
@@ -207,8 +208,9 @@ impl Subscription {
             self.resume_consumer(port, cx);
             let consumer = &mut cx.consumers[port];
             violations += u64::from(!self.stats.end_attachment(consumer, false));
-            cx.effects
-                .push_back(consumer.reset(serials.issue(), paused, now_ns));
+            let reset = consumer.reset(serials.issue(), paused, now_ns);
+            let reset = self.pools.on_reset(port, reset, cx);
+            cx.effects.push_back(reset);
             self.wake_consumer(port, cx);
         }
         if !self.info.durable {

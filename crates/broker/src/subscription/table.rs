@@ -299,7 +299,11 @@ impl Subscriptions {
             return;
         };
         let sub = &mut self[consumer.sub()];
-        if consumer.unpark(cx.now.mono_ns) {
+        if consumer.is_pool() {
+            // Its workers have made room, run out of offers or stopped. A pass deals with each of those.
+            consumer.report_busy(cx.now.mono_ns);
+            sub.schedule(cx);
+        } else if consumer.unpark(cx.now.mono_ns) {
             sub.wake_consumer(Port(id.slot), cx);
         }
         sub.check_demand(Port(id.slot), cx);

@@ -31,7 +31,9 @@
 #[cfg(doc)]
 use crate::*;
 
-pub use crate::consumer::{IntoMessages, LastPosition, OnDrop, Recv, WINDOW_MESSAGES_MAX};
+pub use crate::consumer::{
+    IntoMessages, LastPosition, OnDrop, Recv, Selectable, WINDOW_MESSAGES_MAX,
+};
 
 #[doc(inline)]
 pub use pelton_codec::DECODED_BYTES_MAX;

@@ -8,8 +8,8 @@ use pelton_shard::log;
 use super::rewind::Rewinds;
 use crate::Position;
 use crate::port::{
-    AckCoalescer, AckSender, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data, DeliveryId,
-    DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
+    AckCoalescer, AckSender, Attachment, ConsumerHandle, ConsumerId, ConsumerSignal, Counted, Data,
+    DeliveryId, DeliveryOp, EntryBuf, Granter, Lender, Settlement, TopicId,
 };
 use crate::shards::Shards;
 
@@ -74,12 +74,26 @@ impl Acker {
             // Every receive has to start a timeout, so the flag stays set.
             handle.notices().raise_attention();
         }
-        Lender::new(Acker {
-            shards: shards.clone(),
-            signal: Arc::clone(handle.signal()),
+        let attachment = Attachment {
             id: handle.id(),
             resets: handle.resets(),
-            counter: handle.ack_sender(),
+            acks: handle.ack_sender(),
+        };
+        Acker::attached(&attachment, handle.signal(), shards, (topic, options))
+    }
+
+    pub(super) fn attached(
+        attachment: &Attachment,
+        signal: &Arc<ConsumerSignal>,
+        shards: &Shards,
+        (topic, options): (&str, AckOptions),
+    ) -> Lender<Acker, EntryBuf> {
+        Lender::new(Acker {
+            shards: shards.clone(),
+            signal: Arc::clone(signal),
+            id: attachment.id,
+            resets: attachment.resets,
+            counter: attachment.acks.clone(),
             options,
             rewinds: Rewinds::new(options.rewinds),
             closed: AtomicBool::new(false),
@@ -101,6 +115,10 @@ impl Acker {
     #[inline]
     pub(super) fn id(&self) -> ConsumerId {
         self.id
+    }
+
+    pub(super) fn counter(&self) -> &AckSender {
+        &self.counter
     }
 
     pub(super) fn source(&self) -> Option<(&Shards, TopicId)> {

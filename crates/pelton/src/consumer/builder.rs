@@ -1,5 +1,7 @@
 //! Consumer and subscription configuration.
 
+mod pool;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +19,7 @@ use crate::error::{Failure, SubscribeError};
 use crate::pending::Pending;
 use crate::port::{
     Account, COMPACTION_SUBSCRIPTION, ConsumerId, ConsumerSignal, Delays, Granter, KeepNewest,
-    KeyShared, OnGap, Ports, ShardCall, Subscribe, SubscribeOption, Subscriber, Support,
+    KeyShared, NewPool, OnGap, Ports, ShardCall, Subscribe, SubscribeOption, Subscriber, Support,
     UnattachedConsumer, nanos,
 };
 use crate::wait::Waiter;
@@ -50,6 +52,9 @@ pub struct SubscribeBuilder {
     delays: Delays,
     is_exactly_once: bool,
     is_handler: bool,
+    is_pool: bool,
+    /// Whether `kind` was given. The default differs for a pool.
+    has_kind: bool,
     keep_newest: Option<KeepNewest>,
     /// Whether an ack timeout was given. That in `delays` is 0 both without one and for an invalid one.
     has_ack_timeout: bool,
@@ -74,6 +79,8 @@ impl SubscribeBuilder {
             delays: Delays::default(),
             is_exactly_once: false,
             is_handler: false,
+            is_pool: false,
+            has_kind: false,
             keep_newest: None,
             has_ack_timeout: false,
         }
@@ -88,7 +95,7 @@ impl SubscribeBuilder {
     }
 
     /// Sets how entries are distributed among consumers. The default is
-    /// [`SubscriptionKind::Exclusive`].
+    /// [`SubscriptionKind::Exclusive`], or `Shared` for a [pool](SubscribeBuilder::open_shared).
     ///
     /// # Examples
     /// ```
@@ -106,7 +113,7 @@ impl SubscribeBuilder {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn kind(mut self, kind: SubscriptionKind) -> SubscribeBuilder {
-        self.kind = kind;
+        (self.kind, self.has_kind) = (kind, true);
         self
     }
 
@@ -375,7 +382,7 @@ impl SubscribeBuilder {
         let (unattached, mut account, ports) =
             UnattachedConsumer::new(runs, window.initial_permits(0));
         account.accept_leases();
-        self.subscribe(account, ports, move |builder, id| {
+        self.subscribe(account, ports, None, move |builder, id| {
             let shards = builder.topic.shards();
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
@@ -472,7 +479,7 @@ impl SubscribeBuilder {
             rewinds: self.rewinds(),
             signal: Arc::clone(&signal),
         };
-        self.subscribe(account, ports, |builder, id| {
+        self.subscribe(account, ports, None, |builder, id| {
             HandlerGuard::new(builder.topic, builder.subscription, id, signal, error)
         })
     }
@@ -557,6 +564,7 @@ impl SubscribeBuilder {
             is_durable: self.durable,
             has_backlog: self.topic.durability != Durability::NonPersistent,
             is_handler: self.is_handler,
+            is_pool: self.is_pool,
             rewinds: self.rewinds(),
         };
         let options = [
@@ -587,6 +595,12 @@ impl SubscribeBuilder {
             Some(KeepNewest { bytes: 0, .. }) => {
                 Some("keep_newest_bytes is zero; keep at least one byte")
             }
+            _ if self.is_pool && self.kind.is_single() => {
+                Some("a pool needs a Shared or KeyShared subscription")
+            }
+            _ if self.is_pool && self.topic.durability == Durability::NonPersistent => Some(
+                "a non-persistent topic keeps no message until a worker of a pool is free; use a memory topic",
+            ),
             _ if self.has_ack_timeout && self.delays.ack_timeout_ms == 0 => {
                 Some("ack_timeout is zero; leave it out for no timeout")
             }
@@ -631,6 +645,7 @@ impl SubscribeBuilder {
         self,
         account: Account,
         ports: Ports,
+        pool: Option<Box<NewPool>>,
         attach: impl FnOnce(SubscribeBuilder, ConsumerId) -> T + Send + 'static,
     ) -> Pending<Result<T, SubscribeError>> {
         let request = Subscribe {
@@ -648,6 +663,7 @@ impl SubscribeBuilder {
             delays: self.delays,
             keep_newest: self.keep_newest,
             is_embedded: true,
+            pool,
             ignored: self.ignored().collect(),
             ..Subscribe::shared(self.topic.id, self.subscription.clone(), account)
         };

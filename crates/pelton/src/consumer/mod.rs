@@ -20,6 +20,8 @@ mod received;
 mod rewind;
 mod screen;
 mod select;
+mod selectable;
+pub(crate) mod shared;
 mod stage;
 mod stage_builder;
 mod take;
@@ -59,6 +61,8 @@ pub use reader::{Reader, ReaderBuilder};
 pub use received::{IntoMessages, ReceivedMessage};
 pub use select::Select;
 pub(crate) use select::Take;
+pub use selectable::Selectable;
+pub use shared::SharedConsumer;
 pub use stage::{Stage, StageDelivery};
 pub use stage_builder::StageBuilder;
 
@@ -68,9 +72,7 @@ pub use stage_builder::StageBuilder;
 /// returns a whole entry, which is faster but may be a batch.
 ///
 /// The consumer prefetches up to one [window](SubscribeBuilder::window) of messages; see [flow
-/// control](crate::receiving#flow-control). To process entries in parallel, open several
-/// [`Shared`](crate::SubscriptionKind::Shared) consumers, or send each [`Delivery`] to another
-/// thread.
+/// control](crate::receiving#flow-control). To process entries in parallel, use a [pool](SharedConsumer).
 ///
 /// When a consumer is closed or dropped, its unacknowledged entries are redelivered.
 ///

@@ -1,10 +1,10 @@
 //! A wait on several consumers.
 
-use std::borrow::BorrowMut;
 use std::future::poll_fn;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use super::selectable::{Selectable, Source, Waiting, take_entry, take_message};
 use super::{Consumer, Delivery, ReceivedMessage};
 use crate::error::{RecvError, SelectError};
 use crate::wait::Waiter;
@@ -12,7 +12,10 @@ use crate::wait::Waiter;
 /// Returns a consumer's next item or the reason there will be none, after registering the waker.
 pub(crate) type Take<T> = fn(&mut Consumer, Option<&Waker>) -> Option<Result<T, RecvError>>;
 
-/// Receives from whichever of several consumers has something. They may belong to different engines.
+/// Like [`Take`], for a consumer or a pool.
+type TakeFrom<T> = fn(Source<'_>, Option<&Waker>) -> Option<Result<T, RecvError>>;
+
+/// Receives from whichever of several consumers or pools has something. They may belong to different engines.
 ///
 /// Each call starts after the consumer that was served last, so keep the `Select` between calls and
 /// none is starved. For priorities, use [`Select::biased`].
@@ -58,16 +61,16 @@ impl Select {
     }
 
     /// Blocks until one of `consumers` has a message, and returns it with that consumer's index. The
-    /// list holds consumers or mutable references to them, and may change between calls.
+    /// list holds [consumers or clones of pools](Selectable), and may change between calls.
     ///
     /// # Errors
     /// Fails if the list is empty, or a consumer fails like [`Consumer::recv`]. One that has ended
     /// fails on each of its turns, so remove it from the list.
     pub fn recv_message(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
     ) -> Result<(usize, ReceivedMessage), SelectError> {
-        let found = self.wait(consumers, None, Consumer::take_message_or_end)?;
+        let found = self.wait(consumers, None, take_message)?;
         Ok(found.expect("a wait without a timeout returns a value"))
     }
 
@@ -77,10 +80,10 @@ impl Select {
     /// Same as [`Select::recv_message`].
     pub fn recv_message_timeout(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
         timeout: Duration,
     ) -> Result<Option<(usize, ReceivedMessage)>, SelectError> {
-        self.wait(consumers, Some(timeout), Consumer::take_message_or_end)
+        self.wait(consumers, Some(timeout), take_message)
     }
 
     /// Like [`Select::recv_message`], for a whole entry.
@@ -89,9 +92,9 @@ impl Select {
     /// Same as [`Select::recv_message`].
     pub fn recv(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
     ) -> Result<(usize, Delivery), SelectError> {
-        let found = self.wait(consumers, None, Consumer::take_or_end)?;
+        let found = self.wait(consumers, None, take_entry)?;
         Ok(found.expect("a wait without a timeout returns a value"))
     }
 
@@ -101,10 +104,10 @@ impl Select {
     /// Same as [`Select::recv_message`].
     pub fn recv_timeout(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
         timeout: Duration,
     ) -> Result<Option<(usize, Delivery)>, SelectError> {
-        self.wait(consumers, Some(timeout), Consumer::take_or_end)
+        self.wait(consumers, Some(timeout), take_entry)
     }
 
     /// Like [`Select::recv_message`], on any executor. It is cancel safe, and
@@ -114,10 +117,10 @@ impl Select {
     /// Same as [`Select::recv_message`].
     pub async fn recv_message_async(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
     ) -> Result<(usize, ReceivedMessage), SelectError> {
-        poll_fn(|context| self.poll_in_task(consumers, context, Consumer::take_message_or_end))
-            .await
+        let waiting = Waiting(consumers);
+        poll_fn(|context| self.poll_in_task(waiting.0, context, take_message)).await
     }
 
     /// Like [`Select::recv_message_async`], for a whole entry.
@@ -126,33 +129,32 @@ impl Select {
     /// Same as [`Select::recv_message`].
     pub async fn recv_async(
         &mut self,
-        consumers: &mut [impl BorrowMut<Consumer>],
+        consumers: &mut [impl Selectable],
     ) -> Result<(usize, Delivery), SelectError> {
-        poll_fn(|context| self.poll_in_task(consumers, context, Consumer::take_or_end)).await
+        let waiting = Waiting(consumers);
+        poll_fn(|context| self.poll_in_task(waiting.0, context, take_entry)).await
     }
 
-    fn poll_in_task<C: BorrowMut<Consumer>, T>(
+    fn poll_in_task<C: Selectable, T>(
         &mut self,
         consumers: &mut [C],
         context: &mut Context<'_>,
-        take: Take<T>,
+        take: TakeFrom<T>,
     ) -> Poll<Result<(usize, T), SelectError>> {
         let first = consumers.first_mut().ok_or(SelectError::Empty)?;
-        ready!(C::borrow_mut(first).coop.poll_proceed(context));
+        ready!(first.select_source().coop().poll_proceed(context));
         let found = self
             .poll(consumers, None, take, true)
             .or_else(|| self.poll(consumers, Some(context.waker()), take, true));
         let polled = found.map_or(Poll::Pending, Poll::Ready);
-        C::borrow_mut(&mut consumers[0])
-            .coop
-            .record(context, polled)
+        consumers[0].select_source().coop().record(context, polled)
     }
 
-    fn wait<C: BorrowMut<Consumer>, T>(
+    fn wait<C: Selectable, T>(
         &mut self,
         consumers: &mut [C],
         timeout: Option<Duration>,
-        take: Take<T>,
+        take: TakeFrom<T>,
     ) -> Result<Option<(usize, T)>, SelectError> {
         if consumers.is_empty() {
             return Err(SelectError::Empty);
@@ -161,20 +163,22 @@ impl Select {
             return found.map(Some);
         }
         if let Some(index) = consumers
-            .iter()
-            .position(|it| !C::borrow(it).waiter.may_block())
+            .iter_mut()
+            .position(|it| !it.select_source().waiter().may_block())
         {
             let found = self.poll(consumers, None, take, false);
             let would_block = || SelectError::Recv {
                 index,
-                error: C::borrow(&consumers[index]).would_block(),
+                error: consumers[index].select_source().would_block(),
             };
             return found.ok_or_else(would_block)?.map(Some);
         }
         let attempt = |all: &mut [C], waker: Option<&Waker>| self.poll(all, waker, take, true);
+        let waiting = Waiting(consumers);
+        let consumers = &mut *waiting.0;
         Waiter::wait_in(
             consumers,
-            |all| &mut C::borrow_mut(&mut all[0]).waiter,
+            |all| all[0].select_source().waiter(),
             timeout,
             attempt,
         )
@@ -183,24 +187,28 @@ impl Select {
     }
 
     /// Polls each consumer once. If the caller `can_wait`, stops at a preferred one that may get more.
-    fn poll<C: BorrowMut<Consumer>, T>(
+    fn poll<C: Selectable, T>(
         &mut self,
         consumers: &mut [C],
         waker: Option<&Waker>,
-        take: Take<T>,
+        take: TakeFrom<T>,
         can_wait: bool,
     ) -> Option<Result<(usize, T), SelectError>> {
         let (first, count) = (self.next % consumers.len(), consumers.len());
         for index in (first..count).chain(0..first) {
-            let consumer = C::borrow_mut(&mut consumers[index]);
-            if let Some(taken) = take(consumer, waker) {
+            let consumer = &mut consumers[index];
+            if let Some(taken) = take(consumer.select_source(), waker) {
                 self.next = if self.is_biased { 0 } else { index + 1 };
                 return Some(match taken {
                     Ok(item) => Ok((index, item)),
                     Err(error) => Err(SelectError::Recv { index, error }),
                 });
             }
-            if self.is_biased && can_wait && index + 1 < count && !consumer.is_drained() {
+            if self.is_biased
+                && can_wait
+                && index + 1 < count
+                && !consumer.select_source().is_drained()
+            {
                 break;
             }
         }

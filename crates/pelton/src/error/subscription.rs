@@ -103,8 +103,8 @@ request_error! {
         /// Existing consumers use a different KeyShared mode.
         #[error(
             "subscribing {subscription:?} to {topic:?} failed: existing consumers use a \
-             different KeyShared mode; match their key range and ordering options, or close them \
-             first"
+             different KeyShared mode; match their key range and ordering options, use pools for \
+             all or none, or close them first"
         )]
         KeySharedMode {
             /// The topic.

@@ -57,15 +57,7 @@ impl Follower {
             waker: UserWaker::default(),
             state: state.into(),
         });
-        let (topic, weak) = (&follower.topic, Arc::downgrade(&follower));
-        topic.first().engine.router.follow(topic.name(), weak);
-        // The router announces partitions from now on. Look for any that were added before the
-        // registration. `follow` ignores one that it gets both ways.
-        let mut index = next;
-        while let Some(added) = topic.partition(index).await {
-            partition::Follower::follow(&*follower, index, added.inner.id, added.durability());
-            index += 1;
-        }
+        follower.topic.announce_from(next, &follower).await;
         follower
     }
 
@@ -123,6 +115,26 @@ impl Follower {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PartitionedTopic {
+    /// Tells `follower` of the partitions from `next` on, now and whenever one is added.
+    pub(super) async fn announce_from<F: partition::Follower + 'static>(
+        &self,
+        mut next: u32,
+        follower: &Arc<F>,
+    ) {
+        self.first()
+            .engine
+            .router
+            .follow(self.name(), Arc::<F>::downgrade(follower));
+        // The router announces partitions from now on. Look for any that were added before the
+        // registration. `follow` ignores one that it gets both ways.
+        while let Some(added) = self.partition(next).await {
+            follower.follow(next, added.inner.id, added.durability());
+            next += 1;
+        }
     }
 }
 

@@ -6,6 +6,7 @@ mod compaction;
 mod follower;
 mod partitioned;
 mod partitioned_consumer;
+mod partitioned_pool;
 mod partitioned_producer;
 mod policy;
 mod returns;

@@ -67,7 +67,7 @@ impl PartitionedTopic {
             .map(|it| with(it.subscribe(subscription)));
         let (builders, all) = (Vec::from_iter(builders), self.clone());
         let (wait, last) = (self.wait_policy(), builders[builders.len() - 1].clone());
-        let attaching = self.begin_attach(builders);
+        let attaching = self.begin_attach(builders, SubscribeBuilder::begin);
         Pending::of_future(wait, async move {
             let mut consumers = attaching.await?;
             while let Some(added) = all.partition(consumers.len() as u32).await {
@@ -97,20 +97,21 @@ impl PartitionedTopic {
     /// requests to the other partitions have not been sent yet. So a *hold* on each of those makes
     /// later sends wait until its request is answered. A blocking caller needs none, because it
     /// sends nothing before it has the result.
-    fn begin_attach(
+    pub(super) fn begin_attach<T: Send + 'static>(
         &self,
         mut builders: Vec<SubscribeBuilder>,
-    ) -> Pending<Result<Vec<Consumer>, SubscribeError>> {
+        begin: impl Fn(SubscribeBuilder) -> Pending<Result<T, SubscribeError>> + Send + 'static,
+    ) -> Pending<Result<Vec<T>, SubscribeError>> {
         let precedences = self.first().shards().precedences();
         let precedences = precedences.filter(|_| !is_blocking_call());
         let others = self.partitions[1..].iter();
         let holds = Vec::from_iter(others.map(|it| precedences.map(|all| all.begin(it.inner.id))));
-        let first = builders.remove(0).begin();
+        let first = begin(builders.remove(0));
         let attach = async move {
             let mut consumers = vec![first.await?];
             // A request normally makes later sends wait by itself. The holds already do that, so
             // begin these as blocking calls, which do not.
-            let begin = || Vec::from_iter(builders.into_iter().map(SubscribeBuilder::begin));
+            let begin = || Vec::from_iter(builders.into_iter().map(begin));
             for (request, _hold) in with_blocking_call(true, begin).into_iter().zip(holds) {
                 consumers.push(request.await?);
             }
@@ -254,14 +255,7 @@ impl PartitionedConsumer {
     /// The non-blocking form of [`PartitionedConsumer::flush_acks`].
     pub fn begin_flush_acks(&mut self) -> Pending<Result<(), AckError>> {
         let flushes = Vec::from_iter(self.consumers.iter_mut().map(Consumer::begin_flush_acks));
-        Pending::of_future(self.wait, async move {
-            let mut result = Ok(());
-            for flush in flushes {
-                let flushed = flush.await;
-                result = result.and(flushed);
-            }
-            result
-        })
+        Pending::all(self.wait, flushes)
     }
 
     /// Calls [`Consumer::close`] on every partition. To close the consumer without waiting, drop it.

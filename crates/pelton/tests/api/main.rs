@@ -67,6 +67,7 @@ mod partitions_deleted;
 mod paths;
 mod permits;
 mod policies;
+mod pools;
 mod positions;
 mod precedence;
 mod prefetched_jobs;

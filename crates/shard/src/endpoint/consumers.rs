@@ -11,7 +11,7 @@ use pelton_rings::{Full, Sender};
 
 use crate::endpoint::handler::HandlerPort;
 use crate::endpoint::slots::{SlotAllocator, SlotTable};
-use crate::port::{Arrival, CloseReason, ConsumerSignal, Ports, RUNS_WAITING_FEW};
+use crate::port::{Arrival, CloseReason, ConsumerSignal, Ports, RUNS_WAITING_FEW, WorkerSet};
 
 /// While memory is short, a consumer with more queued runs than this is paused, because each run
 /// pins a block. One dispatch pass may exceed it.
@@ -79,6 +79,11 @@ enum Sink {
         spilled: VecDeque<Arrival>,
     },
     Handler(Box<HandlerPort>),
+    /// A pool, with the number of workers to wake at the end of this turn.
+    Pool {
+        workers: Arc<WorkerSet>,
+        wakes: u32,
+    },
 }
 
 impl Consumers {
@@ -99,7 +104,7 @@ impl Consumers {
     pub(crate) fn memory_bytes(&self) -> usize {
         let slots = self.ports.values().map(|port| match &port.sink {
             Sink::Ring { ring, spilled } => ring.allocated() + spilled.capacity(),
-            Sink::Handler(_) => 0,
+            Sink::Handler(_) | Sink::Pool { .. } => 0,
         });
         slots
             .map(|it| FIXED_BYTES + it * size_of::<Arrival>())
@@ -123,6 +128,7 @@ impl Consumers {
                 let port = HandlerPort::new(handler, granter, rewinds);
                 (Sink::Handler(Box::new(port)), signal)
             }
+            Ports::Pool { workers, signal } => (Sink::Pool { workers, wakes: 0 }, signal),
             _ => return None,
         };
         let slot = self.ports.allocate()?;
@@ -145,6 +151,8 @@ impl Consumers {
     pub(crate) fn attach(&mut self, id: ConsumerId) {
         if let Some(port) = self.ports.get_mut(id.slot) {
             port.id_or(id);
+            // The workers of a pool may be waiting on other partitions already, and have to ask this one too.
+            port.wake_pool();
         }
     }
 
@@ -222,12 +230,35 @@ impl Consumers {
                 false
             }
             Sink::Handler(handler) => handler.reset(granter),
+            Sink::Pool { .. } => unreachable!("the broker keeps the permits of a pool"),
+        }
+    }
+
+    /// Switches a pool to its new id after a seek.
+    pub(crate) fn reset_pool(&mut self, previous: ConsumerId, becomes: ConsumerId) {
+        if let Some(port) = find(&mut self.ports, previous) {
+            port.id = Some(becomes);
+            port.signal.reset();
+            port.wake_pool();
+        }
+    }
+
+    /// Wakes a worker of a pool for each of its new `entries`, at the end of the turn.
+    pub(crate) fn on_offered(&mut self, id: ConsumerId, entries: u32) {
+        if let Some(port) = find(&mut self.ports, id)
+            && let Sink::Pool { wakes, .. } = &mut port.sink
+        {
+            *wakes = wakes.saturating_add(entries);
+            if !mem::replace(&mut port.notify_scheduled, true) {
+                self.to_notify.push(id.slot);
+            }
         }
     }
 
     pub(crate) fn wake(&mut self, id: ConsumerId) {
         if let Some(port) = find(&mut self.ports, id) {
             port.signal.notify();
+            port.wake_pool();
         }
     }
 
@@ -279,7 +310,7 @@ impl Consumers {
     pub(crate) fn handler(&mut self, slot: u32) -> Option<&mut HandlerPort> {
         match &mut self.ports.get_mut(slot)?.sink {
             Sink::Handler(handler) => Some(handler),
-            Sink::Ring { .. } => None,
+            Sink::Ring { .. } | Sink::Pool { .. } => None,
         }
     }
 
@@ -308,7 +339,7 @@ impl Consumers {
         let port = self.ports.get(slot)?;
         let postponed = match &port.sink {
             Sink::Handler(handler) => handler.postponed_until_ns(),
-            Sink::Ring { .. } => None,
+            Sink::Ring { .. } | Sink::Pool { .. } => None,
         };
         let postponed = postponed.map(|until_ns| Stall::Postponed { until_ns });
         postponed.or_else(|| port.signal.stall())
@@ -404,7 +435,10 @@ impl Consumers {
         while let Some(slot) = self.to_notify.pop() {
             if let Some(port) = self.ports.get_mut(slot) {
                 port.notify_scheduled = false;
-                port.signal.delivered();
+                match &mut port.sink {
+                    Sink::Pool { workers, wakes } => workers.wake(mem::take(wakes)),
+                    _ => port.signal.delivered(),
+                }
             }
         }
     }
@@ -439,6 +473,13 @@ impl ConsumerPort {
         }
     }
 
+    /// Has all waiting workers look at the signal again, if this is a pool.
+    fn wake_pool(&self) {
+        if let Sink::Pool { workers, .. } = &self.sink {
+            workers.wake(u32::MAX);
+        }
+    }
+
     fn signal_ending(&mut self) {
         if self.has_spilled() {
             return;
@@ -450,6 +491,7 @@ impl ConsumerPort {
         }
         if ending.at_end {
             self.signal.set_at_end();
+            self.wake_pool();
         }
     }
 
@@ -457,7 +499,7 @@ impl ConsumerPort {
         match &mut self.sink {
             Sink::Ring { ring, spilled, .. } => ring.capacity() - ring.free() + spilled.len(),
             Sink::Handler(handler) if handler.is_waiting() => usize::MAX,
-            Sink::Handler(_) => 0,
+            Sink::Handler(_) | Sink::Pool { .. } => 0,
         }
     }
 
@@ -496,6 +538,7 @@ impl Drop for ConsumerPort {
     /// Releases every waiter, even if the shard panicked. An earlier close reason is kept.
     fn drop(&mut self) {
         self.signal.close(CloseReason::EngineStopped);
+        self.wake_pool();
     }
 }
 

@@ -47,6 +47,7 @@ pub use pelton_broker::Settlement;
 
 pub use consumer::handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use consumer::handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
+pub use consumer::pool::{Attachment, JobWatch, PoolPort, WorkerSeat, WorkerSet};
 pub use control::backup::{BackupStep, Overwritten};
 pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
 pub use control::frontend::{Frontend, FrontendFactory};
@@ -203,6 +204,13 @@ pub enum Ports {
         /// Its wake-up and close reason.
         signal: Arc<ConsumerSignal>,
     },
+    /// For `Subscribe`: a pool, whose offers are part of the request.
+    Pool {
+        /// The workers to wake.
+        workers: Arc<WorkerSet>,
+        /// Its close reason.
+        signal: Arc<ConsumerSignal>,
+    },
     /// For `Subscribe`: a handler on the shard's thread. Permits are replenished as messages are
     /// handled, so the initial grant is its window.
     Handler {
@@ -222,7 +230,9 @@ impl Ports {
     pub(crate) fn close_on_fork(&self) {
         match self {
             Ports::Producer { signal, .. } => close_on_fork(signal),
-            Ports::Consumer { signal, .. } | Ports::Handler { signal, .. } => close_on_fork(signal),
+            Ports::Consumer { signal, .. }
+            | Ports::Pool { signal, .. }
+            | Ports::Handler { signal, .. } => close_on_fork(signal),
             Ports::None => {}
         }
     }
@@ -231,9 +241,9 @@ impl Ports {
     pub(crate) fn set_home(&self, shard: u32) {
         match self {
             Ports::Producer { signal, .. } => signal.home.set(shard),
-            Ports::Consumer { signal, .. } | Ports::Handler { signal, .. } => {
-                signal.home.set(shard)
-            }
+            Ports::Consumer { signal, .. }
+            | Ports::Pool { signal, .. }
+            | Ports::Handler { signal, .. } => signal.home.set(shard),
             Ports::None => {}
         }
     }
@@ -262,6 +272,7 @@ impl fmt::Debug for Ports {
             Ports::Producer { .. } => "Producer",
             Ports::Consumer { .. } => "Consumer",
             Ports::Handler { .. } => "Handler",
+            Ports::Pool { .. } => "Pool",
         })
     }
 }

@@ -133,6 +133,13 @@ impl Shard {
                     let _ = self.broker.handle(Event::Granted { consumer }, now);
                 }
             }
+            Effect::Dispatched {
+                entries,
+                messages,
+                was_cached,
+            } => self.observer.record_delivery(entries, messages, was_cached),
+            Effect::Offered { consumer, entries } => self.consumers.on_offered(consumer, entries),
+            Effect::PoolReset { consumer, becomes } => self.consumers.reset_pool(consumer, becomes),
             Effect::Wake { consumer } => self.consumers.wake(consumer),
             Effect::Gap { consumer } => self.consumers.set_gap(consumer),
             Effect::EndOfTopic { consumer } => self.consumers.set_end_of_topic(consumer),

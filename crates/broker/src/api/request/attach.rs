@@ -134,6 +134,8 @@ pub struct Subscribe {
     pub limits: SubscribeLimits,
     /// The shard's side of its permits.
     pub account: Account,
+    /// Makes the consumer a pool. The subscription must be Shared or KeyShared, and have a backlog.
+    pub pool: Option<Box<crate::NewPool>>,
     /// Identifies the request to its cancellation; 0 if it has none.
     pub token: u64,
     /// The port slot assigned by the shard.
@@ -167,6 +169,7 @@ impl Subscribe {
             read_compacted: false,
             properties: SubscriptionProperties::new(),
             ignored: Vec::new(),
+            pool: None,
             limits: SubscribeLimits::default(),
             account,
             token: 0,

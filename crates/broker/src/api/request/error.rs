@@ -116,7 +116,7 @@ pub enum RequestError {
     },
     /// The KeyShared mode differs from that of the attached consumers.
     #[error(
-        "subscription {subscription:?} of topic {topic:?} uses another Key_Shared mode: match its consumers (sticky or automatic ranges, ordered or not), or close them first"
+        "subscription {subscription:?} of topic {topic:?} uses another Key_Shared mode: match its consumers (sticky or automatic ranges, ordered or not, pools or not), or close them first"
     )]
     KeySharedMode {
         /// The topic.

@@ -88,6 +88,10 @@ impl Subscription {
             if let Some(port) = acker.filter(|_| self.has_writes) {
                 self.check_plain_acks(port, ordinals.clone(), cx);
             }
+            if !self.pools.is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
+                // The ack may be that of an attempt that has timed out, and the retry need not start.
+                self.recall(ordinals.clone(), cx);
+            }
             self.ack_each(ordinals, cx);
         }
         self.after_acks(cx);
@@ -294,7 +298,11 @@ impl Subscription {
         let slot = self.slot();
         let mut any_unknown = false;
         for (position, unacked) in &acks.entries {
-            match cx.log.ordinal(slot, *position) {
+            let ordinal = cx.log.ordinal(slot, *position);
+            ordinal
+                .into_iter()
+                .for_each(|it| self.recall(it..it + 1, cx));
+            match ordinal {
                 Some(last) if acks.cumulative => self.ack_cumulative(last, unacked, cx),
                 Some(ordinal) => self.ack_batch(ordinal, unacked, cx),
                 None => match removed_before(*position, slot, &cx.log) {
@@ -318,6 +326,9 @@ impl Subscription {
     #[inline(always)]
     pub(crate) fn record_acks(&mut self, cx: &mut Ctx) {
         self.wakeup.dequeue_acks();
+        if !self.pools.is_empty() {
+            self.pools.observe(cx);
+        }
         self.stats.observe_floor(self.floor(), cx.now.mono_ns);
         // Acks from before a pending seek must not follow its record in the log.
         if self.info.is_stored() && !self.is_seeking() {
@@ -362,6 +373,7 @@ impl Subscription {
     /// It gets a notice for each run of such entries.
     fn prepare_removal(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) -> u64 {
         let mut held = 0;
+        self.recall(ordinals.clone(), cx);
         self.samples.remove(&ordinals);
         while let Some(first) = self.cursor.first_active(ordinals.clone()) {
             let (state, held_before) = (self.cursor.state(first), held);

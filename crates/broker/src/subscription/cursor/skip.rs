@@ -6,7 +6,7 @@ use pelton_storage::{Durability, Log, Position, TopicSlot};
 
 use super::Cursor;
 use super::window::State;
-use crate::api::{BacklogCount, Cancellation, Reply, RequestError, SkipPlan, SkipTo};
+use crate::api::{BacklogCount, Cancellation, Interruption, Reply, RequestError, SkipPlan, SkipTo};
 use crate::context::Ctx;
 use crate::subscription::Subscription;
 use crate::subscription::observe::stats::Removal;
@@ -64,6 +64,7 @@ impl Subscription {
     /// Acks entries that this subscription was not given, and has no use for.
     pub(crate) fn pass_by(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         self.samples.remove(&ordinals);
+        self.recall(ordinals.clone(), cx);
         self.ack(ordinals, cx);
     }
 
@@ -116,6 +117,7 @@ impl Subscription {
         let Some(ordinal) = cx.log.ordinal(self.slot(), position) else {
             return Ok(Cancellation::NotFound);
         };
+        self.recall(ordinal..ordinal + 1, cx);
         let result = match self.cursor.state(ordinal) {
             State::Acked | State::DeadLettering | State::Committing => {
                 return Ok(Cancellation::NotFound);
@@ -128,6 +130,9 @@ impl Subscription {
         };
         let chunks = self.chunks.entries_with(ordinal);
         for &at in chunks.as_deref().unwrap_or(&[ordinal]) {
+            if result == Cancellation::MayHaveStarted {
+                self.pools.interrupt(at, Interruption::Cancelled);
+            }
             self.ack(at..at + 1, cx);
         }
         self.schedule(cx);
@@ -154,6 +159,7 @@ impl Subscription {
         if end > floor && expires {
             self.discard(floor..end, Removal::Expired, cx);
         } else if end > floor {
+            self.recall(floor..end, cx);
             self.ack(floor..end, cx);
             self.schedule(cx);
         }

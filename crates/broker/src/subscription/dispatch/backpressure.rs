@@ -4,7 +4,7 @@
 //! number of ack ranges, the engine's unacked messages and their memory. A reader that must not skip
 //! entries is held at a gap. A blocked subscription reads no new entries, but still redelivers.
 
-use super::key_shared::hash_of;
+use super::key_shared::hash_in;
 use crate::api::{CapScope, Now, PausedBy, Policy, Reason, SubscriptionKind, Why};
 use crate::consumer::{Cap, Consumer, Consumers};
 use crate::context::Ctx;
@@ -318,7 +318,7 @@ impl Subscription {
     ) {
         let holder = &mut cx.consumers[port];
         if !self.chunks.is_empty() {
-            self.on_chunk_released(ordinal, holder);
+            self.on_chunk_released(ordinal, holder, &cx.log);
         }
         self.backpressure.remove(holder, messages);
         match &mut self.selector {
@@ -330,9 +330,11 @@ impl Subscription {
                 }
             }
             Selector::KeyShared(order) => {
-                let hash = hash_of(&cx.log, self.info.topic.slot, ordinal);
+                let hash = hash_in(order, &cx.log, self.info.topic.slot, ordinal);
                 if order.release(hash, messages).is_some() {
                     self.drains.finish(hash);
+                    self.backpressure.request_pass();
+                } else if order.is_serial() && order.in_replay() > 0 {
                     self.backpressure.request_pass();
                 }
             }
@@ -391,6 +393,9 @@ impl Subscription {
     /// a pause.
     pub(crate) fn update_pause(&mut self, cx: &mut Ctx) {
         self.backpressure.update_pause(&self.policy, cx.now.mono_ns);
+        if self.backpressure.is_paused() {
+            self.recall(crate::subscription::pool::ALL, cx);
+        }
         for &port in self.ports() {
             cx.consumers[port].set_paused(self.backpressure.is_paused());
         }

@@ -43,13 +43,15 @@ impl Subscription {
                 && !cx.log.has_read_failure(self.slot()))
             || cx.scheduler.awaiting_commit.contains(&self.info.id);
         self.questions.retain(|&(id, received)| {
-            let Some(consumer) = cx
-                .consumers
-                .current(id)
-                .filter(|it| it.account().delivered() == received)
-            else {
+            let Some(consumer) = cx.consumers.current(id) else {
                 return false;
             };
+            if consumer.account().delivered() != received {
+                // An offer wakes only one worker of a pool, but all of them may wait for the answer.
+                cx.effects
+                    .extend(consumer.is_pool().then_some(Effect::Wake { consumer: id }));
+                return false;
+            }
             let may_get_more = has_next_pass
                 && consumer.is_eligible()
                 && self.selector.active().is_none_or(|it| it.0 == id.slot);

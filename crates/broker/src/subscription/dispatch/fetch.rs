@@ -6,7 +6,6 @@
 use pelton_flow::{Allowance, Budget, Stop};
 use pelton_storage::Fetch;
 
-use super::key_shared::hash_of;
 use super::{Candidate, Pass};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
@@ -159,7 +158,7 @@ impl Subscription {
         let Selector::KeyShared(order) = &self.selector else {
             return true;
         };
-        let owner = order.free_owner(hash_of(&cx.log, self.slot(), ordinal));
+        let owner = order.free_owner(self.hash_in_order(ordinal, &cx.log));
         let owner = owner.and_then(|port| cx.consumers.get(Port(port)));
         owner.is_some_and(Consumer::is_eligible)
     }

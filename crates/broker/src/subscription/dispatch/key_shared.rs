@@ -23,7 +23,25 @@ pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
     routing_hash(key_hash, ordinal)
 }
 
+/// Returns the hash by which `order` knows an entry.
+#[inline]
+pub(crate) fn hash_in(order: &KeyOrder, log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
+    order.hash(
+        log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash),
+        ordinal,
+    )
+}
+
 impl Subscription {
+    /// See [`hash_in`].
+    #[inline]
+    pub(in crate::subscription) fn hash_in_order(&self, ordinal: u64, log: &Log) -> u16 {
+        match &self.selector {
+            Selector::KeyShared(order) => hash_in(order, log, self.slot(), ordinal),
+            _ => hash_of(log, self.slot(), ordinal),
+        }
+    }
+
     /// Runs a Key_Shared pass: delivers waiting entries, oldest first, then unread ones up to the
     /// look-ahead limit.
     ///
@@ -58,7 +76,7 @@ impl Subscription {
                     Screened::EndOfPass => return,
                 }
             }
-            let hash = known_hash.unwrap_or_else(|| hash_of(&cx.log, self.slot(), next.ordinal));
+            let hash = known_hash.unwrap_or_else(|| self.hash_in_order(next.ordinal, &cx.log));
             // This always matches. The selector is borrowed anew for each entry, because the calls
             // in between need all of `self`.
             let Selector::KeyShared(order) = &mut self.selector else {
@@ -156,7 +174,11 @@ impl Subscription {
         let policy = &self.policy;
         look_ahead_limit(
             self.ports().len() as u64,
-            policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
+            // A pool stands for any number of workers.
+            match self.pools.is_empty() {
+                true => policy.key_shared_look_ahead_msg_in_replay_threshold_per_consumer,
+                false => 0,
+            },
             policy.key_shared_look_ahead_msg_in_replay_threshold_per_subscription,
             policy.max_unacked_messages_per_subscription,
         )
@@ -171,7 +193,8 @@ impl Subscription {
         update: impl FnOnce(&mut KeyOrder, u64, u16),
     ) {
         if let Selector::KeyShared(order) = &mut self.selector {
-            update(order, ordinal, hash_of(log, self.info.topic.slot, ordinal));
+            let hash = hash_in(order, log, self.info.topic.slot, ordinal);
+            update(order, ordinal, hash);
         }
     }
 
@@ -183,10 +206,10 @@ impl Subscription {
         let mut next = 0;
         while let Some(ordinal) = self.cursor.first_active(next..u64::MAX) {
             next = ordinal + 1;
-            let hash = || hash_of(log, self.info.topic.slot, ordinal);
+            let hash = |order: &KeyOrder| hash_in(order, log, self.info.topic.slot, ordinal);
             match self.cursor.state(ordinal) {
-                State::Replay => order.insert_replay(ordinal, hash()),
-                State::RedeliveryDelay => order.insert_delayed(ordinal, hash()),
+                State::Replay => order.insert_replay(ordinal, hash(order)),
+                State::RedeliveryDelay => order.insert_delayed(ordinal, hash(order)),
                 _ => {}
             }
         }

@@ -182,6 +182,9 @@ impl Subscription {
             self.prepare_lossy_pass(pass, cx);
             self.update_probation(cx);
         }
+        if !self.pools.is_empty() {
+            self.begin_pool_pass(pass, cx);
+        }
         let entries_max = pass.entries_left;
         match self.selector {
             Selector::KeyShared(_) => self.dispatch_by_key(pass, cx),
@@ -193,6 +196,9 @@ impl Subscription {
             if self.is_continuous() {
                 self.plan_compaction(cx);
             }
+        }
+        if !self.pools.is_empty() {
+            self.publish_offers(cx);
         }
         self.check_tracking(cx);
         if !self.questions.is_empty() {
@@ -438,7 +444,7 @@ impl Subscription {
         pass.entries_left -= entries;
         pass.bytes_left = pass.bytes_left.saturating_sub(taken.bytes);
 
-        let (consumer, mut missed) = (consumer.id(), 0);
+        let (consumer, is_pool, mut missed) = (consumer.id(), consumer.is_pool(), 0);
         if is_special {
             missed = self.after_special_run(
                 ordinal..ordinal + entries,
@@ -459,7 +465,10 @@ impl Subscription {
             still: taken.still,
         };
 
-        cx.effects.push_back(Effect::HandOver { consumer, run });
+        match is_pool {
+            true => self.offer_to_pool(port, run, taken.bytes, chunk, cx),
+            false => cx.effects.push_back(Effect::HandOver { consumer, run }),
+        }
         if self.is_timed {
             let delivered = ordinal..ordinal + entries;
             self.warnings
@@ -515,7 +524,10 @@ impl Subscription {
         // application has received. First deliveries ascend, so their ordinals tell which is which. A
         // redelivery can follow later entries, so it needs its delivery number recorded. That is
         // too slow for a subscription without a policy, where an attempt too many changes only a count.
-        let needs_numbers = state == State::Replay && self.policy.dead_letter.is_some();
+        // A pool knows exactly what its workers have received.
+        let needs_numbers = state == State::Replay
+            && self.policy.dead_letter.is_some()
+            && !cx.consumers[port].is_pool();
         let prefetch_max = self.prefetch_bytes_max(&cx.log);
         let has_share = recorded.is_some_and(|it| self.count_share(port, &run, it, cx));
         let (consumer, missed) = (&mut cx.consumers[port], self.missed.take_before(run.start));

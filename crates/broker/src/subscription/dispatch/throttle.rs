@@ -3,7 +3,6 @@
 use pelton_flow::{Allowance, Budget, Bytes, DispatchRate, Entries, Terms, Withheld, is_exempt};
 use pelton_storage::{Durability, Log};
 
-use super::key_shared::hash_of;
 use super::{EXAMINED_MAX, Pass};
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -146,7 +145,11 @@ impl Subscription {
         let is_deliverable = |ordinal: &u64| {
             let owned = match &self.selector {
                 Selector::KeyShared(order) => {
-                    let owner = order.owners().owner(hash_of(log, self.slot(), *ordinal));
+                    let hash = self.hash_in_order(*ordinal, log);
+                    let owner = match order.is_serial() {
+                        true => order.free_owner(hash),
+                        false => order.owners().owner(hash),
+                    };
                     owner.is_some_and(|owner| capacity(Port(owner)) > 0)
                 }
                 _ => true,

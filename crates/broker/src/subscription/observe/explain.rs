@@ -9,7 +9,7 @@ use crate::ids::Port;
 use crate::keys::KeyOrder;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
-use crate::subscription::dispatch::key_shared::hash_of;
+use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::reads::read_failed;
 
 /// The most keys listed for one kind of reason.
@@ -48,6 +48,7 @@ impl Subscription {
                 .attached(cx)
                 .filter_map(|it| it.explain(cap, cx.now)),
         );
+        self.pools.explain(&mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons
@@ -200,6 +201,30 @@ impl Subscription {
             new_owner: drain.owner.map(name),
             left: drain.left,
         }));
+        let mut busy = Vec::from_iter(order.busy_keys());
+        busy.sort_by_key(|&(hash, _, waiting)| (std::cmp::Reverse(waiting), hash));
+        whys.extend(
+            busy.into_iter()
+                .take(KEYS_LISTED_MAX)
+                .map(|(hash, retry, waiting)| {
+                    let held = self
+                        .cursor
+                        .window()
+                        .runs(self.floor()..u64::MAX, |it| matches!(it, State::Held(_)));
+                    let running = || {
+                        held.flatten()
+                            .find(|&it| self.hash_in_order(it, &cx.log) == hash)
+                    };
+                    let position = retry
+                        .or_else(running)
+                        .and_then(|it| cx.log.position(self.slot(), it));
+                    Why::KeyBusy {
+                        hash,
+                        position,
+                        waiting,
+                    }
+                }),
+        );
         let no_owner = order.without_owner().take(KEYS_LISTED_MAX);
         whys.extend(no_owner.map(|hash| Why::KeyNoOwner { hash }));
         for &slot in self.ports() {
@@ -211,7 +236,7 @@ impl Subscription {
                 continue;
             };
             whys.push(Why::KeyBlocked {
-                hash: hash_of(&cx.log, self.slot(), ordinal),
+                hash: self.hash_in_order(ordinal, &cx.log),
                 position: cx.log.position(self.slot(), ordinal),
                 owner: consumer.name().to_owned(),
                 owner_reason,

@@ -7,7 +7,6 @@ use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
-use crate::subscription::dispatch::key_shared::hash_of;
 
 impl Subscription {
     /// Starts the wait that follows a pass. `token_wait` classifies a wait at a rate limit.
@@ -102,7 +101,7 @@ impl Subscription {
             .replay
             .first()
             .map_or(self.cursor.read(), |(ordinal, _)| ordinal);
-        let hash = hash_of(&cx.log, self.slot(), lowest);
+        let hash = self.hash_in_order(lowest, &cx.log);
         match (order.owners().owner(hash), order.held(hash)) {
             (None, _) => Wait::KeyNoOwner,
             (Some(owner), Some((holder, _))) if owner != holder => Wait::KeyDraining,

@@ -117,7 +117,8 @@ impl Subscription {
             kind: self.members.kind(),
             is_durable: self.info.durable,
             has_backlog: self.info.topic.durability != Durability::NonPersistent,
-            is_handler: !cx.consumers[port].accepts_leases(),
+            is_handler: !cx.consumers[port].is_handle(),
+            is_pool: cx.consumers[port].is_pool(),
             rewinds: !self.members.reorders().nacks,
         };
         if option.support(subscriber) == Support::Warned {

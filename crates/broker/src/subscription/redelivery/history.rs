@@ -214,6 +214,23 @@ impl Redeliveries {
         Some(self.entries.get(&ordinal)?.delivery)
     }
 
+    /// Makes the later deliveries of an entry keep their numbers.
+    pub(super) fn track(&mut self, ordinal: u64) {
+        self.entries.entry(ordinal).or_default();
+    }
+
+    /// Returns whether `number` is that of a held entry's present delivery. The entry must be
+    /// [tracked](Redeliveries::track) if it has had another.
+    pub(crate) fn is_latest(&self, ordinal: u64, number: u64) -> bool {
+        self.delivery(ordinal).is_none_or(|it| it == number)
+    }
+
+    pub(crate) fn has_retry_in(&self, ordinals: Range<u64>) -> bool {
+        self.entries
+            .range(ordinals)
+            .any(|(_, it)| it.attempts.nacks > 0)
+    }
+
     /// Ends the attempt at an entry that its consumer no longer holds.
     pub(crate) fn on_returned(&mut self, ordinal: u64) {
         if let Some(redelivery) = self.entries.get_mut(&ordinal) {
@@ -250,7 +267,7 @@ impl Redeliveries {
     }
 
     /// Starts the timeout of a held entry, or moves it to a later time.
-    pub(super) fn set_timeout(&mut self, ordinal: u64, delivery: u64, mut due_ns: u64) {
+    pub(crate) fn set_timeout(&mut self, ordinal: u64, delivery: u64, mut due_ns: u64) {
         let redelivery = self.entries.entry(ordinal).or_default();
         if std::mem::replace(&mut redelivery.has_timeout, true) {
             self.timeouts.disarm(redelivery.due_ns, ordinal);

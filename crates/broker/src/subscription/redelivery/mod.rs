@@ -161,10 +161,27 @@ impl Subscription {
         messages
     }
 
+    /// Queues an entry again that was only on offer to the pool at `port`, unless it has been acked.
+    pub(in crate::subscription) fn return_unclaimed(
+        &mut self,
+        port: Port,
+        ordinal: u64,
+        cx: &mut Ctx,
+    ) {
+        if self.cursor.state(ordinal) == State::Held(port) {
+            self.return_held(port, ordinal, cx);
+            self.queue_replay(&cx.log, ordinal);
+            self.store_attempts(ordinal, cx);
+        }
+    }
+
     /// Takes a held entry from its consumer. It becomes a dead letter, waits for a redelivery
     /// delay, is queued for redelivery, or is discarded.
     fn take_back(&mut self, port: Port, ordinal: u64, why: Return, cx: &mut Ctx) {
         let messages = self.return_held(port, ordinal, cx);
+        if cx.consumers[port].is_pool() {
+            self.redeliveries.track(ordinal);
+        }
         let dead = match &self.policy.dead_letter {
             // A rejected entry is never redelivered. Without a policy, `dead_letter` discards it.
             _ if why == Return::Rejected => Some(DeadReason::Rejected),

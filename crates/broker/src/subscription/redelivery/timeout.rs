@@ -7,7 +7,7 @@
 use pelton_metrics::{Counter, ShardCounter};
 
 use super::history::Return;
-use crate::api::{DeliveryId, DeliveryOp, NS_PER_MS, SubscribeOption};
+use crate::api::{DeliveryId, DeliveryOp, Interruption, NS_PER_MS, SubscribeOption};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::subscription::Subscription;
@@ -23,6 +23,7 @@ impl Subscription {
         let number = consumer.delivery_number(delivery.number);
         self.cursor.state(delivery.ordinal) == State::Held(port)
             && match consumer.has_ack_timeout() {
+                _ if consumer.is_pool() => self.redeliveries.is_latest(delivery.ordinal, number),
                 true => self.redeliveries.timed_delivery(delivery.ordinal) == Some(number),
                 false => number > consumer.account().stale(),
             }
@@ -50,12 +51,16 @@ impl Subscription {
                 self.watch_for_stall(port, cx);
             }
             DeliveryOp::Extend(ms) => {
-                if cx.consumers[port].has_ack_timeout() && self.is_current(port, delivery, cx) {
-                    self.redeliveries.set_timeout(
-                        ordinal,
-                        number,
-                        now_ns + u64::from(ms) * NS_PER_MS,
-                    );
+                if let Some(timeout_ns) = cx.consumers[port].ack_timeout_ns()
+                    && self.is_current(port, delivery, cx)
+                {
+                    // In a pool the timeout may not have started yet, and must not become shorter.
+                    let least_ns = self
+                        .redeliveries
+                        .timed_delivery(ordinal)
+                        .map_or(timeout_ns, |_| 0);
+                    let due_ns = now_ns + least_ns.max(u64::from(ms) * NS_PER_MS);
+                    self.redeliveries.set_timeout(ordinal, number, due_ns);
                 }
             }
             DeliveryOp::IgnoredDelay => self.check_option(SubscribeOption::NackDelay, port, cx),
@@ -66,7 +71,12 @@ impl Subscription {
             }
             DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
             DeliveryOp::Release => self.nack(port, ordinal, Return::Released, cx),
-            DeliveryOp::Reject => self.nack(port, ordinal, Return::Rejected, cx),
+            DeliveryOp::Expired => self.nack(port, ordinal, Return::Unreceived, cx),
+            // A reject would discard it.
+            DeliveryOp::Undecodable if self.policy.dead_letter.is_none() => {}
+            DeliveryOp::Reject | DeliveryOp::Undecodable => {
+                self.nack(port, ordinal, Return::Rejected, cx)
+            }
         }
     }
 
@@ -96,6 +106,7 @@ impl Subscription {
                     hung.push(port);
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
+                self.pools.interrupt(ordinal, Interruption::TimedOut);
                 cx.consumers[port].account().mark_timed_out(number);
                 self.nack(port, ordinal, Return::Nacked { delay_ns: None }, cx);
             }
@@ -139,8 +150,11 @@ impl Subscription {
     fn bypass_hung(&mut self, port: Port, cx: &mut Ctx) {
         cx.consumers[port].account().mark_queue_stale();
         cx.effects.extend(cx.consumers[port].await_demand());
+        self.recall_from(port, crate::subscription::pool::ALL, cx);
         let mut next = 0;
-        while let Some(ordinal) = self.next_held(port, next, cx) {
+        while !cx.consumers[port].is_pool()
+            && let Some(ordinal) = self.next_held(port, next, cx)
+        {
             next = ordinal + 1;
             let chunks = self.chunks.entries_with(ordinal);
             let is_timed = |&at: &u64| self.redeliveries.timed_delivery(at).is_some();

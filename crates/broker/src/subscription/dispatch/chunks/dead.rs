@@ -158,6 +158,7 @@ impl Subscription {
 
     /// Takes a chunk of a dead letter out of dispatch, in whatever state it is.
     pub(super) fn withdraw(&mut self, ordinal: u64, cx: &mut Ctx) {
+        self.recall(ordinal..ordinal + 1, cx);
         match self.cursor.state(ordinal) {
             State::Acked | State::Damaged => return,
             State::Held(port) => drop(self.return_held(port, ordinal, cx)),

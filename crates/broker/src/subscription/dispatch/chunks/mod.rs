@@ -18,12 +18,13 @@ use pelton_metrics::Counter;
 use pelton_storage::Log;
 
 use self::messages::{Fate, INCOMPLETE_MAX, Message, MessageKey, Messages};
-use super::key_shared::hash_of;
+use super::key_shared::hash_in;
 use super::{Candidate, OfferOutcome};
 use crate::api::{Chunk, SubscriptionKind};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
+use crate::keys::KeyOrder;
 use crate::scheduler::DueQueue;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
@@ -147,13 +148,13 @@ impl Chunks {
         ordinal: u64,
         port: Port,
         selector: &mut Selector,
-        hash: impl FnOnce() -> u16,
+        hash: impl FnOnce(&KeyOrder) -> u16,
     ) -> bool {
         let (key, is_uncapped) = self.messages.hold(chunk, ordinal, port);
         if let Selector::KeyShared(order) = selector
             && let Some(message) = self.messages.get_mut(key)
         {
-            let bound_hash = message.is_incomplete().then(hash);
+            let bound_hash = message.is_incomplete().then(|| hash(order));
             if let Some(hash) = bound_hash {
                 order.bind(hash);
             }
@@ -253,12 +254,13 @@ impl Subscription {
         log: &Log,
     ) -> bool {
         let port = consumer.port();
-        let hash = || hash_of(log, self.info.topic.slot, ordinal);
+        let hash = |order: &KeyOrder| hash_in(order, log, self.info.topic.slot, ordinal);
         let is_uncapped = self
             .chunks
             .hold(chunk, ordinal, port, &mut self.selector, hash);
         if is_uncapped {
             self.backpressure.add_uncapped(consumer);
+            self.update_key(log, ordinal, |order, _, hash| order.count_part(hash, 1));
         }
         self.chunks.unpark_first(port, &mut self.replay);
         is_uncapped
@@ -271,12 +273,14 @@ impl Subscription {
         &mut self,
         ordinal: u64,
         holder: &mut Consumer,
+        log: &Log,
     ) {
         let Some(released) = self.chunks.release(ordinal, &mut self.selector) else {
             return;
         };
         if released.was_uncapped {
             self.backpressure.recap(holder);
+            self.update_key(log, ordinal, |order, _, hash| order.count_part(hash, -1));
         }
         if released.frees_key {
             self.backpressure.request_pass();

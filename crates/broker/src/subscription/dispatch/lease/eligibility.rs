@@ -61,6 +61,7 @@ impl Subscription {
             drains,
             chunks,
             leasing,
+            pools,
             probation: _, // See `is_on_probation`.
             missed,
             questions,
@@ -107,7 +108,7 @@ impl Subscription {
             !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
         let mut has_replay = replay.first().is_some();
         let lessees = match selector {
-            _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {
+            _ if !(info.durable || self.is_lossy()) || ports.is_empty() || !pools.is_empty() => {
                 return Err(ReceiveFallback::Consumer);
             }
             Selector::Exclusive(_) => Lessees::collect(ports.iter().copied())?,

@@ -260,7 +260,8 @@ impl Subscription {
     fn store_group(&mut self, probation: &mut Probation, first: u64, cx: &mut Ctx) {
         let consumers = self.members.attached(cx);
         let busy_ns = consumers.map(|it| it.account().notices().take_busy_ns());
-        let pace = (self.ports().len() as u64, busy_ns.max().unwrap_or(0));
+        let workers = self.ports().len() as u64 + self.pools.extra_waiters();
+        let pace = (workers, busy_ns.max().unwrap_or(0));
         let group = probation.search.next_group(first, pace, |search, at| {
             let attempts = self.redeliveries.attempts(at);
             matches!(self.cursor.state(at), State::Unread | State::Replay)

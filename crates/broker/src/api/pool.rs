@@ -1,0 +1,146 @@
+//! What the core shares with the workers of a pool.
+//!
+//! A pool is one consumer, from which any number of workers take entries. The core does not hand its runs
+//! over, but publishes them as [`Offer`]s. An entry counts as received when a worker claims it, and until
+//! then the core can take it back.
+
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::Arc;
+
+use pelton_flow::{AckSender, Granter};
+pub use pelton_rings::{Claim, Offered};
+use pelton_rings::{OfferReader, OfferWriter};
+use pelton_storage::EntryBuf;
+
+use super::{ConsumerId, DeliveryId};
+
+/// The bounds on the offers that are published at a time. Further ones wait in the core.
+const SLOTS_MIN: u32 = 8;
+const SLOTS_MAX: u32 = 256;
+
+/// The workers' end of a pool's offers.
+pub type Offers = OfferReader<Offer>;
+
+/// Makes a consumer a pool. See [`crate::Subscribe::pool`].
+#[derive(Debug)]
+pub struct NewPool {
+    pub(crate) writer: OfferWriter<Offer>,
+    pub(crate) granter: Granter,
+    pub(crate) window: u32,
+    pub(crate) workers: Arc<dyn PoolWorkers>,
+}
+
+impl NewPool {
+    /// Prepares a pool that has up to `window` messages on offer. `granter` is the other side of the
+    /// request's account, without permits. `workers` creates the workers' side, which is also returned.
+    pub fn new<W: PoolWorkers + 'static>(
+        window: u32,
+        granter: Granter,
+        workers: impl FnOnce(Offers) -> W,
+    ) -> (Box<NewPool>, Arc<W>) {
+        let (writer, reader) = pelton_rings::offers(window.clamp(SLOTS_MIN, SLOTS_MAX) as usize);
+        let workers = Arc::new(workers(reader));
+        let pool = NewPool {
+            writer,
+            granter,
+            window,
+            workers: workers.clone(),
+        };
+        (Box::new(pool), workers)
+    }
+}
+
+/// The workers of a pool, as the core sees them.
+///
+/// Workers see an offer at once, and an [`Effect`](super::Effect) only later. So what they must know
+/// before the next offer is passed through these calls. None of them may block.
+pub trait PoolWorkers: Debug + Send + Sync {
+    /// Sets the id and the ack counter for the offers that follow: at the start, and after each seek.
+    fn attach(&self, id: ConsumerId, acks: AckSender);
+
+    /// Tells the workers that are running these entries that they no longer hold them.
+    fn interrupt(&self, ordinals: Range<u64>, why: Interruption);
+
+    /// Makes all receives fail from now on.
+    fn stop(&self);
+
+    /// Returns whether the application or the core has stopped the pool.
+    fn is_stopped(&self) -> bool;
+
+    /// Returns the number of workers that wait for an entry.
+    fn waiting(&self) -> u32;
+
+    /// Returns the number of workers whose entry has timed out, and that have not received since.
+    fn overdue(&self) -> u32;
+}
+
+/// Why an entry was taken from the worker that runs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// Its ack timeout has passed.
+    TimedOut,
+    /// It was cancelled, or the subscription has been moved by a seek.
+    Cancelled,
+}
+
+/// Consecutive entries of one block that workers can claim: either single messages, or one batch.
+#[derive(Clone, Debug)]
+pub struct Offer {
+    /// The block that contains the entries.
+    pub block: Arc<EntryBuf>,
+    /// The slot of the first entry in the block.
+    pub first_slot: u32,
+    /// The number of entries, at least 1.
+    pub count: u32,
+    /// The ordinal of the first entry.
+    pub first_ordinal: u64,
+    /// The messages that the pool had been given up to and including the first entry.
+    pub first_number: u64,
+    /// The unacked messages of each entry.
+    pub messages_each: u32,
+    /// The redelivery count of each entry.
+    pub redeliveries: u32,
+    /// See [`crate::Run::missed`]. The worker that claims the first entry reports them.
+    pub missed: u32,
+    /// The serial of the id that the pool had at the dispatch.
+    pub serial: u32,
+    /// The Unix millisecond from which the entries must not start, or `u64::MAX`.
+    pub expires_ms: u64,
+    /// Present if the only entry is not the whole of its delivery.
+    pub part: Option<Arc<OfferPart>>,
+}
+
+/// See [`Offer::part`].
+#[derive(Debug)]
+pub enum OfferPart {
+    /// The entry is a batch, of which only these messages are unacked.
+    Unacked(Box<[u64]>),
+    /// The entry is a chunk, and these are the earlier ones of its message.
+    Chunks(Vec<Offer>),
+}
+
+impl Offer {
+    /// Returns the delivery of the entry at `index`.
+    #[inline(always)]
+    #[must_use]
+    pub fn delivery(&self, index: u32) -> DeliveryId {
+        DeliveryId {
+            ordinal: self.first_ordinal.wrapping_add(index.into()),
+            number: (self.first_number as u32).wrapping_add(index),
+        }
+    }
+
+    /// Returns the earlier chunks of the entry's message.
+    #[must_use]
+    pub fn earlier_chunks(&self) -> &[Offer] {
+        match self.part.as_deref() {
+            Some(OfferPart::Chunks(chunks)) => chunks,
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn ordinals(&self) -> Range<u64> {
+        self.first_ordinal..self.first_ordinal + u64::from(self.count)
+    }
+}

@@ -1,0 +1,264 @@
+//! Pools: consumers whose entries go to whichever of their workers is free.
+//!
+//! A pass treats a pool like any consumer. It debits permits and tokens, and marks the entries as held. But
+//! the runs are only *offered*, and an entry is received when a worker *claims* it. Whatever must keep an
+//! entry from starting first *recalls* it: if no worker has claimed it, it returns to the replay set without
+//! an attempt. So the code for cancellations, expiry and seeks sees only entries as held that have started.
+//!
+//! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
+
+mod assembly;
+mod queue;
+mod state;
+mod ticks;
+
+use std::ops::Range;
+
+use pelton_flow::Limits;
+
+use self::queue::Amount;
+use self::state::Pool;
+use super::cursor::window::State;
+use super::{Lifetime, Pass, Subscription};
+use crate::api::{Chunk, Effect, Interruption, NewPool, Reason, Run};
+use crate::context::Ctx;
+use crate::ids::Port;
+
+/// Every ordinal.
+pub(super) const ALL: Range<u64> = 0..u64::MAX;
+
+/// Tokens are spent when an entry is offered, so workers that have paused could start all offers at once.
+/// Under a rate limit, only this long a stretch of the rate is therefore on offer.
+const OFFERED_NS: u64 = 20_000_000;
+
+/// The pools among a subscription's consumers. There is usually at most one.
+#[derive(Debug)]
+pub(crate) struct Pools {
+    all: Vec<Pool>,
+    /// What the rate limits allow each to have on offer.
+    by_rate: Amount,
+}
+
+impl Default for Pools {
+    fn default() -> Pools {
+        Pools {
+            all: Vec::new(),
+            by_rate: Amount {
+                messages: u64::MAX,
+                bytes: u64::MAX,
+            },
+        }
+    }
+}
+
+impl Pools {
+    #[inline(always)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    fn index_of(&self, port: Port) -> Option<usize> {
+        self.all.iter().position(|it| it.port() == port)
+    }
+
+    pub(super) fn add(&mut self, new: NewPool, port: Port, cx: &Ctx) {
+        self.all.reserve_exact(1);
+        self.all.push(Pool::new(new, &cx.consumers[port]));
+    }
+
+    pub(super) fn remove(&mut self, port: Port) {
+        self.all.retain(|it| it.port() != port);
+    }
+
+    /// Returns the effect for a consumer's [`Effect::Reset`]. A pool's permits stay in the core.
+    pub(super) fn on_reset(&mut self, port: Port, reset: Effect, cx: &Ctx) -> Effect {
+        match (self.index_of(port), reset) {
+            (
+                Some(index),
+                Effect::Reset {
+                    consumer,
+                    becomes,
+                    granter,
+                },
+            ) => {
+                self.all[index].reset(granter, &cx.consumers[port]);
+                Effect::PoolReset { consumer, becomes }
+            }
+            (_, reset) => reset,
+        }
+    }
+
+    /// Frees the offers that have been claimed, and with them their blocks.
+    #[inline(never)]
+    pub(super) fn observe(&mut self, cx: &mut Ctx) {
+        self.all.iter_mut().for_each(|it| it.observe(cx));
+    }
+
+    pub(super) fn interrupt(&self, ordinal: u64, why: Interruption) {
+        self.all
+            .iter()
+            .for_each(|it| it.workers().interrupt(ordinal..ordinal + 1, why));
+    }
+
+    /// Returns how many more workers wait than there are pools.
+    pub(super) fn extra_waiters(&self) -> u64 {
+        self.all
+            .iter()
+            .map(|it| u64::from(it.workers().waiting().saturating_sub(1)))
+            .sum()
+    }
+
+    pub(super) fn next_tick_ns(&self) -> Option<u64> {
+        self.all.iter().filter_map(Pool::next_tick_ns).min()
+    }
+
+    pub(super) fn explain(&self, reasons: &mut Vec<Reason>, cx: &Ctx) {
+        self.all
+            .iter()
+            .for_each(|it| it.explain(&cx.consumers[it.port()], reasons, cx.now));
+    }
+}
+
+impl Subscription {
+    /// Gives the pools permits for what their workers have claimed.
+    #[inline(never)]
+    pub(super) fn begin_pool_pass(&mut self, pass: &mut Pass, cx: &mut Ctx) {
+        self.pools.observe(cx);
+        self.limit_pools(cx);
+        for pool in &mut self.pools.all {
+            let consumer = &mut cx.consumers[pool.port()];
+            pass.limit_bytes(pool.grant(consumer));
+            if consumer.is_eligible() {
+                consumer.unpark(cx.now.mono_ns);
+                self.selector.list(pool.port(), consumer);
+                self.chunks.unpark_first(pool.port(), &mut self.replay);
+            }
+        }
+    }
+
+    /// Queues a run of this many `bytes` for the pool at `port`.
+    #[inline(never)]
+    pub(super) fn offer_to_pool(
+        &mut self,
+        port: Port,
+        mut run: Run,
+        bytes: u64,
+        chunk: Option<Chunk>,
+        cx: &mut Ctx,
+    ) {
+        // A delivery reports at most this many missed messages, and the next one the rest.
+        let excess = run.missed.saturating_sub(u32::MAX.into());
+        self.missed.add(excess);
+        run.missed -= excess;
+        cx.effects.push_back(Effect::Dispatched {
+            entries: run.count,
+            messages: run.messages,
+            was_cached: !run.block.was_read(),
+        });
+        let chunk =
+            chunk.and_then(|it| Some((self.chunks.message_of(run.first_ordinal)?, it.is_last())));
+        let expiry_of = |ordinal| {
+            let hints = cx.log.hints(self.info.topic.slot, ordinal);
+            hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms())
+        };
+        let index = self.pools.index_of(port).expect("the consumer is a pool");
+        let expiry_of = self.is_timed.then_some(expiry_of);
+        self.pools.all[index].push(
+            (run, bytes),
+            chunk,
+            expiry_of,
+            &cx.consumers[port],
+            cx.now.mono_ns,
+        );
+    }
+
+    /// Publishes what the pools have been given.
+    #[inline(never)]
+    pub(super) fn publish_offers(&mut self, cx: &mut Ctx) {
+        let mut needs_pass = false;
+        for pool in &mut self.pools.all {
+            if let Some(tick_ns) = pool.publish(cx) {
+                self.wakeup
+                    .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
+            }
+            needs_pass |= !pool.watch(&cx.consumers[pool.port()]);
+        }
+        if needs_pass {
+            self.schedule(cx);
+        }
+    }
+
+    /// Takes back the entries among `ordinals` that are on offer.
+    #[inline]
+    pub(super) fn recall(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
+        for index in 0..self.pools.all.len() {
+            self.recall_from(self.pools.all[index].port(), ordinals.clone(), cx);
+        }
+    }
+
+    /// Like [`Subscription::recall`], for one consumer, which need not be a pool.
+    #[inline(never)]
+    pub(super) fn recall_from(&mut self, port: Port, ordinals: Range<u64>, cx: &mut Ctx) {
+        let Some(index) = self.pools.index_of(port) else {
+            return;
+        };
+        let (removed, true) = self.pools.all[index].withdraw(&ordinals, cx) else {
+            return;
+        };
+        self.publish_offers(cx);
+        for offer in &removed {
+            self.missed.add(offer.missed.into());
+            let chunks = offer.earlier_chunks().iter().map(|it| it.first_ordinal);
+            for ordinal in chunks.chain(offer.ordinals()) {
+                self.return_unclaimed(port, ordinal, cx);
+            }
+        }
+        self.wake_unblocked(cx);
+        self.schedule(cx);
+    }
+
+    /// Sets the strictest of the rate limits that apply.
+    pub(crate) fn set_pool_rate(&mut self, limits: Limits, cx: &mut Ctx) {
+        let [messages, bytes] = [limits.messages, limits.bytes]
+            .map(|it| it.map_or(u64::MAX, |it| it.tokens_in(OFFERED_NS).max(1)));
+        self.pools.by_rate = Amount { messages, bytes };
+        if !self.pools.is_empty() {
+            self.limit_pools(cx);
+            self.schedule(cx);
+        }
+    }
+
+    /// Lets no further entry start, because the engine shuts down.
+    pub(crate) fn stop_pools(&mut self, cx: &mut Ctx) {
+        self.pools.all.iter().for_each(|it| it.workers().stop());
+        self.limit_pools(cx);
+    }
+
+    fn limit_pools(&mut self, cx: &mut Ctx) {
+        for index in 0..self.pools.all.len() {
+            if self.pools.all[index].set_limit(self.pools.by_rate) {
+                self.recall_from(self.pools.all[index].port(), ALL, cx);
+            }
+        }
+    }
+
+    /// Starts the ack timeouts of claimed entries, if a tick is due.
+    pub(super) fn tick_pools(&mut self, cx: &mut Ctx) {
+        for pool in &mut self.pools.all {
+            let held = State::Held(pool.port());
+            pool.tick(cx, |(claimed, first_number), due_ns| {
+                for ordinal in self
+                    .cursor
+                    .window()
+                    .runs(claimed.clone(), |it| it == held)
+                    .flatten()
+                {
+                    let number = first_number + (ordinal - claimed.start);
+                    if self.redeliveries.is_latest(ordinal, number) {
+                        self.redeliveries.set_timeout(ordinal, number, due_ns);
+                    }
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! One pool: its offers, and the permits that the shard grants on its behalf.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use pelton_flow::Granter;
+use pelton_rings::OFFER_ITEMS_MAX;
+
+use super::assembly::Assembly;
+use super::queue::{Amount, Queue, bytes_of, skip};
+use super::ticks::Ticks;
+use crate::api::{
+    Effect, Interruption, NewPool, Now, Offer, OfferPart, PoolWorkers, Reason, Run, Why,
+};
+use crate::consumer::Consumer;
+use crate::context::Ctx;
+use crate::ids::Port;
+
+#[derive(Debug)]
+pub(crate) struct Pool {
+    port: Port,
+    workers: Arc<dyn PoolWorkers>,
+    granter: Granter,
+    /// The messages that may be on offer without a rate limit.
+    window: u32,
+    /// What may be on offer now.
+    limit: Amount,
+    queue: Queue,
+    assembly: Assembly,
+    /// Present if it has an ack timeout.
+    ticks: Option<Ticks>,
+}
+
+impl Pool {
+    pub(super) fn new(new: NewPool, consumer: &Consumer) -> Pool {
+        let pool = Pool {
+            port: consumer.port(),
+            workers: new.workers,
+            granter: new.granter,
+            window: new.window,
+            limit: Amount::default(),
+            queue: Queue::new(new.writer),
+            assembly: Assembly::default(),
+            ticks: consumer.ack_timeout_ns().map(Ticks::new),
+        };
+        pool.attach(consumer);
+        pool
+    }
+
+    fn attach(&self, consumer: &Consumer) {
+        consumer.account().expect_scattered_acks();
+        self.workers
+            .attach(consumer.id(), self.granter.ack_sender());
+    }
+
+    /// Switches to the consumer's new id and permits after a seek. Nothing may be on offer.
+    pub(super) fn reset(&mut self, granter: Granter, consumer: &Consumer) {
+        self.granter = granter;
+        self.ticks.iter_mut().for_each(Ticks::clear);
+        self.workers.interrupt(0..u64::MAX, Interruption::Cancelled);
+        self.attach(consumer);
+    }
+
+    pub(super) fn port(&self) -> Port {
+        self.port
+    }
+
+    pub(crate) fn workers(&self) -> &dyn PoolWorkers {
+        &*self.workers
+    }
+
+    pub(super) fn next_tick_ns(&self) -> Option<u64> {
+        self.ticks.as_ref()?.next_ns()
+    }
+
+    /// Sets what may be on offer, given what the rate limits allow. Returns `true` if that has shrunk below
+    /// what is on offer now.
+    pub(super) fn set_limit(&mut self, by_rate: Amount) -> bool {
+        let window = if self.workers.is_stopped() {
+            0
+        } else {
+            self.window
+        };
+        let limit = Amount {
+            messages: by_rate.messages.min(window.into()),
+            ..by_rate
+        };
+        !std::mem::replace(&mut self.limit, limit).fits(limit) && !self.queue.amount().fits(limit)
+    }
+
+    /// Accounts for the claims since the last call, and frees their offers.
+    pub(super) fn observe(&mut self, cx: &mut Ctx) {
+        let (consumer, now_ns) = (&mut cx.consumers[self.port], cx.now.mono_ns);
+        self.queue
+            .observe(record_claims(&mut self.ticks, consumer, now_ns));
+        if self.queue.is_empty() {
+            // Entries that were withdrawn are never claimed, and must not look like a stall.
+            consumer.on_received(consumer.account().delivered(), now_ns);
+        }
+    }
+
+    /// Sets the permits for a pass, and returns the bytes that it may deliver. As for any consumer, permits
+    /// are granted again when half of them are used up, so that passes stay large.
+    pub(super) fn grant(&mut self, consumer: &mut Consumer) -> u64 {
+        let open = self.queue.amount();
+        let bytes = self.limit.bytes.saturating_sub(open.bytes);
+        let room = if bytes > 0 {
+            self.limit.messages.saturating_sub(open.messages)
+        } else {
+            0
+        };
+        if consumer.account().available() > room.cast_signed() {
+            consumer.revoke_permits();
+        }
+        let available = consumer.account().available();
+        let promised = Amount {
+            messages: open.messages + available.max(0).cast_unsigned(),
+            ..open
+        };
+        if room > 0 && promised.fits(self.limit.half()) {
+            let permits = (room.cast_signed() - available) as u32;
+            let _caller_wakes = self.granter.grant(permits);
+            self.granter.received(permits);
+        }
+        if bytes > 0 { bytes } else { u64::MAX }
+    }
+
+    /// Queues a run that has just been debited to `consumer`. `chunk` has the message of which the run's
+    /// first entry is a chunk, and whether it is the last. `expiry_of` is needed if entries can expire.
+    pub(super) fn push(
+        &mut self,
+        (run, bytes): (Run, u64),
+        mut chunk: Option<(u64, bool)>,
+        expiry_of: Option<impl Fn(u64) -> u64>,
+        consumer: &Consumer,
+        now_ns: u64,
+    ) {
+        let are_singles = run.messages == run.count;
+        let mut rest = Offer {
+            first_slot: run.first_slot,
+            count: run.count,
+            first_ordinal: run.first_ordinal,
+            first_number: consumer.account().delivered() - u64::from(run.messages) + 1,
+            messages_each: 1,
+            redeliveries: run.redeliveries,
+            missed: run.missed as u32,
+            serial: consumer.id().serial,
+            expires_ms: u64::MAX,
+            part: run.still.map(|it| Arc::new(OfferPart::Unacked(it))),
+            block: run.block,
+        };
+        while let Some(abandoned) = self.assembly.pop_abandoned(&rest, now_ns) {
+            self.push_offer(abandoned);
+        }
+        if are_singles && chunk.is_none() && expiry_of.is_none() && rest.count <= OFFER_ITEMS_MAX {
+            return self.queue.push(rest, bytes);
+        }
+        // The entries may differ. They are queued one by one, and the queue merges those that are alike.
+        while rest.count > 0 {
+            let messages_each = match rest.part {
+                Some(_) => run.messages,
+                None => rest.block.messages(rest.first_slot),
+            };
+            rest.first_number += u64::from(messages_each - 1);
+            let expires_ms = expiry_of
+                .as_ref()
+                .map_or(u64::MAX, |it| it(rest.first_ordinal));
+            let entry = Offer {
+                count: 1,
+                messages_each,
+                expires_ms,
+                ..rest.clone()
+            };
+            skip(&mut rest, 1);
+            let whole = match chunk.take() {
+                Some((message, is_last)) => self.assembly.add(message, entry, is_last, now_ns),
+                None => Some(entry),
+            };
+            whole.into_iter().for_each(|it| self.push_offer(it));
+        }
+    }
+
+    fn push_offer(&mut self, offer: Offer) {
+        let bytes = bytes_of(&offer);
+        self.queue.push(offer, bytes);
+    }
+
+    /// Shows the queued offers to the workers. Returns the time of a tick, if this has started them.
+    pub(super) fn publish(&mut self, cx: &mut Ctx) -> Option<u64> {
+        let (entries, consumer) = (self.queue.publish(), &mut cx.consumers[self.port]);
+        if !self.queue.has_unpublished() {
+            consumer.account().set_offered();
+        }
+        if entries == 0 {
+            return None;
+        }
+        cx.effects.push_back(Effect::Offered {
+            consumer: consumer.id(),
+            entries,
+        });
+        // Each offer keeps a block in memory. While that is short, more follow only when these are gone.
+        if cx.log.exceeds_lent_limit() {
+            cx.effects.extend(consumer.await_demand());
+        }
+        self.ticks.as_mut()?.start(cx.now.mono_ns)
+    }
+
+    /// Makes sure that a claim notifies the shard if dispatch waits for room. Returns `false` if there is
+    /// room already, so that another pass is due.
+    pub(super) fn watch(&mut self, consumer: &Consumer) -> bool {
+        let (low, lacks_permits) = (self.limit.half(), consumer.account().available() <= 0);
+        match self.queue.has_unpublished() {
+            true => self.queue.watch(low),
+            false if !lacks_permits || self.limit.messages == 0 => true,
+            false => !self.queue.amount().fits(low) && self.queue.watch(low),
+        }
+    }
+
+    /// See [`Queue::withdraw`]. Also returns whether the other offers have to be published again.
+    pub(super) fn withdraw(&mut self, ordinals: &Range<u64>, cx: &mut Ctx) -> (Vec<Offer>, bool) {
+        self.observe(cx);
+        let before = self.queue.amount();
+        let claimed = record_claims(
+            &mut self.ticks,
+            &mut cx.consumers[self.port],
+            cx.now.mono_ns,
+        );
+        let mut removed = self.queue.withdraw(ordinals, claimed);
+        self.assembly.withdraw(ordinals, &mut removed);
+        let has_changed = !removed.is_empty() || self.queue.amount() != before;
+        (removed, has_changed)
+    }
+
+    /// See [`Ticks::tick`].
+    pub(super) fn tick(&mut self, cx: &mut Ctx, start: impl FnMut((Range<u64>, u64), u64)) {
+        self.observe(cx);
+        if let Some(ticks) = &mut self.ticks {
+            ticks.tick(cx.now.mono_ns, !self.queue.is_empty(), start);
+        }
+    }
+
+    /// Replaces the reasons that speak of permits with what the workers are doing.
+    pub(super) fn explain(&self, consumer: &Consumer, reasons: &mut Vec<Reason>, now: Now) {
+        let (name, offered) = (|| consumer.name().to_owned(), self.queue.unclaimed());
+        let why = match self.workers.is_stopped() {
+            true => Some(Why::WorkersStopped { consumer: name() }),
+            false => (offered > 0).then(|| Why::WorkersBusy {
+                consumer: name(),
+                offered,
+                running: consumer.unacked().saturating_sub(offered),
+            }),
+        };
+        if let Some(reason) = why.map(|it| consumer.reason(it, now)) {
+            reasons.retain(|it| match it.why {
+                Why::CaughtUp { .. } => offered == 0,
+                Why::NoPermits { .. } => it.consumer != reason.consumer,
+                _ => true,
+            });
+            reasons.push(reason);
+        }
+        if let workers @ 1.. = self.workers.overdue() {
+            reasons.push(consumer.reason(
+                Why::WorkersHung {
+                    consumer: name(),
+                    workers,
+                },
+                now,
+            ));
+        }
+    }
+}
+
+fn record_claims(
+    ticks: &mut Option<Ticks>,
+    consumer: &mut Consumer,
+    now_ns: u64,
+) -> impl FnMut(Range<u64>, u64) {
+    move |ordinals, number| {
+        if let Some(ticks) = ticks {
+            consumer.on_received(number + (ordinals.end - ordinals.start - 1), now_ns);
+            ticks.add(ordinals, number);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Claims the entries of one partition for one clone of a pool.
+
+use std::sync::Arc;
+
+use pelton_codec::{DecodeError, Decoder, Stored};
+
+use super::parts::Part;
+use crate::Position;
+use crate::consumer::Delivery;
+use crate::consumer::acks::Acker;
+use crate::consumer::converted::Converted;
+use crate::consumer::held::Held;
+use crate::consumer::key_check::KeyCheck;
+use crate::port::{
+    AckSet, Claim, Data, DeliveryOp, Encoding, EntryBuf, Lender, Offer, OfferPart, Offered,
+    Settlement, WorkerSeat,
+};
+
+/// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
+const PREFETCH_ENTRIES: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Claimer {
+    pub(super) part: Arc<Part>,
+    /// Each clone has its own, so that workers share no reference count. It is created on first use.
+    acker: Option<Lender<Acker, EntryBuf>>,
+    /// A copy of the offer of the last claim. It belongs to the id of `acker`.
+    offer: Option<Offered<Offer>>,
+    /// Whether all of its entries are single messages in the library's format that never expire.
+    is_plain: bool,
+    /// The messages that the pool had received when this clone last found no offer.
+    received: u64,
+    /// Missed messages that came with an entry that the application did not get.
+    missed: u32,
+}
+
+impl Claimer {
+    pub(super) fn new(part: Arc<Part>) -> Claimer {
+        Claimer {
+            part,
+            acker: None,
+            offer: None,
+            is_plain: false,
+            received: 0,
+            missed: 0,
+        }
+    }
+
+    /// Claims a single message from the offer of the last claim, if that needs no further checks.
+    #[inline(always)]
+    pub(super) fn claim_plain(&mut self, seat: &WorkerSeat) -> Option<Held> {
+        let is_open = self.is_plain && self.part.signal.closed().is_none();
+        is_open.then(|| self.claim_held(seat))?
+    }
+
+    #[inline(always)]
+    fn claim_held(&mut self, seat: &WorkerSeat) -> Option<Held> {
+        let (port, offered, acker) = (&*self.part.port, self.offer.as_ref()?, self.acker.as_mut()?);
+        let offer = &offered.value;
+        let index = loop {
+            let index = port.offers.next_in(offered)?;
+            seat.set_job(port, offer.delivery(index).ordinal);
+            match port.offers.claim(offered, index) {
+                Claim::Lost => continue,
+                Claim::Won => {}
+                Claim::Watched => self.part.shard().granted(acker.id().slot),
+            }
+            break index;
+        };
+        let (slot, id) = (offer.first_slot.wrapping_add(index), offer.delivery(index));
+        offer.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
+        Some(Held {
+            loan: acker.lend_often(&offer.block),
+            converted: None,
+            ordinal: id.ordinal,
+            number: id.number,
+            slot,
+            redeliveries: offer.redeliveries,
+            missed: if index == 0 { offer.missed } else { 0 },
+        })
+    }
+
+    /// Claims the next entry. If there is none, tells the shard that a worker is free.
+    pub(super) fn claim(
+        &mut self,
+        seat: &WorkerSeat,
+        keys: &mut KeyCheck,
+    ) -> Option<Result<Delivery, (Position, DecodeError)>> {
+        loop {
+            let Some(mut held) = self.claim_held(seat) else {
+                self.next_offer()?;
+                continue;
+            };
+            held.missed = held.missed.saturating_add(std::mem::take(&mut self.missed));
+            if self.is_plain {
+                return Some(Ok(Delivery::new(held, None)));
+            }
+            let (offer, topic) = (&self.offer.as_ref()?.value, &self.part.topic);
+            if offer.expires_ms < u64::MAX && offer.expires_ms <= topic.engine.clock.wall_ms() {
+                self.missed = held.missed;
+                held.acker().apply(held.id(), DeliveryOp::Expired);
+                continue;
+            }
+            let stored = Stored::at(&offer.block, held.slot);
+            if !stored.is_native() {
+                match decode(offer, stored) {
+                    Ok(entry) => {
+                        held.converted = Some(Arc::new(Converted {
+                            entry,
+                            ordinal: held.ordinal,
+                        }));
+                        held.loan = self.acker.as_ref()?.lend(None);
+                    }
+                    Err(cause) => {
+                        self.missed = held.missed;
+                        held.acker().apply(held.id(), DeliveryOp::Undecodable);
+                        return Some(Err((stored.meta.position, cause)));
+                    }
+                }
+            }
+            keys.check(&stored.meta, held.body(), topic);
+            let part = match offer.part.as_deref() {
+                Some(OfferPart::Unacked(still)) => Some(AckSet::of(stored.meta.messages, still)),
+                _ => None,
+            };
+            return Some(Ok(Delivery::new(held, part)));
+        }
+    }
+
+    /// Copies the current offer. Returns `None` if there is none.
+    fn next_offer(&mut self) -> Option<()> {
+        (self.offer, self.is_plain) = (None, false);
+        let part = &*self.part;
+        loop {
+            let acker = match &mut self.acker {
+                Some(acker) if acker.id().serial == part.port.serial() => acker,
+                // This is the first use, or there has been a seek.
+                other => other.insert(Acker::attached(
+                    &*part.port.attachment()?,
+                    &part.signal,
+                    part.topic.shards(),
+                    (&part.topic.name, part.options),
+                )),
+            };
+            // Read this first, so that it includes no offer that we have not seen.
+            self.received = acker.counter().offered();
+            let Some(offered) = part.port.offers.current() else {
+                acker.release_item();
+                acker.counter().ask(self.received);
+                if acker.counter().notices().report_demand(self.received) {
+                    part.shard().granted(acker.id().slot);
+                }
+                return None;
+            };
+            let offer = &offered.value;
+            if offer.serial == acker.id().serial {
+                let slots = offer.first_slot..offer.first_slot + offer.count;
+                self.is_plain = (offer.messages_each, offer.expires_ms, self.missed)
+                    == (1, u64::MAX, 0)
+                    && offer.part.is_none()
+                    && offer.block.encoding(offer.first_slot) == Encoding::Native
+                    && offer.block.count_native(slots) == offer.count;
+                self.offer = Some(offered);
+                return Some(());
+            }
+        }
+    }
+
+    /// Lets go of the block of the last offer.
+    pub(super) fn leave(&mut self) {
+        (self.offer, self.is_plain) = (None, false);
+        self.acker.iter_mut().for_each(Lender::release_item);
+    }
+
+    /// Returns whether the partition has nothing ready, after a claim has found no offer. If that is not
+    /// known, asks the shard, whose answer wakes the workers.
+    pub(super) fn is_drained(&self) -> bool {
+        let Some(acker) = &self.acker else {
+            return true;
+        };
+        let is_drained = acker.counter().notices().is_drained(self.received);
+        if !is_drained && acker.counter().is_new_question(self.received) {
+            acker.push(Data::new(
+                acker.id(),
+                Settlement::AskIfDrained(self.received),
+            ));
+        }
+        is_drained
+    }
+}
+
+/// Converts the entry of a Pulsar client, together with the earlier chunks of its message.
+fn decode(offer: &Offer, last: Stored<'_>) -> Result<pelton_codec::Decoded, DecodeError> {
+    let chunks = offer
+        .earlier_chunks()
+        .iter()
+        .map(|it| Stored::at(&it.block, it.first_slot));
+    Decoder::decode_whole(chunks.chain([last]))
+}

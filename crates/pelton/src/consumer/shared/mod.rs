@@ -1,0 +1,332 @@
+//! A consumer from which any number of workers take messages.
+
+mod claimer;
+pub(crate) mod parts;
+mod receive;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::claimer::Claimer;
+use self::parts::{Owner, Parts};
+use super::key_check::KeyCheck;
+use super::position::Cursor;
+use super::received::Tally;
+use super::{Delivery, IntoMessages, ReceivedMessage};
+use crate::InitialPosition::{Earliest, Latest, Since};
+use crate::SeekTo;
+use crate::coop::Coop;
+use crate::error::{AckError, Failure, PositionError, RecvError};
+use crate::pending::Pending;
+use crate::port::{ConsumerOp, JobWatch, Request, WorkerSeat};
+use crate::wait::{WaitPolicy, Waiter};
+
+/// A pool: one consumer from which any number of threads or tasks receive. Opened with
+/// [`SubscribeBuilder::open_shared`](crate::SubscribeBuilder::open_shared), and cloned for each worker.
+///
+/// A message goes to a worker when that worker is free. A clone prefetches nothing, so a slow job holds up
+/// no other. Messages start in the order of their dispatch, and a retry waits behind at most one
+/// [window](crate::SubscribeBuilder::window). A batch goes whole to one worker.
+///
+/// Limits apply when a message is received:
+///
+/// - A receive does not get a message that has expired or was cancelled, or one from before a pause or a
+///   seek. A rate limit is exceeded by at most 20 ms of its rate and one entry, on each partition.
+/// - Only a message that was received has an attempt or an
+///   [ack timeout](crate::SubscribeBuilder::ack_timeout). That is never early, and is late by at most an
+///   eighth of its time, from 1 to 100 ms.
+/// - After [`stop`](SharedConsumer::stop) or a shutdown of the engine, no message starts.
+///
+/// The pool closes with its last clone, and its unacknowledged messages are then redelivered.
+///
+/// # Keyed pools
+/// With [`SubscriptionKind::KeyShared`](crate::SubscriptionKind::KeyShared), a key's message first starts
+/// only after the previous one is acknowledged or a dead letter, also across retries. An attempt that has
+/// timed out or was cancelled can overlap the next, and a restart repeats a key's last messages in order.
+///
+/// Messages without a key are never held back, and a delayed one joins the order when it is due. Keys are
+/// told apart by 16 bits of their hashes, so two keys occasionally wait for each other. All consumers of
+/// the subscription must be pools.
+///
+/// # Examples
+/// ```
+/// # let engine = pelton::Engine::in_memory().open()?;
+/// # let jobs = engine.topic("jobs").open()?;
+/// # let mut producer = jobs.producer().open()?;
+/// let pool = jobs.subscribe("workers").open_shared()?;
+/// producer.send("job 1")?.wait()?;
+/// jobs.terminate()?;
+///
+/// std::thread::scope(|scope| {
+///     for mut worker in vec![pool.clone(); 4] {
+///         scope.spawn(move || {
+///             while let Ok(job) = worker.recv_message() {
+///                 println!("{:?}", job.payload());
+///                 job.ack();
+///             }
+///         });
+///     }
+/// });
+/// pool.close()?;
+/// assert_eq!(jobs.subscriptions()?[0].backlog_messages, 0);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct SharedConsumer {
+    /// The rest of the batch that this clone is in the middle of.
+    batch: Option<IntoMessages>,
+    /// Kept for the next batch, to save an allocation.
+    tally: Option<Arc<Tally>>,
+    /// One for each partition, from the first receive on.
+    claimers: Vec<Claimer>,
+    /// The partition of the last entry.
+    last: usize,
+    seat: WorkerSeat,
+    is_waiting: bool,
+    key_check: KeyCheck,
+    pub(super) waiter: Waiter,
+    pub(super) coop: Coop,
+    parts: Arc<Parts>,
+    owner: Owner,
+}
+
+impl SharedConsumer {
+    pub(crate) fn new(parts: Arc<Parts>, owner: Owner) -> SharedConsumer {
+        let topic = &parts.first().topic;
+        SharedConsumer {
+            batch: None,
+            tally: None,
+            claimers: Vec::new(),
+            last: 0,
+            seat: parts.workers.join(),
+            is_waiting: false,
+            key_check: KeyCheck::new(parts.kind),
+            waiter: Waiter::new(topic.wait_policy()),
+            coop: Coop::new(&topic.engine.clock),
+            parts,
+            owner,
+        }
+    }
+
+    /// Returns the pool's name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.parts.name
+    }
+
+    /// Returns the topic's name.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        &self.parts.topic
+    }
+
+    /// Returns the subscription's name.
+    #[must_use]
+    pub fn subscription(&self) -> &str {
+        &self.parts.subscription
+    }
+
+    /// Receives the next message, blocking until one is available.
+    ///
+    /// The rest of a batch waits for this clone's next call of this family of methods, so do not mix them
+    /// with those that receive whole entries.
+    ///
+    /// # Errors
+    /// - [`RecvError::Closed`] if the pool has stopped or the engine has shut down.
+    /// - [`RecvError::EndOfTopic`] if the topic is terminated and fully acknowledged.
+    /// - [`RecvError::Undecodable`] if the next entry cannot be decoded. It becomes a dead letter if the topic
+    ///   has a policy for those, and otherwise stays unacknowledged. Later ones can still be received.
+    /// - [`RecvError::NewPartition`] if the pool cannot attach to an added partition, which stops it.
+    /// - [`RecvError::WouldBlock`] if no message is available and this thread runs a shard.
+    #[inline(always)]
+    pub fn recv_message(&mut self) -> Result<ReceivedMessage, RecvError> {
+        match self.take_plain() {
+            Some(held) => Ok(ReceivedMessage::single(held)),
+            None => self
+                .wait(None, Self::take_message)
+                .expect("a wait without a timeout returns a value"),
+        }
+    }
+
+    /// Like [`SharedConsumer::recv_message`], but returns `Ok(None)` after `timeout`.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`].
+    pub fn recv_message_timeout(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<Option<ReceivedMessage>, RecvError> {
+        self.wait(Some(timeout), Self::take_message).transpose()
+    }
+
+    /// Returns the next message if one is available, without blocking.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
+    pub fn try_recv_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
+        self.take_message().transpose()
+    }
+
+    /// Receives the next message asynchronously, on any executor.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, another worker gets the message.
+    pub async fn recv_message_async(&mut self) -> Result<ReceivedMessage, RecvError> {
+        self.wait_async(Self::take_message).await
+    }
+
+    /// Receives the next entry, blocking until one is available. It may be a batch, and an ack covers all of
+    /// its [messages](Delivery::messages).
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`].
+    #[inline(always)]
+    pub fn recv(&mut self) -> Result<Delivery, RecvError> {
+        match self.take_plain() {
+            Some(held) => Ok(Delivery::new(held, None)),
+            None => self
+                .wait(None, Self::take)
+                .expect("a wait without a timeout returns a value"),
+        }
+    }
+
+    /// Like [`SharedConsumer::recv`], but returns `Ok(None)` after `timeout`.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`].
+    pub fn recv_timeout(&mut self, timeout: Duration) -> Result<Option<Delivery>, RecvError> {
+        self.wait(Some(timeout), Self::take).transpose()
+    }
+
+    /// Returns the next entry if one is available, without blocking.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
+    pub fn try_recv(&mut self) -> Result<Option<Delivery>, RecvError> {
+        self.take().transpose()
+    }
+
+    /// Receives the next entry asynchronously, on any executor.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::recv_message`], except for `WouldBlock`.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. If the future is dropped, another worker gets the entry.
+    pub async fn recv_async(&mut self) -> Result<Delivery, RecvError> {
+        self.wait_async(Self::take).await
+    }
+
+    /// Blocks until all acks of the pool that happened before this call have reached the topic's durability.
+    ///
+    /// # Errors
+    /// Fails if the engine is closed or the log has failed. Some entries may then be redelivered.
+    pub fn flush_acks(&self) -> Result<(), AckError> {
+        let (topic, subscription) = self.parts.names();
+        let would_block = AckError::new(topic, subscription, Failure::WouldBlock);
+        self.wait_policy()
+            .call(would_block, || self.begin_flush_acks())
+    }
+
+    /// The non-blocking form of [`SharedConsumer::flush_acks`].
+    pub fn begin_flush_acks(&self) -> Pending<Result<(), AckError>> {
+        let flushes = self.parts.iter().filter_map(|part| {
+            let request = Request::Consumer(part.port.attachment()?.id, ConsumerOp::FlushAcks);
+            let (topic, subscription) = self.parts.names();
+            let to_error = |failure| AckError::new(topic, subscription, failure);
+            Some(part.topic.shards().command(part.shard(), request, to_error))
+        });
+        Pending::all(self.wait_policy(), flushes.collect())
+    }
+
+    /// Moves the pool's subscription, on each partition. A position belongs to one partition, so use
+    /// [`Topic::seek`](crate::Topic::seek) for that on a partitioned topic.
+    ///
+    /// # Errors
+    /// Same as [`Topic::seek`](crate::Topic::seek), which also describes the effects. If one partition fails,
+    /// the others have still moved.
+    pub fn seek(&self, to: impl Into<SeekTo>) -> Result<(), PositionError> {
+        Cursor::new(&self.parts.first().topic, self.subscription()).wait(|_| self.begin_seek(to))
+    }
+
+    /// The non-blocking form of [`SharedConsumer::seek`].
+    pub fn begin_seek(&self, to: impl Into<SeekTo>) -> Pending<Result<(), PositionError>> {
+        let to = to.into();
+        if self.parts.count() > 1 && !matches!(to, SeekTo::Start(Earliest | Latest | Since(_))) {
+            let (topic, subscription) = self.parts.names();
+            let why = "has several partitions, and a position belongs to one partition; use Topic::seek on that";
+            return Pending::ready(Err(PositionError::NotPossible {
+                topic,
+                subscription,
+                why,
+            }));
+        }
+        let seeks = self
+            .parts
+            .iter()
+            .map(|it| Cursor::new(&it.topic, self.subscription()).seek(to.clone()));
+        Pending::all(self.wait_policy(), seeks.collect())
+    }
+
+    /// Stops the whole pool: the receives of all clones return [`RecvError::Closed`] from now on. Messages
+    /// that workers hold can still be settled, and the others stay in the backlog. Never blocks.
+    ///
+    /// To finish the backlog first, [terminate](crate::Topic::terminate) the topic instead.
+    pub fn stop(&self) {
+        if !self.wait_policy().is_forked() {
+            self.parts.stop();
+        }
+    }
+
+    /// Flushes the pool's acks and drops this clone.
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::flush_acks`]. The clone is dropped in either case.
+    pub fn close(self) -> Result<(), AckError> {
+        self.flush_acks()
+    }
+
+    /// The async form of [`SharedConsumer::close`].
+    ///
+    /// # Errors
+    /// Same as [`SharedConsumer::close`].
+    pub async fn close_async(self) -> Result<(), AckError> {
+        self.begin_flush_acks().await
+    }
+
+    /// Returns a view of the entry that this clone has received last, until its next receive.
+    pub(crate) fn watch(&self) -> JobWatch {
+        self.seat.watch()
+    }
+
+    fn wait_policy(&self) -> WaitPolicy {
+        self.parts.first().topic.wait_policy()
+    }
+}
+
+impl Clone for SharedConsumer {
+    /// Adds a worker, without a request to the engine.
+    fn clone(&self) -> SharedConsumer {
+        SharedConsumer::new(Arc::clone(&self.parts), Arc::clone(&self.owner))
+    }
+}
+
+impl Drop for SharedConsumer {
+    fn drop(&mut self) {
+        // A future that was leaked has not ended its wait.
+        self.end_wait();
+    }
+}
+
+impl fmt::Debug for SharedConsumer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SharedConsumer")
+            .field("topic", &self.topic())
+            .field("subscription", &self.subscription())
+            .field("name", &self.name())
+            .finish_non_exhaustive()
+    }
+}

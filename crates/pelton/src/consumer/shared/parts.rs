@@ -1,0 +1,141 @@
+//! The state that all clones of a pool share.
+
+use std::any::Any;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use crate::SubscriptionKind;
+use crate::consumer::acks::AckOptions;
+use crate::context::TopicContext;
+use crate::error::{RecvError, SubscribeError};
+use crate::port::{
+    ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
+};
+
+/// The pool's consumer on one topic or partition.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(in crate::consumer) port: Arc<PoolPort>,
+    pub(in crate::consumer) signal: Arc<ConsumerSignal>,
+    pub(in crate::consumer) topic: Arc<TopicContext>,
+    pub(in crate::consumer) options: AckOptions,
+    /// The next partition. The list only grows, so workers read it without a lock.
+    pub(in crate::consumer) next: OnceLock<Arc<Part>>,
+}
+
+impl Part {
+    pub(super) fn shard(&self) -> &ShardHandle {
+        self.topic.shards().at(self.signal.home())
+    }
+}
+
+/// Detaches the consumer of a [`Part`] when it is dropped.
+#[derive(Debug)]
+pub(crate) struct Attached(
+    pub(in crate::consumer) Arc<Part>,
+    pub(in crate::consumer) ConsumerId,
+);
+
+impl Drop for Attached {
+    fn drop(&mut self) {
+        let Attached(part, id) = &*self;
+        let request = || Request::Consumer(*id, ConsumerOp::Close);
+        part.topic
+            .shards()
+            .detach(part.topic.id, || part.shard(), request);
+    }
+}
+
+/// Keeps the parts of a pool attached until its last clone is dropped.
+pub(crate) type Owner = Arc<dyn Any + Send + Sync>;
+
+/// The names, the workers and the partitions of a pool.
+#[derive(Debug)]
+pub(crate) struct Parts {
+    pub(super) topic: String,
+    pub(super) subscription: String,
+    pub(super) name: String,
+    pub(super) kind: SubscriptionKind,
+    pub(in crate::consumer) workers: Arc<WorkerSet>,
+    first: OnceLock<Arc<Part>>,
+    count: AtomicUsize,
+    /// Why a partition that was added could not be attached.
+    failure: OnceLock<SubscribeError>,
+}
+
+impl Parts {
+    pub(in crate::consumer) fn new(
+        [topic, subscription, name]: [&str; 3],
+        kind: SubscriptionKind,
+    ) -> Arc<Parts> {
+        Arc::new(Parts {
+            topic: topic.to_owned(),
+            subscription: subscription.to_owned(),
+            name: name.to_owned(),
+            kind,
+            workers: Arc::default(),
+            first: OnceLock::new(),
+            count: AtomicUsize::new(0),
+            failure: OnceLock::new(),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn count(&self) -> usize {
+        self.count.load(Ordering::Acquire)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Part>> {
+        std::iter::successors(self.first.get(), |it| it.next.get())
+    }
+
+    pub(super) fn first(&self) -> &Part {
+        self.first.get().expect("an open pool has a partition")
+    }
+
+    /// Adds the next partition, before its shard is asked to attach it. Calls must not overlap.
+    pub(in crate::consumer) fn push(&self, part: Arc<Part>) {
+        let end = self.iter().last().map_or(&self.first, |it| &it.next);
+        end.set(part).expect("partitions are added one at a time");
+        self.count.fetch_add(1, Ordering::Release);
+    }
+
+    /// Ends all receives, and has the shards take their offers back.
+    pub(super) fn stop(&self) {
+        self.workers.stop();
+        for part in self.iter() {
+            if let Some(attachment) = part.port.attachment() {
+                part.shard().granted(attachment.id.slot);
+            }
+        }
+    }
+
+    /// Stops the pool because a new partition has refused it.
+    pub(crate) fn fail(&self, error: SubscribeError) {
+        if !matches!(error, SubscribeError::EngineClosed { .. }) {
+            self.failure.get_or_init(|| error);
+        }
+        self.stop();
+    }
+
+    /// Returns the error of a pool that has stopped or whose engine has.
+    #[cold]
+    pub(super) fn closed(&self) -> RecvError {
+        let (topic, subscription) = self.names();
+        match self.failure.get().cloned().map(Box::new) {
+            _ if self.first().topic.wait_policy().is_forked() => RecvError::Forked {
+                topic,
+                subscription,
+            },
+            Some(cause) => RecvError::NewPartition { cause },
+            None => RecvError::Closed {
+                topic,
+                subscription,
+            },
+        }
+    }
+
+    pub(super) fn names(&self) -> (String, String) {
+        (self.topic.clone(), self.subscription.clone())
+    }
+}

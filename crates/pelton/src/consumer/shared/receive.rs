@@ -1,0 +1,174 @@
+//! How a clone of a pool finds its next entry, and waits for one.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker, ready};
+use std::time::Duration;
+
+use super::SharedConsumer;
+use super::claimer::Claimer;
+use crate::consumer::held::Held;
+use crate::consumer::{Delivery, IntoMessages, ReceivedMessage};
+use crate::error::RecvError;
+use crate::wait::Waiter;
+
+/// Returns a clone's next item, or the reason why there will be none.
+type Take<T> = fn(&mut SharedConsumer) -> Option<Result<T, RecvError>>;
+
+impl SharedConsumer {
+    /// The fast path of a receive: the next single message of the offer that the last one came from.
+    #[inline(always)]
+    pub(super) fn take_plain(&mut self) -> Option<Held> {
+        match &mut self.claimers[..] {
+            [only] if !self.parts.workers.is_stopped() && self.batch.is_none() => {
+                only.claim_plain(&self.seat)
+            }
+            _ => None,
+        }
+    }
+
+    /// Tries each partition once, starting after the one that delivered last.
+    pub(in crate::consumer) fn take(&mut self) -> Option<Result<Delivery, RecvError>> {
+        if self.claimers.len() < self.parts.count() {
+            let added = self.parts.iter().skip(self.claimers.len());
+            self.claimers
+                .extend(added.map(|it| Claimer::new(Arc::clone(it))));
+        }
+        self.seat.clear_job();
+        let (count, mut is_at_end) = (self.claimers.len(), true);
+        for index in (self.last + 1..count).chain(0..=self.last) {
+            let claimer = &mut self.claimers[index];
+            if self.parts.workers.is_stopped() || claimer.part.signal.closed().is_some() {
+                return Some(Err(self.parts.closed()));
+            }
+            is_at_end &= claimer.part.signal.at_end();
+            if let Some(claimed) = claimer.claim(&self.seat, &mut self.key_check) {
+                if index != self.last {
+                    // A clone that stalls then keeps only one block in memory.
+                    self.claimers[std::mem::replace(&mut self.last, index)].leave();
+                }
+                let names = (
+                    &self.claimers[index].part.topic.name,
+                    &self.parts.subscription,
+                );
+                return Some(
+                    claimed
+                        .map_err(|(at, cause)| RecvError::undecodable(names.0, names.1, at, cause)),
+                );
+            }
+        }
+        // A claim that was lost to another worker has left its entry there.
+        self.seat.clear_job();
+        let (topic, subscription) = is_at_end.then(|| self.parts.names())?;
+        Some(Err(RecvError::EndOfTopic {
+            topic,
+            subscription,
+        }))
+    }
+
+    pub(in crate::consumer) fn take_message(
+        &mut self,
+    ) -> Option<Result<ReceivedMessage, RecvError>> {
+        loop {
+            if let Some(batch) = &mut self.batch {
+                // After a timeout, another worker may have the rest of the batch.
+                let is_held = !self.seat.is_interrupted()
+                    && !self.parts.workers.is_stopped()
+                    && self.claimers[self.last].part.signal.closed().is_none();
+                if let Some(message) = is_held.then(|| batch.next()).flatten() {
+                    return Some(Ok(message));
+                }
+                self.batch = None;
+            }
+            match self.take()? {
+                Ok(batch) if batch.batch_messages() > 1 => {
+                    self.batch = Some(IntoMessages::new(batch, &mut self.tally))
+                }
+                single => return Some(single.map(|it| ReceivedMessage::single(it.into_parts().0))),
+            }
+        }
+    }
+
+    /// Asks to be woken for an offer. [`SharedConsumer::end_wait`] must follow, however the wait ends.
+    fn begin_wait(&mut self, waker: Option<&Waker>) {
+        self.is_waiting = true;
+        self.seat.begin_wait(waker);
+    }
+
+    /// Begins a wait if there is a `waker`.
+    pub(in crate::consumer) fn register(&mut self, waker: Option<&Waker>) -> &mut Self {
+        if waker.is_some() {
+            self.begin_wait(waker);
+        }
+        self
+    }
+
+    pub(in crate::consumer) fn end_wait(&mut self) {
+        // A forked child has no other worker to wake.
+        if std::mem::take(&mut self.is_waiting) && !self.wait_policy().is_forked() {
+            let has_offers = || self.parts.iter().any(|it| !it.port.offers.is_empty());
+            self.parts.workers.end_wait(&self.seat, has_offers);
+        }
+    }
+
+    /// See [`Claimer::is_drained`]. All partitions are asked at once.
+    pub(in crate::consumer) fn is_drained(&self) -> bool {
+        self.claimers.iter().filter(|it| !it.is_drained()).count() == 0
+    }
+
+    pub(in crate::consumer) fn would_block(&self) -> RecvError {
+        let (topic, subscription) = self.parts.names();
+        RecvError::WouldBlock {
+            topic,
+            subscription,
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn wait<T>(
+        &mut self,
+        timeout: Option<Duration>,
+        take: Take<T>,
+    ) -> Option<Result<T, RecvError>> {
+        if let Some(found) = take(self) {
+            return Some(found);
+        }
+        if !self.waiter.may_block() {
+            return Some(Err(self.would_block()));
+        }
+        // A worker counts as waiting while it spins, or each offer would also wake one that sleeps. Only the
+        // worker that is next in line gains anything from spinning.
+        self.begin_wait(None);
+        let attempt = |this: &mut Self, waker: Option<&Waker>| take(this.register(waker));
+        let found = match self.parts.workers.is_first(&self.seat) {
+            true => Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt),
+            false => self
+                .waiter
+                .without_spinning()
+                .wait(timeout, |waker| attempt(self, waker)),
+        };
+        self.end_wait();
+        found
+    }
+
+    pub(super) async fn wait_async<T>(&mut self, take: Take<T>) -> Result<T, RecvError> {
+        /// Ends the wait also if the future is dropped.
+        struct Waiting<'a>(&'a mut SharedConsumer);
+
+        impl Drop for Waiting<'_> {
+            fn drop(&mut self) {
+                self.0.end_wait();
+            }
+        }
+
+        let waiting = Waiting(self);
+        let this = &mut *waiting.0;
+        poll_fn(|context| {
+            ready!(this.coop.poll_proceed(context));
+            let found = take(this).or_else(|| take(this.register(Some(context.waker()))));
+            this.coop
+                .record(context, found.map_or(Poll::Pending, Poll::Ready))
+        })
+        .await
+    }
+}

@@ -1,0 +1,257 @@
+//! What the workers of a pool share with its shards. No call blocks.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::task::Waker;
+
+use arc_swap::ArcSwapOption;
+use pelton_broker::flow::AckSender;
+use pelton_broker::{ConsumerId, Interruption, Offers, PoolWorkers};
+use pelton_rings::{IdleSet, Seat};
+
+use crate::port::UserWaker;
+
+/// A job word has the partition in its highest bits, then the low bits of the ordinal, and then the state.
+const PARTITION_SHIFT: u32 = 54;
+const STATE_BITS: u32 = 2;
+const ORDINAL_MASK: u64 = (1 << (PARTITION_SHIFT - STATE_BITS)) - 1;
+const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
+const NO_JOB: u64 = 0;
+const RUNNING: u64 = 1;
+const TIMED_OUT: u64 = 2;
+const CANCELLED: u64 = 3;
+
+const _: () = assert!(crate::partition::PARTITIONS_MAX <= 1 << (64 - PARTITION_SHIFT));
+
+#[derive(Debug, Default)]
+struct Worker {
+    /// The entry that the worker has claimed last, or is about to claim.
+    job: AtomicU64,
+    on_offer: UserWaker,
+    on_interruption: UserWaker,
+}
+
+/// The workers of a pool, over all of its partitions.
+#[derive(Debug, Default)]
+pub struct WorkerSet {
+    idle: IdleSet<Worker>,
+    is_stopped: AtomicBool,
+}
+
+impl WorkerSet {
+    /// Adds a worker.
+    #[must_use]
+    pub fn join(&self) -> WorkerSeat {
+        WorkerSeat(Arc::new(self.idle.join()))
+    }
+
+    /// Wakes up to `count` waiting workers.
+    pub fn wake(&self, count: u32) {
+        self.idle.wake(count, |it| it.on_offer.wake());
+    }
+
+    /// Makes all receives fail from now on.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.wake(u32::MAX);
+    }
+
+    /// Returns whether [`WorkerSet::stop`] was called.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
+    }
+
+    /// See [`IdleSet::is_first`].
+    #[must_use]
+    pub fn is_first(&self, seat: &WorkerSeat) -> bool {
+        self.idle.is_first(&seat.0)
+    }
+
+    /// See [`Seat::end_wait`].
+    pub fn end_wait(&self, seat: &WorkerSeat, has_offers: impl FnOnce() -> bool) {
+        seat.0
+            .end_wait(&self.idle, has_offers, |it| it.on_offer.wake());
+    }
+}
+
+/// One worker's place in a [`WorkerSet`].
+#[derive(Debug)]
+pub struct WorkerSeat(Arc<Seat<Worker>>);
+
+impl WorkerSeat {
+    /// See [`Seat::begin_wait`]. A worker that polls needs no waker.
+    pub fn begin_wait(&self, waker: Option<&Waker>) {
+        if let Some(waker) = waker {
+            self.0.on_offer.register(waker);
+        }
+        self.0.begin_wait();
+    }
+
+    /// Records the entry that the worker is about to claim. The claim publishes this, so a shard that knows
+    /// of the claim also finds the worker.
+    #[inline(always)]
+    pub fn set_job(&self, port: &PoolPort, ordinal: u64) {
+        let word =
+            port.partition << PARTITION_SHIFT | (ordinal & ORDINAL_MASK) << STATE_BITS | RUNNING;
+        self.0.job.store(word, Ordering::Relaxed);
+    }
+
+    /// Records that the worker runs no entry.
+    pub fn clear_job(&self) {
+        self.0.job.store(NO_JOB, Ordering::Relaxed);
+    }
+
+    /// Returns whether its last entry was taken from it.
+    #[must_use]
+    pub fn is_interrupted(&self) -> bool {
+        self.0.job.load(Ordering::Acquire) & STATE_MASK > RUNNING
+    }
+
+    /// Returns a view of the worker's current entry.
+    #[must_use]
+    pub fn watch(&self) -> JobWatch {
+        JobWatch(Arc::clone(&self.0))
+    }
+}
+
+impl Drop for WorkerSeat {
+    fn drop(&mut self) {
+        self.clear_job();
+        self.0.on_offer.clear();
+        self.0.on_interruption.clear();
+    }
+}
+
+/// Tells whether the entry that a worker has received last was taken from it.
+#[derive(Clone, Debug)]
+pub struct JobWatch(Arc<Seat<Worker>>);
+
+impl JobWatch {
+    /// Returns why the worker no longer holds the entry.
+    #[must_use]
+    pub fn interruption(&self) -> Option<Interruption> {
+        match self.0.job.load(Ordering::Acquire) & STATE_MASK {
+            TIMED_OUT => Some(Interruption::TimedOut),
+            CANCELLED => Some(Interruption::Cancelled),
+            _ => None,
+        }
+    }
+
+    /// Registers `waker` for an interruption. The caller must check for one afterwards.
+    pub fn register(&self, waker: &Waker) {
+        self.0.on_interruption.register(waker);
+    }
+}
+
+/// The identity of a pool between two seeks.
+#[derive(Debug)]
+pub struct Attachment {
+    /// The id to put in acks.
+    pub id: ConsumerId,
+    /// The number of seeks before `id` was issued.
+    pub resets: u32,
+    /// The ack counter.
+    pub acks: AckSender,
+}
+
+/// The workers' side of a pool on one topic or partition.
+#[derive(Debug)]
+pub struct PoolPort {
+    /// The entries that can be claimed.
+    pub offers: Offers,
+    partition: u64,
+    workers: Arc<WorkerSet>,
+    attachment: ArcSwapOption<Attachment>,
+    /// The serial of that attachment's id, which is cheaper to read.
+    serial: AtomicU32,
+}
+
+impl PoolPort {
+    /// Creates the port of one partition.
+    #[must_use]
+    pub fn new(offers: Offers, partition: u32, workers: Arc<WorkerSet>) -> PoolPort {
+        PoolPort {
+            offers,
+            partition: partition.into(),
+            workers,
+            attachment: ArcSwapOption::empty(),
+            serial: AtomicU32::new(0),
+        }
+    }
+
+    /// Returns the current attachment, or `None` until the shard has attached the pool.
+    #[must_use]
+    pub fn attachment(&self) -> Option<Arc<Attachment>> {
+        self.attachment.load_full()
+    }
+
+    /// Returns the serial of the current attachment's id.
+    #[inline]
+    #[must_use]
+    pub fn serial(&self) -> u32 {
+        self.serial.load(Ordering::Acquire)
+    }
+
+    /// Returns the workers whose entry is of this partition and in `state`, each with its job word.
+    fn jobs(&self, state: u64) -> impl Iterator<Item = (&Worker, u64)> {
+        let jobs = self
+            .workers
+            .idle
+            .values()
+            .map(|it| (it, it.job.load(Ordering::Relaxed)));
+        jobs.filter(move |(_, job)| {
+            job >> PARTITION_SHIFT == self.partition && job & STATE_MASK == state
+        })
+    }
+}
+
+impl PoolWorkers for PoolPort {
+    fn attach(&self, id: ConsumerId, acks: AckSender) {
+        let resets = self.attachment().map_or(0, |it| it.resets.wrapping_add(1));
+        self.attachment
+            .store(Some(Arc::new(Attachment { id, resets, acks })));
+        self.serial.store(id.serial, Ordering::Release);
+    }
+
+    fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {
+        let state = match why {
+            Interruption::TimedOut => TIMED_OUT,
+            Interruption::Cancelled => CANCELLED,
+        };
+        for (worker, job) in self.jobs(RUNNING) {
+            let offset = (job >> STATE_BITS).wrapping_sub(ordinals.start) & ORDINAL_MASK;
+            let interrupted = job & !STATE_MASK | state;
+            // The exchange fails if the worker has moved on to another entry.
+            if offset < ordinals.end - ordinals.start
+                && (worker.job.compare_exchange(
+                    job,
+                    interrupted,
+                    Ordering::AcqRel,
+                    Ordering::Relaxed,
+                ))
+                .is_ok()
+            {
+                worker.on_interruption.wake();
+            }
+        }
+    }
+
+    fn stop(&self) {
+        self.workers.stop();
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.workers.is_stopped()
+    }
+
+    fn waiting(&self) -> u32 {
+        self.workers.idle.waiting()
+    }
+
+    fn overdue(&self) -> u32 {
+        self.jobs(TIMED_OUT).count() as u32
+    }
+}

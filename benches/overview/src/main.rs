@@ -1,32 +1,42 @@
-//! Compares a memory, a written and a synced topic with channels, for 10 s.
+//! Compares a memory, a written and a synced topic with channels, for 10 s, or runs named scenes.
 //!
-//! This is `pelton bench` without arguments, as a program of its own. It needs little besides the
+//! Without arguments, this is `pelton bench` as a program of its own. It needs little besides the
 //! library, so it builds much sooner than the `pelton` binary. Like most programs, it uses the
 //! system's allocator, where the binary has mimalloc.
 #![forbid(unsafe_code)]
+
+mod args;
 
 use std::error::Error;
 use std::io::Write as _;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use pelton_load::Watch;
+use pelton_load::{LoadError, Watch, channel};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use crate::args::{Command, USAGE};
+
 fn main() -> ExitCode {
-    if std::env::args_os().len() > 1 {
-        eprintln!(
-            "error: this takes no arguments; for options, run: cargo run --release -- bench --help"
-        );
+    let (error, is_usage) = match args::parse(std::env::args_os().skip(1)).map(run) {
+        Ok(Ok(has_passed)) => return ExitCode::from(u8::from(!has_passed)),
+        Ok(Err(error)) => (
+            error.to_string(),
+            error.downcast_ref().is_some_and(LoadError::is_usage),
+        ),
+        Err(error) => (error, true),
+    };
+    eprintln!("error: {error}");
+    if is_usage {
+        eprintln!("\n{USAGE}");
         return ExitCode::from(2);
     }
-    run().unwrap_or_else(|error| {
-        eprintln!("error: {error}");
-        ExitCode::FAILURE
-    })
+    ExitCode::FAILURE
 }
 
-fn run() -> Result<ExitCode, Box<dyn Error>> {
+/// Returns whether the run has passed.
+fn run(command: Command) -> Result<bool, Box<dyn Error>> {
     let watch = Watch {
         announce: &|line| eprintln!("{line}"),
         ..Watch::new(&|_| ())
@@ -36,7 +46,26 @@ fn run() -> Result<ExitCode, Box<dyn Error>> {
         signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&watch.stop))?;
         signal_hook::flag::register(signal, Arc::clone(&watch.stop))?;
     }
-    let report = pelton_load::overview(&watch)?;
-    write!(anstream::stdout(), "{}", report.overview())?;
-    Ok(ExitCode::from(u8::from(!report.passed())))
+    let mut out = anstream::stdout();
+    match command {
+        Command::Overview => {
+            let report = pelton_load::overview(&watch)?;
+            write!(out, "{}", report.overview())?;
+            return Ok(report.passed());
+        }
+        Command::Help => writeln!(out, "{USAGE}")?,
+        Command::List => {
+            for row in channel::rows() {
+                writeln!(out, "{}", row.name())?;
+            }
+        }
+        Command::Scenes(names, plan) => {
+            let rows = channel::select(channel::rows(), &names)?;
+            channel::run(&rows, &plan, &watch, &mut out)?;
+            if watch.stop.load(Ordering::Relaxed) {
+                return Err("stopped early; results are partial".into());
+            }
+        }
+    }
+    Ok(true)
 }

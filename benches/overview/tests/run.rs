@@ -4,12 +4,24 @@ use std::process::Command;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_pelton-overview");
 
+/// Returns the exit code and all output of a run, which must leave no files.
+fn run(args: &str) -> (Option<i32>, String) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut command = Command::new(PROGRAM);
+    let output = command
+        .args(args.split_whitespace())
+        .current_dir(&dir)
+        .output()
+        .unwrap();
+    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    let text = String::from_utf8([output.stderr, output.stdout].concat());
+    (output.status.code(), text.unwrap())
+}
+
 #[test]
 fn it_prints_one_screen_and_leaves_no_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let output = Command::new(PROGRAM).current_dir(&dir).output().unwrap();
-    let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
-    assert!(output.status.success(), "{text}");
+    let (code, text) = run("");
+    assert_eq!(code, Some(0), "{text}");
     for durability in ["memory", "written", "synced"] {
         assert!(
             text.contains(&format!("Pelton, {durability} topic")),
@@ -19,12 +31,38 @@ fn it_prints_one_screen_and_leaves_no_files() {
     assert_eq!(text.matches(" msg/s").count(), 6, "{text}");
     assert!(text.lines().count() <= 24, "{text}");
     assert!(text.contains("verdict: nothing lost"), "{text}");
-    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
 }
 
 #[test]
-fn an_argument_is_refused() {
-    let output = Command::new(PROGRAM).arg("rtt").output().unwrap();
-    assert_eq!(output.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("bench --help"));
+fn every_scene_passes_its_checks_and_has_both_figures_and_their_ratio() {
+    let (code, table) = run("all --rounds 1 --scale 0.002");
+    assert_eq!(code, Some(0), "{table}");
+    let (_, names) = run("--list");
+    assert!(names.contains("plain.stream"), "{names}");
+    for name in names.lines() {
+        let line = table
+            .lines()
+            .rfind(|it| it.starts_with(&format!("| {name} ")));
+        let cells = Vec::from_iter(line.expect(name).split('|').map(str::trim));
+        assert!(!cells[3..6].contains(&""), "{cells:?}");
+    }
+}
+
+#[test]
+fn bad_arguments_are_refused_with_their_cause() {
+    for (args, cause) in [
+        ("rtt", "no scene is named \"rtt\""),
+        ("plain --rounds 0", "--rounds needs"),
+        ("plain --scale NaN", "--scale needs"),
+        ("plain --dir", "--dir needs"),
+        ("plain --json", "unknown option"),
+        ("--rounds 3", "name a scene"),
+    ] {
+        let (code, text) = run(args);
+        assert_eq!(code, Some(2), "{text}");
+        assert!(
+            text.contains(cause) && text.contains("bench --help"),
+            "{text}"
+        );
+    }
 }

@@ -6,16 +6,16 @@ mod durable;
 mod in_process;
 mod options;
 mod report;
-mod scenes;
-mod uses;
+mod tasks;
 mod workload;
 
 use std::path::{Path, PathBuf};
-use std::{fs, process, thread};
+use std::{fs, io, process, thread};
 
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
+use pelton_load::{Watch, channel};
 use tempfile::TempDir;
 
 use crate::busy::BusyThreads;
@@ -39,11 +39,10 @@ fn main() -> Result<()> {
         return Ok(());
     }
     if options.uses {
-        return uses::run(options.rounds as usize, data_directory(&options)?.path());
+        return run_scenes(&["stalled_feed", "atomic"].map(String::from), &options);
     }
     if let Some(names) = &options.scenes {
-        let (rows, data) = (scenes::select(names)?, data_directory(&options)?);
-        return scenes::run(&rows, options.rounds, options.pelton_only, data.path());
+        return run_scenes(names, &options);
     }
     let out = options.out.clone().unwrap_or(options.home.join("results"));
     fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;
@@ -55,6 +54,26 @@ fn main() -> Result<()> {
     report::plot(&rows, &out.join("peers.svg")).context("writing the plot")?;
     eprintln!("wrote peers.md and peers.svg to {}", out.display());
     Ok(())
+}
+
+/// Runs scenes of the load generator, which this workspace builds with Cargo's default profile.
+fn run_scenes(names: &[String], options: &Options) -> Result<()> {
+    let mut rows = channel::rows();
+    rows.extend(tasks::rows());
+    let rows = channel::select(rows, names)?;
+    let data = data_directory(options)?;
+    let plan = channel::Plan {
+        rounds: options.rounds.into(),
+        pelton_only: options.pelton_only,
+        dir: Some(data.path().to_owned()),
+        ..channel::Plan::default()
+    };
+    Ok(channel::run(
+        &rows,
+        &plan,
+        &Watch::new(&|_| ()),
+        &mut io::stdout(),
+    )?)
 }
 
 fn data_directory(options: &Options) -> Result<TempDir> {

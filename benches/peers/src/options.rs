@@ -32,7 +32,7 @@ pub struct Options {
     pub pelton: Option<PathBuf>,
 
     /// Compares default options and calls with a channel, in Cargo's default release profile.
-    /// A name selects a scene (key_shared) or one measure (key_shared.stream) (default: all)
+    /// A name selects a scene (key_shared) or one measure (key_shared.stream), or is a prefix (default: all)
     #[arg(long, value_name = "NAME", num_args = 0.., conflicts_with_all = NOT_FOR_SCENES)]
     pub scenes: Option<Vec<String>>,
 
@@ -44,7 +44,8 @@ pub struct Options {
     /// Runs only Pelton's side of each scene, for profiling
     #[arg(long, requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
     pub pelton_only: bool,
-    /// Measure a feed with a stalled subscriber and atomic writes, each against Pelton without them.
+
+    /// The same as --scenes stalled_feed atomic
     #[arg(long)]
     pub(crate) uses: bool,
 

@@ -1,7 +1,7 @@
 //! The schedule, messages and verification that all peers share.
 
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{hint, thread};
 
 use anyhow::{Result, bail, ensure};
 
@@ -34,27 +34,11 @@ pub fn histogram() -> Histogram {
     Histogram::new_with_max(600_000_000_000, 3).expect("valid bounds")
 }
 
-/// The rate of a [`Schedule`], and how its sender waits.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Pace {
-    /// 1,000 messages per second.
-    Sleeping,
-    /// 100,000 messages per second. A sleep would take longer than the interval.
-    Spinning,
-}
-
-impl Pace {
-    fn interval(self) -> Duration {
-        match self {
-            Pace::Sleeping => Duration::from_millis(1),
-            Pace::Spinning => Duration::from_micros(10),
-        }
-    }
-}
+/// The time between two sends of a [`Schedule`].
+const INTERVAL: Duration = Duration::from_millis(1);
 
 /// Send times fixed in advance, so that a stall delays later messages instead of omitting them.
 pub struct Schedule {
-    pace: Pace,
     start: Instant,
     /// The end of the last sleep. Oversleeping is the sender's delay, not the peer's.
     awake: Instant,
@@ -68,13 +52,8 @@ pub struct Due(pub Option<Instant>);
 
 impl Schedule {
     pub fn new(duration: Duration) -> Schedule {
-        Schedule::with_pace(Pace::Sleeping, duration)
-    }
-
-    pub fn with_pace(pace: Pace, duration: Duration) -> Schedule {
-        let sends = |span: Duration| span.div_duration_f64(pace.interval()).ceil() as u32;
+        let sends = |span: Duration| span.div_duration_f64(INTERVAL).ceil() as u32;
         Schedule {
-            pace,
             start: Instant::now(),
             awake: Instant::now(),
             next: 0,
@@ -88,12 +67,8 @@ impl Schedule {
         if self.next == self.end {
             return false;
         }
-        let due = self.start + self.pace.interval() * self.next;
-        if self.pace == Pace::Spinning {
-            while Instant::now() < due {
-                hint::spin_loop();
-            }
-        } else if let Some(left) = due.checked_duration_since(Instant::now()) {
+        let due = self.start + INTERVAL * self.next;
+        if let Some(left) = due.checked_duration_since(Instant::now()) {
             thread::sleep(left);
             self.awake = Instant::now();
         }
@@ -102,7 +77,7 @@ impl Schedule {
 
     /// Takes the next send if it is due.
     pub fn take(&mut self) -> Option<Due> {
-        let due = self.start + self.pace.interval() * self.next;
+        let due = self.start + INTERVAL * self.next;
         (self.next < self.end && due <= Instant::now()).then(|| {
             self.next += 1;
             Due((self.next > self.first_timed).then_some(due.max(self.awake)))

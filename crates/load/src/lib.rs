@@ -11,8 +11,9 @@
 //! - Results are compared with host baselines measured in alternating rounds. Ratios are medians
 //!   over rounds, and noisy measurements are flagged.
 //!
-//! Without the default feature `scenarios`, the crate can only run the [`overview`]. That leaves out
-//! most of its code, the Pulsar client and TLS, so that a first look at Pelton is quick to build.
+//! Without the default feature `scenarios`, the crate can only run the [`overview`] and the scenes
+//! of [`channel`]. That leaves out most of its code, the Pulsar client and TLS, so that a first look
+//! at Pelton is quick to build.
 #![forbid(unsafe_code)]
 #![cfg_attr(
     not(feature = "scenarios"),
@@ -22,13 +23,13 @@
     )
 )]
 
+pub mod channel;
 pub mod parse;
 pub mod render;
 pub mod units;
 
 mod baseline;
 mod bench;
-mod channel;
 #[cfg(feature = "scenarios")]
 mod driver;
 mod error;

@@ -47,7 +47,7 @@ pub(crate) fn read_bytes_per_s(dir: &Path, bytes: u64) -> Result<Option<f64>, Lo
     }
 }
 
-pub(super) fn baseline_error(what: &'static str, dir: &Path, error: &io::Error) -> LoadError {
+pub(crate) fn baseline_error(what: &'static str, dir: &Path, error: &io::Error) -> LoadError {
     LoadError::Limit {
         what,
         dir: dir.to_owned(),

@@ -1,6 +1,5 @@
 //! Measurements of the host that benchmark results are compared with.
 
-pub(crate) mod channel;
 pub(crate) mod commit;
 #[cfg(feature = "scenarios")]
 pub(crate) mod crossbeam;

@@ -29,6 +29,9 @@ use crate::workload::busy::BusyThreads;
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How the name of a shard's thread starts.
+const SHARD_THREAD: &str = "pelton-shard";
+
 /// The fewest commits in a round that give a reliable median.
 pub(crate) const SYNCS_MIN: usize = 25;
 
@@ -310,7 +313,7 @@ impl<'e> Meter<'e> {
 
 /// Returns the voluntary context switches of all shard threads.
 fn shard_switches() -> u64 {
-    sum_of_shards("status", |status| {
+    sum_of_threads(SHARD_THREAD, "status", |status| {
         let mut lines = status.lines();
         let line = lines.find(|line| line.starts_with("voluntary_ctxt_switches"))?;
         line.split_whitespace().nth(1)?.parse().ok()
@@ -320,12 +323,17 @@ fn shard_switches() -> u64 {
 /// Returns the CPU time of all shard threads, or 0 if unavailable. Other processes affect it only
 /// through cache pressure.
 pub(crate) fn shard_cpu_ns() -> u64 {
-    sum_of_shards("schedstat", |times| {
+    threads_cpu_ns(SHARD_THREAD)
+}
+
+/// Returns the CPU time of the living threads whose names start with `prefix`, or 0 if unavailable.
+pub(crate) fn threads_cpu_ns(prefix: &str) -> u64 {
+    sum_of_threads(prefix, "schedstat", |times| {
         times.split_whitespace().next()?.parse().ok()
     })
 }
 
-fn sum_of_shards(file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
+fn sum_of_threads(prefix: &str, file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
     let Ok(tasks) = fs::read_dir("/proc/self/task") else {
         return 0;
     };
@@ -333,7 +341,7 @@ fn sum_of_shards(file: &str, value: impl Fn(&str) -> Option<u64>) -> u64 {
     tasks
         .flatten()
         .map(|task| task.path())
-        .filter(|path| read(path, "comm").starts_with("pelton-shard"))
+        .filter(|path| read(path, "comm").starts_with(prefix))
         .filter_map(|path| value(&read(&path, file)))
         .sum()
 }

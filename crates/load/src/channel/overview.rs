@@ -76,7 +76,7 @@ pub(crate) fn each_durability(
         bench.announce(&format!("measuring a {name} topic"));
         let engine = bench.engine(durability, &format!("channel-{name}"))?;
         let seconds = shares.take(bench, share);
-        parts.push(super::run(bench, &engine, durability, seconds)?);
+        parts.push(super::scenario::run(bench, &engine, durability, seconds)?);
         close(bench, &engine)?;
     }
     Ok(parts)

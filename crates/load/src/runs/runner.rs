@@ -78,7 +78,7 @@ fn parts(bench: &mut Bench<'_>) -> Result<(Vec<Part>, usize), LoadError> {
         Scenario::Balance => (vec![runs::balance::run(bench, &engine, seconds)?], 0),
         Scenario::Move => (vec![runs::moves::run(bench, &engine, seconds)?], 0),
         Scenario::Channel => {
-            let part = channel::run(bench, &engine, options.durability(), seconds)?;
+            let part = channel::scenario::run(bench, &engine, options.durability(), seconds)?;
             (vec![part], 0)
         }
         Scenario::IdleTopics => (vec![runs::idle::run(bench, &engine)?], 0),

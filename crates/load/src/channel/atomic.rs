@@ -1,29 +1,47 @@
 //! Atomic writes against plain sends and acks, with messages of 256 bytes.
 
-use std::path::Path;
-use std::thread;
-use std::time::Instant;
-
-use anyhow::{Result, ensure};
 use pelton::{
-    AtomicWriter, Consumer, Delivery, Engine, InitialPosition, RecvError, SubscriptionKind, Topic,
+    AtomicWriter, Clock, Consumer, Delivery, Durability, Engine, InitialPosition, RecvError,
+    SubscriptionKind, Topic,
 };
+use pelton_metrics::Histogram;
 
-use super::median;
+use super::Result;
+use super::queue::{Task, beside};
+use super::row::{Reading, Row};
+use super::setup::Setup;
+use crate::DIGITS;
 
 const PAYLOAD: [u8; 256] = [7; 256];
 
-/// A terminated source with a backlog, and two destinations.
-struct Setup {
-    topics: [Topic; 3],
-    engine: Engine,
-    _dir: tempfile::TempDir,
+pub(super) fn rows() -> [Row; 2] {
+    [
+        row("atomic.single", 2_000, one_at_a_time),
+        row("atomic.workers", 100_000, four_workers),
+    ]
 }
 
-impl Setup {
-    fn new(data: &Path, inputs: u64) -> Result<Setup> {
-        let dir = tempfile::tempdir_in(data)?;
-        let engine = Engine::builder(dir.path()).open()?;
+fn row(name: &str, inputs: u64, measure: fn(&Stage<'_>, bool) -> Result<Reading>) -> Row {
+    let side = |is_atomic| {
+        move |setup: &Setup| {
+            setup.with(setup.builder(Durability::Synced), &|engine| {
+                let stage = Stage::new(engine, setup.scaled(inputs))?;
+                Ok(vec![measure(&stage, is_atomic)?])
+            })
+        }
+    };
+    Row::new(name, side(true), side(false))
+}
+
+/// A terminated source with a backlog, and two destinations.
+struct Stage<'a> {
+    topics: [Topic; 3],
+    engine: &'a Engine,
+    inputs: u64,
+}
+
+impl Stage<'_> {
+    fn new(engine: &Engine, inputs: u64) -> Result<Stage<'_>> {
         let open = |name| -> Result<Topic> {
             let topic = engine.topic(name).open()?;
             topic.create_subscription("s", InitialPosition::Earliest)?;
@@ -36,10 +54,10 @@ impl Setup {
         }
         producer.close()?;
         topics[0].terminate()?;
-        Ok(Setup {
+        Ok(Stage {
             topics,
             engine,
-            _dir: dir,
+            inputs,
         })
     }
 
@@ -95,38 +113,33 @@ impl Setup {
 }
 
 /// Times a write of two sends and an ack, or else the receipt of one send.
-pub(super) fn one_at_a_time(is_atomic: bool, data: &Path) -> Result<[f64; 1]> {
-    const WRITES: u64 = 2_000;
-    let setup = Setup::new(data, WRITES)?;
-    let (mut consumer, mut writer) = setup.open_worker()?;
-    let (mut producer, mut times) = (setup.topics[1].producer().open()?, Vec::new());
-    for _ in 0..WRITES {
+fn one_at_a_time(stage: &Stage<'_>, is_atomic: bool) -> Result<Reading> {
+    let (mut consumer, mut writer) = stage.open_worker()?;
+    let mut producer = stage.topics[1].producer().open()?;
+    let clock = Clock::new();
+    let mut times = Histogram::new(DIGITS);
+    for _ in 0..stage.inputs {
         let input = is_atomic.then(|| consumer.recv()).transpose()?;
-        let start = Instant::now();
+        let start_ns = clock.now_ns();
         match input {
-            Some(input) => _ = setup.write(&mut writer, input)?.wait()?,
+            Some(input) => _ = stage.write(&mut writer, input)?.wait()?,
             None => _ = producer.send(PAYLOAD)?.wait()?,
         }
-        times.push(start.elapsed().as_secs_f64() * 1e6);
+        times.record(clock.now_ns() - start_ns);
     }
-    Ok([median(times)])
+    Ok(Reading::latency(&times))
 }
 
-pub(super) fn four_workers(is_atomic: bool, data: &Path) -> Result<[f64; 1]> {
-    const INPUTS: u64 = 100_000;
-    let (setup, start) = (Setup::new(data, INPUTS)?, Instant::now());
-    thread::scope(|scope| {
-        let workers = [(); 4].map(|()| scope.spawn(|| setup.work(is_atomic)));
-        workers
-            .into_iter()
-            .try_for_each(|it| it.join().expect("a worker has panicked"))
-    })?;
-    let rate = INPUTS as f64 / start.elapsed().as_secs_f64() / 1e3;
-    for topic in &setup.topics[1..] {
-        ensure!(
-            topic.subscriptions()?[0].backlog_messages == INPUTS,
-            "outputs are lost or repeated"
-        );
+fn four_workers(stage: &Stage<'_>, is_atomic: bool) -> Result<Reading> {
+    let clock = Clock::new();
+    let start_ns = clock.now_ns();
+    let workers = (0..4).map(|_| Box::new(|| stage.work(is_atomic)) as Task<'_>);
+    beside(workers.collect(), &mut || Ok(()))?;
+    let per_s = stage.inputs as f64 * 1e9 / (clock.now_ns() - start_ns) as f64;
+    for topic in &stage.topics[1..] {
+        if topic.subscriptions()?[0].backlog_messages != stage.inputs {
+            return Err("outputs are lost or repeated".into());
+        }
     }
-    Ok([rate])
+    Ok(Reading::rate(per_s))
 }

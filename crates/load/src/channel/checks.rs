@@ -1,96 +1,144 @@
-//! How receivers verify what they get, and how they learn that a round is over.
+//! The messages of the scenes, how receivers verify them, and how they learn that a round is over.
 
-use anyhow::{Result, bail, ensure};
-
-use crate::workload::Checker;
+use super::Result;
 
 /// The number of keys in the keyed scenes.
 const KEYS: usize = 64;
 
 /// Messages with this sequence number or a higher one end a round. It is a multiple of [`KEYS`].
-pub const END: u64 = 1 << 62;
+pub(super) const END: u64 = 1 << 62;
 
-pub fn word(message: &[u8], index: usize) -> u64 {
-    u64::from_le_bytes(message.as_chunks().0[index])
+const FILL: u8 = 0xA5;
+
+/// Returns a message that starts with its sequence number.
+#[inline(always)]
+pub(super) fn message<const BYTES: usize>(sequence: u64) -> [u8; BYTES] {
+    timed_message(sequence, 0)
+}
+
+/// Returns a message whose wait counts from `due_ns`, unless that is 0.
+#[inline(always)]
+pub(super) fn timed_message<const BYTES: usize>(sequence: u64, due_ns: u64) -> [u8; BYTES] {
+    let mut message = [FILL; BYTES];
+    message[..8].copy_from_slice(&sequence.to_le_bytes());
+    message[8..16].copy_from_slice(&due_ns.to_le_bytes());
+    message
+}
+
+#[inline(always)]
+pub(super) fn sequence(message: &[u8]) -> u64 {
+    u64::from_le_bytes(message.as_chunks().0[0])
+}
+
+#[inline]
+pub(super) fn due_ns(message: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(message.as_chunks().0[1])).filter(|&it| it != 0)
 }
 
 /// Returns the key of a message. Consecutive messages have the keys in turn.
-pub fn key(message: &[u8]) -> usize {
-    word(message, 0) as usize % KEYS
+#[inline]
+pub(super) fn key(message: &[u8]) -> usize {
+    sequence(message) as usize % KEYS
 }
 
 /// One receiver's record of a round.
-pub trait Check: Default + Send + 'static {
+pub(super) trait Record: Send {
+    /// Records a message or an end marker. Returns false if the receiver is done.
+    fn record(&mut self, message: &[u8]) -> bool;
+}
+
+/// A record that shows whether the right messages have arrived.
+pub(super) trait Check: Record + Default + 'static {
     /// Returns how many end markers must be sent to stop all receivers.
     fn end_markers(receivers: usize) -> usize {
         receivers
     }
 
-    /// Records a message or an end marker. Returns false if the receiver is done.
-    fn record(&mut self, message: &[u8]) -> bool;
-
-    /// Checks the records of all receivers, after `senders` senders have sent `each` messages each.
-    fn verify(all: &[Self], senders: u64, each: u64) -> Result<()>;
+    /// Checks the records of all receivers against the number of messages of each sender.
+    fn verify(all: &[Self], sent: &[u64]) -> Result<()>;
 }
 
 /// Checks the number and the sum of the messages. It is the only check that allows several senders.
 #[derive(Default)]
-pub struct Sum {
+pub(super) struct Sum {
     count: u64,
     sum: u64,
 }
 
-impl Check for Sum {
+impl Record for Sum {
     #[inline]
     fn record(&mut self, message: &[u8]) -> bool {
-        let sequence = word(message, 0);
+        let sequence = sequence(message);
         if sequence < END {
             (self.count, self.sum) = (self.count + 1, self.sum + sequence);
         }
         sequence < END
     }
+}
 
-    fn verify(all: &[Self], senders: u64, each: u64) -> Result<()> {
+impl Check for Sum {
+    fn verify(all: &[Self], sent: &[u64]) -> Result<()> {
         let add = |(count, sum), it: &Sum| (count + it.count, sum + it.sum);
-        let sent = senders * each;
-        let is_complete = all.iter().fold((0, 0), add) == (sent, sent * (each - 1) / 2);
-        ensure!(is_complete, "messages are missing or repeated");
+        let sum = sent.iter().map(|each| each * (each - 1) / 2).sum();
+        if all.iter().fold((0, 0), add) != (sent.iter().sum(), sum) {
+            return Err("messages are missing or repeated".into());
+        }
         Ok(())
     }
 }
 
-/// Every receiver must get every message, in order.
-impl<const BYTES: usize> Check for Checker<BYTES> {
+/// Checks that every receiver gets every message, whole and in order.
+#[derive(Default)]
+pub(super) struct InOrder<const BYTES: usize> {
+    pub(super) received: u64,
+    /// The messages that were damaged, or not the next in order.
+    pub(super) wrong: u64,
+}
+
+impl<const BYTES: usize> Record for InOrder<BYTES> {
+    #[inline]
+    fn record(&mut self, message: &[u8]) -> bool {
+        let sequence = sequence(message);
+        if sequence < END {
+            let is_whole = message.len() == BYTES && message[BYTES - 1] == FILL;
+            self.wrong += u64::from(!is_whole || sequence != self.received);
+            self.received += 1;
+        }
+        sequence < END
+    }
+}
+
+impl<const BYTES: usize> Check for InOrder<BYTES> {
     fn end_markers(_: usize) -> usize {
         1
     }
 
-    #[inline]
-    fn record(&mut self, message: &[u8]) -> bool {
-        let goes_on = word(message, 0) < END;
-        if goes_on {
-            self.check(message);
+    fn verify(all: &[Self], sent: &[u64]) -> Result<()> {
+        let sent = sent.iter().sum::<u64>();
+        for &InOrder { received, wrong } in all {
+            if received != sent {
+                return Err(format!("{received} of {sent} messages arrived").into());
+            }
+            if wrong > 0 {
+                return Err(format!("{wrong} messages were damaged or out of order").into());
+            }
         }
-        goes_on
-    }
-
-    fn verify(all: &[Self], senders: u64, each: u64) -> Result<()> {
-        all.iter().try_for_each(|it| it.verdict(senders * each))
+        Ok(())
     }
 }
 
 /// Checks that each message reaches exactly one receiver, in any order.
 #[derive(Default)]
-pub struct OnceEach {
+pub(super) struct OnceEach {
     /// A bit for each sequence number.
     seen: Vec<u64>,
     count: u64,
 }
 
-impl Check for OnceEach {
+impl Record for OnceEach {
     #[inline]
     fn record(&mut self, message: &[u8]) -> bool {
-        let sequence = word(message, 0);
+        let sequence = sequence(message);
         if sequence < END {
             let index = sequence as usize / 64;
             if index >= self.seen.len() {
@@ -101,24 +149,31 @@ impl Check for OnceEach {
         }
         sequence < END
     }
+}
 
-    fn verify(all: &[Self], senders: u64, each: u64) -> Result<()> {
-        let (sent, count) = (senders * each, all.iter().map(|it| it.count).sum::<u64>());
-        ensure!(count == sent, "{count} of {sent} messages arrived");
+impl Check for OnceEach {
+    fn verify(all: &[Self], sent: &[u64]) -> Result<()> {
+        let sent = sent.iter().sum::<u64>();
+        let count = all.iter().map(|it| it.count).sum::<u64>();
+        if count != sent {
+            return Err(format!("{count} of {sent} messages arrived").into());
+        }
         // The count is right, so a repeated message would leave another one missing.
         for first in (0..sent).step_by(64) {
             let words = all.iter().filter_map(|it| it.seen.get(first as usize / 64));
             let seen = words.fold(0, |seen, word| seen | word);
             let missing = first + u64::from(seen.trailing_ones());
             let end = sent.min(first + 64);
-            ensure!(missing >= end, "message {missing} is missing");
+            if missing < end {
+                return Err(format!("message {missing} is missing").into());
+            }
         }
         Ok(())
     }
 }
 
 /// Checks that all messages of a key reach one receiver, once each and in order.
-pub struct PerKey {
+pub(super) struct PerKey {
     received: [u64; KEYS],
     /// A bit for each key that has had a message but no end marker yet. Keys may overtake each
     /// other, so each has its own marker.
@@ -136,14 +191,10 @@ impl Default for PerKey {
     }
 }
 
-impl Check for PerKey {
-    fn end_markers(_: usize) -> usize {
-        KEYS
-    }
-
+impl Record for PerKey {
     #[inline]
     fn record(&mut self, message: &[u8]) -> bool {
-        let (sequence, key) = (word(message, 0), key(message));
+        let (sequence, key) = (sequence(message), key(message));
         if sequence >= END {
             self.open &= !(1 << key);
             return self.open != 0;
@@ -155,20 +206,28 @@ impl Check for PerKey {
         self.open |= 1 << key;
         true
     }
+}
 
-    fn verify(all: &[Self], senders: u64, each: u64) -> Result<()> {
+impl Check for PerKey {
+    fn end_markers(_: usize) -> usize {
+        KEYS
+    }
+
+    fn verify(all: &[Self], sent: &[u64]) -> Result<()> {
         if let Some(sequence) = all.iter().find_map(|it| it.first_wrong) {
-            bail!("message {sequence} is not the next of its key");
+            return Err(format!("message {sequence} is not the next of its key").into());
         }
         for key in 0..KEYS {
-            let sent = (senders * each).saturating_sub(key as u64);
+            let sent = sent.iter().sum::<u64>().saturating_sub(key as u64);
             let sent = sent.div_ceil(KEYS as u64);
             let counts = all.iter().map(|it| it.received[key]);
             let counts = Vec::from_iter(counts.filter(|&count| count != 0));
-            ensure!(
-                counts == [sent],
-                "key {key} had {sent} messages, but its receivers got {counts:?}"
-            );
+            if counts != [sent] {
+                return Err(format!(
+                    "key {key} had {sent} messages, but its receivers got {counts:?}"
+                )
+                .into());
+            }
         }
         Ok(())
     }
@@ -177,7 +236,6 @@ impl Check for PerKey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workload::message;
 
     const SENT: u64 = 200;
 
@@ -192,7 +250,7 @@ mod tests {
             }
             check
         });
-        K::verify(&checks, 1, SENT).is_ok()
+        K::verify(&checks, &[SENT]).is_ok()
     }
 
     fn finds_losses_and_repeats<K: Check>(gets: fn(u64, u64) -> bool) {
@@ -212,14 +270,14 @@ mod tests {
         finds_losses_and_repeats::<Sum>(in_turn);
         finds_losses_and_repeats::<OnceEach>(in_turn);
         finds_losses_and_repeats::<PerKey>(in_turn);
-        finds_losses_and_repeats::<Checker<64>>(|_, _| true);
+        finds_losses_and_repeats::<InOrder<64>>(|_, _| true);
     }
 
     #[test]
     fn order_is_checked_per_key_and_per_subscriber() {
         assert!(passes::<PerKey>(in_turn, |it| it[0].swap(0, 1)));
         assert!(!passes::<PerKey>(in_turn, |it| it[0].swap(0, 32)));
-        assert!(!passes::<Checker<64>>(|_, _| true, |it| it[1].swap(0, 1)));
+        assert!(!passes::<InOrder<64>>(|_, _| true, |it| it[1].swap(0, 1)));
     }
 
     #[test]

@@ -1,0 +1,186 @@
+//! Pelton's side of the scenes: topics with default options, but for one feature at a time.
+
+use std::time::Duration;
+
+use pelton::{
+    Consumer, DispatchRate, Durability, Engine, HandlerDelivery, HandlerGuard, Message, Producer,
+    SubscriptionKind, Topic, Verdict,
+};
+
+use super::Result;
+use super::checks::{Record, key, sequence};
+use super::queue::{CAPACITY, PerThread, Queue, Receiver, Sender};
+
+pub(super) const SUBSCRIPTION: &str = "sub";
+
+pub(super) type Handles<S = Producer, R = Consumer> = Queue<S, PerThread<R>>;
+
+impl<const BYTES: usize> Sender<BYTES> for Producer {
+    #[inline(always)]
+    fn send(&mut self, message: [u8; BYTES]) -> Result<()> {
+        Ok(Producer::send(self, message).map(drop)?)
+    }
+
+    fn flush(&mut self) -> Result<()> {
+        Ok(Producer::flush(self)?)
+    }
+}
+
+impl Receiver for Consumer {
+    #[inline(always)]
+    fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
+        let message = self.recv_message()?;
+        let result = read(message.payload());
+        message.ack();
+        Ok(result)
+    }
+}
+
+/// Opens a topic with one subscription, which is Shared if it has several consumers.
+pub(super) fn plain(
+    engine: &Engine,
+    name: &str,
+    producers: usize,
+    consumers: usize,
+) -> Result<Handles> {
+    attach(&engine.topic(name).open()?, producers, consumers)
+}
+
+/// Like [`plain`], for a topic that is open.
+pub(super) fn attach(topic: &Topic, producers: usize, consumers: usize) -> Result<Handles> {
+    let consumers = Feature::Plain.subscribe(topic, consumers)?;
+    let producers = (0..producers).map(|_| Ok(topic.producer().open()?));
+    Ok(Queue::new(
+        producers.collect::<Result<Vec<_>>>()?,
+        consumers,
+    ))
+}
+
+/// A consumer that receives a stream with `for_each`.
+pub(super) struct ForEach(Consumer);
+
+pub(super) fn for_each(engine: &Engine) -> Result<Handles<Producer, ForEach>> {
+    let topic = engine.topic("topic").open()?;
+    let consumer = topic.subscribe(SUBSCRIPTION).open()?;
+    Ok(Queue::new([topic.producer().open()?], [ForEach(consumer)]))
+}
+
+impl Receiver for ForEach {
+    fn receive<T>(&mut self, read: impl FnOnce(&[u8]) -> T) -> Result<T> {
+        self.0.receive(read)
+    }
+
+    fn receive_all(&mut self, record: &mut impl Record) -> Result<()> {
+        let mut goes_on = true;
+        while goes_on {
+            self.0.for_each(CAPACITY, |entry| {
+                goes_on &= record.record(entry.payload());
+                Verdict::Ack
+            })?;
+        }
+        Ok(())
+    }
+}
+
+/// Opens `stages` topics with a handler between each two. The last stage is the consumer.
+pub(super) fn pipeline(
+    engine: &Engine,
+    stages: usize,
+    is_exactly_once: bool,
+) -> Result<(Handles, Vec<HandlerGuard>)> {
+    let first = engine.topic("first").open()?;
+    let mut last = first.clone();
+    let mut guards = Vec::new();
+    for stage in 1..stages {
+        let subscribe = last.subscribe(SUBSCRIPTION);
+        last = engine.topic(format!("after{stage}")).open()?;
+        let mut to = last.forwarder()?;
+        let relay = move |entry: &HandlerDelivery<'_>| match entry.forward_entry(&mut to) {
+            Ok(()) => Verdict::Ack,
+            Err(_) => Verdict::Reject,
+        };
+        guards.push(match is_exactly_once {
+            true => subscribe.exactly_once().handler(relay)?,
+            false => subscribe.handler(relay)?,
+        });
+    }
+    let consumer = last.subscribe(SUBSCRIPTION).open()?;
+    Ok((Queue::new([first.producer().open()?], [consumer]), guards))
+}
+
+/// How a scene differs from a memory topic with default options.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Feature {
+    Plain,
+    /// A limit that no scene reaches.
+    RateLimit,
+    Deadline,
+    Dedup,
+    Quota,
+    KeyShared,
+    /// Each consumer has a subscription of its own.
+    Fanout,
+    Written,
+    /// Like `Written`, on an engine with a mapped tail.
+    Mapped,
+    Synced,
+}
+
+impl Feature {
+    pub(super) fn durability(self) -> Durability {
+        match self {
+            Feature::Written | Feature::Mapped => Durability::Written,
+            Feature::Synced => Durability::Synced,
+            _ => Durability::Memory,
+        }
+    }
+
+    pub(super) fn open(
+        self,
+        engine: &Engine,
+        consumers: usize,
+    ) -> Result<Handles<(Producer, Feature)>> {
+        let topic = engine.topic("topic").durability(self.durability()).open()?;
+        topic.update_policy(move |policy| match self {
+            Feature::RateLimit => {
+                policy.dispatch_rate = DispatchRate::messages_per_second(1_000_000_000)
+            }
+            Feature::Dedup => policy.deduplication_enabled = true,
+            Feature::Quota => policy.backlog_quota.limit_size = 64 << 20,
+            _ => {}
+        })?;
+        let name = if self == Feature::Dedup { "p" } else { "" };
+        let producer = topic.producer().name(name).open()?;
+        Ok(Queue::new(
+            [(producer, self)],
+            self.subscribe(&topic, consumers)?,
+        ))
+    }
+
+    fn subscribe(self, topic: &Topic, consumers: usize) -> Result<Vec<Consumer>> {
+        let subscribe = |index| match self {
+            Feature::Fanout => topic.subscribe(format!("{SUBSCRIPTION}{index}")),
+            Feature::KeyShared => topic
+                .subscribe(SUBSCRIPTION)
+                .kind(SubscriptionKind::KeyShared),
+            _ if consumers > 1 => topic.subscribe(SUBSCRIPTION).kind(SubscriptionKind::Shared),
+            _ => topic.subscribe(SUBSCRIPTION),
+        };
+        (0..consumers).map(|it| Ok(subscribe(it).open()?)).collect()
+    }
+}
+
+impl<const BYTES: usize> Sender<BYTES> for (Producer, Feature) {
+    #[inline(always)]
+    fn send(&mut self, payload: [u8; BYTES]) -> Result<()> {
+        let (to, feature) = self;
+        let message = || Message::new(&payload);
+        let receipt = match feature {
+            Feature::Deadline => to.send_message(message().deadline_after(Duration::from_secs(60))),
+            Feature::Dedup => to.send_message(message().sequence(sequence(&payload))),
+            Feature::KeyShared => to.send_message(message().key(&key(&payload).to_le_bytes())),
+            _ => to.send(payload),
+        };
+        Ok(receipt.map(drop)?)
+    }
+}

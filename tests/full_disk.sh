@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Usage: PELTON=target/debug/pelton tests/full_disk.sh [FILE_SYSTEM...]
 # Runs the library (crash/full.rs) and the server on small ext4, btrfs and tmpfs file systems that
-# are full. Mounting them needs root.
+# are full, and a mapped tail also on XFS with and without reflinks. Mounting them needs root.
 set -euo pipefail
 PELTON=$(realpath "${PELTON:?name the binary: PELTON=target/debug/pelton}")
 cd "$(dirname "$0")/clients"
@@ -17,7 +17,11 @@ mount_new() { # FILE_SYSTEM
     return
   fi
   rm -f "$work/image"
-  truncate -s 160m "$work/image" && "mkfs.$1" -q "$work/image" && mount -o loop "$work/image" "$disk"
+  case $1 in
+    xfs) truncate -s 300m "$work/image" && mkfs.xfs -q -m reflink=1 "$work/image" ;;
+    xfs_in_place) truncate -s 300m "$work/image" && mkfs.xfs -q -m reflink=0 "$work/image" ;;
+    *) truncate -s 160m "$work/image" && "mkfs.$1" -q "$work/image" ;;
+  esac && mount -o loop "$work/image" "$disk"
 }
 
 fill() {
@@ -58,14 +62,16 @@ check_server() {
 }
 
 cargo test -q --workspace --locked --test crash --no-run
-(($#)) || set -- ext4 btrfs tmpfs
+(($#)) || set -- ext4 btrfs tmpfs xfs xfs_in_place
 for file_system; do
   if ! mount_new "$file_system" >"$work/mount.log" 2>&1; then
     skip "mounting $file_system" "it needs root, loop devices and mkfs: $(tail -1 "$work/mount.log")"
     continue
   fi
   echo "--- $file_system"
-  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash full:: -- --ignored --test-threads=1
-  check_server
+  tests=full::
+  [[ $file_system != xfs* ]] || tests=full::a_mapped_tail
+  PELTON_SMALL_DISK=$disk timeout 5m cargo test -q --workspace --locked --test crash $tests -- --ignored --test-threads=1
+  [[ $file_system == xfs* ]] || check_server
   umount -l "$disk"
 done

@@ -260,3 +260,37 @@ fn a_mapped_tail_loses_no_receipt_when_the_disk_fills() {
     }
     backlog.consume(&open(folder.path(), 1 << 30), None, |_| false);
 }
+
+#[test]
+#[ignore = "run by tests/full_disk.sh"]
+fn a_mapped_tail_survives_a_copy_of_the_directory_and_a_full_disk() {
+    let folder = folder();
+    let root = folder.path();
+    let copy = |arguments: &[&str]| {
+        let output = Command::new("cp")
+            .args(arguments)
+            .current_dir(root)
+            .output();
+        output.expect("it runs").status.success()
+    };
+    std::fs::write(root.join("file"), [1; 8192]).expect("there is room");
+    let has_reflinks = copy(&["--reflink=always", "file", "clone"]);
+    let builder = Engine::builder(root.join("data")).segment_bytes(SEGMENT_BYTES);
+    let engine = match builder.mapped_tail(true).open() {
+        Err(OpenError::MapTail { .. }) => return assert!(has_reflinks),
+        opened => opened.expect("it opens"),
+    };
+    let topic = engine.topic(TOPIC).durability(Durability::Written);
+    topic.open().expect("the topic opens");
+    let (_consumer, mut sender) = (subscribe(&engine), producer(&engine));
+    assert!(send(&mut sender, 0, 100).refused.is_empty());
+    // It fails if a file vanishes meanwhile, but still copies the others.
+    copy(&["-a", "--reflink=auto", "data", "copy"]);
+    fill(root);
+    assert!(
+        !send(&mut sender, MESSAGES_MAX, MESSAGES_MAX)
+            .refused
+            .is_empty()
+    );
+    assert_eq!(root.join("copy/shard-0/tail").exists(), !has_reflinks);
+}

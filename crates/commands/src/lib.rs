@@ -33,6 +33,7 @@ pub fn main() -> ExitCode {
 fn run() -> Result<(), CliError> {
     args::check_features()?;
     let args = Args::try_parse().unwrap_or_else(|error| outcome::exit_with(&error));
+    pelton_shard::raise_open_files();
     match &args.command {
         Command::Backup(backup) => commands::backup::run(backup),
         Command::Bench(bench) => commands::bench::run(bench),

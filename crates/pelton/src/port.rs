@@ -26,4 +26,4 @@ pub(crate) use pelton_shard::port::{
     UserWaker, WorkerSeat, WorkerSet, block_on, on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
-pub(crate) use pelton_shard::{Owners, delete_topics, nanos, partition};
+pub(crate) use pelton_shard::{Flag, Owners, delete_topics, nanos, partition};

@@ -177,7 +177,11 @@ impl Shards {
                 0..100 => std::hint::spin_loop(),
                 100..200 => std::thread::yield_now(),
                 // A shard drains a full lane of 16,384 items in about a millisecond.
-                _ => std::thread::park_timeout(Duration::from_micros(100)),
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "parking panics in a thread's exit"
+                )]
+                _ => std::thread::sleep(Duration::from_micros(100)),
             }
             match shard.data(data) {
                 Ok(()) | Err(PushError::Closed(_)) => return,

@@ -9,14 +9,13 @@
 
 use std::cell::RefCell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::task::{Wake, Waker};
-use std::thread::Thread;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 
 use pelton_shard::fork::Process;
 
-use crate::port::{nanos, on_shard_thread};
+use crate::port::{Flag, nanos, on_shard_thread};
 use crate::{Clock, Idle, crowd};
 
 /// The default spin time, roughly the cost of a wake-up.
@@ -192,21 +191,15 @@ impl Waiter {
         loop {
             // Clear the flag before the attempt registers the waker and checks its condition. A
             // wake-up after that check then leaves the flag set, and is not lost.
-            waker.parker.notified.store(false, Ordering::Release);
+            waker.woken.clear();
             if let Some(value) = attempt(Some(&waker.waker)) {
                 return Some(value);
             }
-            // `park` can return spuriously, or for an `unpark` by other code on this thread.
-            while !waker.parker.notified.load(Ordering::Acquire) {
-                match deadline_ns {
-                    None => std::thread::park(),
-                    Some(deadline_ns) => {
-                        let left_ns = deadline_ns.saturating_sub(clock.now_ns());
-                        if left_ns == 0 {
-                            return attempt(None);
-                        }
-                        std::thread::park_timeout(Duration::from_nanos(left_ns));
-                    }
+            let left_ns = || deadline_ns.map(|it| it.saturating_sub(clock.now_ns()));
+            // The flag measures time with another clock, which may be slightly faster.
+            while !waker.woken.wait(left_ns().map(Duration::from_nanos)) {
+                if left_ns() == Some(0) {
+                    return attempt(None);
                 }
             }
         }
@@ -301,37 +294,15 @@ pub(crate) fn default_waiting(shards: usize, cpus: usize) -> Idle {
 /// A waker that unparks one thread.
 #[derive(Clone)]
 struct ThreadWaker {
-    parker: Arc<Parker>,
+    woken: Arc<Flag>,
     waker: Waker,
-}
-
-struct Parker {
-    thread: Thread,
-    /// Distinguishes a wake-up from a spurious unpark.
-    notified: AtomicBool,
-}
-
-impl Wake for Parker {
-    fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.notified.store(true, Ordering::Release);
-        self.thread.unpark();
-    }
 }
 
 impl ThreadWaker {
     fn new() -> ThreadWaker {
-        let parker = Arc::new(Parker {
-            thread: std::thread::current(),
-            notified: AtomicBool::new(false),
-        });
-        ThreadWaker {
-            waker: Waker::from(Arc::clone(&parker)),
-            parker,
-        }
+        let woken = Arc::new(Flag::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        ThreadWaker { woken, waker }
     }
 }
 

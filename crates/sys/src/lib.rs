@@ -12,7 +12,6 @@
     clippy::disallowed_methods,
     reason = "this crate wraps the system clocks"
 )]
-#![cfg(target_os = "linux")]
 
 #[cfg(feature = "counting-alloc")]
 pub mod alloc;
@@ -48,12 +47,15 @@ pub use disk::plan::{Backend, DiskChoice, DiskPlan, DiskPlanError, DiskReport};
 pub use disk::pool::{IoCalls, IoPool, pool_threads};
 pub use disk::tasks::Reserves;
 pub use disk::{Disk, DiskStats, Shutdown};
+pub use event::flag::{Flag, SetOnDrop};
 pub use event::notify::Notifier;
 pub use event::poller::{Poller, Woken};
 pub use event::sockets::{Ready, Sockets, TcpListener, TcpStream};
 pub use fs::anchored::{Access, AnchoredPath, FileStatus, Inode};
 pub use fs::copy::copy_file;
-pub use fs::descriptors::{DescriptorBudget, HeldDescriptors};
+pub use fs::descriptors::{
+    DescriptorBudget, HeldDescriptors, raise_open_files, raise_open_files_on_demand,
+};
 pub use fs::file::{
     IoMode, SegmentFile, create_dir_tree, create_private_dir, drop_page_cache, make_absolute,
     private_file, sync_dir, zero_range,
@@ -69,7 +71,7 @@ pub use host::limits::{
 };
 pub use host::loopback::loopback_rtt_ns;
 pub use host::{
-    Fact, HostReport, Verdict, disable_huge_pages, host_report, raise_open_files,
-    release_arena_end, release_free_memory,
+    Fact, HostReport, Verdict, disable_huge_pages, host_report, release_arena_end,
+    release_free_memory,
 };
 pub use send::{SendLimit, check_writable, send};

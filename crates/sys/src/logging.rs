@@ -10,17 +10,18 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, Sender, unbounded};
 pub use tracing::Level;
 use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
 use crate::cpu::spawn::spawn_named;
+use crate::event::flag::{Flag, SetOnDrop};
 use crate::fork::Process;
 use crate::text::is_unprintable;
 
@@ -75,7 +76,7 @@ struct Queue {
 enum Command {
     Log(Record),
     /// The sender is dropped once all earlier records are emitted.
-    Flush(Sender<()>),
+    Flush(SetOnDrop),
 }
 
 impl Site {
@@ -125,9 +126,9 @@ pub fn suppressed() -> u64 {
 /// Waits until all queued messages are emitted, for at most `timeout`.
 pub fn flush(timeout: Duration) {
     if let Some(queue) = own_queue().get().and_then(|it| it.commands.as_ref()) {
-        let (done, wait) = bounded(0);
-        let _ = queue.send(Command::Flush(done));
-        let _ = wait.recv_timeout(timeout);
+        let done = Arc::new(Flag::default());
+        let _ = queue.send(Command::Flush(SetOnDrop(Arc::clone(&done))));
+        done.wait(Some(timeout));
     }
 }
 
@@ -262,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_blocked_subscriber_blocks_no_caller_and_a_flood_hides_no_other_event() {
-        let (sender, lines) = bounded(0);
+        let (sender, lines) = crossbeam_channel::bounded(0);
         let _default = tracing::subscriber::set_default(Blocking(sender));
         let flood = |n: u64| log!(WARN, "flood", "{n}");
         (0..BURST + 5_000).for_each(flood);

@@ -13,11 +13,6 @@ pub(crate) fn check(returned: libc::c_int) -> io::Result<libc::c_int> {
     }
 }
 
-/// Like [`check`], for calls that return a size.
-pub(crate) fn check_size(returned: isize) -> io::Result<usize> {
-    usize::try_from(returned).map_err(|_| io::Error::last_os_error())
-}
-
 /// Retries `call` on EINTR.
 pub(crate) fn retry<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {

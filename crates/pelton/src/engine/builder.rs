@@ -230,7 +230,8 @@ impl Builder {
     /// **A disk error can then kill the process.** An access to a mapped file cannot report one, so it
     /// raises SIGBUS. Without this option, such an error only makes sends fail.
     ///
-    /// Opening fails with [`OpenError::MapTail`] unless the directory is on ext4, XFS or tmpfs. A
+    /// Opening fails with [`OpenError::MapTail`] unless the directory is on ext4, XFS or tmpfs. On
+    /// XFS with reflinks, which is the default of `mkfs.xfs`, the option only logs a warning. A
     /// cluster refuses the option, and an engine in memory or in a simulation ignores it.
     ///
     /// # Examples

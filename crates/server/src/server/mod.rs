@@ -93,6 +93,7 @@ impl BoundServer {
         options: ServerOptions,
         security: Arc<Security>,
     ) -> Result<BoundServer, StartError> {
+        pelton_shard::raise_open_files();
         let listen = |scheme, addresses: &[SocketAddr]| -> Result<(Vec<_>, Vec<_>), StartError> {
             let bind = |&address| {
                 let failed = |source| StartError::Listen { address, source };

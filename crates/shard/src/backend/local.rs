@@ -26,7 +26,7 @@ use crate::backend::file_guard::FileGuard;
 use crate::backend::meta_queue::MetaQueue;
 use crate::backend::open_packs::OpenPacks;
 use crate::backend::{BackendDone, tail_file};
-use crate::health::{FileWatch, Monitor};
+use crate::health::{FailureKind, FileWatch, Monitor};
 
 /// Approximate limit on the completions reaped per turn.
 const COMPLETIONS_PER_TURN_MAX: usize = 256;
@@ -99,7 +99,7 @@ impl LocalDisk {
             router: CommitRouter::default(),
             dir: folders[shard as usize].clone(),
             guard: FileGuard::new(files),
-            packs: OpenPacks::new(DescriptorBudget::new(folders.len()).open_packs()),
+            packs: OpenPacks::new(DescriptorBudget::at_hard_limit(folders.len()).open_packs()),
             folders,
             active: SegmentId(u64::MAX),
             kv,
@@ -351,8 +351,14 @@ impl LocalDisk {
                 break;
             }
         }
+        let backend = self.driver.report().backend;
         self.driver
             .reap(COMPLETIONS_PER_TURN_MAX, |it| self.reaped.push_back(it));
+        let report = self.driver.report();
+        if report.backend != backend {
+            let message = format_args!("io_uring is no longer available, using the {report}");
+            self.monitor.report(FailureKind::IoUringFallback, message);
+        }
         if !self.reaped.is_empty() {
             self.complete_reaped(READ_BYTES_PER_TURN, now_ns, metrics, done);
             self.start_meta(now_ns);

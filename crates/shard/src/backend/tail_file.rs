@@ -68,13 +68,23 @@ pub(crate) fn check_folder(folder: &AnchoredPath) -> Result<(), OpenError> {
 /// Creates the file, and gives its blocks to `log`.
 ///
 /// On a full disk the shard runs without it, because only a running engine can ack the entries that
-/// fill the disk.
+/// fill the disk. It also does on XFS with reflinks, where a full disk could kill the process.
 pub(crate) fn map(
     folder: &AnchoredPath,
     log: &mut Log,
     watch: &FileWatch,
 ) -> Result<(), OpenError> {
     let path = folder.join(TAIL_FILE);
+    if MappedWords::can_share_blocks(folder).map_err(|error| map_error(folder, error))? {
+        log!(
+            WARN,
+            "tail_not_mapped",
+            "{} is on XFS with reflinks, where a store to a mapped file can fail: Written topics \
+             have no fast path; use ext4, or mkfs.xfs -m reflink=0",
+            folder.display()
+        );
+        return Ok(());
+    }
     match MappedWords::create(&path, TailFile::empty().as_bytes()) {
         Ok(mut words) => {
             log.map_tails(|count| Box::new(words.take_front(count)));

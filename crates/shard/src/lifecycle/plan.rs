@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pelton_broker::{Isolation, TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_sys::{
     Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
-    raise_open_files, spin_verdict, system_time_us,
+    raise_open_files, raise_open_files_on_demand, spin_verdict, system_time_us,
 };
 
 use crate::backend::high_water;
@@ -57,7 +57,12 @@ impl Plan {
     ) -> Result<Plan, OpenError> {
         options.validate()?;
         let budget = options.apply_memory_limit(world.is_some())?;
-        raise_open_files();
+        if options.dir.is_some() {
+            raise_open_files_on_demand(options.shards);
+        } else if options.replica.is_some() {
+            // Other crates open the connections of a cluster's member, and would not raise it.
+            raise_open_files();
+        }
         options.log.publish_time = options.format.publish_time;
         if options.log.log_id == 0 {
             options.log.log_id = world.map_or_else(random_id, World::log_id);

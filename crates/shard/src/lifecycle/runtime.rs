@@ -1,6 +1,5 @@
 //! A running engine and its shutdown.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_sys::fork::Process;
-use pelton_sys::{AnchoredPath, Clock, DiskReport, Kv, nanos};
+use pelton_sys::{AnchoredPath, Clock, DiskReport, Flag, Kv, SetOnDrop, nanos};
 
 use crate::backup::Backups;
 use crate::event_loop::shutdown::ShardReport;
@@ -81,25 +80,25 @@ impl Executor {
 #[derive(Debug)]
 pub(super) struct ExitGuard {
     /// Dropped in this order, so that the directory is unlocked before the exit is observed.
-    running: Option<(Arc<Resources>, Sender<Infallible>)>,
+    running: Option<(Arc<Resources>, SetOnDrop)>,
     report: Arc<OnceLock<ShardReport>>,
 }
 
 /// Observes the exit of a shard.
 #[derive(Debug)]
 pub(crate) struct ExitWatch {
-    /// Disconnects when the shard has exited.
-    exited: Receiver<Infallible>,
+    /// Set when the shard has exited.
+    exited: Arc<Flag>,
     /// Set before that, unless the shard panicked.
     report: Arc<OnceLock<ShardReport>>,
 }
 
 impl ExitGuard {
     pub(super) fn new(resources: Arc<Resources>) -> (ExitGuard, ExitWatch) {
-        let (sender, exited) = bounded(0);
+        let exited = Arc::new(Flag::default());
         let report = Arc::new(OnceLock::new());
         let guard = ExitGuard {
-            running: Some((resources, sender)),
+            running: Some((resources, SetOnDrop(Arc::clone(&exited)))),
             report: Arc::clone(&report),
         };
         (guard, ExitWatch { exited, report })
@@ -366,7 +365,8 @@ impl Runtime {
         self.start_shutdown(wait, abort);
         // The last shard to exit now unlocks the directory.
         drop(self.resources.take());
-        if on_shard_thread() || self.executor.driven_by == Some(std::thread::current().id()) {
+        let is_this_thread = |id| id == std::thread::current().id();
+        if on_shard_thread() || self.executor.driven_by.is_some_and(is_this_thread) {
             return ShutdownReport {
                 took_ns: self.clock.now_ns() - started_ns,
                 ..Default::default()
@@ -382,11 +382,9 @@ impl Runtime {
             .saturating_add(nanos(EXIT_GRACE));
         for (index, exit) in (0..).zip(&self.exits) {
             let left_ns = until_ns.saturating_sub(self.clock.now_ns());
-            let exited = exit.exited.recv_timeout(Duration::from_nanos(left_ns));
+            let exited = exit.exited.wait(Some(Duration::from_nanos(left_ns)));
             match (exited, exit.report.get()) {
-                (Err(crossbeam_channel::RecvTimeoutError::Timeout), _) => {
-                    report.running.push(index)
-                }
+                (false, _) => report.running.push(index),
                 (_, Some(shard)) => {
                     report.clean &= shard.clean;
                     report.shards.push(shard.clone());

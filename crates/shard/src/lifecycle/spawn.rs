@@ -17,7 +17,7 @@ use crate::lifecycle::plan::Plan;
 use crate::lifecycle::runtime::{Executor, ExitGuard, Runtime};
 use crate::lifecycle::shrink::shrink;
 use crate::lifecycle::start::{Resources, ShardConfig};
-use crate::port::ON_SHARD_THREAD;
+use crate::port::{ON_SHARD_THREAD, ReplyTo, reply};
 use crate::turn::Shard;
 
 /// Builds a shard on the thread that will run it.
@@ -41,14 +41,16 @@ fn open_as_it_is(options: EngineOptions) -> Result<Runtime, OpenError> {
 pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime, OpenError> {
     let (shards, is_durable) = (options.shards, options.is_durable());
     let mut plan = Plan::new(options, None)?;
-    let (built_tx, built_rx) = bounded::<(u32, Result<(), OpenError>)>(shards);
+    let mut builds = Vec::new();
     let (start_tx, start_rx) = bounded::<()>(shards);
     let mut exits = Vec::new();
     let mut threads = Vec::new();
     for config in plan.shard_configs() {
         let (guard, watch) = ExitGuard::new(plan.resources());
         exits.push(watch);
-        let (built_tx, start_rx) = (built_tx.clone(), start_rx.clone());
+        let (built_tx, built_rx) = reply();
+        builds.push(built_rx);
+        let start_rx = start_rx.clone();
         let shard = config.links.shared.index;
         let body = move || run_shard(guard, config, build, built_tx, &start_rx);
         match spawn_named(&format!("pelton-shard-{shard}"), body) {
@@ -62,21 +64,13 @@ pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime,
             }
         }
     }
-    drop(built_tx);
-    let mut missing: Vec<u32> = (0..threads.len() as u32).collect();
-    while let Some(&shard) = missing.first() {
-        match built_rx.recv() {
-            Ok((shard, Ok(()))) => missing.retain(|&other| other != shard),
-            Ok((_, Err(error))) => return Err(abort_open(error, start_tx, threads)),
-            // Every other shard has reported and dropped its sender.
-            Err(_) => {
-                let source = io::Error::other("the shard thread panicked during startup");
-                return Err(abort_open(
-                    OpenError::Start { shard, source },
-                    start_tx,
-                    threads,
-                ));
-            }
+    for (shard, built) in (0..).zip(builds) {
+        let built = built.wait().unwrap_or_else(|_| {
+            let source = io::Error::other("the shard thread panicked during startup");
+            Err(OpenError::Start { shard, source })
+        });
+        if let Err(error) = built {
+            return Err(abort_open(error, start_tx, threads));
         }
     }
     if is_durable {
@@ -164,21 +158,16 @@ fn run_shard(
     mut guard: ExitGuard,
     config: ShardConfig,
     build: Build,
-    built_tx: Sender<(u32, Result<(), OpenError>)>,
+    built_tx: ReplyTo<Result<(), OpenError>>,
     start_rx: &Receiver<()>,
 ) {
     ON_SHARD_THREAD.set(true);
-    let (index, is_durable) = (config.links.shared.index, config.options.is_durable());
+    let is_durable = config.options.is_durable();
     let mut shard = match build(config, guard.resources()) {
         Ok(shard) => shard,
-        Err(error) => {
-            let _ = built_tx.send((index, Err(error)));
-            return;
-        }
+        Err(error) => return built_tx.send(Err(error)),
     };
-    let _ = built_tx.send((index, Ok(())));
-    // Lets the channel disconnect if another shard panics before it reports.
-    drop(built_tx);
+    built_tx.send(Ok(()));
     // Fails if another shard could not be built.
     if start_rx.recv().is_ok() {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| shard.run())) {

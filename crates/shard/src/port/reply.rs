@@ -2,11 +2,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError};
+use crossbeam_channel::{Receiver, Sender, TryRecvError};
+use pelton_sys::Flag;
 use pelton_sys::fork::Process;
 
 use super::Precedence;
@@ -90,7 +90,7 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn wait(self) -> Result<T, NoReply> {
-        self.receiver()?.recv().map_err(|_| NoReply)
+        block_on(self)
     }
 
     /// Like [`ReplyFrom::wait`], but returns `Ok(None)` after `timeout`.
@@ -98,11 +98,13 @@ impl<T> ReplyFrom<T> {
     /// # Errors
     /// Fails if the sender was dropped.
     pub fn wait_timeout(&self, timeout: Duration) -> Result<Option<T>, NoReply> {
-        match self.receiver()?.recv_timeout(timeout) {
-            Ok(value) => Ok(Some(value)),
-            Err(RecvTimeoutError::Timeout) => Ok(None),
-            Err(RecvTimeoutError::Disconnected) => Err(NoReply),
+        let woken = Arc::new(Flag::default());
+        if let Poll::Ready(result) = self.poll(&Waker::from(Arc::clone(&woken))) {
+            return result.map(Some);
         }
+        // Only the end of the sender wakes it.
+        woken.wait(Some(timeout));
+        self.try_take()
     }
 
     /// Takes the reply if it has arrived.
@@ -142,19 +144,15 @@ impl<T> Future for ReplyFrom<T> {
 
 /// Runs a future that awaits replies on this thread, which must not be a shard's.
 pub fn block_on<F: Future>(future: F) -> F::Output {
-    struct Unpark(Thread);
-    impl Wake for Unpark {
-        fn wake(self: Arc<Self>) {
-            self.0.unpark();
-        }
-    }
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let woken = Arc::new(Flag::default());
+    let waker = Waker::from(Arc::clone(&woken));
     let mut future = std::pin::pin!(future);
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,
-            Poll::Pending => thread::park(),
-        }
+            Poll::Pending => woken.wait(None),
+        };
+        woken.clear();
     }
 }
 

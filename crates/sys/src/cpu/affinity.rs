@@ -88,6 +88,15 @@ impl CpuSet {
         Ok(())
     }
 
+    /// Like [`CpuSet::apply`], but leaves a mask alone that is right already. A seccomp filter may
+    /// kill a process that sets one, and a mask that was never set follows the cpuset when that grows.
+    pub(crate) fn apply_if_different(&self) -> io::Result<()> {
+        match Self::of_this_thread() {
+            Ok(own) if own == *self => Ok(()),
+            _ => self.apply(),
+        }
+    }
+
     pub(crate) fn raw(&self) -> &libc::cpu_set_t {
         &self.0
     }

@@ -88,9 +88,7 @@ pub fn pin(cpu: usize) -> io::Result<()> {
 
 /// Lets the calling thread, which is new, run on the CPUs of the process.
 pub(super) fn unpin() {
-    let allowed = cpus_allowed();
-    // A mask that was never set follows the cpuset when that grows, so it is set only if needed.
-    if CpuSet::of_this_thread().is_ok_and(|own| own == allowed) || allowed.apply().is_ok() {
+    if cpus_allowed().apply_if_different().is_ok() {
         UNPINNED_THREADS.fetch_add(1, SeqCst);
         UNPINNED.set(Some(Unpinned));
     }

@@ -5,6 +5,7 @@
 
 mod committer;
 mod drive;
+mod fallback;
 #[cfg(test)]
 pub(crate) mod fault;
 pub(crate) mod op;
@@ -68,6 +69,8 @@ pub struct Disk {
 
 enum Driver {
     Uring(Box<Uring>),
+    /// Like `Pread`. The ring is never entered again, and only keeps its counters.
+    Refused(Box<Uring>),
     Pread,
 }
 
@@ -316,6 +319,11 @@ impl Disk {
             }
             count += self.reap_pool(max.saturating_sub(count), &mut done);
             count += self.reap_ring(max.saturating_sub(count), &mut done);
+            if let Driver::Uring(uring) = &self.driver
+                && let Some(errno) = uring.refusal()
+            {
+                count += self.leave_ring(errno, &mut done);
+            }
             #[cfg(test)]
             {
                 count += self.reap_faults(&mut done);
@@ -356,7 +364,7 @@ impl Disk {
                 (uring.step().0 == 5 && uring.flush(self.table.ring_operations()))
                     || uring.work_pending()
             }
-            Driver::Pread => false,
+            Driver::Refused(_) | Driver::Pread => false,
         }
     }
 
@@ -405,7 +413,7 @@ impl Disk {
             stale_total: self.stale,
             ..DiskStats::default()
         };
-        if let Driver::Uring(uring) = &mut self.driver {
+        if let Driver::Uring(uring) | Driver::Refused(uring) = &mut self.driver {
             stats.enters_total = uring.enters;
             stats.short_submits_total = uring.short_submits;
             stats.overflow_total = u64::from(uring.overflow());

@@ -3,15 +3,20 @@
 use std::fmt;
 use std::fs;
 use std::io;
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::OnceLock;
 
 use crate::cpu::process::cpus_allowed;
+use crate::cpu::spawn::spawn_named;
 use crate::syscall::{Resource, rlimit};
 use crate::uring::seccomp::{ChildVerdict, try_in_child};
 use crate::uring::self_test::self_test;
 use crate::uring::setup::{Step, builder, negotiate};
 use crate::uring::{CQ_ENTRIES, SQ_ENTRIES, UringOptions};
+
+const SECCOMP_REMEDY: &str =
+    "allow io_uring_setup, io_uring_enter and io_uring_register in the container's seccomp profile";
 
 /// The requested disk driver, from `PELTON_DISK` or the engine builder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -108,39 +113,26 @@ impl DiskChoice {
 impl DiskPlan {
     /// Selects the driver for an engine with `shards` shards.
     ///
-    /// Probes io_uring once per process, then checks that the locked memory limit allows one ring
-    /// per shard.
+    /// Probes io_uring once per process. Each call checks that the seccomp filter still allows it,
+    /// and that the locked memory limit allows one ring per shard.
     ///
     /// # Errors
     /// If io_uring is required but not available to every shard.
     pub fn decide(choice: DiskChoice, shards: usize) -> Result<Self, DiskPlanError> {
-        let plan = Self::probed(choice)?;
-        if plan.backend() == Backend::Pread {
-            return Ok(plan);
-        }
-        let step = Step(plan.report.step.unwrap_or(1));
-        let build = || builder(step, CQ_ENTRIES).build(SQ_ENTRIES);
-        // These rings are dropped again; `Disk::open` retries until their memory is released.
-        let rings: io::Result<Vec<_>> = (0..shards).map(|_| build()).collect();
-        match rings {
-            Ok(_) => Ok(plan),
-            Err(error) => {
-                let Unavailable { why, remedy } = diagnose(&error);
-                let why = format!("unavailable for {shards} shards: {why}");
-                Self::from_probe(choice, Err(Unavailable { why, remedy }))
-            }
-        }
-    }
-
-    /// Builds a plan from the cached probe result.
-    fn probed(choice: DiskChoice) -> Result<Self, DiskPlanError> {
-        static PROBED: OnceLock<Result<Step, Unavailable>> = OnceLock::new();
         let probed = match choice {
             DiskChoice::Pread => Err(Unavailable {
                 why: "selected explicitly".to_owned(),
                 remedy: "choose auto (PELTON_DISK=auto) for io_uring".to_owned(),
             }),
-            _ => PROBED.get_or_init(|| probe(Path::new("/proc"))).clone(),
+            // Some time after a ring is closed, the kernel interrupts each thread that has used it.
+            // On the caller's thread, a system call of the program could then fail with EINTR.
+            _ => match spawn_named("pelton-probe", move || probe_for_shards(shards)) {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                Err(error) => Err(Unavailable {
+                    why: format!("cannot start a thread to probe it ({error})"),
+                    remedy: "raise the limit of threads".to_owned(),
+                }),
+            },
         };
         Self::from_probe(choice, probed)
     }
@@ -206,6 +198,20 @@ impl DiskPlan {
 }
 
 impl DiskReport {
+    /// Describes a disk that has given up its ring, because `io_uring_enter` failed with `errno`.
+    pub(crate) fn of_refused_ring(errno: i32) -> Self {
+        Self {
+            backend: Backend::Pread,
+            step: None,
+            restricted: false,
+            why: Some(format!(
+                "io_uring_enter began to return {}",
+                errno_name(errno)
+            )),
+            remedy: Some(SECCOMP_REMEDY.to_owned()),
+        }
+    }
+
     /// Records the properties of the ring that was created.
     pub(crate) fn built(&mut self, step: Step, restricted: bool) {
         self.restricted = restricted;
@@ -245,6 +251,24 @@ impl fmt::Display for DiskReport {
     }
 }
 
+fn probe_for_shards(shards: usize) -> Result<Step, Unavailable> {
+    static PROBED: OnceLock<Result<Step, Unavailable>> = OnceLock::new();
+    let proc = Path::new("/proc");
+    if let Some(Ok(_)) = PROBED.get() {
+        // The program may have installed a filter since then.
+        check_seccomp(proc)?;
+    }
+    let step = PROBED.get_or_init(|| probe(proc)).clone()?;
+    let build = || builder(step, CQ_ENTRIES).build(SQ_ENTRIES);
+    // These rings are dropped again; `Disk::open` retries until their memory is released.
+    let rings: io::Result<Vec<_>> = (0..shards).map(|_| build()).collect();
+    rings.map(|_| step).map_err(|error| {
+        let Unavailable { why, remedy } = diagnose(&error);
+        let why = format!("unavailable for {shards} shards: {why}");
+        Unavailable { why, remedy }
+    })
+}
+
 /// Checks the sysctl, seccomp, ring creation and the self-test, in that order.
 fn probe(proc: &Path) -> Result<Step, Unavailable> {
     let sysctl = read_trimmed(&proc.join("sys/kernel/io_uring_disabled"));
@@ -254,26 +278,7 @@ fn probe(proc: &Path) -> Result<Step, Unavailable> {
             remedy: "sysctl kernel.io_uring_disabled=0".to_owned(),
         });
     }
-    if seccomp_mode(proc) == Some(2) {
-        // The filter may kill the caller, so probe in a child process.
-        match try_in_child() {
-            ChildVerdict::Works => {}
-            ChildVerdict::Errno(errno) => {
-                let name = errno_name(errno);
-                return Err(blocked_by_seccomp(&format!("returns {name} for io_uring")));
-            }
-            ChildVerdict::Signal(signal) => {
-                return Err(blocked_by_seccomp(&format!(
-                    "kills io_uring with signal {signal}"
-                )));
-            }
-            ChildVerdict::Unknown(error) => {
-                return Err(blocked_by_seccomp(&format!(
-                    "is active and could not be probed ({error})"
-                )));
-            }
-        }
-    }
+    check_seccomp(proc)?;
     let (ring, step) = negotiate(Step(1), |step| builder(step, CQ_ENTRIES).build(SQ_ENTRIES))
         .map_err(|error| match sysctl.as_deref() {
             Some("1") if error.raw_os_error() == Some(libc::EPERM) => Unavailable {
@@ -296,13 +301,39 @@ pub(crate) fn probed_report(choice: DiskChoice, proc: &Path) -> Result<DiskRepor
     DiskPlan::from_probe(choice, probe(proc)).map(|plan| plan.report)
 }
 
-fn blocked_by_seccomp(what: &str) -> Unavailable {
-    Unavailable {
-        why: format!("a seccomp filter (Seccomp: 2) {what}"),
-        remedy: "allow io_uring_setup, io_uring_enter and io_uring_register in the container's \
-                 seccomp profile"
-            .to_owned(),
+/// Fails if a seccomp filter forbids io_uring. It may kill the caller, so a child process tries.
+fn check_seccomp(proc: &Path) -> Result<(), Unavailable> {
+    if seccomp_mode(proc) != Some(2) {
+        return Ok(());
     }
+    if kernel_release().1 < Some((5, 16)) {
+        return Err(Unavailable {
+            why: "a seccomp filter (Seccomp: 2) cannot be probed before Linux 5.16".to_owned(),
+            remedy: "upgrade to Linux 6.1 or newer".to_owned(),
+        });
+    }
+    let what = match try_in_child() {
+        ChildVerdict::Works => return Ok(()),
+        ChildVerdict::Errno(errno) => format!("returns {} for io_uring", errno_name(errno)),
+        ChildVerdict::Signal(signal) => format!("kills io_uring with signal {signal}"),
+        ChildVerdict::Unknown(error) => format!("is active and could not be probed ({error})"),
+    };
+    Err(Unavailable {
+        why: format!("a seccomp filter (Seccomp: 2) {what}"),
+        remedy: SECCOMP_REMEDY.to_owned(),
+    })
+}
+
+/// Returns the name of the kernel's release, and its major and minor version.
+pub(crate) fn kernel_release() -> (String, Option<(u32, u32)>) {
+    let release = rustix::system::uname()
+        .release()
+        .to_string_lossy()
+        .into_owned();
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit());
+    let mut next = || numbers.next()?.parse().ok();
+    let version = next().zip(next());
+    (release, version)
 }
 
 fn diagnose(error: &io::Error) -> Unavailable {

@@ -101,6 +101,11 @@ impl ReadProgress {
             retries: 0,
         }
     }
+
+    /// Forgets what has been read so far.
+    pub(crate) fn restart(&mut self) {
+        *self = Self::new(self.offset, self.len, self.mode);
+    }
 }
 
 /// The action to take after an attempt.
@@ -184,6 +189,19 @@ impl OpTable {
             .operation
             .as_mut()
             .expect("a slot in flight")
+    }
+
+    /// Routes the next attempt of a commit to the commit thread. Returns whether the operation is one
+    /// that io_uring would have run.
+    pub(crate) fn take_off_ring(&mut self, slot: u32) -> bool {
+        match &mut self.operation(slot).kind {
+            Kind::Commit(commit) if commit.on_ring => {
+                commit.on_ring = false;
+                self.ring_commits -= 1;
+                true
+            }
+            kind => matches!(kind, Kind::Read(_)),
+        }
     }
 
     /// Frees the slot. Also returns the file, so that the caller can close it on the pool.

@@ -181,7 +181,7 @@ impl Poller {
             tv_nsec: 0,
         };
         let value = libc::timespec {
-            tv_sec: libc::time_t::try_from(ns / NS_PER_S).unwrap_or(libc::time_t::MAX),
+            tv_sec: (ns / NS_PER_S).try_into().unwrap_or(i32::MAX.into()),
             tv_nsec: libc::c_long::try_from(ns % NS_PER_S).unwrap_or(0),
         };
         let spec = libc::itimerspec {

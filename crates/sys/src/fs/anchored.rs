@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, RenameFlags, Stat};
 use rustix::io::{Errno, retry_on_intr};
 
-use crate::fs::descriptors::HeldDescriptors;
+use crate::fs::descriptors::{HeldDescriptors, open_with_room};
 use crate::syscall::{record_effect, with_path};
 
 /// Permissions for the owner only.
@@ -237,7 +237,8 @@ impl AnchoredPath {
 
     fn open_with_mode(&self, flags: OFlags, mode: u32) -> io::Result<File> {
         let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(mode));
-        Ok(retry_on_intr(|| fs::openat(self.fd(), self.name(), flags, mode))?.into())
+        let open = || retry_on_intr(|| fs::openat(self.fd(), self.name(), flags, mode));
+        Ok(open_with_room(open)?.into())
     }
 
     /// Reads a whole file.

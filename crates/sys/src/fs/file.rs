@@ -2,19 +2,20 @@
 
 use std::ffi::CString;
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 
-use rustix::fs::OFlags;
+use rustix::fs::{AtFlags, OFlags, StatxFlags, statx};
+use rustix::io::{Errno, ReadWriteFlags, preadv2, pwritev2};
 
 use crate::fs::anchored::{Access, AnchoredPath};
 use crate::fs::descriptors::HeldDescriptors;
 use crate::fs::memory::{MEMORY_ALIGN, Memory};
-use crate::syscall::{check, check_size, record_effect, retry, with_path};
+use crate::syscall::{check, record_effect, retry, with_path};
 
 /// Returns options that create a file accessible to its owner only.
 #[must_use]
@@ -72,6 +73,7 @@ pub struct SegmentFile {
     mode: AtomicU8,
     /// O_DIRECT alignment of buffers, offsets and lengths, in bytes.
     align: usize,
+    lacks_dsync: AtomicBool,
     _counted: HeldDescriptors,
 }
 
@@ -101,6 +103,7 @@ impl SegmentFile {
             direct,
             mode,
             align,
+            lacks_dsync: AtomicBool::new(false),
         })
     }
 
@@ -216,13 +219,20 @@ impl SegmentFile {
         next
     }
 
+    fn file_for(&self, mode: IoMode) -> &File {
+        match (mode, &self.direct) {
+            (IoMode::Direct, Some(direct)) => direct,
+            _ => &self.buffered,
+        }
+    }
+
     /// Returns the descriptor and flags for a read in `mode`.
     pub(crate) fn target(&self, mode: IoMode) -> (RawFd, i32) {
-        match (mode, &self.direct) {
-            (IoMode::Direct, Some(direct)) => (direct.as_raw_fd(), 0),
-            (IoMode::DontCache, _) => (self.buffered.as_raw_fd(), libc::RWF_DONTCACHE),
-            _ => (self.buffered.as_raw_fd(), 0),
-        }
+        let flags = match mode {
+            IoMode::DontCache => libc::RWF_DONTCACHE,
+            _ => 0,
+        };
+        (self.file_for(mode).as_raw_fd(), flags)
     }
 
     /// Reserves disk space for a range. Returns false if the file system cannot.
@@ -235,34 +245,42 @@ impl SegmentFile {
 
     /// Performs one blocking read without retrying.
     pub(crate) fn read_once(&self, mode: IoMode, at: u64, into: &mut [u8]) -> io::Result<usize> {
-        let (fd, flags) = self.target(mode);
-        let chunk = libc::iovec {
-            iov_base: into.as_mut_ptr().cast(),
-            iov_len: into.len(),
-        };
-        let offset = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
-        // SAFETY: the one iovec covers exactly `into`, which we borrow mutably for the call.
-        check_size(unsafe { libc::preadv2(fd, &raw const chunk, 1, offset, flags) })
+        let file = self.file_for(mode);
+        if mode == IoMode::DontCache {
+            let flags = ReadWriteFlags::from_bits_retain(libc::RWF_DONTCACHE.cast_unsigned());
+            match preadv2(file, &mut [IoSliceMut::new(into)], at, flags) {
+                Err(errno) if is_refusal(errno) => self.downgrade(mode),
+                read => return Ok(read?),
+            };
+        }
+        file.read_at(into, at)
     }
 
-    /// Performs one blocking durable write without retrying.
+    /// Performs one blocking durable write without retrying. Where RWF_DSYNC is refused, as under
+    /// gVisor and qemu-user, that is a write and an `fdatasync`.
     pub(crate) fn commit_once(&self, mode: IoMode, at: u64, bytes: &[u8]) -> io::Result<usize> {
-        let (fd, flags) = self.commit_target(mode);
-        let chunk = libc::iovec {
-            iov_base: bytes.as_ptr().cast_mut().cast(),
-            iov_len: bytes.len(),
-        };
-        let offset = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
-        // SAFETY: the one iovec covers exactly `bytes`, which the call only reads.
-        check_size(unsafe { libc::pwritev2(fd, &raw const chunk, 1, offset, flags) })
+        let file = self.file_for(mode);
+        if !self.lacks_dsync() {
+            match pwritev2(file, &[IoSlice::new(bytes)], at, ReadWriteFlags::DSYNC) {
+                Err(errno) if is_refusal(errno) => {}
+                written => return Ok(written?),
+            }
+        }
+        let written = file.write_at(bytes, at)?;
+        // Only now is it clear that the flag was refused, and not O_DIRECT or the write itself.
+        self.lacks_dsync.store(true, Ordering::Relaxed);
+        file.sync_data()?;
+        Ok(written)
+    }
+
+    /// Returns whether a commit has had to do without RWF_DSYNC.
+    pub(crate) fn lacks_dsync(&self) -> bool {
+        self.lacks_dsync.load(Ordering::Relaxed)
     }
 
     /// Returns the descriptor and flags for a durable write in `mode`.
     pub(crate) fn commit_target(&self, mode: IoMode) -> (RawFd, i32) {
-        match (mode, &self.direct) {
-            (IoMode::Direct, Some(direct)) => (direct.as_raw_fd(), libc::RWF_DSYNC),
-            _ => (self.buffered.as_raw_fd(), libc::RWF_DSYNC),
-        }
+        (self.file_for(mode).as_raw_fd(), libc::RWF_DSYNC)
     }
 
     /// Records a successful commit for ordering tests.
@@ -277,6 +295,14 @@ impl SegmentFile {
     pub fn forget(&self) -> io::Result<()> {
         drop_clean_pages(&self.buffered)
     }
+}
+
+/// Returns whether `errno` is how a kernel, an emulator or a seccomp filter refuses a call or a flag.
+fn is_refusal(errno: Errno) -> bool {
+    matches!(
+        errno,
+        Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM | Errno::ACCESS
+    )
 }
 
 #[cfg(not(test))]
@@ -323,19 +349,12 @@ pub(crate) fn is_direct_unsupported(error: &io::Error) -> bool {
 
 /// Returns the file's O_DIRECT alignment: a power of two up to [`MEMORY_ALIGN`].
 fn alignment(file: &File) -> usize {
-    // SAFETY: a statx contains only integers; all zeros is a valid value.
-    let mut stat: libc::statx = unsafe { std::mem::zeroed() };
-    let mask = libc::STATX_DIOALIGN;
-    let (fd, flags, empty) = (file.as_raw_fd(), libc::AT_EMPTY_PATH, c"");
-    // SAFETY: the path is a C string and `stat` is writable; both outlive the call.
-    let code = unsafe { libc::statx(fd, empty.as_ptr(), flags, mask, &raw mut stat) };
-    let align = stat.stx_dio_mem_align.max(stat.stx_dio_offset_align) as usize;
-    let known = code == 0 && stat.stx_mask & mask != 0 && align.is_power_of_two();
-    if known {
-        align.min(MEMORY_ALIGN)
-    } else {
-        MEMORY_ALIGN
-    }
+    let mask = StatxFlags::DIOALIGN;
+    let stat = statx(file, c"", AtFlags::EMPTY_PATH, mask).ok();
+    stat.filter(|it| it.stx_mask & mask.bits() != 0)
+        .map(|it| it.stx_dio_mem_align.max(it.stx_dio_offset_align) as usize)
+        .filter(|align| align.is_power_of_two())
+        .map_or(MEMORY_ALIGN, |align| align.min(MEMORY_ALIGN))
 }
 
 /// Syncs a directory, which makes a create, rename or unlink in it durable.

@@ -11,9 +11,11 @@ use std::sync::Arc;
 use crate::fork::{CloseOnFork, close_on_fork};
 use crate::fs::anchored::{Access, AnchoredPath};
 
-/// The file systems that overwrite a file in place: ext4, XFS and tmpfs. On one that copies on write,
-/// a store can fail for lack of space although the file has all its blocks.
-const IN_PLACE: [u32; 3] = [0xef53, 0x5846_5342, 0x0102_1994];
+const XFS: u32 = 0x5846_5342;
+/// The file systems that overwrite a file in place: ext4, tmpfs, and XFS unless the file
+/// [shares its blocks](MappedWords::can_share_blocks). On one that copies on write, a store can fail
+/// for lack of space although the file has all its blocks.
+const IN_PLACE: [u32; 3] = [0xef53, XFS, 0x0102_1994];
 
 const READ_WRITE: i32 = libc::PROT_READ | libc::PROT_WRITE;
 
@@ -65,7 +67,7 @@ unsafe impl Send for MappedWords {}
 unsafe impl Sync for MappedWords {}
 
 impl MappedWords {
-    /// Checks that a full disk cannot make a store to a file in `dir` fail.
+    /// Checks that the file system of `dir` overwrites files in place.
     ///
     /// # Errors
     /// `Unsupported` if the file system is not known for that.
@@ -77,6 +79,28 @@ impl MappedWords {
         }
         let text = "only ext4, XFS and tmpfs on a little-endian host are supported";
         Err(io::Error::new(io::ErrorKind::Unsupported, text))
+    }
+
+    /// Returns whether `dir` is on XFS with reflinks. There, any `cp` of a file shares its blocks with
+    /// the copy, and the next store needs a new block. The owner of a file cannot prevent that.
+    ///
+    /// # Errors
+    /// If the directory cannot be examined.
+    pub fn can_share_blocks(dir: &AnchoredPath) -> io::Result<bool> {
+        /// `struct xfs_fsop_geom_v4`, of which only the word at `FLAGS` matters.
+        type Geometry = [u32; 28];
+        const FLAGS: usize = 23;
+        const REFLINK: u32 = 1 << 20;
+        let dir = dir.open_file(Access::Read)?;
+        if rustix::fs::fstatfs(&dir)?.f_type as u32 != XFS {
+            return Ok(false);
+        }
+        let mut geometry = Geometry::default();
+        let request = libc::_IOR::<Geometry>(b'X'.into(), 124);
+        // SAFETY: the descriptor is open, and XFS_IOC_FSGEOMETRY_V4 writes one geometry.
+        let code = unsafe { libc::ioctl(dir.as_raw_fd(), request, &raw mut geometry) };
+        // Reflinks are the default, so assume them if the request is refused.
+        Ok(code < 0 || geometry[FLAGS] & REFLINK != 0)
     }
 
     /// Creates a file with these `contents`, syncs it and its directory, and maps it.

@@ -1,6 +1,7 @@
 //! Aligned buffers for disk I/O.
 
 use std::fmt;
+use std::mem::{self, ManuallyDrop};
 
 /// Buffer alignment in bytes, sufficient for O_DIRECT on any file.
 pub const MEMORY_ALIGN: usize = 4096;
@@ -45,6 +46,15 @@ impl Memory {
     #[must_use]
     pub fn into_parts(self) -> (Vec<u8>, usize, usize) {
         (self.bytes, self.start, self.len)
+    }
+
+    /// Leaks the allocation, which the kernel may still use, and takes a zeroed one with as much room.
+    /// Returns the old buffer.
+    pub(crate) fn leak_and_replace(&mut self) -> ManuallyDrop<Self> {
+        let mut new = Self::new(self.bytes.len() - self.start);
+        new.bytes.truncate(new.start + new.len);
+        new.len = self.len;
+        ManuallyDrop::new(mem::replace(self, new))
     }
 
     /// Returns the length in bytes.

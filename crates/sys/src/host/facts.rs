@@ -8,29 +8,22 @@ use crate::clock::nanos;
 use crate::cpu::cgroup::quota;
 use crate::cpu::process::cpus_allowed;
 use crate::cpu::spin::{SpinInput, SpinVerdict, spin_verdict};
-use crate::disk::plan::{Backend, DiskChoice, DiskPlan, memlock_limit, read_trimmed};
+use crate::disk::plan::{
+    Backend, DiskChoice, DiskPlan, kernel_release, memlock_limit, read_trimmed,
+};
 use crate::fs::anchored::{Access, AnchoredPath};
+use crate::fs::descriptors::descriptors_needed;
 use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::Memory;
 use crate::host::Fact;
 use crate::host::limits::raw_fdatasync_ns;
 use crate::syscall::{Resource, check, rlimit};
-
-/// Locked memory of a ring with 256 submission and 1,024 completion entries.
-const RING_BYTES: u64 = 36 << 10;
-/// A shard's fixed descriptors plus an allowance for files and sockets.
-const FILES_PER_SHARD: u64 = 4 + 64;
-const FILES_BASE: u64 = 64;
+use crate::uring::{CQ_ENTRIES, SQ_ENTRIES};
 
 pub(crate) fn kernel() -> Fact {
-    let release = read_trimmed(Path::new("/proc/sys/kernel/osrelease")).unwrap_or_default();
-    let mut numbers = release
-        .split(|c: char| !c.is_ascii_digit())
-        .map(|word| word.parse::<u32>());
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (6, 1) => {
-            Fact::ok("kernel", release)
-        }
+    let (release, version) = kernel_release();
+    match version {
+        Some(version) if version >= (6, 1) => Fact::ok("kernel", release),
         _ => Fact::warn(
             "kernel",
             release,
@@ -65,14 +58,34 @@ pub(crate) fn disk_driver(shards: usize) -> Fact {
     }
 }
 
+/// Returns the locked memory of a ring. Each of its two mappings takes whole pages.
+fn ring_bytes(page_bytes: u64) -> u64 {
+    const HEADER_BYTES: u64 = 320;
+    let submissions = u64::from(SQ_ENTRIES) * 64;
+    let queues = HEADER_BYTES + u64::from(CQ_ENTRIES) * 16 + u64::from(SQ_ENTRIES) * 4;
+    submissions.next_multiple_of(page_bytes) + queues.next_multiple_of(page_bytes)
+}
+
+/// Returns whether the process with this folder of `/proc` is exempt from the locked memory limit.
+/// Root in a container usually is not: it lacks the capability, or has it only in a user namespace.
+fn has_ipc_lock(process: &Path) -> bool {
+    const CAP_IPC_LOCK: u64 = 1 << 14;
+    let status = read_trimmed(&process.join("status")).unwrap_or_default();
+    let mask = status.lines().find_map(|it| it.strip_prefix("CapEff:"));
+    let mask = mask.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
+    let maps_all_users = |map: String| map.split_whitespace().eq(["0", "0", "4294967295"]);
+    mask.is_some_and(|it| it & CAP_IPC_LOCK != 0)
+        && read_trimmed(&process.join("uid_map")).is_none_or(maps_all_users)
+}
+
 pub(crate) fn memory_and_files(shards: usize) -> Vec<Fact> {
-    let shards = shards.max(1) as u64;
-    let need = shards * RING_BYTES;
-    // SAFETY: geteuid takes no arguments and accesses no user memory.
-    let root = unsafe { libc::geteuid() } == 0;
+    let shards = shards.max(1);
+    // SAFETY: sysconf takes an integer and accesses no user memory.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    let need = shards as u64 * ring_bytes(page_bytes.try_into().unwrap_or(4096));
     let text = format!("limit {}, {} KiB needed", memlock_limit(), need / 1024);
-    let memory = if root {
-        Fact::ok("locked memory", format!("{text}, root is exempt"))
+    let memory = if has_ipc_lock(Path::new("/proc/self")) {
+        Fact::ok("locked memory", format!("{text}, exempt with CAP_IPC_LOCK"))
     } else if rlimit(Resource::LockedMemory).is_ok_and(|limit| limit.rlim_cur >= need) {
         Fact::ok("locked memory", text)
     } else {
@@ -83,8 +96,8 @@ pub(crate) fn memory_and_files(shards: usize) -> Vec<Fact> {
         )
     };
 
-    let need = FILES_BASE + shards * FILES_PER_SHARD;
-    // The hard limit: opening an engine raises the soft one to it.
+    let need = descriptors_needed(shards);
+    // The hard limit: an engine that runs short raises the soft one to it.
     let limit = rlimit(Resource::OpenFiles).map_or(0, |limit| limit.rlim_max);
     let text = format!("limit {limit}, {need} needed");
     let files = if limit >= need {
@@ -229,7 +242,25 @@ pub(crate) fn data_dir(dir: &Path) -> Vec<Fact> {
             "use ext4 or xfs: backlog reads go through the page cache here",
         ),
     };
-    vec![location, direct]
+    vec![location, direct, synced_write(dir)]
+}
+
+/// Makes the call with which the commit thread writes.
+fn synced_write(dir: &Path) -> Fact {
+    const NAME: &str = "synced write";
+    let commit = |file: &SegmentFile| {
+        let written = file.commit_once(IoMode::Buffered, 0, &[0; 4096]);
+        written.map(|_| file.lacks_dsync())
+    };
+    match with_scratch(dir, 0, commit).flatten() {
+        Ok(false) => Fact::ok(NAME, "RWF_DSYNC"),
+        Ok(true) => Fact::warn(
+            NAME,
+            "RWF_DSYNC is refused, so a commit is a write and an fdatasync",
+            "allow pwritev2 with that flag, which saves a system call",
+        ),
+        Err(error) => Fact::fail(NAME, error.to_string(), "check the directory and its disk"),
+    }
 }
 
 /// Measures durable writes for half of the time and cold reads for the other.
@@ -336,7 +367,27 @@ fn file_system(dir: &Path) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::near_tick;
+    use super::{has_ipc_lock, near_tick, ring_bytes};
+
+    #[test]
+    fn a_ring_takes_whole_pages() {
+        let kib = [4, 16, 64].map(|page| ring_bytes(page << 10) >> 10);
+        assert_eq!(kib, [36, 48, 128]);
+    }
+
+    #[test]
+    fn root_in_a_container_is_not_exempt_from_the_locked_memory_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        for (mask, users, is_exempt) in [
+            ("000001ffffffffff", "  0  0 4294967295", true),
+            ("00000000a80425fb", "  0  0 4294967295", false),
+            ("000001ffffffffff", "  0  1000  1", false),
+        ] {
+            std::fs::write(dir.path().join("status"), format!("CapEff:\t{mask}\n")).unwrap();
+            std::fs::write(dir.path().join("uid_map"), users).unwrap();
+            assert_eq!(has_ipc_lock(dir.path()), is_exempt, "{mask} {users}");
+        }
+    }
 
     #[test]
     fn detects_latency_near_a_tick_multiple() {

@@ -9,8 +9,6 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::syscall::{Resource, check, rlimit};
-
 /// The outcome of a host check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -112,17 +110,6 @@ pub fn host_report(dir: Option<&Path>, shards: usize, probe: Option<Duration>) -
     HostReport { facts }
 }
 
-/// Raises the soft limit of open files to the hard limit. Errors are ignored.
-pub fn raise_open_files() {
-    if let Ok(mut limit) = rlimit(Resource::OpenFiles)
-        && limit.rlim_cur < limit.rlim_max
-    {
-        limit.rlim_cur = limit.rlim_max;
-        // SAFETY: the pointer covers one rlimit that outlives the call.
-        let _ = check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) });
-    }
-}
-
 /// Stops the kernel from backing this process with transparent huge pages. Errors are ignored.
 pub fn disable_huge_pages() {
     let (disable, unused): (libc::c_ulong, libc::c_ulong) = (1, 0);
@@ -221,6 +208,7 @@ mod tests {
             "clock",
             "data directory",
             "O_DIRECT",
+            "synced write",
             "disk interrupts",
             "durable 4 KiB",
             "read 4 KiB",

@@ -1,4 +1,4 @@
-//! Fallback when seccomp, a sysctl or the locked memory limit blocks io_uring.
+//! Fallback when seccomp, a sysctl or the locked memory limit blocks io_uring or another call.
 //!
 //! Filters cannot be removed, so these tests re-execute the test binary to run `child_process`.
 
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::{Fixture, pattern, read};
 use crate::syscall::check;
-use crate::{Backend, DiskChoice, DiskPlan, FileId, Op};
+use crate::{Backend, CommitRoute, DiskChoice, DiskPlan, FileId, Memory, Op, Verdict, host_report};
 
 const ROLE: &str = "PELTON_TEST_CHILD";
 
@@ -65,6 +65,12 @@ fn child_process() {
             limit_memlock(64 << 10);
             become_nobody();
             return memlock_many();
+        }
+        "no pwritev2" => return commit_without_pwritev2(),
+        "late" => return forbid_a_ring_in_use(),
+        "TRAP after a probe" => {
+            DiskPlan::decide(DiskChoice::Auto, 1).expect("auto never fails");
+            filter(ALL, libc::SECCOMP_RET_TRAP);
         }
         "EPERM" => filter(ALL, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
         "ENOSYS" => filter(ALL, libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32),
@@ -143,6 +149,110 @@ fn trap_filter_kills_only_the_probe_child() {
         "kills io_uring with signal 31",
         "seccomp profile",
     );
+}
+
+#[test]
+fn a_filter_that_follows_the_first_probe_is_detected() {
+    if super::ring_plan().is_some() {
+        check_fallback("TRAP after a probe", "kills io_uring", "seccomp profile");
+    }
+}
+
+fn commit(offset: u64) -> Op {
+    let mut memory = Memory::new(4096);
+    memory.as_mut_slice().fill(7);
+    let (file, route) = (FileId(1), CommitRoute::Ring);
+    Op::Commit {
+        file,
+        offset,
+        memory,
+        route,
+    }
+}
+
+fn fail_with(calls: &[libc::c_long], errno: i32) {
+    filter(calls, libc::SECCOMP_RET_ERRNO | errno.cast_unsigned());
+}
+
+#[test]
+fn a_commit_is_synced_where_rwf_dsync_is_refused() {
+    assert!(child("no pwritev2").contains("works"));
+}
+
+fn commit_without_pwritev2() {
+    let plan = DiskPlan::decide(DiskChoice::Pread, 1).expect("always available");
+    let open = || {
+        let mut fixture = Fixture::new(&plan, "child");
+        fixture.file(1, &[0; 4096], true);
+        fixture
+    };
+    let verdict = |fixture: &Fixture| {
+        let facts = host_report(Some(fixture.dir.path()), 1, None).facts;
+        let fact = facts.iter().find(|it| it.name == "synced write");
+        fact.expect("a fact").verdict
+    };
+    // The newest filter decides the errno. That of a failing disk must not lead to another attempt.
+    fail_with(&[libc::SYS_pwritev2], libc::EIO);
+    assert!(open().one(commit(0)).result.is_err());
+    assert_eq!(verdict(&open()), Verdict::Fail);
+    for errno in [libc::EOPNOTSUPP, libc::ENOSYS, libc::EPERM] {
+        fail_with(&[libc::SYS_pwritev2, libc::SYS_preadv2], errno);
+        let mut fixture = open();
+        assert_eq!(fixture.one(commit(0)).result.expect("a commit"), 4096);
+        let memory = fixture.one(read(1, 0, 4096, true)).memory;
+        assert!(memory.expect("the memory").as_slice() == [7; 4096]);
+        assert_eq!(verdict(&fixture), Verdict::Warn);
+    }
+    fail_with(&[libc::SYS_fdatasync], libc::EIO);
+    let error = open().one(commit(0)).result.expect_err("it syncs");
+    assert_eq!(error.raw_os_error(), Some(libc::EIO));
+    println!("works");
+}
+
+#[test]
+fn every_operation_ends_when_a_ring_in_use_is_forbidden() {
+    if super::ring_plan().is_some() {
+        assert!(child("late").contains("works"));
+    }
+}
+
+fn forbid_a_ring_in_use() {
+    const READS: u64 = 400;
+    const TAKEN_COMMIT: u64 = READS;
+    const QUEUED_COMMIT: u64 = READS + 1;
+    let mut fixture = Fixture::new(&super::ring_plan().expect("a ring"), "child");
+    let bytes = pattern(2 << 20);
+    fixture.file(1, &bytes, true);
+    // The kernel takes the first reads, the next fill the submission queue, and the last ones wait.
+    for page in 0..READS {
+        fixture.submit(page, read(1, page * 4096, 4096, true));
+        if page == 50 {
+            fixture.submit(TAKEN_COMMIT, commit(TAKEN_COMMIT * 4096));
+            fixture.disk.enter();
+            fail_with(ALL, libc::EPERM);
+            fixture.submit(QUEUED_COMMIT, commit(QUEUED_COMMIT * 4096));
+        }
+    }
+    let enters = fixture.disk.stats().enters_total;
+    for done in fixture.finish(READS as usize + 2) {
+        let memory = done.memory.expect("the memory");
+        let page = done.user as usize * 4096..(done.user as usize + 1) * 4096;
+        match (done.user, done.result) {
+            (..READS, Ok(4096)) => assert!(memory.as_slice() == &bytes[page]),
+            (_, Ok(4096)) => {
+                let stored = std::fs::read(fixture.dir.path().join("1")).expect("the file");
+                assert!(stored[page] == [7; 4096]);
+            }
+            (TAKEN_COMMIT, Err(error)) => assert!(error.to_string().contains("forbidden")),
+            other => panic!("{other:?}"),
+        }
+    }
+    fixture.one(commit(0)).result.expect("a commit");
+    let disk = &mut fixture.disk;
+    assert!(!disk.work_pending() && !disk.commit_in_flight());
+    assert!(disk.stats().enters_total >= enters);
+    assert_eq!(disk.report().backend, Backend::Pread);
+    println!("works");
 }
 
 #[test]

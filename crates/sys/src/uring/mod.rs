@@ -4,6 +4,7 @@ pub(crate) mod seccomp;
 pub(crate) mod self_test;
 pub(crate) mod setup;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io;
 use std::marker::PhantomData;
@@ -20,7 +21,7 @@ use crate::event::notify::Notifier;
 use crate::syscall::memory_file;
 use crate::uring::setup::{Step, build_with_retry, negotiate};
 
-/// Submission queue size. Both queues together lock 36 KiB of memory.
+/// Submission queue size.
 pub(crate) const SQ_ENTRIES: u32 = 256;
 /// Completion queue size, which also limits the operations in flight.
 pub(crate) const CQ_ENTRIES: u32 = 1024;
@@ -47,6 +48,9 @@ pub(crate) struct Uring {
     step: Step,
     restricted: bool,
     no_iowait: bool,
+    /// The user data of the entries that the kernel has not taken yet, oldest first.
+    queued: VecDeque<u64>,
+    refusal: Option<i32>,
     pub(crate) enters: u64,
     pub(crate) short_submits: u64,
     _thread: PhantomData<*mut ()>,
@@ -123,6 +127,8 @@ impl Uring {
             step,
             restricted,
             no_iowait,
+            queued: VecDeque::with_capacity(options.entries.0 as usize),
+            refusal: None,
             enters: 0,
             short_submits: 0,
             _thread: PhantomData,
@@ -146,13 +152,13 @@ impl Uring {
         }
         let file = memory_file()?;
         let sync = opcode::Fsync::new(Fd(file.as_raw_fd())).build();
-        cpus.apply()?;
+        cpus.apply_if_different()?;
         // SAFETY: a sync points to no memory.
         if unsafe { self.push(&sync.user_data(UNTRACKED)) } {
             self.wait_ns(WORKER_WAIT_NS);
             self.take(&mut [(0, 0)]);
         }
-        own.apply()
+        own.apply_if_different()
     }
 
     pub(crate) fn step(&self) -> Step {
@@ -170,7 +176,21 @@ impl Uring {
     pub(crate) unsafe fn push(&mut self, entry: &squeue::Entry) -> bool {
         let mut queue = self.ring.submission();
         // SAFETY: the caller keeps what the entry points to valid until its completion.
-        unsafe { queue.push(entry) }.is_ok()
+        let has_room = unsafe { queue.push(entry) }.is_ok();
+        if has_room {
+            self.queued.push_back(entry.get_user_data());
+        }
+        has_room
+    }
+
+    /// Returns whether an entry has been pushed, but not yet taken by the kernel.
+    pub(crate) fn is_queued(&self, user_data: u64) -> bool {
+        self.queued.contains(&user_data)
+    }
+
+    /// Returns the errno of an enter that failed for a lasting reason, such as a seccomp filter.
+    pub(crate) fn refusal(&self) -> Option<i32> {
+        self.refusal
     }
 
     /// Submits queued entries and runs deferred task work with at most one enter. Returns false if
@@ -200,8 +220,8 @@ impl Uring {
         let _ = self.enter(u32::try_from(queued).unwrap_or(u32::MAX), 1, Some(&timeout));
     }
 
-    /// Enters with GETEVENTS, retrying EINTR unless there is a timeout. Returned errors are
-    /// transient.
+    /// Enters with GETEVENTS, retrying EINTR unless there is a timeout. An error is transient
+    /// unless it sets [`Uring::refusal`].
     fn enter(
         &mut self,
         to_submit: u32,
@@ -228,7 +248,10 @@ impl Uring {
         loop {
             self.enters += 1;
             let error = match self.enter_once(to_submit, wait_for, flags, (pointer, size)) {
-                Ok(taken) => return Ok(taken),
+                Ok(taken) => {
+                    self.queued.drain(..taken.min(self.queued.len()));
+                    return Ok(taken);
+                }
                 Err(error) => error,
             };
             match error.raw_os_error() {
@@ -239,7 +262,13 @@ impl Uring {
                     eprintln!("pelton: io_uring enter failed with errno {errno}; aborting");
                     std::process::abort();
                 }
-                _ => return Err(error),
+                Some(libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM | libc::ETIME) => {
+                    return Err(error);
+                }
+                errno => {
+                    self.refusal = errno;
+                    return Err(error);
+                }
             }
         }
     }
@@ -277,12 +306,12 @@ impl Uring {
         taken
     }
 
-    /// Returns whether submissions, completions or task work are pending.
+    /// Returns whether submissions, completions, task work or a refusal are pending.
     pub(crate) fn work_pending(&mut self) -> bool {
         let queue = self.ring.submission();
         let queued = !queue.is_empty() || queue.taskrun() || queue.cq_overflow();
         drop(queue);
-        queued || !self.ring.completion().is_empty()
+        queued || !self.ring.completion().is_empty() || self.refusal.is_some()
     }
 
     /// Returns the completion queue's overflow count. A nonzero value indicates a bug.

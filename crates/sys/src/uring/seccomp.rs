@@ -1,7 +1,7 @@
 //! Probes io_uring in a child process, because a seccomp filter may kill the caller.
 
-use std::io;
-use std::mem;
+use std::ffi::{c_int, c_void};
+use std::{io, mem, ptr};
 
 use crate::syscall::{check, retry};
 
@@ -26,19 +26,36 @@ const REGISTER_PROBE: libc::c_uint = 8;
 /// Added to the errno in the exit code if a call after `io_uring_setup` failed.
 const LATER_STAGE: i32 = 128;
 
-/// Forks a child that makes only raw system calls.
+const STACK_BYTES: usize = 64 << 10;
+
+unsafe extern "C" {
+    // ThreadSanitizer intercepts `clone` and takes it for a fork, but not glibc's other name for it.
+    #[cfg_attr(target_env = "gnu", link_name = "__clone")]
+    fn clone(
+        body: extern "C" fn(*mut c_void) -> c_int,
+        stack: *mut c_void,
+        flags: c_int,
+        argument: *mut c_void,
+        ...
+    ) -> c_int;
+}
+
+/// Starts a child that makes only raw system calls, and waits for it.
 ///
-/// This must not disturb an embedding application, so it does not re-execute the program, raise
-/// SIGCHLD or run `pthread_atfork` handlers.
+/// This must not disturb an embedding program, so it does not re-execute it, raise SIGCHLD or run
+/// `pthread_atfork` handlers. The child shares the program's memory, as with `vfork`: after a `fork`,
+/// the program's next write to each of its pages would be a page fault.
+///
+/// It needs Linux 5.16. Before that, SIGSYS also kills every process that shares the memory.
 pub(crate) fn try_in_child() -> ChildVerdict {
-    // SAFETY: `clone` without flags is `fork`, so the child has its own copy of the address space.
-    // It makes only calls that are safe between fork and exec (see `child`) and never returns.
-    let pid = unsafe { libc::syscall(libc::SYS_clone, 0, 0, 0, 0, 0) };
-    if pid == 0 {
-        child();
-    }
-    let Ok(pid @ 1..) = libc::pid_t::try_from(pid) else {
-        return ChildVerdict::Unknown(io::Error::last_os_error());
+    let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
+    let top = stack.as_mut_ptr_range().end.cast();
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK;
+    // SAFETY: the child writes only to `stack`, which is aligned, and to this thread's `errno`.
+    // CLONE_VFORK suspends this thread until the child has exited.
+    let pid = match check(unsafe { clone(child, top, flags, ptr::null_mut()) }) {
+        Ok(pid) => pid,
+        Err(error) => return ChildVerdict::Unknown(error),
     };
     let mut status = 0;
     let pointer = &raw mut status;
@@ -55,15 +72,34 @@ pub(crate) fn try_in_child() -> ChildVerdict {
 }
 
 /// Runs in the child, where allocating and locking are not allowed.
-fn child() -> ! {
-    // Being killed is expected, so disable core dumps and the application's SIGSYS handler.
-    // SAFETY: this prctl takes only integers.
-    unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
-    // SAFETY: setting a signal to its default accesses no user memory.
-    unsafe { libc::signal(libc::SIGSYS, libc::SIG_DFL) };
-    let code = child_calls();
-    // SAFETY: _exit does not return and runs no handlers.
-    unsafe { libc::_exit(code) }
+extern "C" fn child(_: *mut c_void) -> c_int {
+    // No handler of the program may run here. A filter's SIGSYS kills a process that blocks it.
+    let (all, none) = (u64::MAX, ptr::null_mut::<u64>());
+    let call = libc::SYS_rt_sigprocmask;
+    // SAFETY: the mask has the stated size, and the pointer for the old one may be null.
+    unsafe {
+        libc::syscall(
+            call,
+            libc::SIG_SETMASK,
+            &raw const all,
+            none,
+            size_of::<u64>(),
+        )
+    };
+    // Being killed is expected, and should leave no core dump. PR_SET_DUMPABLE would affect the
+    // program too. Unlike a limit of 0, one of a single byte also stops a dump to a pipe.
+    let limit = [1_u64; 2];
+    // SAFETY: the array is a soft and a hard limit, and the pointer for the old ones may be null.
+    unsafe {
+        libc::syscall(
+            libc::SYS_prlimit64,
+            0,
+            libc::RLIMIT_CORE,
+            &raw const limit,
+            none,
+        )
+    };
+    child_calls()
 }
 
 /// Tries setup, register and enter, since a filter may block any one of them.

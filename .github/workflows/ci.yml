@@ -23,10 +23,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     # .ci/run installs Debian packages as root. The tests use io_uring, ptrace and mounts, which a container
-    # may not use by default.
+    # may not use by default. Some keep data in /dev/shm, which has only 64 MiB by default.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init
+      options: --privileged --init --shm-size=1g
     defaults:
       run:
         shell: bash

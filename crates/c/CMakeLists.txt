@@ -17,10 +17,12 @@ option(PELTON_SERVER "Include the server for Pulsar clients and the admin API" O
 set(PELTON_CARGO_TARGET_DIR "${PROJECT_BINARY_DIR}/cargo" CACHE PATH "Cargo's build directory")
 
 set(cargo_flags --locked --package pelton-c --target-dir "${PELTON_CARGO_TARGET_DIR}")
+set(built "${PELTON_CARGO_TARGET_DIR}")
+include(cmake/RustTarget.cmake)
 if(CMAKE_BUILD_TYPE STREQUAL "Debug")
-  set(built "${PELTON_CARGO_TARGET_DIR}/debug")
+  string(APPEND built /debug)
 else()
-  set(built "${PELTON_CARGO_TARGET_DIR}/release")
+  string(APPEND built /release)
   list(APPEND cargo_flags --release)
 endif()
 if(PELTON_SERVER)
@@ -32,15 +34,28 @@ set(library "${PROJECT_BINARY_DIR}/libpelton")
 add_custom_target(pelton ALL
   COMMAND "${CARGO}" build ${cargo_flags}
   COMMAND "${CMAKE_COMMAND}" -E copy_if_different "${built}/libpelton_c.so" "${library}.so.1"
-  COMMAND "${CMAKE_COMMAND}" -E copy_if_different "${built}/libpelton_c.a" "${library}.a"
+  COMMAND "${CMAKE_COMMAND}" -E copy_if_different "${built}/libpelton_c.a" "${library}_c.a"
+  COMMAND "${CMAKE_COMMAND}" "-DFROM=${library}_c.a" "-DTO=${library}.a"
+    "-DLINKER=${CMAKE_LINKER}" "-DOBJCOPY=${CMAKE_OBJCOPY}" "-DAR=${CMAKE_AR}" -P cmake/HideSymbols.cmake
   COMMAND "${CMAKE_COMMAND}" -E create_symlink libpelton.so.1 "${library}.so"
-  BYPRODUCTS "${library}.so.1" "${library}.so" "${library}.a"
+  BYPRODUCTS "${library}.so.1" "${library}.so" "${library}.a" "${library}_c.a"
   WORKING_DIRECTORY "${PROJECT_SOURCE_DIR}"
   USES_TERMINAL VERBATIM)
 
 # What Rust's standard library needs. A plugin that links the archive must stay loaded, like libpelton.so.
 set(static_libs -lpthread -ldl -lm -lrt -lutil -Wl,-z,nodelete)
 list(JOIN static_libs " " static_flags)
+
+# For `add_subdirectory` and `FetchContent`. PeltonConfig.cmake has the same targets for an installed library.
+add_library(Pelton::pelton SHARED IMPORTED GLOBAL)
+set_target_properties(Pelton::pelton PROPERTIES IMPORTED_LOCATION "${library}.so.1" IMPORTED_SONAME libpelton.so.1)
+add_library(Pelton::pelton_static STATIC IMPORTED GLOBAL)
+set_target_properties(Pelton::pelton_static PROPERTIES
+  IMPORTED_LOCATION "${library}.a" INTERFACE_LINK_LIBRARIES "${static_libs}")
+foreach(imported Pelton::pelton Pelton::pelton_static)
+  target_include_directories(${imported} INTERFACE "${PROJECT_SOURCE_DIR}/include")
+  add_dependencies(${imported} pelton)
+endforeach()
 
 set(package_dir "${CMAKE_INSTALL_LIBDIR}/cmake/Pelton")
 configure_package_config_file(cmake/PeltonConfig.cmake.in PeltonConfig.cmake

@@ -1,4 +1,7 @@
-// The host keeps its signals, can fork, can call from destructors, and sees a panic as a status.
+// The host keeps its signals and its math functions, can fork, can call from destructors, and sees
+// a panic as a status. The argument is a directory for a mapped tail.
+#include <errno.h>
+#include <math.h>
 #include <pthread.h>
 #include <signal.h>
 #include <sys/signalfd.h>
@@ -30,6 +33,15 @@ static void signals_stay_with_the_host(void) {
     CHECK(read(fd, &info, sizeof info) == sizeof info && info.ssi_signo == SIGTERM);
     close(fd);
     close_queue(q);
+}
+
+// Rust's versions of these functions do not set errno.
+static void math_comes_from_the_c_library(void) {
+    const volatile double zero = 0;
+    errno = 0;
+    CHECK(isnan(sqrt(zero - 1)) && errno == EDOM);
+    errno = 0;
+    CHECK(isnan(fmod(1, zero)) && errno == EDOM);
 }
 
 static bool succeeds(pid_t child) {
@@ -69,9 +81,9 @@ static bool panics_in_a_child(const pelton_message *message) {
     return succeeds(child);
 }
 
-static void a_panic_becomes_a_status(void) {
+static void a_panic_becomes_a_status(const char *dir) {
     queue q;
-    OK(pelton_engine_open("mapped", PAIRS("mapped_tail", "true"), &q.engine, &error));
+    OK(pelton_engine_open(dir, PAIRS("mapped_tail", "true"), &q.engine, &error));
     OK(pelton_topic_open(q.engine, "orders", PAIRS("durability", "written"), &q.topic, &error));
     OK(pelton_consumer_open(q.topic, "billing", NULL, &q.consumer, &error));
     OK(pelton_producer_open(q.topic, NULL, &q.producer, &error));
@@ -92,14 +104,31 @@ static queue late;
 // Blocks on a receipt, a receive and a request, each of which uses the library's thread-locals.
 static void exchange(void *unused) {
     (void)unused;
+    pelton_message none = {0};
+    AGAIN(pelton_recv(late.consumer, 5 * MILLISECOND, &none, &error));
     store(late, "late", NULL);
     consume(late, "late");
     OK(pelton_consumer_flush_acks(late.consumer, &error));
 }
 
-static void *exchange_until_the_thread_has_ended(void *key) {
+static void ignore_event(void *context, int32_t level, const char *event, const char *text) {
+    (void)context, (void)level, (void)event, (void)text;
+}
+
+// Rust's runtime has a key too, and the order of keys is unspecified. So this destructor sets its
+// key again, to run once more after all others.
+static void exchange_and_reopen(void *key) {
+    static int calls;
     exchange(NULL);
-    CHECK(pthread_setspecific(*(pthread_key_t *)key, key) == 0);
+    close_queue(late);
+    late = open_queue("late", NULL);
+    if (++calls < 3) {
+        CHECK(pthread_setspecific(*(pthread_key_t *)key, key) == 0);
+    }
+}
+
+static void *exchange_until_the_thread_has_ended(void *key) {
+    exchange_and_reopen(key);
     return NULL;
 }
 
@@ -114,15 +143,18 @@ static void destructors_can_use_the_library(void) {
     pthread_key_t key;
     pthread_t thread;
     late = open_queue("late", NULL);
-    CHECK(pthread_key_create(&key, exchange) == 0);
+    OK(pelton_set_log_callback(ignore_event, NULL, PELTON_LOG_DEBUG, &error));
+    CHECK(pthread_key_create(&key, exchange_and_reopen) == 0);
     CHECK(pthread_create(&thread, NULL, exchange_until_the_thread_has_ended, &key) == 0);
     CHECK(pthread_join(thread, NULL) == 0);
     CHECK(atexit(exchange_and_close) == 0);
 }
 
-int main(void) {
+int main(int count, char **arguments) {
+    CHECK(count == 2);
+    math_comes_from_the_c_library();
     signals_stay_with_the_host();
     a_child_finds_its_handles_closed();
-    a_panic_becomes_a_status();
+    a_panic_becomes_a_status(arguments[1]);
     destructors_can_use_the_library();
 }

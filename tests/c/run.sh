@@ -14,7 +14,7 @@ build_type=${BUILD_TYPE:-Debug}
 out=$target/c/${build_type,,}
 prefix=$out/prefix
 work=$(mktemp -d)
-# A mapped tail needs tmpfs, ext4 or XFS.
+# For a mapped tail, which not every file system allows. A container may have only 64 MiB here.
 shared_memory=$(mktemp -d -p /dev/shm)
 trap 'rm -rf "$work" "$shared_memory"' EXIT
 export PKG_CONFIG_PATH=$prefix/lib/pkgconfig CMAKE_PREFIX_PATH=$prefix LD_LIBRARY_PATH=$prefix/lib
@@ -51,12 +51,15 @@ build() {
   cargo build --locked -p pelton-c --example rust_reader
 }
 
-# The library exports what the header declares, and the programs of earlier releases still run.
+# The libraries export what the header declares, and the programs of earlier releases still run.
 abi() {
   local library=$prefix/lib/libpelton.so release
   readelf -d "$library" | grep -F 'soname: [libpelton.so.1]' >/dev/null
   diff <(nm -D --defined-only "$library" | cut -d' ' -f3 | sort) \
     <(declarations "$prefix/include/pelton.h" | grep -oP 'pelton_\w+(?=\()' | sort)
+  # Any other symbol in the archive could replace one of the program's C library.
+  diff <(nm -D --defined-only "$library" | cut -d' ' -f3 | sort) \
+    <(readelf -sW "$prefix/lib/libpelton.a" | awk '$5 ~ /GLOBAL|WEAK|UNIQUE/ && $7 != "UND" { print $8 }' | sort)
   for release in "$here"/released/*/; do
     if declarations "$release/pelton.h" | grep -vxFf <(declarations "$prefix/include/pelton.h"); then
       fail "these declarations of $release have changed"
@@ -77,8 +80,13 @@ c_tests() {
 
 # AddressSanitizer installs signal handlers, and its allocator can deadlock after a fork.
 hosts() {
-  cc "${c_flags[@]}" "$here/host.c" "${link[@]}" -o "$work/host"
-  prints '' env -C "$shared_memory" "$work/host"
+  cc "${c_flags[@]}" "$here/host.c" "${link[@]}" -lm -o "$work/host"
+  prints '' "$work/host" "$shared_memory/shared"
+  rm -r "$shared_memory/shared"
+  link_static "$here/host.c" "$work/host_static"
+  prints '' "$work/host_static" "$shared_memory/static"
+  cc "${c_flags[@]}" "$here/sandbox.c" "${link[@]}" -o "$work/sandbox"
+  prints '' "$work/sandbox"
   cc "${c_flags[@]}" "$here/unload.c" -I"$prefix/include" -ldl -pthread -o "$work/unload"
   prints '' "$work/unload"
 }
@@ -98,8 +106,7 @@ outside() (
   CFLAGS=${c_flags[*]} cmake -S . -B . >/dev/null
   cmake --build . >/dev/null
   pkg-config --cflags --libs pelton | xargs cc "${c_flags[@]}" guide.c -o pc_shared
-  pkg-config --cflags --libs --static pelton | sed 's/-lpelton/-l:libpelton.a/' |
-    xargs cc "${c_flags[@]}" guide.c -o pc_static
+  link_static guide.c pc_static
   prints 'got espresso' "$PWD/pc_shared"
   for program in cmake_shared cmake_static pc_static; do
     LD_LIBRARY_PATH='' prints 'got espresso' "$PWD/$program"
@@ -110,6 +117,33 @@ outside() (
     prints 'got one espresso' "$PWD/page"
   done
 )
+
+# The same project with Pelton's source as a part of it.
+subproject() {
+  cp -r "$here/outside" "$work/parent"
+  first_block c docs/C.md >"$work/parent/guide.c"
+  cmake -S "$work/parent" -B "$work/parent" -DPELTON_CHECKOUT="$root" -DCMAKE_BUILD_TYPE="$build_type" \
+    -DPELTON_CARGO_TARGET_DIR="$target" -DPELTON_SERVER="${SERVER:-OFF}" >/dev/null
+  for program in cmake_shared cmake_static; do
+    cmake --build "$work/parent" --target "$program" >/dev/null
+    LD_LIBRARY_PATH='' prints 'got espresso' "$work/parent/$program"
+  done
+}
+
+# The libraries that a toolchain file installs, under qemu-user. `.ci/run aarch64` provides the tools.
+aarch64() {
+  local toolchain=-DCMAKE_TOOLCHAIN_FILE=$here/aarch64.cmake
+  cmake -S crates/c -B "$out/aarch64" "$toolchain" -DCMAKE_BUILD_TYPE="$build_type" -DPELTON_CARGO_TARGET_DIR="$target"
+  cmake --build "$out/aarch64"
+  cmake --install "$out/aarch64" --prefix "$work/prefix"
+  cp -r "$here/outside" "$work/cross"
+  first_block c docs/C.md >"$work/cross/guide.c"
+  CMAKE_PREFIX_PATH=$work/prefix cmake -S "$work/cross" -B "$work/cross" "$toolchain" >/dev/null
+  cmake --build "$work/cross" >/dev/null
+  for program in cmake_shared cmake_static; do
+    LD_LIBRARY_PATH='' prints 'got espresso' qemu-aarch64 "$work/cross/$program"
+  done
+}
 
 languages() {
   prints 'got espresso' python3 "$here/with_ctypes.py"
@@ -143,6 +177,10 @@ bench_programs() {
 }
 
 bench() { bench_programs; python3 "$here/bench.py" "$out"; }
+
+link_static() { # SOURCE PROGRAM
+  pkg-config --cflags --libs --static pelton | sed 's/-lpelton/-l:libpelton.a/' | xargs cc "${c_flags[@]}" "$1" -o "$2"
+}
 
 build_service() {
   cp -ru examples/cpp "$work"
@@ -180,7 +218,7 @@ prints() { # OUTPUT COMMAND...
 
 fail() { echo "tests/c: $1" >&2; exit 1; }
 
-(($#)) || set -- header lint build abi c_tests hosts cpp_tests outside languages service
+(($#)) || set -- header lint build abi c_tests hosts cpp_tests outside subproject languages service
 for part; do
   declare -F "$part" >/dev/null || fail "unknown part '$part'"
   since=$SECONDS

@@ -2,7 +2,14 @@
 cmake_minimum_required(VERSION 3.19)
 project(Outside LANGUAGES C)
 
-find_package(Pelton 0.4 REQUIRED)
+if(PELTON_CHECKOUT)
+  # This calls `add_subdirectory`.
+  include(FetchContent)
+  FetchContent_Declare(Pelton SOURCE_DIR "${PELTON_CHECKOUT}")
+  FetchContent_MakeAvailable(Pelton)
+else()
+  find_package(Pelton 0.4 REQUIRED)
+endif()
 
 add_executable(cmake_shared guide.c)
 target_link_libraries(cmake_shared PRIVATE Pelton::pelton)

@@ -121,9 +121,9 @@ pread() {
   PELTON_DISK=pread workspace_test --test api --test crash --no-fail-fast -- "${skips[@]}"
 }
 
-# The library and the server on full ext4, btrfs and tmpfs file systems.
+# The library and the server on full ext4, XFS, btrfs and tmpfs file systems.
 full_disk() {
-  ((EUID != 0)) || need btrfs-progs
+  ((EUID != 0)) || need btrfs-progs xfsprogs
   bash tests/full_disk.sh
 }
 
@@ -178,7 +178,7 @@ c() {
   need_program go golang-go
   export CARGO_TARGET_DIR=$target/libpelton
   with_saved_dependencies "$CARGO_TARGET_DIR/debug" bash tests/c/run.sh build
-  bash tests/c/run.sh abi c_tests hosts cpp_tests outside languages service
+  bash tests/c/run.sh abi c_tests hosts cpp_tests outside subproject languages service
 }
 
 # The same tests on a release build, and a debug build with the server.
@@ -195,6 +195,12 @@ c_bench() {
   need cmake make
   need_program valgrind valgrind
   BUILD_TYPE=Release bash tests/c/run.sh build bench
+}
+
+# Other platforms: the tests compile for aarch64, and the examples and the C library run there under qemu-user.
+aarch64() {
+  need g++-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user cmake make
+  bash tests/platforms.sh
 }
 
 # The USDT probes with the example scripts. `lint` checks that they compile.

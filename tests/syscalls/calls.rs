@@ -5,6 +5,11 @@ use std::fmt;
 
 use nix::libc;
 
+#[cfg(target_arch = "x86_64")]
+pub(crate) const EPOLL_WAIT: i64 = libc::SYS_epoll_wait;
+#[cfg(not(target_arch = "x86_64"))]
+pub(crate) const EPOLL_WAIT: i64 = libc::SYS_epoll_pwait;
+
 /// System calls of a running engine. Others are printed by number.
 const NAMES: [(i64, &str); 14] = [
     (libc::SYS_read, "read"),
@@ -14,7 +19,7 @@ const NAMES: [(i64, &str); 14] = [
     (libc::SYS_pwritev2, "pwritev2"),
     (libc::SYS_fdatasync, "fdatasync"),
     (libc::SYS_futex, "futex"),
-    (libc::SYS_epoll_wait, "epoll_wait"),
+    (EPOLL_WAIT, "epoll_wait"),
     (libc::SYS_timerfd_settime, "timerfd_settime"),
     (libc::SYS_io_uring_enter, "io_uring_enter"),
     (libc::SYS_sched_yield, "sched_yield"),

@@ -15,7 +15,7 @@ use std::time::Duration;
 use nix::libc;
 use pelton::{Clock, Engine, Idle, Verdict};
 
-use crate::calls::Calls;
+use crate::calls::{Calls, EPOLL_WAIT};
 use crate::trace::traced;
 use crate::workloads::{
     BURST, FIRST_BYTES, SEGMENT_BYTES, attach, bursts, measure, memory, receive, spares_ready,
@@ -50,7 +50,7 @@ fn a_lone_message_rings_twice_and_parks_once() {
     // covers permit grants and wake-ups left over from the warm-up.
     let twice = 2 * MESSAGES + 8;
     assert!(calls.of(libc::SYS_write) <= twice, "{calls}");
-    assert!(calls.of(libc::SYS_epoll_wait) <= twice, "{calls}");
+    assert!(calls.of(EPOLL_WAIT) <= twice, "{calls}");
     let late = calls.overtaken.min(MESSAGES);
     assert!(calls.of(libc::SYS_futex) <= twice + late, "{calls}");
     assert!(calls.total() <= 3 * twice + late, "{calls}");
@@ -102,7 +102,7 @@ fn durable_bursts(test: &str, burst: u64) -> Option<Calls> {
 /// Asserts one submit and one reap per commit, and no other calls but waits.
 fn assert_two_calls_per_commit(calls: &Calls) {
     // The driver's wait has a timeout, so a slow disk adds waits.
-    let waits = calls.of(libc::SYS_epoll_wait) + calls.of(libc::SYS_timerfd_settime);
+    let waits = calls.of(EPOLL_WAIT) + calls.of(libc::SYS_timerfd_settime);
     assert!(calls.of(libc::SYS_io_uring_enter) >= COMMITS, "{calls}");
     assert!(calls.total() - waits <= 2 * COMMITS + 4, "{calls}");
 }

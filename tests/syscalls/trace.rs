@@ -145,10 +145,18 @@ const BEFORE: i64 = -(libc::ENOSYS as i64);
 const AGAIN: i64 = -(libc::EAGAIN as i64);
 
 /// Returns the number and result of the system call at which the thread stopped.
+#[cfg(target_arch = "x86_64")]
 fn stopped_at(thread: Pid) -> Option<(i64, i64)> {
     let registers = ptrace::getregs(thread).ok()?;
     Some((
         registers.orig_rax.cast_signed(),
         registers.rax.cast_signed(),
     ))
+}
+
+#[cfg(target_arch = "aarch64")]
+fn stopped_at(thread: Pid) -> Option<(i64, i64)> {
+    let x = ptrace::getregs(thread).ok()?.regs.map(u64::cast_signed);
+    // On entry x0 is still an argument. The kernel tells a tracer of that by clearing x7.
+    Some((x[8], if x[7] == 0 { BEFORE } else { x[0] }))
 }

@@ -102,7 +102,7 @@ pub(crate) fn check_capacity(capacity: usize) {
     );
 }
 
-/// Prefetches a cache line for writing. Does nothing except on x86-64.
+/// Prefetches a cache line for writing. Does nothing except on x86-64 and AArch64.
 ///
 /// Stores leave a core in order, so a store to a line that another core has read delays all later
 /// stores.
@@ -113,16 +113,26 @@ pub fn prefetch_for_write<T>(address: *const T) {
     unsafe {
         std::arch::asm!("prefetchw [{}]", in(reg) address.addr(), options(nomem, nostack, preserves_flags));
     }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: as above.
+    unsafe {
+        std::arch::asm!("prfm pstl1keep, [{}]", in(reg) address.addr(), options(nomem, nostack, preserves_flags));
+    }
     let _ = address;
 }
 
-/// Prefetches a cache line for reading. Does nothing except on x86-64.
+/// Prefetches a cache line for reading. Does nothing except on x86-64 and AArch64.
 #[inline(always)]
 pub(crate) fn prefetch_for_read<T>(address: *const T) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a hint: it reads and writes nothing, and no address makes it fault.
     unsafe {
         std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address.cast());
+    }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: as above.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) address.addr(), options(nomem, nostack, preserves_flags));
     }
     let _ = address;
 }

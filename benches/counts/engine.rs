@@ -3,7 +3,10 @@
 use std::hint::black_box;
 
 use gungraun::prelude::*;
-use pelton::{Clock, Consumer, Driver, Engine, ManualClock, Message, Producer, SubscriptionKind};
+use pelton::{
+    Clock, Consumer, Driver, Engine, ManualClock, Message, Producer, SharedConsumer,
+    SubscriptionKind,
+};
 
 use crate::baseline::limit;
 
@@ -179,6 +182,55 @@ fn key_shared_backlog_x10000(mut all: (Driven, [Consumer; 2])) -> (Driven, [Cons
     all
 }
 
+/// A pool of four workers, which receive in turn.
+struct Pool {
+    workers: [SharedConsumer; 4],
+    driven: Driven,
+}
+
+impl Pool {
+    fn streaming() -> Pool {
+        let mut driven = Driven::warm();
+        let Driven { driver, engine, .. } = &mut driven;
+        let topic = driver
+            .run_until(engine.topic("jobs").begin())
+            .expect("opens");
+        let pool = driver.run_until(topic.subscribe("s").begin_shared());
+        driven.producer = driver.run_until(topic.producer().begin()).expect("opens");
+        let workers = std::array::repeat(pool.expect("opens"));
+        let mut pool = Pool { workers, driven };
+        pool.stream(100_000);
+        pool
+    }
+
+    /// Passes `jobs` in bursts of 250, with a turn whenever a worker finds none.
+    #[inline(always)]
+    fn stream(&mut self, jobs: u32) {
+        for _ in 0..jobs / 250 {
+            (0..250).for_each(|_| self.driven.send());
+            let mut left = 250;
+            while left > 0 {
+                self.driven.turn();
+                while let Some(job) = self.workers[left % 4]
+                    .try_recv_message()
+                    .expect("it is open")
+                {
+                    black_box(job.payload());
+                    job.ack();
+                    left -= 1;
+                }
+            }
+        }
+    }
+}
+
+#[library_benchmark]
+#[bench::run(Pool::streaming())]
+fn pool_stream_x10000(mut pool: Pool) -> Pool {
+    pool.stream(10_000);
+    pool
+}
+
 #[library_benchmark(config = limit("empty_turn_x1000"))]
 #[bench::run(Driven::warm())]
 fn empty_turn_x1000(mut driven: Driven) -> Driven {
@@ -194,6 +246,7 @@ library_benchmark_group!(
         lone_message_without_idle_turns_x1024,
         stream_x10000,
         key_shared_backlog_x10000,
+        pool_stream_x10000,
         empty_turn_x1000
     ]
 );

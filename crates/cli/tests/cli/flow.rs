@@ -39,6 +39,9 @@ fn deterministic_scenes_pass_and_match_the_docs() {
         "backlog",
         "leased-rates",
         "leased-permits",
+        "pool-permits",
+        "pool-rates",
+        "pool-backlog",
     ];
     for scene in scenes {
         let (code, table) = flow(&["--scene", scene]);

@@ -72,18 +72,18 @@ fn legacy_events(permits: u32, messages: Option<u64>) -> i64 {
     events
 }
 
+pub(super) fn throttle_events(stats: &SubscriptionStats) -> f64 {
+    stats.throttled.events.iter().flatten().sum::<u64>() as f64
+}
+
+pub(super) fn throttled_seconds(stats: &SubscriptionStats) -> f64 {
+    stats.throttled.throttled_ns.iter().flatten().sum::<u64>() as f64 / 1e9
+}
+
 pub(super) fn backlogs() -> Result<Vec<Figure>, LoadError> {
     let slow = run_minute(PER_S, 0)?;
     let limited = run_minute(PUBLISHED as u32, PER_S.into())?;
     let both = |count: fn(&SubscriptionStats) -> f64| vec![count(&slow), count(&limited)];
-    let events = |stats: &SubscriptionStats| {
-        let events = stats.throttled.events.iter().flatten();
-        events.sum::<u64>() as f64
-    };
-    let seconds = |stats: &SubscriptionStats| {
-        let ns = stats.throttled.throttled_ns.iter().flatten();
-        ns.sum::<u64>() as f64 / 1e9
-    };
     Ok(vec![
         Figure::without_legacy(
             "backlog after a minute, messages: slow consumers / limit",
@@ -94,7 +94,7 @@ pub(super) fn backlogs() -> Result<Vec<Figure>, LoadError> {
             "throttle events: slow consumers / limit",
             // One when throttling starts and one after each token.
             Expected::be([0, 601]),
-            both(events),
+            both(throttle_events),
             [
                 legacy_events(PER_S, None),
                 legacy_events(PUBLISHED as u32, Some(PER_S.into())),
@@ -103,7 +103,7 @@ pub(super) fn backlogs() -> Result<Vec<Figure>, LoadError> {
         Figure::without_legacy(
             "seconds in which a limit held it up: slow consumers / limit",
             Expected::be([0, 60]),
-            both(seconds),
+            both(throttled_seconds),
         ),
     ])
 }

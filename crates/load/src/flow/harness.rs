@@ -208,9 +208,15 @@ impl Harness {
         &mut self,
         consumer: &Consumer,
     ) -> Result<SubscriptionStats, LoadError> {
-        let stats = self.stats()?;
-        let found = stats.subscription(consumer.topic(), consumer.subscription());
-        let found = found.cloned();
+        self.subscription_named(consumer.topic(), consumer.subscription())
+    }
+
+    pub(super) fn subscription_named(
+        &mut self,
+        topic: &str,
+        name: &str,
+    ) -> Result<SubscriptionStats, LoadError> {
+        let found = self.stats()?.subscription(topic, name).cloned();
         found.ok_or_else(|| LoadError::Engine("a subscription is not in the statistics".into()))
     }
 }

@@ -15,6 +15,7 @@ mod legacy;
 mod legacy_limit;
 mod limits;
 mod permits;
+mod pools;
 mod real_time;
 mod table;
 mod wake;
@@ -56,6 +57,12 @@ pub enum Scene {
     LeasedRates,
     /// Permits and round robin for consumers that have read leases.
     LeasedPermits,
+    /// What a worker pool has on offer.
+    PoolPermits,
+    /// The rates at which the workers of a pool receive, also after a pause.
+    PoolRates,
+    /// Backlog caused by throttling versus the slow workers of a pool.
+    PoolBacklog,
 }
 
 /// The time source of a scene.
@@ -99,7 +106,7 @@ pub struct FlowReport {
 
 impl Scene {
     /// All scenes, in execution order.
-    pub const ALL: [Scene; 12] = [
+    pub const ALL: [Scene; 15] = [
         Scene::Permits,
         Scene::Debt,
         Scene::Mixed,
@@ -112,6 +119,9 @@ impl Scene {
         Scene::Backlog,
         Scene::LeasedRates,
         Scene::LeasedPermits,
+        Scene::PoolPermits,
+        Scene::PoolRates,
+        Scene::PoolBacklog,
     ];
 
     /// Returns the command-line name.
@@ -130,6 +140,9 @@ impl Scene {
             Scene::Backlog => "backlog",
             Scene::LeasedRates => "leased-rates",
             Scene::LeasedPermits => "leased-permits",
+            Scene::PoolPermits => "pool-permits",
+            Scene::PoolRates => "pool-rates",
+            Scene::PoolBacklog => "pool-backlog",
         }
     }
 
@@ -149,6 +162,9 @@ impl Scene {
             Scene::Backlog => "Backlog caused by throttling versus slow consumers",
             Scene::LeasedRates => "Half and twice a limit of 1,000 messages/s, with a read lease",
             Scene::LeasedPermits => "Permits and round robin with read leases",
+            Scene::PoolPermits => "The window of a pool of 4 workers, with mixed batches",
+            Scene::PoolRates => "Message and byte limits for a pool whose workers pause for 5 s",
+            Scene::PoolBacklog => "Backlog caused by throttling versus a pool's slow workers",
         }
     }
 
@@ -174,6 +190,9 @@ impl Scene {
             Scene::Backlog => backlog::backlogs(),
             Scene::LeasedRates => leases::rates(),
             Scene::LeasedPermits => leases::permits(),
+            Scene::PoolPermits => pools::permits(),
+            Scene::PoolRates => pools::rates(),
+            Scene::PoolBacklog => pools::backlogs(),
         }
     }
 }

@@ -33,6 +33,14 @@ pub struct Letter {
 /// value is the words of an [`AckSet`] in hexadecimal, separated by commas.
 pub const ACK_SET_PROPERTY: &str = "PELTON_ACK_SET";
 
+/// The property of a dead letter that has the first 1,024 bytes of its job's last error.
+///
+/// The error is kept in memory until the letter is stored, so a restart in between loses it.
+pub const ERROR_PROPERTY: &str = "PELTON_ERROR";
+
+/// The longest value of an [`ERROR_PROPERTY`].
+pub const ERROR_BYTES_MAX: usize = 1 << 10;
+
 impl AckSet {
     /// Reads the [`ACK_SET_PROPERTY`] of an entry with this many messages.
     #[must_use]

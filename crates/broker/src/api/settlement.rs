@@ -52,6 +52,9 @@ pub enum Settlement {
     AskIfDrained(u64),
     /// Acks deliveries of any consumers together with sends. Its sender is [`crate::ConsumerId::NOBODY`].
     Write(SubmittedWrite),
+    /// Settles nothing, but says why a delivery has failed, for the [`crate::ERROR_PROPERTY`] of its dead
+    /// letter. It must precede the nack or reject.
+    NoteError(Box<(DeliveryId, String)>),
     /// An action on one delivery of an entry. It is ignored if the entry has been taken back since, even
     /// if the same consumer holds it again.
     ///
@@ -111,6 +114,8 @@ pub enum DeliveryOp {
     Reject,
     /// A worker of a pool has claimed the entry after its deadline or TTL, and has not started it.
     Expired,
+    /// A worker of a pool returns messages that it has not started, which is no attempt.
+    Unstarted,
     /// A worker of a pool cannot decode the entry. It is rejected if there is a dead-letter policy.
     Undecodable,
 }
@@ -207,6 +212,7 @@ impl Settlement {
             | Self::OfDelivery { .. }
             | Self::RewindFrom(_)
             | Self::AskIfDrained(_)
+            | Self::NoteError(_)
             | Self::Write(_) => None,
         }
     }

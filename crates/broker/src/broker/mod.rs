@@ -174,6 +174,7 @@ impl Broker {
             }
             Settlement::AskIfDrained(received) => subs.ask_if_drained(consumer, received, cx),
             Settlement::Write(ref write) => self.on_write(write),
+            Settlement::NoteError(ref note) => subs.note_error(consumer, note.0, &note.1, cx),
             Settlement::NackAll => subs.nack_all(consumer, Received::ALL, cx),
             Settlement::Release(position) => subs.nack(consumer, position, Return::Released, cx),
             Settlement::Reject(position) => subs.nack(consumer, position, Return::Rejected, cx),

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::{Encoding, Position};
 use pelton_broker::{
-    ACK_SET_PROPERTY, AckSet, CHUNK_PROPERTY, FoundTopic, Letter, Properties, Request, Run,
-    SubscriptionOp, push_property,
+    ACK_SET_PROPERTY, AckSet, CHUNK_PROPERTY, ERROR_PROPERTY, FoundTopic, Letter, Properties,
+    Request, Run, SubscriptionOp, push_property,
 };
 use pelton_wire::Entry;
 
@@ -18,12 +18,13 @@ use crate::port::ShardCall;
 const LETTERS_MAX: usize = 128;
 
 /// The properties that an entry got when it became a dead letter.
-const LETTER_PROPERTIES: [&str; 6] = [
+const LETTER_PROPERTIES: [&str; 7] = [
     "REAL_TOPIC",
     "REAL_SUBSCRIPTION",
     "ORIGIN_MESSAGE_ID",
     "PELTON_REASON",
     "PELTON_REDELIVERY_COUNT",
+    ERROR_PROPERTY,
     ACK_SET_PROPERTY,
 ];
 

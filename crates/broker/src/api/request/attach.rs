@@ -282,7 +282,8 @@ pub enum SubscriptionKind {
     Failover,
     /// Any number of consumers, round robin among those with permits.
     Shared,
-    /// Any number of consumers; entries of one key go to one of them, in order.
+    /// Any number of consumers; entries of one key go to one of them, in order. A nack breaks that order,
+    /// except in a pool.
     #[serde(rename = "Key_Shared")]
     KeyShared,
 }

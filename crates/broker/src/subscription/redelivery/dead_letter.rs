@@ -5,11 +5,12 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
-    ACK_SET_PROPERTY, AckSet, Chunk, DeadLetter, Effect, Letter, NAME_BYTES_MAX, Policy,
-    Properties, Reason, Why, push_property,
+    ACK_SET_PROPERTY, AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect,
+    Letter, NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
+use crate::ids::Port;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
 use crate::subscription::dispatch::reads::read_failed;
@@ -17,6 +18,25 @@ use crate::subscription::observe::stats::Removal;
 use crate::subscription::table::Subscriptions;
 
 impl Subscriptions {
+    /// Keeps the error of a delivery for its dead letter, unless the delivery is stale.
+    #[cold]
+    pub(crate) fn note_error(
+        &mut self,
+        id: ConsumerId,
+        delivery: DeliveryId,
+        text: &str,
+        cx: &mut Ctx,
+    ) {
+        let Some(consumer) = cx.consumers.current(id) else {
+            return;
+        };
+        let sub = &mut self[consumer.sub()];
+        let number = consumer.delivery_number(delivery.number);
+        if sub.is_current(Port(id.slot), delivery, cx) {
+            sub.redeliveries.set_error(delivery.ordinal, number, text);
+        }
+    }
+
     /// Sends the pending copies, as far as the outbox allows.
     #[cold]
     pub(crate) fn send_dead_letters(&mut self, cx: &mut Ctx) {
@@ -173,14 +193,17 @@ impl Subscription {
         add("PELTON_REASON", reason.name());
         let count = self.redelivery_count(ordinal).to_string();
         add("PELTON_REDELIVERY_COUNT", &count);
+        if let Some(error) = self.redeliveries.errors().get(ordinal) {
+            add(ERROR_PROPERTY, error);
+        }
         if let Some(set) = self.cursor.partial(ordinal) {
             let words = set.words().iter().map(|word| format!("{word:016x}"));
             add(ACK_SET_PROPERTY, &words.collect::<Vec<_>>().join(","));
         }
-        // The entry may be a dead letter itself.
+        // The entry may be a dead letter itself. Its error would not match the new reason.
         let own = Properties::of(block.properties(at));
         for (name, value) in Vec::from_iter(own).into_iter().rev() {
-            if Properties::of(&properties).get(name).is_none() {
+            if name != ERROR_PROPERTY && Properties::of(&properties).get(name).is_none() {
                 push_property(&mut properties, name, value);
             }
         }

@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use pelton_storage::{Attempts, Running};
 
+use super::errors::LastErrors;
 use crate::api::{Backoff, DeadLetter, NS_PER_MS, Now, Reason, Why, earlier};
 use crate::dead_letter::DeadReason;
 use crate::scheduler::{DueQueue, WALL_CLOCK_POLL_MS};
@@ -34,6 +35,8 @@ pub(crate) enum Return {
 #[derive(Debug, Default)]
 pub(crate) struct Redeliveries {
     entries: BTreeMap<u64, Redelivery>,
+    /// Only entries with a history have an error.
+    errors: LastErrors,
     /// Entries that wait for their redelivery delay.
     timers: DueQueue,
     /// When `timers` last became non-empty.
@@ -99,6 +102,7 @@ impl Redeliveries {
 
     #[inline(never)]
     fn remove(&mut self, ordinal: u64) {
+        self.errors.remove(ordinal);
         if let Some(removed) = self.entries.remove(&ordinal).filter(|it| it.has_timeout) {
             self.timeouts.disarm(removed.due_ns, ordinal);
         }
@@ -239,6 +243,23 @@ impl Redeliveries {
                 self.timeouts.disarm(redelivery.due_ns, ordinal);
             }
         }
+    }
+}
+
+/// The errors of failed attempts.
+impl Redeliveries {
+    pub(crate) fn errors(&self) -> &LastErrors {
+        &self.errors
+    }
+
+    /// Records why the current delivery of a held entry, which has this number, has failed.
+    pub(super) fn set_error(&mut self, ordinal: u64, delivery: u64, text: &str) {
+        self.entries.entry(ordinal).or_default().delivery = delivery;
+        self.errors.set(ordinal, text);
+    }
+
+    pub(super) fn on_retry(&mut self, ordinal: u64) {
+        self.errors.on_retry(ordinal);
     }
 }
 

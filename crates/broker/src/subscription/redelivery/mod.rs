@@ -3,6 +3,7 @@
 pub(super) mod dead_letter;
 pub(super) mod delayed;
 pub(super) mod delayed_index;
+mod errors;
 pub(super) mod expiry;
 pub(super) mod history;
 pub(super) mod probation;
@@ -211,6 +212,7 @@ impl Subscription {
             self.queue_replay(&cx.log, ordinal);
             return self.dead_letter(ordinal, reason, cx);
         }
+        self.redeliveries.on_retry(ordinal);
         cx.metrics.count(match why {
             Return::Nacked { .. } | Return::Rejected => Counter::AgainNacked,
             Return::Released => Counter::AgainReleased,

@@ -71,7 +71,9 @@ impl Subscription {
             }
             DeliveryOp::NackForRewind => cx.consumers[port].want_rewind(),
             DeliveryOp::Release => self.nack(port, ordinal, Return::Released, cx),
-            DeliveryOp::Expired => self.nack(port, ordinal, Return::Unreceived, cx),
+            DeliveryOp::Expired | DeliveryOp::Unstarted => {
+                self.nack(port, ordinal, Return::Unreceived, cx)
+            }
             // A reject would discard it.
             DeliveryOp::Undecodable if self.policy.dead_letter.is_none() => {}
             DeliveryOp::Reject | DeliveryOp::Undecodable => {
@@ -107,6 +109,9 @@ impl Subscription {
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
                 self.pools.interrupt(ordinal, Interruption::TimedOut);
+                if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
+                    (self.redeliveries).set_error(ordinal, number, "the job timed out");
+                }
                 cx.consumers[port].account().mark_timed_out(number);
                 self.nack(port, ordinal, Return::Nacked { delay_ns: None }, cx);
             }

@@ -41,6 +41,7 @@
 //! | [`Receipt`] | Confirms that a send is stored | [`Producer::send`] |
 //! | [`SubscribeBuilder`] | Sets a consumer's [subscription type](SubscriptionKind), permits and backoff | [`Topic::subscribe`] |
 //! | [`Consumer`] | Receives from a subscription | [`SubscribeBuilder::open`] |
+//! | [`SharedConsumer`] | The same for a pool of threads or tasks | [`SubscribeBuilder::open_shared`] |
 //! | [`ReceivedMessage`] | One message, to ack or nack | [`Consumer::recv_message`] |
 //! | [`Delivery`] | The same for a whole batch, which is faster | [`Consumer::recv`] |
 //! | [`Reader`] | Replays a topic without a durable subscription | [`Topic::reader`] |
@@ -50,6 +51,7 @@
 //! | To | Use |
 //! |---|---|
 //! | send from several threads or tasks | [`SharedProducer`] |
+//! | run jobs on threads or tasks, with retries | [`Topic::workers`] |
 //! | send and receive in async code | [the async methods](threading#blocking-and-async-calls) |
 //! | wait on several consumers | [`Select`] |
 //! | send a request and wait for its reply | [`Producer::request`], [`ReceivedMessage::reply`] |
@@ -117,6 +119,7 @@ pub mod cluster;
 pub mod error;
 #[cfg(feature = "server")]
 pub mod server;
+pub mod workers;
 
 pub use api::{
     balancing, diagnostics, pipeline, policy, receiving, sending, simulation, stats, storage,

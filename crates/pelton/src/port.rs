@@ -10,11 +10,12 @@ pub(crate) use pelton_shard::broker::storage::{
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp, Delays,
-    DeliveryId, DeliveryOp, IdWindow, KeepNewest, KeyShared, MESSAGES_PER_ENTRY_MAX, NamedOp,
-    NewPool, Numbered, Offer, OfferPart, Offered, OnGap, OpenProducer, OpenedProducer, OutputId,
-    Overlap, ProducerId, Refusal, Reply, Request, RequestError, Run, ShardOp, StopOn,
-    SubmittedWrite, Subscribe, SubscribeOption, Subscriber, SubscriptionOp, Support, TopicId,
-    TopicOp, WriteOutcome, WriteSend, WriterState, producer_number,
+    DeliveryId, DeliveryOp, ERROR_BYTES_MAX, IdWindow, Interruption, KeepNewest, KeyShared,
+    MESSAGES_PER_ENTRY_MAX, NamedOp, NewPool, Numbered, Offer, OfferPart, Offered, OnGap,
+    OpenProducer, OpenedProducer, OutputId, Overlap, ProducerId, Refusal, Reply, Request,
+    RequestError, Run, ShardOp, StopOn, SubmittedWrite, Subscribe, SubscribeOption, Subscriber,
+    SubscriptionOp, Support, TopicId, TopicOp, WriteOutcome, WriteSend, WriterState,
+    producer_number,
 };
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,

@@ -142,6 +142,33 @@ fn requests() -> Counted {
     ALLOCATOR.disarm()
 }
 
+/// Counts allocations of async workers, each of whose jobs sends another.
+fn jobs() -> Counted {
+    let (clock, _manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let timeout = std::time::Duration::from_secs(30);
+    let workers = topic.workers("s").concurrency(4).timeout(timeout);
+    let workers = driver.run_until(workers.begin()).unwrap();
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    (0..BURST).for_each(|_| send(&mut producer, 1));
+    let state = std::cell::RefCell::new((producer, 0, None));
+    let stop = tokio::sync::Notify::new();
+    let run = workers.run_async(stop.notified(), async |job| {
+        let (producer, done, counted) = &mut *state.borrow_mut();
+        *done += 1;
+        if *done == MESSAGES / 5 {
+            ALLOCATOR.arm();
+        } else if *done == MESSAGES / 2 {
+            *counted = Some(ALLOCATOR.disarm());
+            stop.notify_one();
+        }
+        producer.send(job.payload()).map(drop)
+    });
+    assert_eq!(driver.run_until(run).unwrap().failed, 0);
+    state.into_inner().2.unwrap()
+}
+
 /// Counts allocations while short-lived topics come and go.
 fn churned(topics: u32) -> Counted {
     let (engine, mut driver) = Engine::in_memory().open_driven().unwrap();
@@ -206,6 +233,7 @@ fn a_million_messages_allocate_nothing() {
     assert_eq!(leased(), Counted::default());
     assert_eq!(asynchronous(), Counted::default());
     assert_eq!(requests(), Counted::default());
+    assert_eq!(jobs(), Counted::default());
 
     // A table by topic id grows with every topic that ever existed, so it may hold only pointers.
     let churn = churned(8_192);

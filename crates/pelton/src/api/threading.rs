@@ -12,7 +12,7 @@
 //!
 //! - [`Engine`] and [`Topic`] can be shared between threads.
 //! - [`Producer`] and [`Consumer`] take `&mut self`. Open one for each thread, or clone a
-//!   [`SharedProducer`].
+//!   [`SharedProducer`] or a [`SharedConsumer`].
 //! - [`Delivery`], [`Receipt`] and [`Pending`] can be sent to other threads.
 //!
 //! ## Forks

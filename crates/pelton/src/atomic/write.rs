@@ -167,7 +167,7 @@ impl Write<'_> {
     }
 
     /// Returns the size of the write with this delivery.
-    fn check_input(&self, delivery: &Delivery) -> Result<usize, WriteError> {
+    pub(crate) fn check_input(&self, delivery: &Delivery) -> Result<usize, WriteError> {
         let why = match delivery.source() {
             Some((shards, topic))
                 if shards.is_same_engine(&self.writer.engine.shards)

@@ -138,7 +138,7 @@ impl Acker {
     }
 
     #[inline]
-    fn push_again_if_moved(&self, data: Data) {
+    pub(super) fn push_again_if_moved(&self, data: Data) {
         let (home, copy) = (self.signal.home(), data.clone());
         self.shards.push(self.shards.at(home), data);
         if self.signal.home() != home {

@@ -12,7 +12,7 @@ use super::held::Held;
 use super::{Delivery, Entry};
 use crate::Position;
 use crate::message::Message;
-use crate::port::AckSet;
+use crate::port::{AckSet, Data, DeliveryOp, Settlement};
 
 /// One received message. Returned by [`Consumer::recv_message`](crate::Consumer::recv_message).
 ///
@@ -33,6 +33,7 @@ pub struct ReceivedMessage(
 
 /// The contents of a [`ReceivedMessage`]. Like [`Held`], it has no padding, so that it can be moved
 /// in registers.
+#[derive(Clone)]
 struct Unsettled {
     held: Held,
     /// Present if the entry has other messages.
@@ -47,9 +48,10 @@ struct Unsettled {
 type Outcome = u64;
 const ACK: Outcome = 0;
 const REJECT: Outcome = 1;
-const DROP: Outcome = 2;
-const NACK: Outcome = 3;
-const NACK_AFTER: Outcome = 4;
+const UNSTARTED: Outcome = 2;
+const DROP: Outcome = 3;
+const NACK: Outcome = 4;
+const NACK_AFTER: Outcome = 5;
 
 /// Combines the outcomes of a batch. A nack for each message would redeliver those that are still
 /// being processed, and raise the redelivery count several times.
@@ -78,6 +80,7 @@ fn settle(held: Held, tally: Option<&Tally>, outcome: Outcome, messages: u32) {
         None => {}
         Some(ACK) => held.ack(),
         Some(REJECT) => held.reject(),
+        Some(UNSTARTED) => held.acker().apply(held.id(), DeliveryOp::Unstarted),
         Some(DROP) => held.abandon(),
         Some(NACK) => held.nack(None),
         Some(outcome) => held.nack(Some((outcome - NACK_AFTER) as u32)),
@@ -315,6 +318,43 @@ impl ReceivedMessage {
     }
 }
 
+/// For [workers](crate::workers), which settle a message on the application's behalf.
+impl ReceivedMessage {
+    /// Returns a second handle. One of the two must be [forgotten](ReceivedMessage::forget).
+    pub(crate) fn duplicate(&self) -> ReceivedMessage {
+        ReceivedMessage(self.0.clone())
+    }
+
+    /// Like [`ReceivedMessage::duplicate`], or `None` if the entry has other messages.
+    pub(crate) fn duplicate_as_delivery(&self) -> Option<Delivery> {
+        let Unsettled { held, tally, .. } = self.unsettled();
+        tally.is_none().then(|| Delivery::new(held.clone(), None))
+    }
+
+    /// Drops the handle without settling the message.
+    pub(crate) fn forget(mut self) {
+        self.0 = None;
+    }
+
+    /// Returns a message that the application has not seen, without counting an attempt.
+    pub(crate) fn give_back(mut self) {
+        self.settle(UNSTARTED);
+    }
+
+    /// Returns whether another message of its batch will be redelivered.
+    pub(crate) fn is_batch_returning(&self) -> bool {
+        let tally = self.unsettled().tally.as_ref();
+        tally.is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
+    }
+
+    /// See [`Settlement::NoteError`].
+    pub(crate) fn note_error(&self, text: &str) {
+        let held = &self.unsettled().held;
+        let note = Settlement::NoteError(Box::new((held.id(), text.to_owned())));
+        (held.acker()).push_again_if_moved(Data::new(held.acker().id(), note));
+    }
+}
+
 impl Drop for ReceivedMessage {
     fn drop(&mut self) {
         self.settle(DROP);
@@ -374,6 +414,13 @@ impl IntoMessages {
             left,
             index: 0,
             offset: 0,
+        }
+    }
+
+    /// Returns the messages that have not been yielded, without counting an attempt.
+    pub(super) fn give_back(&mut self) {
+        if let Some(held) = self.held.take() {
+            settle(held, self.tally.as_deref(), UNSTARTED, self.left);
         }
     }
 

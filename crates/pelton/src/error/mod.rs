@@ -18,6 +18,7 @@ mod returns;
 mod stage;
 mod subscription;
 mod topic;
+mod workers;
 mod write;
 
 pub use data::{
@@ -32,6 +33,7 @@ pub use returns::ReturnError;
 pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
 pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};
+pub use workers::WorkersError;
 pub use write::{WriteError, WriterError};
 
 #[doc(inline)]

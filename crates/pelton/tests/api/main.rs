@@ -97,4 +97,5 @@ mod subscription_types;
 mod view_memory;
 mod waits;
 mod warnings;
+mod workers;
 mod yielding;

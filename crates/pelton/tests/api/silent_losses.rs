@@ -14,7 +14,7 @@ use crate::warnings::Lines;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the warnings that `run` logs, as one line for each.
-fn logged(run: impl FnOnce()) -> Vec<String> {
+pub(crate) fn logged(run: impl FnOnce()) -> Vec<String> {
     let (sender, lines) = mpsc::sync_channel(100);
     let subscriber = tracing_subscriber::fmt().with_writer(move || Lines(sender.clone()));
     tracing::subscriber::with_default(
@@ -26,7 +26,7 @@ fn logged(run: impl FnOnce()) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_logged(lines: &[String], expected: &[&[&str]]) {
+pub(crate) fn assert_logged(lines: &[String], expected: &[&[&str]]) {
     let has = |(line, parts): (&String, &&[&str])| parts.iter().all(|it| line.contains(it));
     assert!(
         lines.len() == expected.len() && lines.iter().zip(expected).all(has),

@@ -302,6 +302,17 @@ impl SharedConsumer {
         self.seat.watch()
     }
 
+    /// Returns the partition of that entry.
+    #[inline]
+    pub(crate) fn last_partition(&self) -> usize {
+        self.last
+    }
+
+    /// Returns a clone that does not keep the pool open. Neither do its own clones.
+    pub(crate) fn weak_clone(&self) -> SharedConsumer {
+        SharedConsumer::new(Arc::clone(&self.parts), Arc::new(()))
+    }
+
     fn wait_policy(&self) -> WaitPolicy {
         self.parts.first().topic.wait_policy()
     }

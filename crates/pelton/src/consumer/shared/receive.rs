@@ -78,6 +78,7 @@ impl SharedConsumer {
                 if let Some(message) = is_held.then(|| batch.next()).flatten() {
                     return Some(Ok(message));
                 }
+                batch.give_back();
                 self.batch = None;
             }
             match self.take()? {

@@ -1,0 +1,48 @@
+//! Errors of workers.
+
+use super::{AckError, PolicyError, RecvError, SubscribeError};
+
+/// An error opening or running [`Workers`](crate::workers::Workers). No job is lost: one whose ack is not
+/// stored runs again.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WorkersError {
+    /// An option is invalid, or subscribing failed.
+    #[error(transparent)]
+    Subscribe(#[from] SubscribeError),
+    /// The limit of attempts could not be stored.
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+    /// Receiving failed, as it does if the engine shuts down before the workers are stopped.
+    #[error(transparent)]
+    Recv(#[from] RecvError),
+    /// The acks could not be stored.
+    #[error(transparent)]
+    Ack(#[from] AckError),
+    /// Waiting would deadlock, because this thread runs a shard.
+    #[error(
+        "running the workers {subscription:?} of {topic:?} would deadlock: this thread drives the \
+         engine; use another thread, or run_async with Driver::run_until"
+    )]
+    #[non_exhaustive]
+    WouldBlock {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+    },
+    /// A worker's thread or task did not start or has ended, so the others were stopped.
+    #[error(
+        "running the workers {subscription:?} of {topic:?} failed: one was lost, because {cause}; \
+         open them again"
+    )]
+    #[non_exhaustive]
+    WorkerLost {
+        /// The topic.
+        topic: String,
+        /// The subscription.
+        subscription: String,
+        /// The reason.
+        cause: String,
+    },
+}

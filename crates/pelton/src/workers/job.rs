@@ -1,0 +1,234 @@
+//! What the application's function receives and returns.
+
+use std::fmt;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering, fence};
+use std::sync::{Arc, OnceLock};
+
+use crate::error::WriteError;
+use crate::port::{ERROR_BYTES_MAX, Interruption, JobWatch};
+use crate::{ReceivedMessage, Write, WriteReceipt};
+
+/// One attempt at a job. It dereferences to the message, which the worker settles afterwards.
+pub struct Job {
+    /// `None` between attempts. A worker reuses its `Job`, so that an async one needs no new `Arc`.
+    message: Option<ReceivedMessage>,
+    watch: JobWatch,
+    /// Whether a write or the worker has taken on settling the message.
+    is_taken: AtomicBool,
+    /// Set if the application keeps the job after its attempt, when `watch` follows another one.
+    ended_with: OnceLock<Option<Interruption>>,
+}
+
+impl Job {
+    pub(super) fn new(watch: JobWatch) -> Job {
+        Job {
+            message: None,
+            watch,
+            is_taken: AtomicBool::new(false),
+            ended_with: OnceLock::new(),
+        }
+    }
+
+    /// Returns whether the job has been [cancelled](crate::Topic::cancel). It is then not retried, so a
+    /// long job can return early.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.interruption() == Some(Interruption::Cancelled)
+    }
+
+    /// Returns whether this attempt has [timed out](super::WorkersBuilder::timeout). To give up, return
+    /// an error, which is ignored. `Ok` still completes the job, unless it is a dead letter by then.
+    #[must_use]
+    pub fn has_timed_out(&self) -> bool {
+        self.interruption() == Some(Interruption::TimedOut)
+    }
+
+    /// Adds the job's ack to an atomic write, and commits that. The write's messages are thus stored
+    /// only once, however often the job runs.
+    ///
+    /// From then on the write settles the job, whatever the function returns. Wait for the receipt, so
+    /// that a stop waits for the write too.
+    ///
+    /// # Errors
+    /// Fails like [`Write::ack`], and if the job is part of a batch or is settled already. The write
+    /// is then discarded.
+    ///
+    /// # Examples
+    /// ```
+    /// # let dir = tempfile::tempdir()?;
+    /// # let engine = pelton::Engine::builder(dir.path()).open()?;
+    /// # let (orders, invoices) = (engine.topic("orders").open()?, engine.topic("invoices").open()?);
+    /// # let (workers, stop) = (orders.workers("billing").open()?, pelton::workers::Stop::new());
+    /// # orders.producer().open()?.send("order 1")?.wait()?;
+    /// # orders.terminate()?;
+    /// use std::sync::{Arc, Mutex};
+    ///
+    /// let writer = engine.atomic_writer().source(&orders).destination(&invoices).open()?;
+    /// let writer = Arc::new(Mutex::new(writer));
+    /// workers.run(stop, move |job| {
+    ///     let receipt = {
+    ///         let mut writer = writer.lock().unwrap();
+    ///         let mut write = writer.write()?;
+    ///         write.send(&invoices, job.payload())?;
+    ///         job.commit(write)?
+    ///     };
+    ///     receipt.wait().map(drop)
+    /// })?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn commit(&self, mut write: Write<'_>) -> Result<WriteReceipt, WriteError> {
+        let Some(delivery) = self.duplicate_as_delivery() else {
+            let why =
+                "the job is part of a batch, and a write would ack all of it; send jobs singly";
+            return Err(WriteError::Unsupported { why });
+        };
+        let taken = write.check_input(&delivery).and_then(|_| {
+            let why = "the job is settled already; commit once, before its function returns";
+            self.take()
+                .then_some(())
+                .ok_or(WriteError::Unsupported { why })
+        });
+        if let Err(error) = taken {
+            delivery.keep();
+            return Err(error);
+        }
+        write.ack(delivery)?;
+        Ok(write.commit())
+    }
+
+    /// Returns whether the caller is the one to settle the message.
+    fn take(&self) -> bool {
+        !self.is_taken.swap(true, Ordering::AcqRel)
+    }
+
+    fn interruption(&self) -> Option<Interruption> {
+        // The watch is read first. If it has moved on to another job, `ended_with` is set by then.
+        let current = self.watch.interruption();
+        self.ended_with.get().copied().unwrap_or(current)
+    }
+
+    pub(super) fn watch(&self) -> &JobWatch {
+        &self.watch
+    }
+
+    #[inline]
+    pub(super) fn begin(&mut self, message: ReceivedMessage) {
+        self.message = Some(message);
+    }
+
+    /// Ends the attempt. Returns the message to settle, unless a write does that.
+    #[inline]
+    pub(super) fn end(&mut self) -> Option<ReceivedMessage> {
+        let message = self.message.take()?;
+        if std::mem::take(self.is_taken.get_mut()) {
+            message.forget();
+            return None;
+        }
+        Some(message)
+    }
+
+    /// Like [`Job::end`]. If the application still refers to the job, as from a task that it has spawned,
+    /// `this` is replaced. So it is the only reference afterwards.
+    pub(super) fn end_shared(this: &mut Arc<Job>) -> Option<ReceivedMessage> {
+        if let Some(job) = Arc::get_mut(this) {
+            return job.end();
+        }
+        let kept = std::mem::replace(this, Arc::new(Job::new(this.watch.clone())));
+        kept.ended_with.get_or_init(|| kept.watch.interruption());
+        // Whoever sees the watch after the next receive must see that too.
+        fence(Ordering::Release);
+        kept.take().then(|| kept.duplicate())
+    }
+}
+
+impl Deref for Job {
+    type Target = ReceivedMessage;
+
+    #[inline]
+    fn deref(&self) -> &ReceivedMessage {
+        self.message.as_ref().expect("the attempt has begun")
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // Either a duplicate has settled it, or it is unfinished and returns when the pool detaches.
+        if let Some(message) = self.message.take() {
+            message.forget();
+        }
+    }
+}
+
+impl fmt::Debug for Job {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Job").field(&**self).finish()
+    }
+}
+
+/// The failure of an attempt.
+///
+/// Everything that implements [`Display`](fmt::Display) converts into one that is retried. So a job's
+/// function can return its own error type, and needs this one only for [`JobError::permanent`].
+///
+/// # Examples
+/// ```
+/// use pelton::workers::{Job, JobError};
+///
+/// fn remove(job: &Job) -> Result<(), JobError> {
+///     let path = str::from_utf8(job.payload()).map_err(JobError::permanent)?;
+///     Ok(std::fs::remove_file(path)?)
+/// }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobError {
+    text: Box<str>,
+    is_permanent: bool,
+}
+
+impl JobError {
+    /// Creates an error that no retry can cure, so that the job becomes a dead letter at once.
+    pub fn permanent(error: impl fmt::Display) -> JobError {
+        JobError {
+            is_permanent: true,
+            ..error.into()
+        }
+    }
+
+    /// Returns whether the error was created by [`JobError::permanent`].
+    #[must_use]
+    pub fn is_permanent(&self) -> bool {
+        self.is_permanent
+    }
+
+    /// Returns at most the first 1,024 bytes of the error's text.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+}
+
+impl<E: fmt::Display> From<E> for JobError {
+    #[cold]
+    fn from(error: E) -> JobError {
+        // In the alternate form, errors such as those of `anyhow` include their causes.
+        let text = format!("{error:#}");
+        JobError {
+            text: text[..text.floor_char_boundary(ERROR_BYTES_MAX)].into(),
+            is_permanent: false,
+        }
+    }
+}
+
+/// Runs the application's code, and turns a panic into an error.
+#[inline]
+pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, JobError> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        match formatted.or_else(|| payload.downcast_ref::<&str>().copied()) {
+            Some(text) => format_args!("the job panicked: {text}").into(),
+            None => "the job panicked".into(),
+        }
+    })
+}

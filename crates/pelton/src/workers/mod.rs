@@ -1,0 +1,75 @@
+//! Running a function for each message of a subscription, on threads or in async code.
+//!
+//! [`Topic::workers`](crate::Topic::workers) treats each message as a *job*. A job goes to a worker
+//! that is free, is retried if it fails, and becomes a dead letter if it keeps failing.
+//!
+//! ```
+//! # let engine = pelton::Engine::in_memory().open()?;
+//! # fn deliver(_: &[u8]) -> std::io::Result<()> { Ok(()) }
+//! use pelton::workers::Stop;
+//!
+//! let jobs = engine.topic("jobs").open()?;
+//! let workers = jobs.workers("mail").concurrency(8).attempts(5).open()?;
+//! jobs.producer().open()?.send("welcome, Ann")?.wait()?;
+//! jobs.terminate()?;
+//!
+//! // This returns at the end of the topic, or after `Stop::stop`.
+//! let report = workers.run(Stop::new(), |job| deliver(job.payload()))?;
+//! assert_eq!(report.succeeded, 1);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! | The function | The job |
+//! |---|---|
+//! | returns `Ok` | is acknowledged |
+//! | returns an error, panics or [times out](WorkersBuilder::timeout) | runs again after a [backoff](WorkersBuilder::backoff), or becomes a dead letter after its last [attempt](WorkersBuilder::attempts) |
+//! | returns [`JobError::permanent`] | becomes a dead letter at once |
+//! | has called [`Job::commit`] | is acknowledged by that atomic write |
+//!
+//! A dead letter has the last error in its property [`ERROR_PROPERTY`]. Each message of a batch is a
+//! job, but one worker runs them all, and they [share their attempts](crate::ReceivedMessage#batches).
+//!
+//! To write the loop yourself, use a [`SharedConsumer`].
+
+mod builder;
+mod group;
+mod job;
+mod options;
+mod progress;
+mod run;
+mod stop;
+mod tasks;
+mod threads;
+mod worker;
+
+use std::sync::Arc;
+
+use self::options::Options;
+use crate::SharedConsumer;
+use crate::context::TopicContext;
+
+pub use builder::WorkersBuilder;
+pub use job::{Job, JobError};
+#[doc(inline)]
+pub use pelton_shard::broker::ERROR_PROPERTY;
+pub use progress::{Report, Unfinished};
+pub use stop::Stop;
+pub use tasks::Task;
+
+/// Workers that are attached to their subscription, and ready to run. Opened with
+/// [`WorkersBuilder::open`].
+///
+/// # Stopping
+/// After the stop, no job starts. Running jobs get the [grace period](WorkersBuilder::grace_period)
+/// to finish. Then all acks are stored, and the call returns a [`Report`]. Shut the engine down only
+/// after that, because it cannot store later acks.
+///
+/// The workers also stop when the topic is [terminated](crate::Topic::terminate) and no job is left.
+#[derive(Debug)]
+#[must_use = "no job starts until the workers are run"]
+pub struct Workers {
+    pool: SharedConsumer,
+    /// The topic, or its first partition.
+    topic: Arc<TopicContext>,
+    options: Options,
+}

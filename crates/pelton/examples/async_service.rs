@@ -3,9 +3,12 @@
 //! `cargo run -p pelton --example async_service`
 
 use std::error::Error;
+use std::sync::Arc;
 use std::time::Duration;
 
-use pelton::{DeadLetter, DispatchRate, Engine, InitialPosition, RecvError, Topic};
+use pelton::Engine;
+use pelton::policy::DispatchRate;
+use pelton::workers::Job;
 
 const JOBS: u32 = 1_000;
 /// This job fails every time.
@@ -23,27 +26,23 @@ fn main() -> Result<(), BoxError> {
 
 async fn run(engine: &Engine) -> Result<(), BoxError> {
     let jobs = engine.topic("jobs").begin().await?;
-    // Without a subscription, jobs sent before the worker starts would be discarded.
-    jobs.begin_create_subscription("workers", InitialPosition::Earliest)
-        .await?;
     // Settings that the closure does not touch keep their values.
-    let configure = jobs.update_policy_async(|policy| {
-        policy.dispatch_rate = DispatchRate::messages_per_second(50_000);
-        policy.dead_letter = Some(DeadLetter {
-            max_redeliver_count: 3,
-            ..DeadLetter::default()
-        });
-    });
-    configure.await?;
+    let rate = DispatchRate::messages_per_second(50_000);
+    jobs.update_policy_async(|policy| policy.dispatch_rate = rate)
+        .await?;
 
-    let worker = tokio::spawn(work(jobs.clone()));
+    let workers = jobs.workers("workers").concurrency(8).attempts(2);
+    // A service would wait for a signal here. These workers stop at the end of the topic.
+    let stop = std::future::pending::<()>();
+    let running = tokio::spawn(workers.begin().await?.run_async(stop, work));
+
     let mut producer = jobs.producer().begin().await?;
     for job in 0..JOBS {
         producer.send_async(job.to_le_bytes()).await?; // waits while the queue is full
     }
     producer.flush_async().await?; // every job is on disk
     jobs.begin_terminate().await?;
-    println!("{} jobs done", worker.await??);
+    println!("{} jobs done", running.await??.succeeded);
 
     for topic in engine.begin_topics().await? {
         println!("topic {}", topic.name);
@@ -57,24 +56,9 @@ async fn run(engine: &Engine) -> Result<(), BoxError> {
     Ok(())
 }
 
-/// Works until the topic has ended, and returns the number of jobs done.
-async fn work(jobs: Topic) -> Result<u32, BoxError> {
-    let mut consumer = jobs
-        .subscribe("workers")
-        .redelivery_backoff(Duration::from_millis(10), Duration::from_secs(60))
-        .begin()
-        .await?;
-    let mut done = 0;
-    loop {
-        let job = match consumer.recv_message_async().await {
-            Err(RecvError::EndOfTopic { .. }) => return Ok(done),
-            job => job?,
-        };
-        if job.payload() == POISON.to_le_bytes() {
-            job.nack(); // returns after 10, 20 and 40 ms, then becomes a dead letter
-        } else {
-            done += 1;
-            job.ack();
-        }
+async fn work(job: Arc<Job>) -> Result<(), BoxError> {
+    match u32::from_le_bytes(job.payload().try_into()?) {
+        POISON => Err("unlucky".into()), // is retried once, and then becomes a dead letter
+        _ => Ok(()),
     }
 }

@@ -13,22 +13,14 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use pelton::error::RecvError;
-use pelton::policy::DeadLetter;
-use pelton::{Consumer, Engine, InitialPosition, Producer, SubscriptionKind, Topic};
+use pelton::workers::{Job, Stop};
+use pelton::{Engine, InitialPosition, SharedProducer, Topic};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
 fn open_topics(engine: &Engine) -> Result<(Topic, Topic), BoxError> {
     let orders = engine.topic("orders").open()?;
     orders.create_subscription("billing", InitialPosition::Earliest)?;
-    orders.update_policy(|policy| {
-        policy.dead_letter = Some(DeadLetter {
-            max_redeliver_count: 2,
-            ..DeadLetter::default()
-        });
-    })?;
-
     let invoices = engine.topic("invoices").open()?;
     invoices.create_subscription("mailer", InitialPosition::Earliest)?;
     Ok((orders, invoices))
@@ -54,46 +46,33 @@ fn charge(order: &str) -> Result<u32, &'static str> {
     }
 }
 
-fn bill(mut orders: Consumer, mut invoices: Producer) -> Result<(), BoxError> {
-    loop {
-        let message = match orders.recv_message() {
-            Err(RecvError::Closed { .. }) => return Ok(()),
-            message => message?,
-        };
-        let order = String::from_utf8_lossy(message.payload()).into_owned();
-        match charge(&order) {
-            Ok(cents) => {
-                invoices.send(format!("{order}: {cents}"))?.wait()?;
-                println!("billed {order}");
-                message.ack();
-            }
-            Err(why) => {
-                println!("cannot bill {order}: {why}");
-                message.nack();
-            }
-        }
-    }
+fn bill(job: &Job, invoices: &mut SharedProducer) -> Result<(), BoxError> {
+    let order = str::from_utf8(job.payload())?;
+    let cents = charge(order).inspect_err(|why| println!("cannot bill {order}: {why}"))?;
+    invoices.send(format!("{order}: {cents}"))?.wait()?;
+    println!("billed {order}");
+    Ok(())
 }
 
 fn run(dir: &Path, input: impl BufRead) -> Result<(), BoxError> {
     let engine = Engine::builder(dir).open()?;
     let (orders, invoices) = open_topics(&engine)?;
 
-    let consumer = orders
-        .subscribe("billing")
-        .kind(SubscriptionKind::Shared)
-        .redelivery_backoff(Duration::from_millis(100), Duration::from_secs(60))
-        .open()?;
-    let producer = invoices.producer().open()?;
-    let worker = thread::spawn(move || bill(consumer, producer));
+    let workers = orders.workers("billing").attempts(3).open()?;
+    let mut producer = invoices.producer().open_shared()?;
+    let stop = Stop::new();
+    let signal = stop.clone();
+    let billing = thread::spawn(|| workers.run(signal, move |job| bill(job, &mut producer)));
 
     take_orders(&orders, input)?;
 
-    while has_backlog(&orders)? && !worker.is_finished() {
+    while has_backlog(&orders)? && !billing.is_finished() {
         thread::sleep(Duration::from_millis(100));
     }
+    stop.stop();
+    billing.join().expect("workers catch panics")?;
     engine.shutdown(Duration::from_secs(5));
-    worker.join().expect("the worker panicked")
+    Ok(())
 }
 
 fn has_backlog(topic: &Topic) -> Result<bool, BoxError> {

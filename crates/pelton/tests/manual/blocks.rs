@@ -175,7 +175,6 @@ topic.update_policy(|policy| policy.message_ttl_seconds = 3600)?;
 
 ("docs/RECIPES.md", 1) => {
 let jobs = engine.topic("jobs").open()?;
-jobs.update_policy(|policy| policy.dead_letter = Some(DeadLetter { max_deliveries: 5, ..DeadLetter::default() }))?;
 jobs.create_subscription("workers", InitialPosition::Earliest)?;
 let mut producer = jobs.producer().open()?;
 }
@@ -187,20 +186,8 @@ jobs.cancel("workers", position)?;
 }
 
 ("docs/RECIPES.md", 3) => {
-let mut consumer = jobs
-    .subscribe("workers")
-    .kind(SubscriptionKind::Shared)
-    .window(1)
-    .ack_timeout(Duration::from_secs(30))
-    .redelivery_backoff(Duration::from_secs(1), Duration::from_secs(600))
-    .open()?;
-loop {
-    let job = consumer.recv_message()?;
-    match run(job.payload()) {
-        Ok(()) => job.ack(),
-        Err(_) => job.nack(),
-    }
-}
+let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).open()?;
+workers.run(stop, move |job| run(job.payload()))?;
 }
 
 ("docs/RECIPES.md", 4) => {
@@ -262,6 +249,25 @@ let server = pelton::server::Server::builder()
     .pulsar("127.0.0.1:6650")
     .admin("127.0.0.1:8080") // the admin API, /metrics and the status page
     .start(&engine)?;
+}
+
+("docs/WORKERS.md", 1) => {
+let workers = jobs.workers("mail").concurrency(8).attempts(5).begin().await?;
+workers.run_async(sigterm, |job| async move { deliver(job.payload()).await }).await?;
+}
+
+("docs/WORKERS.md", 2) => {
+let pool = jobs.subscribe("workers").open_shared()?;
+std::thread::scope(|scope| {
+    for mut worker in vec![pool.clone(); 4] {
+        scope.spawn(move || {
+            while let Ok(job) = worker.recv_message() {
+                process(job);
+            }
+        });
+    }
+});
+pool.close()?;
 }
 
 _ => {}

@@ -50,6 +50,10 @@ impl State {
     fn apply(&mut self, event: &[u8]) {}
 }
 
+async fn deliver(mail: &[u8]) -> Outcome {
+    given()
+}
+
 const ENGINE: Token = Token(0);
 
 async fn blocks() -> Outcome {
@@ -62,6 +66,8 @@ async fn blocks() -> Outcome {
     let (order, ordered_at_ms): (Order, u64) = given();
     let (mut board, state, last): (Board, State, Option<Position>) = given();
     let earlier = engine.metrics()?.merged();
+    let stop = workers::Stop::new();
+    let sigterm = async {};
 
     let encode: fn(&Order, &mut [u8]) -> usize = given();
     let process: fn(ReceivedMessage) = given();

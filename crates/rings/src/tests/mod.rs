@@ -16,12 +16,16 @@ mod stamps;
 #[cfg(loom)]
 mod block_models;
 #[cfg(loom)]
+mod idle_models;
+#[cfg(loom)]
 #[path = "../../../../tests/loom_mutants.rs"]
 mod loom_mutants;
 #[cfg(loom)]
 mod models;
 #[cfg(loom)]
 mod mutants;
+#[cfg(loom)]
+mod offer_models;
 #[cfg(loom)]
 mod reply_models;
 #[cfg(loom)]

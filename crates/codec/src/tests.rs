@@ -469,3 +469,30 @@ fn an_incomplete_message_is_reported_once_it_is_old_or_the_oldest_of_too_many() 
     }
     assert_eq!(failures(&mut decoder), [incomplete(1)]);
 }
+
+#[test]
+fn a_whole_message_is_decoded_at_once_or_fails_with_its_cause() {
+    let whole = |entries: &[Owned]| Decoder::decode_whole(entries.iter().map(Owned::stored));
+    let batch = [plain(b"a"), plain(b"b")];
+    let decoded = whole(&[Owned::native(&batch).for_client()]).unwrap();
+    assert_eq!(frames(&decoded.body), batch);
+
+    // The first chunk was stored twice.
+    let chunks = [(0, b"x", 1), (0, b"x", 2), (1, b"y", 4)]
+        .map(|(id, payload, at)| chunk("a", id, 2, payload).at(at));
+    let decoded = whole(&chunks).unwrap();
+    assert_eq!(frames(&decoded.body), [plain(b"xy")]);
+    assert_eq!(*decoded.chunks, [1, 2, 4].map(position));
+    for part in [&chunks[..2], &chunks[2..]] {
+        let (received, chunks) = (1, 2);
+        assert_eq!(
+            whole(part).unwrap_err(),
+            DecodeError::Incomplete { received, chunks }
+        );
+    }
+
+    let corrupt = [Owned::pulsar(compressed(Compression::Zstd, 10), b"x")];
+    for entries in [&corrupt[..], &[]] {
+        assert!(matches!(whole(entries), Err(DecodeError::Corrupt { .. })));
+    }
+}

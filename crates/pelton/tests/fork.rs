@@ -54,6 +54,7 @@ fn forks() {
         a_driver_does_nothing_in_the_child(disk);
     }
     a_stage_fails_in_the_child();
+    a_pool_fails_in_the_child();
     a_request_is_answered_only_in_the_parent();
     a_child_opens_an_engine_of_its_own();
     a_child_does_not_keep_the_directory_of_a_dead_parent_locked();
@@ -194,6 +195,38 @@ fn a_stage_fails_in_the_child() {
         assert_forked(stage.flush());
     });
     stage.recv().unwrap().ack();
+}
+
+fn a_pool_fails_in_the_child() {
+    let engine = Engine::in_memory().open().unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    drop(topic.subscribe("s").open().unwrap());
+    let mut producer = topic.producer().open().unwrap();
+    producer.send_batch(["a", "b"]).unwrap();
+    for payload in ["c", "d"] {
+        producer.send(payload).unwrap().wait().unwrap();
+    }
+    // One clone is in the middle of a batch, and the other in the middle of an offer.
+    let mut clones = vec![topic.subscribe("s").open_shared().unwrap(); 2];
+    let held = Vec::from_iter(clones.iter_mut().map(|it| it.recv_message().unwrap()));
+    let (mut clones, _held) = with_fork((clones, held), |(mut clones, held)| {
+        clones.push(clones[0].clone());
+        for clone in &mut clones {
+            assert!(matches!(
+                clone.recv_message(),
+                Err(RecvError::Forked { .. })
+            ));
+            assert_forked(clone.try_recv());
+            assert_forked(clone.flush_acks());
+            assert_forked(clone.seek(InitialPosition::Earliest));
+        }
+        assert_forked(pelton::Select::biased().recv(&mut clones));
+        assert_forked(topic.subscribe("new").open_shared());
+        held.into_iter().for_each(|it| it.nack());
+        clones[0].stop();
+    });
+    let rest = Vec::from_iter(clones.iter_mut().map(|it| it.recv_message().unwrap()));
+    assert_eq!([rest[0].payload(), rest[1].payload()], [b"b", b"d"]);
 }
 
 fn a_request_is_answered_only_in_the_parent() {

@@ -4,13 +4,15 @@
 
 use std::process::Command;
 
-use pelton::{Consumer, Engine, Idle, Message, Producer, Verdict};
+use pelton::SubscriptionKind::KeyShared;
+use pelton::{Consumer, Engine, Idle, Message, Producer, SubscribeBuilder, Verdict};
 use pelton_sys::alloc::{Counted, Counting};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting::new();
 
 const MESSAGES: u64 = 1_000_000;
+const JOBS: u64 = 100_000;
 const BODY: [u8; 64] = [0x5a; 64];
 /// Messages sent before any is received.
 const BURST: u64 = 200;
@@ -43,6 +45,41 @@ fn driven(batch: u64, mut receive: impl FnMut(&mut Consumer) -> u64) -> Counted 
     transfer(MESSAGES / 5);
     ALLOCATOR.arm();
     transfer(MESSAGES);
+    ALLOCATOR.disarm()
+}
+
+/// Counts allocations while four clones of a pool take turns. The jobs of a burst have `keys` different keys.
+fn pooled(keys: u64, with: fn(SubscribeBuilder) -> SubscribeBuilder) -> Counted {
+    let (clock, manual_clock) = pelton::Clock::manual();
+    let (engine, mut driver) = Engine::in_memory().clock(clock).open_driven().unwrap();
+    let topic = driver.run_until(engine.topic("t").begin()).unwrap();
+    let pool = driver.run_until(with(topic.subscribe("s")).begin_shared());
+    let mut workers = vec![pool.unwrap(); 4];
+    let mut producer = driver.run_until(topic.producer().begin()).unwrap();
+    let mut now_ns = 0;
+    let mut transfer = || {
+        for _ in 0..JOBS / BURST {
+            now_ns += 5_000_000;
+            manual_clock.set_ns(now_ns);
+            for key in (0..BURST).map(|it| [(it % keys) as u8]) {
+                producer
+                    .send_message(Message::new(&BODY).key(&key))
+                    .unwrap();
+            }
+            let mut received = 0;
+            while received < BURST as usize {
+                while driver.run_once().items > 0 {}
+                while let Some(job) = workers[received % 4].try_recv_message().unwrap() {
+                    job.ack();
+                    received += 1;
+                }
+            }
+            while driver.run_once().items > 0 {}
+        }
+    };
+    (0..2).for_each(|_| transfer());
+    ALLOCATOR.arm();
+    transfer();
     ALLOCATOR.disarm()
 }
 
@@ -203,6 +240,18 @@ fn a_million_messages_allocate_nothing() {
         assert!(stdout.contains("ok. 1 passed"), "{output:?}");
         return;
     }
+
+    let pools = [
+        pooled(1, |it| it),
+        pooled(1, |it| {
+            it.window(16).ack_timeout(std::time::Duration::from_secs(1))
+        }),
+        pooled(BURST, |it| it.kind(KeyShared)),
+    ];
+    assert_eq!(pools, [Counted::default(); 3]);
+    // Jobs that wait for their keys are kept in a B-tree, whose nodes hold several.
+    let waiting = pooled(10, |it| it.kind(KeyShared));
+    assert!(waiting.allocations < JOBS / 5, "{waiting:?}");
 
     let by_delivery = driven(1, |consumer| {
         let delivery = consumer.recv().unwrap();

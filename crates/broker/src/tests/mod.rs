@@ -29,6 +29,7 @@ mod partitioned_rate;
 mod periodic_checks;
 mod permits;
 mod policy_options;
+mod pools;
 mod producers;
 mod read_planning;
 mod reads_in_flight;

@@ -582,3 +582,41 @@ fn a_stream_and_a_partitioned_consumer_do_not_swallow_an_undecodable_entry() {
     encrypted_at(stream.try_recv().unwrap_err());
     assert_eq!(next(&mut stream).unwrap().payload(), b"next");
 }
+
+#[test]
+fn a_pool_gives_each_batch_and_chunked_message_to_one_worker() {
+    for kind in [Shared, KeyShared] {
+        let (dir, positions) = Directory::with(&[
+            chunk("ab", 0),
+            chunk("cd", 0),
+            chunk("ab", 1),
+            chunk("cd", 1),
+            batch("efg"),
+            encrypted(),
+            plain("last"),
+        ]);
+        let library = dir.open();
+        let mut dead = library.dead_letters();
+        let pool = library.subscribe(kind).open_shared().unwrap();
+        let next = || {
+            pool.clone()
+                .recv_timeout(TIMEOUT)
+                .map(|it| it.expect("an entry"))
+        };
+        let [ab, cd, efg] = [(); 3].map(|()| next().unwrap());
+        assert_eq!(
+            [&ab, &cd, &efg].map(|it| text(it.entry())),
+            ["ab", "cd", "efg"]
+        );
+        assert_eq!(encrypted_at(next().unwrap_err()), positions[5]);
+        let last = next().unwrap();
+        assert_eq!(text(last.entry()), "last");
+
+        ab.nack();
+        let ab = next().unwrap();
+        assert_eq!((&*text(ab.entry()), ab.redelivery_count()), ("ab", 1));
+        [ab, cd, efg, last].into_iter().for_each(Delivery::ack);
+        library.wait_for_backlog(0);
+        encrypted_at(dead.recv_timeout(TIMEOUT).unwrap_err());
+    }
+}

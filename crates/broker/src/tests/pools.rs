@@ -1,0 +1,315 @@
+//! Pools with what only Pulsar clients send, and the timers of pools.
+
+use std::num::NonZeroU32;
+use std::ops::Range;
+use std::sync::Arc;
+
+use pelton_flow::{AckSender, Granter};
+use pelton_storage::Position;
+use proptest::prelude::*;
+
+use super::world::{DeadLetterMode, World};
+use crate::SubscriptionKind::{self, KeyShared, Shared};
+use crate::{
+    Cancellation, Chunk, Claim, ConsumerId, DeliveryId, DeliveryOp, Event, Interruption, NewPool,
+    Offer, OfferPart, Offers, Policy, PoolWorkers, Reply, Request, Settlement, SubscriptionOp,
+};
+
+const TIMEOUT_NS: u64 = 1_000_000_000;
+const KEY: u32 = 77;
+
+/// Workers that poll, and so need no notices.
+#[derive(Debug)]
+struct Workers(Offers);
+
+impl PoolWorkers for Workers {
+    fn attach(&self, _: ConsumerId, _: AckSender) {}
+    fn interrupt(&self, _: Range<u64>, _: Interruption) {}
+    fn stop(&self) {}
+    fn is_stopped(&self) -> bool {
+        false
+    }
+    fn waiting(&self) -> u32 {
+        0
+    }
+    fn overdue(&self) -> u32 {
+        0
+    }
+}
+
+#[derive(Debug)]
+struct Job {
+    id: DeliveryId,
+    positions: Vec<Position>,
+    offer: Offer,
+}
+
+impl Job {
+    fn entries(&self) -> Vec<u64> {
+        self.positions.iter().map(|it| it.entry).collect()
+    }
+}
+
+struct Pool {
+    world: World,
+    id: ConsumerId,
+    workers: Arc<Workers>,
+}
+
+impl Pool {
+    fn open(kind: SubscriptionKind, window: u32) -> Pool {
+        let (mut world, (granter, account)) = (World::new(), Granter::pair());
+        world.config.capped = true;
+        let (pool, workers) = NewPool::new(window, granter, Workers);
+        let id = world.subscribe("s", 0, |it| {
+            (it.kind, it.account, it.pool) = (kind, account, Some(pool));
+            it.delays.ack_timeout_ms = (TIMEOUT_NS / 1_000_000) as u32;
+        });
+        Pool {
+            world,
+            id: id.unwrap(),
+            workers,
+        }
+    }
+
+    fn of_each_kind() -> [Pool; 4] {
+        [(Shared, 1), (Shared, 100), (KeyShared, 1), (KeyShared, 100)]
+            .map(|(kind, window)| Pool::open(kind, window))
+    }
+
+    fn publish_chunk(&mut self, key_hash: u32, message: u64, id: u32, count: u32) {
+        let count = NonZeroU32::new(count).unwrap();
+        self.world.publish_with(|it| {
+            (it.key_hash, it.chunk) = (key_hash, Some(Chunk { message, id, count }))
+        });
+        self.world.run_until_idle();
+    }
+
+    fn claim(&mut self) -> Option<Job> {
+        self.world.run_until_idle();
+        let offers = &self.workers.0;
+        let offered = offers.current()?;
+        let index = offers.next_in(&offered).unwrap();
+        if offers.claim(&offered, index) == Claim::Watched {
+            self.world.send(Event::Granted { consumer: self.id });
+        }
+        let offer = offered.value;
+        let chunks = offer.earlier_chunks().iter().chain([&offer]);
+        let positions = chunks
+            .map(|it| it.block.meta(it.first_slot + index).position)
+            .collect();
+        Some(Job {
+            id: offer.delivery(index),
+            positions,
+            offer,
+        })
+    }
+
+    #[track_caller]
+    fn expect(&mut self, entries: &[u64], redeliveries: u32) -> Job {
+        let job = self.claim().expect("an offer");
+        assert_eq!(
+            (&*job.entries(), job.offer.redeliveries),
+            (entries, redeliveries)
+        );
+        job
+    }
+
+    fn ack(&mut self, job: &Job) {
+        // The shard can take a turn between the acks of two chunks.
+        for &position in &job.positions {
+            self.world.ack(self.id, position);
+            self.world.run_until_idle();
+        }
+    }
+
+    fn apply(&mut self, job: &Job, op: DeliveryOp) {
+        self.world.send_from(self.id, job.id.with(op));
+    }
+
+    fn cancel(&mut self, position: Position) -> Cancellation {
+        let request = Request::Subscription(
+            self.world.topic,
+            "s".to_owned(),
+            SubscriptionOp::Cancel(position),
+        );
+        match self.world.ask(request) {
+            Ok(Reply::Cancellation(result)) => result,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[track_caller]
+    fn expect_end(&mut self) {
+        assert_eq!(self.claim().map(|it| it.entries()), None);
+        assert_eq!(self.world.stats().backlog_messages, 0);
+    }
+}
+
+#[test]
+fn an_idle_pool_has_no_timer() {
+    for mut pool in Pool::of_each_kind() {
+        pool.world.publish(1, 1);
+        let job = pool.expect(&[0], 0);
+        assert!(pool.world.broker.next_deadline().is_some());
+        pool.ack(&job);
+        pool.world.pass_ns(100 * TIMEOUT_NS);
+        assert_eq!(pool.world.broker.next_deadline(), None);
+    }
+}
+
+#[test]
+fn a_batch_is_one_job_and_its_retry_has_only_the_unacked_messages() {
+    for mut pool in Pool::of_each_kind() {
+        pool.world.publish_keyed(KEY, 4);
+        let first = pool.expect(&[0], 0);
+        assert_eq!(first.offer.messages_each, 4);
+        pool.world
+            .send_from(pool.id, Settlement::AckMessage(first.positions[0], 1));
+        pool.apply(&first, DeliveryOp::Nack);
+        let second = pool.expect(&[0], 1);
+        assert!(
+            matches!(second.offer.part.as_deref(), Some(OfferPart::Unacked(it)) if **it == [0b1101])
+        );
+        pool.apply(&first, DeliveryOp::Nack);
+        assert!(pool.claim().is_none());
+        pool.apply(&second, DeliveryOp::Nack);
+        let third = pool.expect(&[0], 2);
+        pool.ack(&third);
+        pool.expect_end();
+    }
+}
+
+#[test]
+fn a_chunked_message_is_retried_whole_and_a_late_ack_takes_the_retry_back() {
+    for mut pool in Pool::of_each_kind() {
+        for id in 0..3 {
+            assert!(pool.claim().is_none());
+            pool.publish_chunk(KEY, 7, id, 3);
+        }
+        let job = pool.expect(&[0, 1, 2], 0);
+        pool.apply(&job, DeliveryOp::Nack);
+        pool.expect(&[0, 1, 2], 1);
+        pool.world.pass_ns(2 * TIMEOUT_NS);
+        let job = pool.expect(&[0, 1, 2], 2);
+        pool.world.pass_ns(2 * TIMEOUT_NS);
+        pool.ack(&job);
+        pool.expect_end();
+    }
+}
+
+#[test]
+fn a_chunked_message_is_cancelled_whole_by_any_of_its_chunks() {
+    for mut pool in Pool::of_each_kind() {
+        (0..2).for_each(|id| pool.publish_chunk(KEY, 7, id, 2));
+        let running = pool.expect(&[0, 1], 0).positions[0];
+        assert_eq!(pool.cancel(running), Cancellation::MayHaveStarted);
+        for entry in [2, 5] {
+            (0..2).for_each(|id| pool.publish_chunk(KEY, entry, id, 2));
+            assert_eq!(
+                pool.cancel(Position { entry, ..running }),
+                Cancellation::Cancelled
+            );
+            pool.expect_end();
+        }
+    }
+}
+
+#[test]
+fn an_undecodable_entry_stays_unacked_unless_it_can_be_a_dead_letter() {
+    for mut pool in Pool::of_each_kind() {
+        pool.world.publish(1, 1);
+        let job = pool.expect(&[0], 0);
+        pool.apply(&job, DeliveryOp::Undecodable);
+        assert!(pool.claim().is_none());
+        assert_eq!(pool.world.stats().unacked_messages, 1);
+
+        pool.world
+            .policy_of(r#"{"deadLetter":{"maxRedeliverCount":5}}"#);
+        pool.world.dead_letter_mode = DeadLetterMode::Holds;
+        pool.world.publish_keyed(KEY, 1);
+        pool.world.publish_keyed(KEY, 1);
+        let job = pool.expect(&[1], 0);
+        pool.apply(&job, DeliveryOp::Undecodable);
+        pool.expect(&[2], 0);
+        assert_eq!(pool.world.letters.len(), 1);
+    }
+}
+
+#[test]
+fn an_abandoned_message_holds_up_nothing_and_is_offered_as_it_is() {
+    for mut pool in Pool::of_each_kind() {
+        pool.world
+            .policy_of(r#"{"deadLetter":{"maxRedeliverCount":5}}"#);
+        (0..2).for_each(|id| pool.publish_chunk(KEY, 7, id, 3));
+        pool.world.publish_keyed(KEY, 1);
+        let job = pool.expect(&[2], 0);
+        pool.ack(&job);
+        pool.world.pass_ns(601 * TIMEOUT_NS);
+        pool.world.publish_keyed(KEY, 1);
+        let (abandoned, job) = (pool.expect(&[0, 1], 0), pool.expect(&[3], 0));
+        pool.apply(&abandoned, DeliveryOp::Undecodable);
+        pool.ack(&job);
+        pool.world.pass_ns(601 * TIMEOUT_NS);
+        pool.expect_end();
+    }
+}
+
+proptest! {
+    /// Four producers share two keys, and each sends messages of three chunks.
+    #[test]
+    fn interleaved_messages_run_whole_and_in_the_order_of_their_last_chunks(
+        is_keyed: bool,
+        window in 1u32..6,
+        steps in prop::collection::vec((0u8..16, 0usize..4), 1..150),
+    ) {
+        let mut pool = Pool::open(if is_keyed { KeyShared } else { Shared }, window);
+        let mut unfinished: [Vec<u64>; 4] = Default::default();
+        // The key and the entries of each complete message that is not acked.
+        let mut open: Vec<(u32, Vec<u64>)> = Vec::new();
+        let mut running: Vec<Job> = Vec::new();
+        let drain = [(9, 0), (6, 0)].into_iter().cycle().take(100);
+        for (step, which) in steps.into_iter().chain(drain) {
+            match step {
+                0..6 => {
+                    let (key, entries) = (KEY + which as u32 % 2, &mut unfinished[which]);
+                    entries.push(pool.world.sequence);
+                    pool.publish_chunk(key, entries[0], entries.len() as u32 - 1, 3);
+                    if entries.len() == 3 {
+                        open.push((key, std::mem::take(entries)));
+                    }
+                }
+                6..9 => {
+                    let Some(job) = pool.claim() else { continue };
+                    let at = open.iter().position(|it| it.1 == job.entries());
+                    let at = at.unwrap_or_else(|| panic!("{:?} is no open message", job.entries()));
+                    prop_assert!(!is_keyed || open[..at].iter().all(|it| it.0 != open[at].0));
+                    prop_assert!(running.iter().all(|it| it.positions != job.positions));
+                    running.push(job);
+                }
+                9..13 if !running.is_empty() => {
+                    let job = running.remove(which % running.len());
+                    open.retain(|it| step > 10 || it.1 != job.entries());
+                    match step {
+                        9 => pool.ack(&job),
+                        10 => prop_assert_eq!(pool.cancel(job.positions[which % 3]), Cancellation::MayHaveStarted),
+                        11 => pool.apply(&job, DeliveryOp::Nack),
+                        _ => pool.apply(&job, DeliveryOp::Release),
+                    }
+                }
+                13 => {
+                    pool.world.pass_ns(2 * TIMEOUT_NS);
+                    running.clear();
+                }
+                14 => {
+                    for dispatch_paused in [true, false] {
+                        pool.world.policy(Policy { dispatch_paused, ..Policy::default() });
+                    }
+                }
+                _ => {}
+            }
+        }
+        prop_assert!(open.is_empty(), "{open:?} never ran");
+        prop_assert_eq!(pool.world.stats().backlog_messages, unfinished.concat().len() as u64);
+    }
+}

@@ -122,6 +122,26 @@ fn every_rust_block_is_compiled() {
     );
 }
 
+/// The recipe's first three blocks open the queue, send a job and run the workers.
+#[test]
+fn the_benchmark_of_the_job_recipe_runs_its_code() {
+    const SCENE: &str = "crates/load/src/channel/recipe.rs";
+    let recipe = rust_blocks(&read(root().join("docs/RECIPES.md")).text)[..3].concat();
+    let scene = read(root().join(SCENE)).text;
+    let marked = scene.lines().filter_map(|it| it.strip_suffix("// recipe"));
+    assert_eq!(
+        Vec::from_iter(marked.map(str::trim)),
+        Vec::from_iter(recipe.lines().map(str::trim)),
+        "the marked lines of {SCENE} must be those of the recipe"
+    );
+    let (_, rest) = recipe.split_once(".concurrency(").expect("it sets one");
+    let (workers, _) = rest.split_once(')').expect("the call ends");
+    assert!(
+        scene.contains(&format!("WORKERS: usize = {workers};")),
+        "the peer in {SCENE} must have {workers} workers too"
+    );
+}
+
 #[test]
 fn the_tutorial_shows_the_whole_example() {
     let blocks = rust_blocks(&read(root().join(TUTORIAL)).text);

@@ -42,13 +42,13 @@ pub(super) fn key(message: &[u8]) -> usize {
 }
 
 /// One receiver's record of a round.
-pub(super) trait Record: Send {
+pub(super) trait Record: Default + Send + 'static {
     /// Records a message or an end marker. Returns false if the receiver is done.
     fn record(&mut self, message: &[u8]) -> bool;
 }
 
 /// A record that shows whether the right messages have arrived.
-pub(super) trait Check: Record + Default + 'static {
+pub(super) trait Check: Record {
     /// Returns how many end markers must be sent to stop all receivers.
     fn end_markers(receivers: usize) -> usize {
         receivers

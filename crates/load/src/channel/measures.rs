@@ -130,13 +130,22 @@ struct Timer<K> {
     work: Work,
 }
 
-impl<K: Check> Timer<K> {
-    fn for_each_of(receivers: usize, work: Work) -> PerThread<Timer<K>> {
-        per_thread((0..receivers).map(|_| Timer {
+impl<K: Check> Default for Timer<K> {
+    fn default() -> Timer<K> {
+        Timer {
             check: K::default(),
             clock: Clock::new(),
             waits: Histogram::new(DIGITS),
+            work: NO_WORK,
+        }
+    }
+}
+
+impl<K: Check> Timer<K> {
+    fn for_each_of(receivers: usize, work: Work) -> PerThread<Timer<K>> {
+        per_thread((0..receivers).map(|_| Timer {
             work,
+            ..Timer::default()
         }))
     }
 

@@ -1,32 +1,55 @@
 //! The job queue of `docs/RECIPES.md`, as a queue for the measures.
+//!
+//! The marked lines are the recipe's. `tests/tidy/manual.rs` fails if the two differ.
 
+use std::mem;
 use std::time::Duration;
 
-use pelton::policy::DeadLetter;
-use pelton::{Engine, InitialPosition, Message, Producer, SharedConsumer};
+use pelton::workers::{Stop, Workers};
+use pelton::{Engine, InitialPosition, Message, Producer, Receipt, Topic};
 
 use super::Result;
-use super::queue::{Queue, Sender};
-use super::topics::Handles;
+use super::checks::Record;
+use super::queue::{Padded, Queue, Receivers, Sender, Task, per_thread};
 
+/// The recipe's concurrency, which its peer gets too.
 pub(super) const WORKERS: usize = 4;
 
-pub(super) fn open(engine: &Engine) -> Result<Handles<JobSender, SharedConsumer>> {
-    let jobs = engine.topic("jobs").open()?;
-    jobs.update_policy(|policy| {
-        policy.dead_letter = Some(DeadLetter {
-            max_deliveries: 5,
-            ..DeadLetter::default()
-        })
-    })?;
-    jobs.create_subscription("workers", InitialPosition::Earliest)?;
-    let producer = jobs.producer().open()?;
-    let pool = jobs
-        .subscribe("workers")
-        .ack_timeout(Duration::from_secs(30))
-        .redelivery_backoff(Duration::from_secs(1), Duration::from_secs(600))
-        .open_shared()?;
-    Ok(Queue::new([JobSender(producer)], vec![pool; WORKERS]))
+#[expect(unused_mut, reason = "the recipe goes on to send")]
+fn open_topic(engine: &Engine) -> Result<(Topic, Producer)> {
+    let jobs = engine.topic("jobs").open()?; // recipe
+    jobs.create_subscription("workers", InitialPosition::Earliest)?; // recipe
+    let mut producer = jobs.producer().open()?; // recipe
+    Ok((jobs, producer))
+}
+
+#[inline(always)]
+fn send(producer: &mut Producer, payload: &[u8], id: &[u8]) -> Result<Receipt> {
+    let receipt = producer.send_message(Message::new(payload).id(id))?; // recipe
+    Ok(receipt)
+}
+
+#[rustfmt::skip]
+fn open_workers(jobs: &Topic) -> Result<Workers> {
+    let workers = jobs.workers("workers").concurrency(4).attempts(5).timeout(Duration::from_secs(30)).open()?; // recipe
+    Ok(workers)
+}
+
+fn work(
+    workers: Workers,
+    stop: Stop,
+    mut run: impl FnMut(&[u8]) -> Result<()> + Clone + Send + 'static,
+) -> Result<()> {
+    workers.run(stop, move |job| run(job.payload()))?; // recipe
+    Ok(())
+}
+
+pub(super) fn open(engine: &Engine) -> Result<Queue<JobSender, JobWorkers>> {
+    let (jobs, producer) = open_topic(engine)?;
+    Ok(Queue {
+        senders: per_thread([JobSender(producer)]),
+        receivers: JobWorkers(Some(open_workers(&jobs)?)),
+    })
 }
 
 /// Gives each job its sequence number as its id.
@@ -35,7 +58,76 @@ pub(super) struct JobSender(Producer);
 impl<const BYTES: usize> Sender<BYTES> for JobSender {
     #[inline(always)]
     fn send(&mut self, job: [u8; BYTES]) -> Result<()> {
-        self.0.send_message(Message::new(&job).id(&job[..8]))?;
-        Ok(())
+        send(&mut self.0, &job, &job[..8]).map(drop)
+    }
+}
+
+/// Workers for one round. Jobs start in order, so the first end marker can stop them all.
+pub(super) struct JobWorkers(Option<Workers>);
+
+impl Receivers for JobWorkers {
+    fn count(&self) -> usize {
+        WORKERS
+    }
+
+    fn tasks<'a>(&'a mut self, records: &'a mut [Padded<impl Record>]) -> Vec<Task<'a>> {
+        let workers = self.0.take().expect("the workers run once");
+        let (give, spare) = crossbeam_channel::unbounded();
+        for record in &mut *records {
+            give.send(mem::take(&mut record.0))
+                .expect("it has a receiver");
+        }
+        let mut loan = Loan {
+            record: None,
+            spare: spare.clone(),
+            give,
+        };
+        vec![Box::new(move || {
+            let stop = Stop::new();
+            work(workers, stop.clone(), move |job| {
+                if !loan.record().record(job) {
+                    stop.stop();
+                }
+                Ok(())
+            })?;
+            for record in records {
+                record.0 = spare.recv()?;
+            }
+            Ok(())
+        })]
+    }
+}
+
+/// A worker's closure cannot borrow its record, and a shared one would slow the workers down. So
+/// each clone takes a record with its first job, and gives it back when it is dropped.
+struct Loan<R> {
+    record: Option<R>,
+    spare: crossbeam_channel::Receiver<R>,
+    give: crossbeam_channel::Sender<R>,
+}
+
+impl<R> Loan<R> {
+    #[inline]
+    fn record(&mut self) -> &mut R {
+        let take = || self.spare.try_recv().expect("each worker has a record");
+        self.record.get_or_insert_with(take)
+    }
+}
+
+impl<R> Clone for Loan<R> {
+    fn clone(&self) -> Loan<R> {
+        Loan {
+            record: None,
+            spare: self.spare.clone(),
+            give: self.give.clone(),
+        }
+    }
+}
+
+impl<R> Drop for Loan<R> {
+    fn drop(&mut self) {
+        if let Some(record) = self.record.take() {
+            self.give.send(record).expect("it has a receiver");
+        }
     }
 }

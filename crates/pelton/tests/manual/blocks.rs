@@ -180,9 +180,7 @@ let mut producer = jobs.producer().open()?;
 }
 
 ("docs/RECIPES.md", 2) => {
-let job = Message::new(b"remind customer 7").id(b"reminder-7").deliver_after(Duration::from_secs(3_600));
-let position = producer.send_message(job)?.wait()?;
-jobs.cancel("workers", position)?;
+let receipt = producer.send_message(Message::new(payload).id(id))?;
 }
 
 ("docs/RECIPES.md", 3) => {
@@ -191,17 +189,23 @@ workers.run(stop, move |job| run(job.payload()))?;
 }
 
 ("docs/RECIPES.md", 4) => {
-engine.topic("jobs-workers-DLQ").open()?.return_dead_letters("dlq", Letters::All)?;
+let job = Message::new(b"remind customer 7").id(b"reminder-7").deliver_after(Duration::from_secs(3_600));
+let position = producer.send_message(job)?.wait()?;
+jobs.cancel("workers", position)?;
 }
 
 ("docs/RECIPES.md", 5) => {
+engine.topic("jobs-workers-DLQ").open()?.return_dead_letters("dlq", Letters::All)?;
+}
+
+("docs/RECIPES.md", 6) => {
 let quotes = engine.topic("quotes").durability(Durability::Memory).open()?;
 quotes.set_compaction(true)?;
 let mut producer = quotes.producer().open()?;
 producer.send_message(Message::new(b"101.5").key(b"ACME"))?;
 }
 
-("docs/RECIPES.md", 6) => {
+("docs/RECIPES.md", 7) => {
 let mut consumer = quotes.subscribe("screen").non_durable().read_compacted().keep_newest(10_000).open()?;
 loop {
     let quote = consumer.recv_message()?;
@@ -218,12 +222,12 @@ loop {
 }
 }
 
-("docs/RECIPES.md", 7) => {
+("docs/RECIPES.md", 8) => {
 let events = engine.topic("events").open()?;
 events.create_subscription("snapshot", InitialPosition::Earliest)?;
 }
 
-("docs/RECIPES.md", 8) => {
+("docs/RECIPES.md", 9) => {
 let (mut state, mut last): (State, Option<Position>) = load_snapshot()?;
 let start = last.map_or(InitialPosition::Earliest, InitialPosition::At);
 let mut reader = events.reader(start).fail_on_gap().open()?;
@@ -236,7 +240,7 @@ while reader.has_message_available()? {
 }
 }
 
-("docs/RECIPES.md", 9) => {
+("docs/RECIPES.md", 10) => {
 if let Some(last) = last {
     save_snapshot(&state, last)?; // write a new file, sync it, rename it and sync its directory
     events.seek("snapshot", InitialPosition::At(last))?;

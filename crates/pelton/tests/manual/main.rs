@@ -65,6 +65,7 @@ async fn blocks() -> Outcome {
     let [jobs, quotes, events]: [Topic; 3] = given();
     let (order, ordered_at_ms): (Order, u64) = given();
     let (mut board, state, last): (Board, State, Option<Position>) = given();
+    let (payload, id): (&[u8], &[u8]) = given();
     let earlier = engine.metrics()?.merged();
     let stop = workers::Stop::new();
     let sigterm = async {};

@@ -51,6 +51,8 @@ struct Offered {
     messages: AtomicU64,
     /// One more than the highest argument of [`AckSender::is_new_question`].
     questioned: AtomicU64,
+    /// Whether a worker is in [`AckSender::start_timing`].
+    is_timing: AtomicBool,
 }
 
 /// The outcome of a grant.
@@ -98,6 +100,7 @@ impl Granter {
             offered: Offered {
                 messages: AtomicU64::new(0),
                 questioned: AtomicU64::new(0),
+                is_timing: AtomicBool::new(false),
             },
             timings: Timings::new(),
         });
@@ -262,6 +265,17 @@ impl AckSender {
             <= received
     }
 
+    /// Like [`Granter::start_timing`], for the workers of a pool. The queue has one writer, so the sample is
+    /// skipped while another worker adds one.
+    pub fn start_timing(&self, timing: impl FnOnce() -> Timing) {
+        if !self.0.offered.is_timing.swap(true, Ordering::Acquire) {
+            if self.0.timings.has_room() {
+                self.0.timings.push(timing());
+            }
+            self.0.offered.is_timing.store(false, Ordering::Release);
+        }
+    }
+
     /// Reads the clock if one of these entries is [sampled](Granter::start_timing).
     #[inline(always)]
     pub fn time_ack(&self, first: u64, entries: u32, now_ns: impl FnOnce() -> u64) {
@@ -377,6 +391,12 @@ impl Account {
             .offered
             .messages
             .store(self.delivered, Ordering::Release);
+    }
+
+    /// Returns whether a worker has ever called [`AckSender::is_new_question`].
+    #[must_use]
+    pub fn has_had_question(&self) -> bool {
+        self.permits.offered.questioned.load(Ordering::Relaxed) > 0
     }
 
     /// Debits the messages of one delivery.

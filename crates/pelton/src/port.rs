@@ -5,8 +5,8 @@ pub(crate) use pelton_shard::broker::flow::{
 };
 pub(crate) use pelton_shard::broker::keys::{key_hash, murmur3_32};
 pub(crate) use pelton_shard::broker::storage::{
-    Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, SHARED_BODY_BYTES_MAX,
-    payload_offset,
+    AtCursor, Encoding, EntryBuf, EntryMeta, IdHash, Options as LogOptions, PoolReader,
+    SHARED_BODY_BYTES_MAX, payload_offset,
 };
 pub(crate) use pelton_shard::broker::{
     AckSet, Address, AtomicWrite, COMPACTION_SUBSCRIPTION, Claim, ConsumerId, ConsumerOp, Delays,
@@ -20,11 +20,12 @@ pub(crate) use pelton_shard::broker::{
 pub(crate) use pelton_shard::port::{
     AckCoalescer, Attachment, Awaited, BODY_KEPT_MAX, Body, CallError, Called, CloseReason,
     ConsumerHandle, ConsumerSignal, Control, Data, Forwarding, Handle, Handler,
-    HandlerDelivery as ShardDelivery, JobWatch, MoveTopic, NoReply, Outline, PoolPort, Popped,
-    Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState, PublishExtras,
-    PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState, ReplyFrom, RequestOrder,
-    Route, Settlement, ShardCall, ShardHandle, ShardStats, UnattachedConsumer, UnattachedProducer,
-    UserWaker, WorkerSeat, WorkerSet, block_on, on_shard_thread, reply,
+    HandlerDelivery as ShardDelivery, JobWatch, LeasedPool, MoveTopic, NoReply, Outline, PoolPort,
+    Popped, Ports, Precedence, Precedences, ProducerHandle, ProducerSignal, ProducerState,
+    PublishExtras, PushError, RECEIPTS_PER_PAGE, ReceiptPage, ReceiptPages, ReceiptState,
+    ReplyFrom, RequestOrder, Route, Settlement, ShardCall, ShardHandle, ShardStats,
+    UnattachedConsumer, UnattachedProducer, UserWaker, WorkerSeat, WorkerSet, block_on,
+    on_shard_thread, reply,
 };
 pub(crate) use pelton_shard::rings::{Lender, Loan, Replied, ReplyState};
 pub(crate) use pelton_shard::{Flag, Owners, delete_topics, nanos, partition};

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use pelton_flow::{AckSender, Granter};
 pub use pelton_rings::{Claim, Offered};
 use pelton_rings::{OfferReader, OfferWriter};
-use pelton_storage::EntryBuf;
+use pelton_storage::{EntryBuf, PoolLease};
 
 use super::{ConsumerId, DeliveryId};
 
@@ -58,6 +58,10 @@ impl NewPool {
 pub trait PoolWorkers: Debug + Send + Sync {
     /// Sets the id and the ack counter for the offers that follow: at the start, and after each seek.
     fn attach(&self, id: ConsumerId, acks: AckSender);
+
+    /// Lets the workers take entries from the shared tail, or forgets a lease that has ended. Nothing is on
+    /// offer while a lease lasts.
+    fn set_lease(&self, lease: Option<Arc<PoolLease>>);
 
     /// Tells the workers that are running these entries that they no longer hold them.
     fn interrupt(&self, ordinals: Range<u64>, why: Interruption);

@@ -284,12 +284,15 @@ impl Consumer {
 
     /// Returns whether only its permits limit what it receives, and it can enforce those itself.
     pub(crate) fn can_hold_lease(&self) -> bool {
-        self.accepts_leases() && !self.blocked && self.open && !self.wants_rewind
+        self.is_handle() && !self.blocked && self.open && !self.wants_rewind
     }
 
     /// Returns whether a new read lease would be used. After a revocation the application must ask
     /// for entries, or leases would pile up in the ring of one that has stopped receiving.
     pub(crate) fn wants_lease(&self, is_caught_up: bool) -> bool {
+        if self.is_pool {
+            return is_caught_up || self.account.is_asking();
+        }
         (is_caught_up && !self.has_lost_lease)
             || (self.account.is_asking() && self.account.available() > 0)
     }

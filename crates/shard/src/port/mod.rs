@@ -48,6 +48,7 @@ pub use pelton_broker::Settlement;
 pub use consumer::handle::{AckCoalescer, ConsumerHandle, Popped, UnattachedConsumer};
 pub use consumer::handler::{Called, Forwarding, Handle, Handler, HandlerDelivery, Verdict};
 pub use consumer::pool::{Attachment, JobWatch, PoolPort, WorkerSeat, WorkerSet};
+pub use consumer::pool_lease::LeasedPool;
 pub use control::backup::{BackupStep, Overwritten};
 pub use control::call::{CallError, CallReply, ShardCall, TopicReport};
 pub use control::frontend::{Frontend, FrontendFactory};

@@ -6,6 +6,7 @@
 
 mod appender;
 mod lease;
+mod pooled;
 mod reader;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::cache::record::Credit;
 pub use appender::Appender;
 pub(crate) use appender::body_bytes_max;
 pub use lease::ReadLease;
+pub use pooled::{AtCursor, PoolLease, PoolReader};
 pub use reader::{LeaseReader, Taken, TakenRun};
 
 /// The largest body that is appended to a shared tail.

@@ -13,7 +13,7 @@ use crate::cache::buffer::EntryBuf;
 
 /// The consumer has the shard reconcile its takes at every multiple of 2 to this power. That frees
 /// memory, bounds the work of one turn, and keeps the ack counter from overflowing.
-const RECONCILE_BITS: u32 = 13;
+pub(super) const RECONCILE_BITS: u32 = 13;
 
 /// The consumer's side of a [`ReadLease`].
 #[derive(Debug)]
@@ -102,6 +102,10 @@ impl LeaseReader {
             reported: None,
             has_notice: false,
         }
+    }
+
+    pub(super) fn into_parts(self) -> (Arc<ReadLease>, Arc<EntryBuf>, u64) {
+        (self.lease, self.block, self.bit)
     }
 
     /// Returns the shared state.
@@ -337,16 +341,22 @@ impl LeaseReader {
     /// seal after it has linked a block, and then wakes every lease (`Buffers::refill_tail`).
     #[inline(never)]
     fn enter_next_block(&mut self) -> bool {
-        let next = self.block.next().or_else(|| {
-            // We have read the seal and now read the link, while the log writes the link and then
-            // reads the seal. With a fence on both sides, either we see the link, or the log sees
-            // the seal and wakes us.
-            fence(Ordering::SeqCst);
-            self.block.next()
-        });
+        let next = block_after(&self.block);
         next.map(|next| (self.block, self.slot) = (next, 0))
             .is_some()
     }
+}
+
+/// Returns the successor of a sealed block. If there is none yet, the log wakes the leases when it links one.
+#[inline]
+pub(super) fn block_after(block: &EntryBuf) -> Option<Arc<EntryBuf>> {
+    block.next().or_else(|| {
+        // We have read the seal and now read the link, while the log writes the link and then
+        // reads the seal. With a fence on both sides, either we see the link, or the log sees
+        // the seal and wakes us.
+        fence(Ordering::SeqCst);
+        block.next()
+    })
 }
 
 impl Usage {

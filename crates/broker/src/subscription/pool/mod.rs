@@ -5,6 +5,9 @@
 //! entry from starting first *recalls* it: if no worker has claimed it, it returns to the replay set without
 //! an attempt. So the code for cancellations, expiry and seeks sees only entries as held that have started.
 //!
+//! A pool that is the only consumer of a Shared subscription can also hold a read lease. Its workers then
+//! claim entries straight from the shared tail, and the subscription learns of that when it is reconciled.
+//!
 //! [`Pool`] has the state of one pool. This file connects it to the other parts of the subscription.
 
 mod assembly;
@@ -55,6 +58,16 @@ impl Pools {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
         self.all.is_empty()
+    }
+
+    /// Returns the pool of a subscription that has, or may get, a lease. That is its only consumer.
+    #[inline]
+    pub(super) fn lessee(&mut self) -> Option<&mut Pool> {
+        self.all.first_mut()
+    }
+
+    pub(super) fn are_ready_for_lease(&self) -> bool {
+        self.all.iter().all(Pool::is_ready_for_lease)
     }
 
     fn index_of(&self, port: Port) -> Option<usize> {
@@ -240,6 +253,10 @@ impl Subscription {
                 self.recall_from(self.pools.all[index].port(), ALL, cx);
             }
         }
+    }
+
+    pub(crate) fn is_tick_due(&self, now_ns: u64) -> bool {
+        self.pools.next_tick_ns().is_some_and(|it| it <= now_ns)
     }
 
     /// Starts the ack timeouts of claimed entries, if a tick is due.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pelton_flow::Granter;
 use pelton_rings::OFFER_ITEMS_MAX;
+use pelton_storage::{LeaseReader, PoolLease};
 
 use super::assembly::Assembly;
 use super::queue::{Amount, Queue, bytes_of, skip};
@@ -29,6 +30,7 @@ pub(crate) struct Pool {
     assembly: Assembly,
     /// Present if it has an ack timeout.
     ticks: Option<Ticks>,
+    lease: Option<Arc<PoolLease>>,
 }
 
 impl Pool {
@@ -41,6 +43,7 @@ impl Pool {
             limit: Amount::default(),
             queue: Queue::new(new.writer),
             assembly: Assembly::default(),
+            lease: None,
             ticks: consumer.ack_timeout_ns().map(Ticks::new),
         };
         pool.attach(consumer);
@@ -118,11 +121,59 @@ impl Pool {
             ..open
         };
         if room > 0 && promised.fits(self.limit.half()) {
-            let permits = (room.cast_signed() - available) as u32;
-            let _caller_wakes = self.granter.grant(permits);
-            self.granter.received(permits);
+            self.add_permits((room.cast_signed() - available) as u32);
         }
         if bytes > 0 { bytes } else { u64::MAX }
+    }
+
+    fn add_permits(&mut self, permits: u32) {
+        let _caller_wakes = self.granter.grant(permits);
+        self.granter.received(permits);
+    }
+
+    /// Returns whether its workers have claimed all that it was given, so that a lease would keep the order.
+    pub(crate) fn is_ready_for_lease(&self) -> bool {
+        !self.workers.is_stopped() && self.queue.unclaimed() == 0
+    }
+
+    /// Passes a new lease to the workers. Its terms must be set.
+    pub(crate) fn start_lease(&mut self, reader: LeaseReader, cx: &mut Ctx) {
+        self.observe(cx);
+        let delivered = cx.consumers[self.port].account().delivered();
+        let lease = self
+            .lease
+            .insert(Arc::new(PoolLease::new(reader, delivered)));
+        if self.ticks.is_some() {
+            let _no_worker_has_it_yet = lease.watch(delivered);
+        }
+        self.workers.set_lease(self.lease.clone());
+    }
+
+    /// Accounts for entries that workers have taken under the lease, and that have been debited. Returns the
+    /// time of a tick, if this has started them.
+    pub(crate) fn on_taken(&mut self, ordinals: Range<u64>, cx: &mut Ctx) -> Option<u64> {
+        let number = self
+            .lease
+            .as_ref()
+            .filter(|_| !ordinals.is_empty())?
+            .number(ordinals.start);
+        self.add_permits((ordinals.end - ordinals.start) as u32);
+        let consumer = &mut cx.consumers[self.port];
+        record_claims(&mut self.ticks, consumer, cx.now.mono_ns)(ordinals, number);
+        self.ticks.as_mut()?.start(cx.now.mono_ns)
+    }
+
+    pub(crate) fn end_lease(&mut self, cx: &mut Ctx) {
+        let consumer = &cx.consumers[self.port];
+        consumer.account().set_offered();
+        if consumer.account().has_had_question() {
+            // Workers may wait to hear whether the pool is drained, and have to ask with the new count.
+            cx.effects.push_back(Effect::Wake {
+                consumer: consumer.id(),
+            });
+        }
+        self.lease = None;
+        self.workers.set_lease(None);
     }
 
     /// Queues a run that has just been debited to `consumer`. `chunk` has the message of which the run's
@@ -236,6 +287,13 @@ impl Pool {
         self.observe(cx);
         if let Some(ticks) = &mut self.ticks {
             ticks.tick(cx.now.mono_ns, !self.queue.is_empty(), start);
+            // An idle pool needs no ticks, if the next claim under its lease starts them again.
+            let delivered = cx.consumers[self.port].account().delivered();
+            if ticks.next_ns().is_none()
+                && self.lease.as_ref().is_some_and(|it| !it.watch(delivered))
+            {
+                ticks.start(cx.now.mono_ns);
+            }
         }
     }
 

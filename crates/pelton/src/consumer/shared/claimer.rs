@@ -12,8 +12,8 @@ use crate::consumer::converted::Converted;
 use crate::consumer::held::Held;
 use crate::consumer::key_check::KeyCheck;
 use crate::port::{
-    AckSet, Claim, Data, DeliveryOp, Encoding, EntryBuf, Lender, Offer, OfferPart, Offered,
-    Settlement, WorkerSeat,
+    AckSet, AtCursor, Data, DeliveryOp, Encoding, EntryBuf, LeasedPool, Lender, Offer, OfferPart,
+    Offered, PoolReader, Settlement, WorkerSeat,
 };
 
 /// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
@@ -28,6 +28,10 @@ pub(super) struct Claimer {
     offer: Option<Offered<Offer>>,
     /// Whether all of its entries are single messages in the library's format that never expire.
     is_plain: bool,
+    /// Takes the place of `offer` while the pool has a read lease.
+    lease: Option<(Arc<LeasedPool>, PoolReader)>,
+    /// Whether the last claim has found the shared tail empty.
+    is_caught_up: bool,
     /// The messages that the pool had received when this clone last found no offer.
     received: u64,
     /// Missed messages that came with an entry that the application did not get.
@@ -41,6 +45,8 @@ impl Claimer {
             acker: None,
             offer: None,
             is_plain: false,
+            lease: None,
+            is_caught_up: false,
             received: 0,
             missed: 0,
         }
@@ -49,8 +55,56 @@ impl Claimer {
     /// Claims a single message from the offer of the last claim, if that needs no further checks.
     #[inline(always)]
     pub(super) fn claim_plain(&mut self, seat: &WorkerSeat) -> Option<Held> {
-        let is_open = self.is_plain && self.part.signal.closed().is_none();
-        is_open.then(|| self.claim_held(seat))?
+        match self.is_plain {
+            _ if self.part.signal.closed().is_some() => None,
+            true => self.claim_held(seat),
+            false => self.claim_leased(seat),
+        }
+    }
+
+    /// Claims the next entry of the shared tail. Forgets the lease if it has ended.
+    #[inline]
+    fn claim_leased(&mut self, seat: &WorkerSeat) -> Option<Held> {
+        let ((lease, reader), acker, part) =
+            (self.lease.as_mut()?, self.acker.as_mut()?, &*self.part);
+        let found = loop {
+            let (ordinal, slot, block) = match reader.look(&lease.entries) {
+                Some((AtCursor::Entry { ordinal, slot }, block)) => (ordinal, slot, block),
+                Some((found, _)) => break found,
+                None => continue,
+            };
+            seat.set_job(&part.port, ordinal);
+            if !part.report(lease.entries.claim(ordinal), acker.id()) {
+                continue;
+            }
+            block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
+            lease.sample(
+                block,
+                slot,
+                ordinal,
+                acker.counter(),
+                &part.topic.engine.clock,
+            );
+            return Some(Held {
+                loan: acker.lend_often(block),
+                converted: None,
+                ordinal,
+                number: lease.entries.number(ordinal) as u32,
+                slot,
+                redeliveries: 0,
+                missed: std::mem::take(&mut self.missed),
+            });
+        };
+        self.is_caught_up = found == AtCursor::Nothing;
+        match found {
+            AtCursor::NeedsPass => {
+                self.received = lease.entries.number(lease.entries.lease().taken()) - 1;
+                part.shard().granted(acker.id().slot);
+            }
+            AtCursor::Revoked => self.lease = None,
+            _ => {}
+        }
+        None
     }
 
     #[inline(always)]
@@ -60,12 +114,12 @@ impl Claimer {
         let index = loop {
             let index = port.offers.next_in(offered)?;
             seat.set_job(port, offer.delivery(index).ordinal);
-            match port.offers.claim(offered, index) {
-                Claim::Lost => continue,
-                Claim::Won => {}
-                Claim::Watched => self.part.shard().granted(acker.id().slot),
+            if self
+                .part
+                .report(port.offers.claim(offered, index), acker.id())
+            {
+                break index;
             }
-            break index;
         };
         let (slot, id) = (offer.first_slot.wrapping_add(index), offer.delivery(index));
         offer.block.prefetch(slot.wrapping_add(PREFETCH_ENTRIES));
@@ -87,6 +141,10 @@ impl Claimer {
         keys: &mut KeyCheck,
     ) -> Option<Result<Delivery, (Position, DecodeError)>> {
         loop {
+            let leased = self.claim_leased(seat);
+            if self.lease.is_some() {
+                return Some(Ok(Delivery::new(leased?, None)));
+            }
             let Some(mut held) = self.claim_held(seat) else {
                 self.next_offer()?;
                 continue;
@@ -127,9 +185,9 @@ impl Claimer {
         }
     }
 
-    /// Copies the current offer. Returns `None` if there is none.
+    /// Copies the current offer, or the lease. Returns `None` if there is neither.
     fn next_offer(&mut self) -> Option<()> {
-        (self.offer, self.is_plain) = (None, false);
+        (self.offer, self.is_plain, self.is_caught_up) = (None, false, false);
         let part = &*self.part;
         loop {
             let acker = match &mut self.acker {
@@ -145,6 +203,18 @@ impl Claimer {
             // Read this first, so that it includes no offer that we have not seen.
             self.received = acker.counter().offered();
             let Some(offered) = part.port.offers.current() else {
+                if let Some(lease) = part
+                    .port
+                    .lease()
+                    .filter(|it| !it.entries.lease().is_revoked())
+                {
+                    if lease.serial != acker.id().serial {
+                        continue;
+                    }
+                    let reader = PoolReader::new(&lease.entries);
+                    self.lease = Some((lease, reader));
+                    return Some(());
+                }
                 acker.release_item();
                 acker.counter().ask(self.received);
                 if acker.counter().notices().report_demand(self.received) {
@@ -166,9 +236,9 @@ impl Claimer {
         }
     }
 
-    /// Lets go of the block of the last offer.
+    /// Lets go of the block of the last claim.
     pub(super) fn leave(&mut self) {
-        (self.offer, self.is_plain) = (None, false);
+        (self.offer, self.is_plain, self.lease) = (None, false, None);
         self.acker.iter_mut().for_each(Lender::release_item);
     }
 
@@ -178,7 +248,7 @@ impl Claimer {
         let Some(acker) = &self.acker else {
             return true;
         };
-        let is_drained = acker.counter().notices().is_drained(self.received);
+        let is_drained = self.is_caught_up || acker.counter().notices().is_drained(self.received);
         if !is_drained && acker.counter().is_new_question(self.received) {
             acker.push(Data::new(
                 acker.id(),

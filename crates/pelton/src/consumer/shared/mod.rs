@@ -83,6 +83,8 @@ pub struct SharedConsumer {
     last: usize,
     seat: WorkerSeat,
     is_waiting: bool,
+    /// Whether that wait has a waker. A clone that sleeps keeps no block in memory.
+    will_sleep: bool,
     key_check: KeyCheck,
     pub(super) waiter: Waiter,
     pub(super) coop: Coop,
@@ -100,6 +102,7 @@ impl SharedConsumer {
             last: 0,
             seat: parts.workers.join(),
             is_waiting: false,
+            will_sleep: false,
             key_check: KeyCheck::new(parts.kind),
             waiter: Waiter::new(topic.wait_policy()),
             coop: Coop::new(&topic.engine.clock),

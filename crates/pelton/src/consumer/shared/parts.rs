@@ -9,7 +9,7 @@ use crate::consumer::acks::AckOptions;
 use crate::context::TopicContext;
 use crate::error::{RecvError, SubscribeError};
 use crate::port::{
-    ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
+    Claim, ConsumerId, ConsumerOp, ConsumerSignal, PoolPort, Request, ShardHandle, WorkerSet,
 };
 
 /// The pool's consumer on one topic or partition.
@@ -24,6 +24,15 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// Notifies the shard of a claim that it watches. Returns whether the claim was won.
+    #[inline(always)]
+    pub(super) fn report(&self, claim: Claim, id: ConsumerId) -> bool {
+        if claim == Claim::Watched {
+            self.shard().granted(id.slot);
+        }
+        claim != Claim::Lost
+    }
+
     pub(super) fn shard(&self) -> &ShardHandle {
         self.topic.shards().at(self.signal.home())
     }

@@ -20,7 +20,11 @@ impl SharedConsumer {
     #[inline(always)]
     pub(super) fn take_plain(&mut self) -> Option<Held> {
         match &mut self.claimers[..] {
-            [only] if !self.parts.workers.is_stopped() && self.batch.is_none() => {
+            [only]
+                if self.parts.count() == 1
+                    && !self.parts.workers.is_stopped()
+                    && self.batch.is_none() =>
+            {
                 only.claim_plain(&self.seat)
             }
             _ => None,
@@ -55,6 +59,9 @@ impl SharedConsumer {
                     claimed
                         .map_err(|(at, cause)| RecvError::undecodable(names.0, names.1, at, cause)),
                 );
+            }
+            if self.will_sleep || index != self.last {
+                claimer.leave();
             }
         }
         // A claim that was lost to another worker has left its entry there.
@@ -94,6 +101,10 @@ impl SharedConsumer {
     fn begin_wait(&mut self, waker: Option<&Waker>) {
         self.is_waiting = true;
         self.seat.begin_wait(waker);
+        self.will_sleep = waker.is_some();
+        if self.will_sleep {
+            self.parts.iter().for_each(|it| it.port.arm());
+        }
     }
 
     /// Begins a wait if there is a `waker`.
@@ -105,9 +116,10 @@ impl SharedConsumer {
     }
 
     pub(in crate::consumer) fn end_wait(&mut self) {
+        self.will_sleep = false;
         // A forked child has no other worker to wake.
         if std::mem::take(&mut self.is_waiting) && !self.wait_policy().is_forked() {
-            let has_offers = || self.parts.iter().any(|it| !it.port.offers.is_empty());
+            let has_offers = || self.parts.iter().any(|it| it.port.has_entry());
             self.parts.workers.end_wait(&self.seat, has_offers);
         }
     }

@@ -8,3 +8,4 @@ pub(super) mod handle;
 pub(super) mod handler;
 mod lease_holder;
 pub(super) mod pool;
+pub(super) mod pool_lease;

@@ -1,15 +1,17 @@
 //! What the workers of a pool share with its shards. No call blocks.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::task::Waker;
+use std::sync::{Arc, Weak};
+use std::task::{Wake, Waker};
 
 use arc_swap::ArcSwapOption;
 use pelton_broker::flow::AckSender;
+use pelton_broker::storage::PoolLease;
 use pelton_broker::{ConsumerId, Interruption, Offers, PoolWorkers};
 use pelton_rings::{IdleSet, Seat};
 
+use super::pool_lease::LeasedPool;
 use crate::port::UserWaker;
 
 /// A job word has the partition in its highest bits, then the low bits of the ordinal, and then the state.
@@ -49,6 +51,12 @@ impl WorkerSet {
     /// Wakes up to `count` waiting workers.
     pub fn wake(&self, count: u32) {
         self.idle.wake(count, |it| it.on_offer.wake());
+    }
+
+    fn arm(&self, lease: &PoolLease) {
+        if let entries @ 1.. = lease.arm() {
+            self.wake(entries.try_into().unwrap_or(u32::MAX));
+        }
     }
 
     /// Makes all receives fail from now on.
@@ -167,6 +175,7 @@ pub struct PoolPort {
     attachment: ArcSwapOption<Attachment>,
     /// The serial of that attachment's id, which is cheaper to read.
     serial: AtomicU32,
+    lease: ArcSwapOption<LeasedPool>,
 }
 
 impl PoolPort {
@@ -179,6 +188,7 @@ impl PoolPort {
             workers,
             attachment: ArcSwapOption::empty(),
             serial: AtomicU32::new(0),
+            lease: ArcSwapOption::empty(),
         }
     }
 
@@ -195,6 +205,31 @@ impl PoolPort {
         self.serial.load(Ordering::Acquire)
     }
 
+    /// Returns the read lease, if the pool has one.
+    #[must_use]
+    pub fn lease(&self) -> Option<Arc<LeasedPool>> {
+        self.lease.load_full()
+    }
+
+    /// Returns whether there may be an entry to claim.
+    #[must_use]
+    pub fn has_entry(&self) -> bool {
+        !self.offers.is_empty()
+            || self
+                .lease
+                .load()
+                .as_ref()
+                .is_some_and(|it| it.entries.has_entry())
+    }
+
+    /// Makes appends to the shared tail wake workers. A worker calls this between the beginning of its wait and
+    /// its last look for an entry.
+    pub fn arm(&self) {
+        if let Some(lease) = &*self.lease.load() {
+            self.workers.arm(&lease.entries);
+        }
+    }
+
     /// Returns the workers whose entry is of this partition and in `state`, each with its job word.
     fn jobs(&self, state: u64) -> impl Iterator<Item = (&Worker, u64)> {
         let jobs = self
@@ -208,12 +243,43 @@ impl PoolPort {
     }
 }
 
+/// The waker of a pool's lease, which producers call. The lease owns it.
+struct OnAppend(Weak<PoolLease>, Arc<WorkerSet>);
+
+impl Wake for OnAppend {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // A worker that begins to wait later arms the lease itself.
+        if self.1.idle.waiting() > 0
+            && let Some(lease) = self.0.upgrade()
+        {
+            self.1.arm(&lease);
+        }
+    }
+}
+
 impl PoolWorkers for PoolPort {
     fn attach(&self, id: ConsumerId, acks: AckSender) {
         let resets = self.attachment().map_or(0, |it| it.resets.wrapping_add(1));
         self.attachment
             .store(Some(Arc::new(Attachment { id, resets, acks })));
         self.serial.store(id.serial, Ordering::Release);
+    }
+
+    fn set_lease(&self, lease: Option<Arc<PoolLease>>) {
+        let Some(lease) = lease else {
+            self.lease.store(None);
+            // The shard has forgotten that workers are waiting, and one of them has to ask again.
+            return self.workers.wake(1);
+        };
+        let on_append = OnAppend(Arc::downgrade(&lease), Arc::clone(&self.workers));
+        lease.lease().set_waker(Arc::new(on_append).into());
+        self.lease
+            .store(Some(Arc::new(LeasedPool::new(lease, self.serial()))));
+        self.arm();
     }
 
     fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {

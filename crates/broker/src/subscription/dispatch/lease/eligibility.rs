@@ -101,14 +101,20 @@ impl Subscription {
             && !self.is_on_probation()
             // Only a pass can report or answer these.
             && missed.is_empty()
-            && questions.is_empty()
+            && questions.is_empty() && pools.are_ready_for_lease()
             // Otherwise the delayed entries are delivered first.
             && (delayed.entries() == 0 || self.honors_delays());
         let mut has_room =
             !backpressure.blocked() && !rate.waits_for_tokens() && !self.lags(&cx.log);
         let mut has_replay = replay.first().is_some();
         let lessees = match selector {
-            _ if !(info.durable || self.is_lossy()) || ports.is_empty() || !pools.is_empty() => {
+            _ if !(info.durable || self.is_lossy()) || ports.is_empty() => {
+                return Err(ReceiveFallback::Consumer);
+            }
+            // Only a pass can hold back a key, or divide entries between a pool and others.
+            _ if !pools.is_empty()
+                && (ports.len() > 1 || !matches!(selector, Selector::Shared(_))) =>
+            {
                 return Err(ReceiveFallback::Consumer);
             }
             Selector::Exclusive(_) => Lessees::collect(ports.iter().copied())?,
@@ -136,7 +142,7 @@ impl Subscription {
             }
         };
         let consumers = || lessees.ports().iter().map(|&port| &cx.consumers[port]);
-        if lessees.len == 0 || !consumers().all(|it| it.accepts_leases()) {
+        if lessees.len == 0 || !consumers().all(|it| it.is_handle()) {
             Err(ReceiveFallback::Consumer)
         } else if !is_in_order || has_replay {
             Err(ReceiveFallback::Order)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pelton_flow::{Amounts, Filter, HashSet16, LeaseRules, Need, Spent};
-use pelton_storage::TailView;
+use pelton_storage::{LeaseReader, TailView};
 
 use super::{Leased, Leases, TokenSource, release_tokens};
 use crate::api::{Effect, ReceiveFallback, Wait};
@@ -85,8 +85,11 @@ impl Subscription {
             is_rated: room != Amounts::UNLIMITED,
             filter: Filter::All,
         };
-        self.open_leases(plan, &rules, cx);
+        let pool_reader = self.open_leases(plan, &rules, cx);
         self.widen_terms(room, cx);
+        if let Some((pool, reader)) = self.pools.lessee().zip(pool_reader) {
+            pool.start_lease(reader, cx);
+        }
         true
     }
 
@@ -125,7 +128,15 @@ impl Subscription {
             let consumer = &cx.consumers[port];
             consumer.listed() && consumer.account().available() >= TURN_PERMITS_MIN
         };
-        if cx.log.free_leases(self.slot()) < ports.len() {
+        // The lease of a pool checks neither rates nor times.
+        let needs_checks = || {
+            self.rate.is_limited()
+                || tail.credit.takes_deadlines
+                || self.policy.restrictions().max_age_ms != 0
+        };
+        if !self.pools.is_empty() && needs_checks() {
+            Err(ReceiveFallback::Limit)
+        } else if cx.log.free_leases(self.slot()) < ports.len() {
             Err(ReceiveFallback::Consumer)
         } else if !is_next || self.cursor.partials_from(first + later).next().is_some() {
             Err(ReceiveFallback::Order)
@@ -221,7 +232,9 @@ impl Subscription {
         })
     }
 
-    fn open_leases(&mut self, plan: Plan, rules: &LeaseRules, cx: &mut Ctx) {
+    /// Returns the reader of a pool, whose workers must not see it before it has terms.
+    fn open_leases(&mut self, plan: Plan, rules: &LeaseRules, cx: &mut Ctx) -> Option<LeaseReader> {
+        let mut pool_reader = None;
         let first = self.first_waiting();
         while let Some((ordinal, _)) = self.replay.first() {
             self.cancel_replay(&cx.log, ordinal);
@@ -243,8 +256,12 @@ impl Subscription {
             let rules = LeaseRules { filter, ..*rules };
             let reader = cx.log.grant_lease(self.slot(), start, rules);
             let (lease, consumer) = (Arc::clone(reader.lease()), consumer.id());
-            let reader = Box::new(reader);
-            cx.effects.push_back(Effect::Lease { consumer, reader });
+            if self.pools.is_empty() {
+                let reader = Box::new(reader);
+                cx.effects.push_back(Effect::Lease { consumer, reader });
+            } else {
+                pool_reader = Some(reader);
+            }
             Leased {
                 lease,
                 port,
@@ -270,5 +287,6 @@ impl Subscription {
         });
         leases.update_kept_from(self.slot(), &cx.log);
         self.leasing.open = Some(leases);
+        pool_reader
     }
 }

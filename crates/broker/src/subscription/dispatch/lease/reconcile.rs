@@ -94,7 +94,12 @@ impl Subscription {
             each.iter_mut().for_each(|it| self.hold_own(it, cx));
         } else {
             // A sole consumer has taken everything before its cursor.
+            let taken = each[0].reconciled..each[0].observed;
             self.hold_all(&mut each[0], cx);
+            if let Some(tick_ns) = self.pools.lessee().and_then(|it| it.on_taken(taken, cx)) {
+                self.wakeup
+                    .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
+            }
         }
         let taken = sum_taken(&each).zip(taken_before, u64::wrapping_sub);
         let taken_ns = each.iter().map(|it| it.lease.taken_ns()).fold(0, u64::max);
@@ -281,8 +286,11 @@ impl Subscription {
         if self.rate.is_limited() {
             release_tokens(self.info.id, leases.spent, cx);
         }
+        if let Some(pool) = self.pools.lessee() {
+            pool.end_lease(cx);
+        }
         // Delay the next grant if these leases did not pay for themselves.
-        if !leases.each[0].lease.rules().is_plain() {
+        if !leases.each[0].lease.rules().is_plain() || !self.pools.is_empty() {
             let taken = sum_taken(&leases.each).entries;
             self.leasing.back_off(
                 taken.saturating_sub(LEFT_BEHIND_COST * leases.left_behind),

@@ -33,6 +33,7 @@ VALID = {
     "pelton_engine *": engine,
     "pelton_topic *": topic,
     "pelton_consumer *": consumer,
+    "pelton_pool *": opened(lib.pelton_pool_open, topic, b"workers", None),
     "pelton_producer *": producer,
     "pelton_notifier *": notifier,
     "pelton_receipt *": receipt,

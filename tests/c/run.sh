@@ -71,7 +71,7 @@ abi() {
 
 c_tests() {
   local name
-  for name in ${TESTS:-bad_arguments sending receiving operating lifetimes allocations event_loop}; do
+  for name in ${TESTS:-bad_arguments sending receiving pools operating lifetimes allocations event_loop}; do
     cc "${c_flags[@]}" "${sanitize[@]}" "$here/$name.c" "${link[@]}" -o "$work/$name"
     prints '' "$work/$name"
   done

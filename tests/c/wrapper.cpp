@@ -135,6 +135,24 @@ void topics_are_managed(const pelton::Engine &engine) {
     assert(!has(engine.topics(), "managed"));
 }
 
+void a_keyed_pool_keeps_the_order_across_a_retry(const pelton::Topic &topic) {
+    auto pool = topic.pool("workers", {.kind = pelton::Kind::KeyShared});
+    auto other = pool.clone();
+    auto producer = topic.producer();
+    producer.send("create", {.key = "order"}).wait();
+    producer.send("pay", {.key = "order"}).wait();
+    auto first = pool.recv();
+    assert(!other.recv(1ms));
+    first.nack();
+    for (const auto *expected : {"create", "pay"}) {
+        auto job = other.recv();
+        assert(job.payload() == expected);
+        job.ack();
+    }
+    pool.stop();
+    assert(throws(PELTON_CLOSED, "", [&] { return other.recv(); }));
+}
+
 } // namespace
 
 int main() try {
@@ -144,6 +162,7 @@ int main() try {
     each_kind_of_send_arrives(engine.topic("sends", {.durability = pelton::Durability::Memory}));
     a_deadline_that_has_passed_is_still_a_deadline(engine.topic("deadlines"));
     a_late_subscriber_gets_the_latest_value(engine);
+    a_keyed_pool_keeps_the_order_across_a_retry(engine.topic("keyed"));
     topics_are_managed(engine);
     // A library with the server refuses one without ports, and the others refuse any.
     const auto start = [&] { return pelton::Server::start(engine, {}); };

@@ -120,6 +120,10 @@ typedef struct pelton_error pelton_error;
 // that call is worth repeating. Only the latest call that polls or waits on a handle is notified.
 typedef struct pelton_notifier pelton_notifier;
 
+// A handle of a pool: one consumer whose messages go to whichever worker is free. One thread at a time
+// may use a handle, so clone one for each worker.
+typedef struct pelton_pool pelton_pool;
+
 // Sends messages to one topic, in order. One thread at a time may use it.
 typedef struct pelton_producer pelton_producer;
 
@@ -509,6 +513,44 @@ pelton_status pelton_topic_set_id_window(const pelton_topic *topic,
                                          uint64_t time_ns,
                                          uint32_t ids,
                                          pelton_error **error);
+
+// Opens a pool with the options of a consumer, and creates its subscription if necessary.
+//
+// The `kind` defaults to shared. With key_shared, a key's message starts only after the previous one is
+// acknowledged or a dead letter, also across retries.
+pelton_status pelton_pool_open(const pelton_topic *topic,
+                               const char *subscription,
+                               const char *const *options,
+                               pelton_pool **pool,
+                               pelton_error **error);
+
+// Creates another handle of the same pool. It does not block.
+pelton_status pelton_pool_clone(const pelton_pool *pool,
+                                pelton_pool **clone,
+                                pelton_error **error);
+
+// Frees one handle without waiting. With the last, the pool's unacknowledged messages are redelivered.
+void pelton_pool_close(pelton_pool *pool);
+
+// Like `pelton_recv`. An entry that cannot be decoded becomes a dead letter if the topic has a policy
+// for those.
+pelton_status pelton_pool_recv(pelton_pool *pool,
+                               uint64_t timeout_ns,
+                               pelton_message *message,
+                               pelton_error **error);
+
+// Makes the receives of all handles of the pool return `PELTON_CLOSED`, including those that are waiting.
+// Messages that workers hold can still be settled. It does not block.
+pelton_status pelton_pool_stop(const pelton_pool *pool,
+                               pelton_error **error);
+
+// Like `pelton_consumer_flush_acks`, for the acks of all workers.
+pelton_status pelton_pool_flush_acks(const pelton_pool *pool, pelton_error **error);
+
+// Like `pelton_consumer_seek`.
+pelton_status pelton_pool_seek(const pelton_pool *pool,
+                               const char *to,
+                               pelton_error **error);
 
 // Opens a producer.
 pelton_status pelton_producer_open(const pelton_topic *topic,

@@ -653,6 +653,37 @@ class Consumer : public detail::Handle<pelton_consumer, pelton_consumer_close> {
     }
 };
 
+// One consumer whose messages go to whichever worker is free. Each worker needs its own clone.
+class Pool : public detail::Handle<pelton_pool, pelton_pool_close> {
+  public:
+    Pool clone() const {
+        Pool out;
+        Error error;
+        detail::check(clone(out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status clone(Pool &out, Error &error) const noexcept {
+        return detail::open(out, error, pelton_pool_clone, get());
+    }
+
+    // The message is empty after `timeout`. Once the pool has stopped, this fails with
+    // PELTON_CLOSED.
+    [[nodiscard]] Message recv(Duration timeout = forever) {
+        Message out;
+        detail::run<PELTON_AGAIN>(pelton_pool_recv, get(), timeout.ns(), out.get());
+        return out;
+    }
+    [[nodiscard]] Status recv(Duration timeout, Message &out, Error &error) noexcept {
+        return detail::call(error, pelton_pool_recv, get(), timeout.ns(), out.get());
+    }
+
+    void stop() const { detail::run(pelton_pool_stop, get()); }
+    void flush_acks() const { detail::run(pelton_pool_flush_acks, get()); }
+    void seek(const std::string &to) const {
+        detail::run(pelton_pool_seek, get(), detail::c_str(to));
+    }
+};
+
 // A topic. Its producers and consumers can outlive this handle.
 class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
   public:
@@ -679,6 +710,21 @@ class Topic : public detail::Handle<pelton_topic, pelton_topic_close> {
             return error.status();
         }
         return detail::open_with(detail::by_name(options), out, error, pelton_consumer_open, get(),
+                                 subscription.c_str());
+    }
+
+    Pool pool(const std::string &subscription, const ConsumerOptions &options = {}) const {
+        Pool out;
+        Error error;
+        detail::check(pool(subscription, options, out, error), error);
+        return out;
+    }
+    [[nodiscard]] Status pool(const std::string &subscription, const ConsumerOptions &options,
+                              Pool &out, Error &error) const noexcept {
+        if (!detail::is_c_string(subscription, error)) {
+            return error.status();
+        }
+        return detail::open_with(detail::by_name(options), out, error, pelton_pool_open, get(),
                                  subscription.c_str());
     }
 

@@ -41,6 +41,7 @@ mod monitor;
 mod notifier;
 mod options;
 mod policy;
+mod pool;
 mod position;
 mod producer;
 mod receipt;

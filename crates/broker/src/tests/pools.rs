@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pelton_flow::{AckSender, Granter};
-use pelton_storage::Position;
+use pelton_storage::{PoolLease, Position};
 use proptest::prelude::*;
 
 use super::world::{DeadLetterMode, World};
@@ -25,6 +25,7 @@ struct Workers(Offers);
 impl PoolWorkers for Workers {
     fn attach(&self, _: ConsumerId, _: AckSender) {}
     fn interrupt(&self, _: Range<u64>, _: Interruption) {}
+    fn set_lease(&self, _: Option<Arc<PoolLease>>) {}
     fn stop(&self) {}
     fn is_stopped(&self) -> bool {
         false

@@ -395,6 +395,17 @@ pub enum Why {
         /// The number of entries that are known to wait for it.
         waiting: u32,
     },
+    /// A Shared consumer of the library holds several entries, while others have none. A pool would give each
+    /// entry to a worker that is free.
+    #[non_exhaustive]
+    BacklogHeld {
+        /// The consumer that holds the most messages.
+        consumer: String,
+        /// The messages that it has prefetched or is working on.
+        unacked: u64,
+        /// The number of consumers that could take a message and hold none.
+        idle: u32,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -734,6 +745,15 @@ impl fmt::Display for Why {
                     None => f.write_str("an earlier one"),
                 }
             }
+            Why::BacklogHeld {
+                consumer,
+                unacked,
+                idle,
+            } => write!(
+                f,
+                "consumer {consumer:?} holds {unacked} messages while {idle} other consumer(s) are idle; \
+                 a pool (open_shared) gives each message to a worker that is free"
+            ),
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {
                 write!(f, "the log has failed, open the engine again: {error}")

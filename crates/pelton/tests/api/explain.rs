@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use pelton::{Clock, Engine, InitialPosition, SubscriptionKind, Verdict, Why};
 
 use crate::common::{LONG, eventually, memory, receive, some_turns, subscribed};
+use crate::fixture::Fixture;
 
 /// Distinguishes a consumer without permits from one that has caught up.
 #[test]
@@ -148,4 +149,32 @@ fn a_topic_is_moving_until_its_new_owner_has_it() {
     moved.wait_timeout(LONG).unwrap().unwrap();
     some_turns(&engine);
     assert!(!format!("{:?}", engine.explain()).contains("Moving"));
+}
+
+#[test]
+fn explain_names_a_consumer_that_holds_the_backlog_beside_idle_ones() {
+    let mut f = Fixture::new(pelton::Durability::Memory);
+    let join = |f: &mut Fixture, name| f.join(SubscriptionKind::Shared, |it| it.name(name));
+    let mut first = join(&mut f, "first");
+    f.send_batch("ab");
+    let _running = f.next(&mut first).unwrap();
+    let other = join(&mut f, "other");
+    assert!(
+        matches!(f.why(), Why::CaughtUp { .. }),
+        "a batch cannot be shared"
+    );
+    drop(other);
+    f.run_briefly();
+    f.send("cde");
+    assert!(matches!(f.why(), Why::CaughtUp { .. }), "nobody is idle");
+
+    let _idle = ["second", "third"].map(|it| join(&mut f, it));
+    let why = f.why();
+    assert!(
+        matches!(&why, Why::BacklogHeld { consumer, unacked: 5, idle: 2, .. } if consumer == "first"),
+        "{why}"
+    );
+    assert!(why.to_string().contains("open_shared"));
+    assert_eq!(f.read(&mut first), "cde");
+    assert!(matches!(f.why(), Why::CaughtUp { .. }), "all have started");
 }

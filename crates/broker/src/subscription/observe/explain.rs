@@ -2,7 +2,7 @@
 //!
 //! Reasons are derived on request from the state that dispatch uses, without changing it.
 
-use crate::api::{Explanation, MemoryPart, Reason, Wait, Why};
+use crate::api::{Explanation, MemoryPart, Reason, SubscriptionKind, Wait, Why};
 use crate::consumer::Consumer;
 use crate::context::Ctx;
 use crate::ids::Port;
@@ -48,10 +48,43 @@ impl Subscription {
                 .attached(cx)
                 .filter_map(|it| it.explain(cap, cx.now)),
         );
+        if let Some(held) = self.held_backlog(cx) {
+            reasons.retain(|it| !matches!(it.why, Why::CaughtUp { .. }));
+            reasons.push(held);
+        }
         self.pools.explain(&mut reasons, cx);
         reasons.extend(self.dead_letter_reason(cx));
         reasons.extend(self.reads.damage_reason(self.slot(), cx));
         reasons
+    }
+
+    /// Names the Shared consumer that has prefetched the entries for which others wait.
+    fn held_backlog(&self, cx: &Ctx) -> Option<Reason> {
+        if self.members.kind() != SubscriptionKind::Shared {
+            return None;
+        }
+        let consumers = || self.members.attached(cx);
+        let idle = consumers()
+            .filter(|it| it.unacked() == 0 && it.blocked_by().is_none())
+            .count() as u32;
+        // A consumer that asks for more has started all of its entries.
+        let holder = consumers()
+            .filter(|it| it.accepts_leases() && !it.account().is_asking())
+            .max_by_key(|it| it.unacked())
+            .filter(|it| idle > 0 && it.unacked() > 1)?;
+        // A single batch could not be shared.
+        let is_held = |it| it == State::Held(holder.port());
+        self.cursor
+            .window()
+            .runs(self.floor()..u64::MAX, is_held)
+            .flatten()
+            .nth(1)?;
+        let why = Why::BacklogHeld {
+            consumer: holder.name().to_owned(),
+            unacked: holder.unacked(),
+            idle,
+        };
+        Some(holder.reason(why, cx.now))
     }
 
     /// Returns whether there are entries and a ready consumer, but no scheduled pass and no reason.

@@ -115,7 +115,7 @@ api_seeds() { PELTON_SIM_SEEDS=100 PELTON_TEST_LIMIT=25m workspace_test --test a
 # plays no part. They are left out for as long as they create no directory.
 pread() {
   local module skips=()
-  for module in {all,atomic,jobs,moves,stages}_random moves_staged shedding simulated stages_memory; do
+  for module in {all,atomic,jobs,moves,pools,stages}_random moves_staged shedding simulated stages_memory; do
     grep -rq tempfile "crates/pelton/tests/api/$module"* || skips+=(--skip "$module::")
   done
   PELTON_DISK=pread workspace_test --test api --test crash --no-fail-fast -- "${skips[@]}"
@@ -311,12 +311,13 @@ seeds() { PELTON_SIM_SEEDS=${PELTON_SIM_SEEDS:-20000} campaign --test sim; }
 
 end_to_end() { PELTON_E2E_SEEDS=${PELTON_E2E_SEEDS:-1000} campaign --test serve end_to_end; }
 
-# Kills and power cuts of the log, and kills of the bank and of the job queue.
+# Kills and power cuts of the log, and kills of the bank, of the job queue and of a keyed pool.
 soak() {
   export CRASH_RUNS=${CRASH_RUNS:-200} POWER_CUTS=${POWER_CUTS:-20}
   campaign --test crash nothing_promised
   campaign --test atomic_bank
   PELTON_JOBS_KILLS=$CRASH_RUNS campaign --test jobs only_the_job_that_aborts
+  PELTON_POOL_KILLS=$CRASH_RUNS campaign --test api keyed_jobs_keep_their_order
 }
 
 # Prints speed and memory figures beside their targets. Fails if a step fails, or a bound other than a timing is missed.

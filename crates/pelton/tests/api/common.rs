@@ -8,7 +8,8 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use pelton::{
-    Builder, Clock, Consumer, Engine, InitialPosition, SubscriptionKind, SubscriptionStats, Topic,
+    Builder, Clock, Consumer, Delivery, Engine, InitialPosition, SharedConsumer, SubscriptionKind,
+    SubscriptionStats, Topic,
 };
 
 /// A timeout that only a failing test reaches, even on a loaded machine.
@@ -146,6 +147,21 @@ pub(crate) fn check_seeds(run: fn(u64)) {
     let failed = seeds.filter(|&seed| std::panic::catch_unwind(|| run(seed)).is_err());
     let failed: Vec<u64> = failed.take(20).collect();
     assert!(failed.is_empty(), "PELTON_SIM_SEED: {failed:?}");
+}
+
+/// What a worker of a random test receives from.
+pub(crate) enum Source {
+    Consumer(Box<Consumer>),
+    Pool(Box<SharedConsumer>),
+}
+
+impl Source {
+    pub(crate) fn try_recv(&mut self) -> Option<Delivery> {
+        match self {
+            Source::Consumer(it) => it.try_recv().unwrap(),
+            Source::Pool(it) => it.try_recv().unwrap(),
+        }
+    }
 }
 
 /// A waker that counts its calls.

@@ -68,6 +68,7 @@ mod paths;
 mod permits;
 mod policies;
 mod pools;
+mod pools_random;
 mod positions;
 mod precedence;
 mod prefetched_jobs;

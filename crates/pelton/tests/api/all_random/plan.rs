@@ -34,6 +34,7 @@ pub(super) struct TopicPlan {
 pub(super) struct SubPlan {
     pub(super) name: String,
     pub(super) kind: SubscriptionKind,
+    pub(super) is_pool: bool,
     pub(super) window: u32,
     pub(super) keep_newest: Option<u64>,
     pub(super) ack_timeout: Option<Duration>,
@@ -68,6 +69,7 @@ fn draw_sub(world: &Simulation, sub: usize, topic: usize, all: &[Durability]) ->
     SubPlan {
         name: format!("s{sub}"),
         kind,
+        is_pool: matches!(kind, Shared | KeyShared) && one_in(world, 2),
         window: pick(world, &[1, 4, 100]),
         keep_newest,
         ack_timeout: pick(world, &[None, Some(500), Some(2_000)]).map(Duration::from_millis),

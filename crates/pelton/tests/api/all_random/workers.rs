@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use pelton::SubscriptionKind::Exclusive;
 use pelton::{
-    AtomicWriter, Consumer, Delivery, Message, Simulation, Topic, WriteError, WriteReceipt,
+    AtomicWriter, Delivery, Message, SharedConsumer, Simulation, Topic, WriteError, WriteReceipt,
 };
 
 use super::ledger::{Label, Ledger};
 use super::plan::{SubPlan, one_in};
 use super::process::Process;
+use crate::common::Source;
 
 /// The key of every message that an atomic write sends.
 pub(super) const PASSED_KEY: u32 = u32::MAX;
 const HOPS_MAX: u8 = 2;
 
 pub(super) struct Worker {
-    consumer: Consumer,
+    source: Source,
     jobs: VecDeque<Delivery>,
     relay: Option<Relay>,
 }
@@ -36,14 +37,16 @@ impl Worker {
         process: &mut Process,
     ) -> Vec<Worker> {
         let count = if plan.kind == Exclusive { 1 } else { 2 };
-        let open = |_| Worker::open(plan, topic, destination, process);
+        let mut pool = None;
+        let open = |_| Worker::open(plan, topic, destination, &mut pool, process);
         (0..count).map(open).collect()
     }
 
-    pub(super) fn open(
+    fn open(
         plan: &SubPlan,
         topic: &Topic,
         destination: Option<&Topic>,
+        pool: &mut Option<SharedConsumer>,
         process: &mut Process,
     ) -> Worker {
         let mut builder = topic.subscribe(&plan.name).kind(plan.kind);
@@ -66,8 +69,14 @@ impl Worker {
                 writes: VecDeque::new(),
             })
         });
+        let source = if plan.is_pool {
+            let pool = pool.get_or_insert_with(|| process.finish(builder.begin_shared()).unwrap());
+            Source::Pool(pool.clone().into())
+        } else {
+            Source::Consumer(process.finish(builder.begin()).unwrap().into())
+        };
         Worker {
-            consumer: process.finish(builder.begin()).unwrap(),
+            source,
             jobs: VecDeque::new(),
             relay,
         }
@@ -75,7 +84,7 @@ impl Worker {
 
     /// Takes one job, if there is any.
     pub(super) fn receive(&mut self, sub: &str, ledger: &mut Ledger) -> bool {
-        let job = self.consumer.try_recv().unwrap();
+        let job = self.source.try_recv();
         job.inspect(|it| ledger.on_received(sub, it))
             .map(|it| self.jobs.push_back(it))
             .is_some()
@@ -91,7 +100,11 @@ impl Worker {
             2 => job.nack_after(Duration::from_millis(world.below(2_000))),
             3 => job.release(),
             4 => job.reject(),
-            5 if one_in(world, 4) => self.consumer.redeliver_unacked(),
+            5 if one_in(world, 4)
+                && let Source::Consumer(it) = &mut self.source =>
+            {
+                it.redeliver_unacked()
+            }
             _ => self.complete(job),
         }
     }

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use pelton::Durability::{Synced, Written};
 use pelton::SubscriptionKind::{self, KeyShared, Shared};
-use pelton::{DeadLetter, Delivery, Engine, Message};
+use pelton::{DeadLetter, Delivery, Engine, Message, SubscribeBuilder};
 
 use super::process::{PARTITIONS, Process, WORKERS, index, number_of, pick};
-use crate::common::LONG;
+use crate::common::{LONG, Source};
 
 const JOBS: usize = 60;
 
-pub(super) fn run(seed: u64) {
+pub(super) fn run(seed: u64, is_pool: bool) {
     let world = Engine::simulated(seed);
     let (max_deliveries, max_redeliver_count, expected_crashes) =
         pick(&world, &[(1, 0, 4), (2, 0, 4), (0, 1, 4), (0, 2, 5)]);
@@ -32,6 +32,7 @@ pub(super) fn run(seed: u64) {
     }
     let mut program = Program {
         kind: pick(&world, &[Shared, KeyShared]),
+        is_pool,
         has_timeout: world.below(2) == 0,
         killer: index(&world, JOBS),
         done: BTreeSet::new(),
@@ -55,6 +56,7 @@ pub(super) fn run(seed: u64) {
 #[derive(Debug)]
 struct Program {
     kind: SubscriptionKind,
+    is_pool: bool,
     has_timeout: bool,
     killer: usize,
     done: BTreeSet<usize>,
@@ -65,16 +67,21 @@ impl Program {
     /// false once no job is left. The engine gets no turn between a crash and the restart.
     fn work(&mut self, process: &mut Process<'_>) -> bool {
         let world = process.world;
+        let with = |it: SubscribeBuilder| match self.has_timeout {
+            true => it.kind(self.kind).ack_timeout(LONG),
+            false => it.kind(self.kind),
+        };
+        let pool = self.is_pool.then(|| {
+            let opening = process.topic.begin_subscribe_shared(WORKERS, with);
+            process.driver.run_until(opening).unwrap()
+        });
         let mut workers = ["a", "b", "c"].map(|name| {
-            let subscribe = |partition| {
-                process.subscribe(partition, WORKERS, |it| {
-                    let builder = it.kind(self.kind).name(name);
-                    if self.has_timeout {
-                        builder.ack_timeout(LONG)
-                    } else {
-                        builder
-                    }
-                })
+            let subscribe = |partition| match &pool {
+                Some(pool) => Source::Pool(pool.clone().into()),
+                None => {
+                    let consumer = process.subscribe(partition, WORKERS, |it| with(it).name(name));
+                    Source::Consumer(consumer.into())
+                }
             };
             (
                 Vec::from_iter((0..PARTITIONS).map(subscribe)),
@@ -87,9 +94,7 @@ impl Program {
             let (consumers, job) = &mut workers[index(world, 3)];
             match world.below(60) {
                 0 if idle_steps < 200 => process.begin_move(),
-                1..20 if job.is_none() => {
-                    *job = consumers[index(world, PARTITIONS)].try_recv().unwrap()
-                }
+                1..20 if job.is_none() => *job = consumers[index(world, PARTITIONS)].try_recv(),
                 20..30 if let Some(job) = job.take() => {
                     let number = number_of(&job);
                     if number == self.killer {

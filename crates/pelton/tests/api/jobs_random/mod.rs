@@ -19,5 +19,10 @@ fn attempts_timeouts_ids_and_drops_follow_the_model() {
 
 #[test]
 fn only_the_job_that_kills_the_process_becomes_a_dead_letter() {
-    check_seeds(killer::run);
+    check_seeds(|seed| killer::run(seed, false));
+}
+
+#[test]
+fn a_pool_finds_the_job_that_kills_the_process_after_as_many_crashes() {
+    check_seeds(|seed| killer::run(seed, true));
 }

@@ -25,7 +25,7 @@ other_system() {
 
 tests_compile() (
   use_standard_library
-  CFLAGS=-O0 CXXFLAGS=-O0 cargo check --locked --workspace --tests --target $triple
+  CFLAGS=-O0 CXXFLAGS=-O0 cargo check --locked --workspace --tests --keep-going --target $triple
 )
 
 examples() (

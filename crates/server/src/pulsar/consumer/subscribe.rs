@@ -142,6 +142,7 @@ impl Opening {
     pub(super) fn attach_request(&mut self, topic: TopicId, account: Account) -> broker::Subscribe {
         broker::Subscribe {
             keep_newest: None,
+            pool: None,
             is_embedded: false,
             ignored: Vec::new(),
             topic,

@@ -19,7 +19,7 @@ list(TRANSFORM functions REPLACE "(.+)\\(" "--undefined=\\1")
 
 get_filename_component(directory "${TO}" DIRECTORY)
 set(object "${directory}/pelton.o")
-run("${LINKER}" -r --gc-sections -T "${CMAKE_CURRENT_LIST_DIR}/merge_sections.ld" ${functions} "${FROM}" -o "${object}")
+run("${LINKER}" -r -T "${CMAKE_CURRENT_LIST_DIR}/merge_sections.ld" ${functions} "${FROM}" -o "${object}")
 # The program's linker would discard a section group that another Rust library has too, although its symbols are now
 # local. The concatenated LLVM bitcode is invalid, and would confuse tools that look for it.
 run("${OBJCOPY}" --wildcard --keep-global-symbol=pelton_*

@@ -1,8 +1,12 @@
 //! A stalled consumer must not delay others.
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
 use pelton::{Durability, Engine, InitialPosition, Retention, Topic};
 
-use crate::common::{LONG, receive, stats_of};
+use crate::common::{LONG, Wakes, receive, stats_of};
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
 /// deliveries.
@@ -139,4 +143,93 @@ fn stalled_readers_cost_a_non_persistent_topic_no_send_and_hold_a_bounded_amount
             driver.run_until(run);
         }
     }
+}
+
+#[test]
+fn stalled_clones_of_a_pool_keep_at_most_one_block_each() {
+    /// Each entry has a block of its own.
+    const BYTES: u64 = 500_000;
+    let (engine, mut driver) = Engine::simulated(1).open().unwrap();
+    let topic = engine.topic("t").durability(Durability::Memory);
+    let topic = driver.run_until(topic.begin_partitioned(3)).unwrap();
+    let pool = driver.run_until(topic.begin_subscribe_shared("s", |it| it));
+    let mut clones = vec![pool.unwrap(); 8];
+    for clone in &mut clones {
+        for partition in topic.partitions().iter().cycle().take(6) {
+            let mut producer = driver.run_until(partition.producer().begin()).unwrap();
+            driver
+                .run_until(producer.send(vec![0; BYTES as usize]).unwrap())
+                .unwrap();
+        }
+        (0..6).for_each(|_| driver.run_until(clone.recv_async()).unwrap().ack());
+    }
+    let mut used = || {
+        driver.run_for(LONG);
+        driver.run_until(engine.begin_memory()).unwrap()[0].backlog
+    };
+    let stalled = used();
+    assert!(clones.iter_mut().all(|it| it.try_recv().unwrap().is_none()));
+    let waiting = used();
+    drop(clones);
+    assert!(waiting < used() + BYTES, "a waiting clone keeps a block");
+    // A block is somewhat larger than its entry.
+    assert!(stalled < 8 * BYTES * 3 / 2, "{stalled}");
+    assert!(stalled > waiting + BYTES, "kept blocks are not counted");
+}
+
+#[test]
+fn a_worker_that_has_slept_since_before_memory_became_short_gets_its_job() {
+    let world = Engine::simulated(1).memory_backlog_bytes(8 << 20);
+    let (engine, mut driver) = world.open().unwrap();
+    let [(jobs, mut producer), (other, mut filler)] = ["jobs", "other"].map(|name| {
+        let topic = driver
+            .run_until(engine.topic(name).durability(Durability::Memory).begin())
+            .unwrap();
+        let producer = driver.run_until(topic.producer().begin()).unwrap();
+        (topic, producer)
+    });
+    let mut busy = driver
+        .run_until(jobs.subscribe("s").begin_shared())
+        .unwrap();
+    let (mut sleeper, wakes) = (busy.clone(), Arc::<Wakes>::default());
+    let (mut first, mut second) = (pin!(busy.recv_async()), pin!(sleeper.recv_async()));
+    for (future, waker) in [
+        (&mut first, Waker::noop()),
+        (&mut second, &wakes.clone().into()),
+    ] {
+        assert!(
+            future
+                .as_mut()
+                .poll(&mut Context::from_waker(waker))
+                .is_pending()
+        );
+    }
+    producer.send("first").unwrap();
+    let _running = driver.run_until(first).unwrap();
+
+    let mut stalled = Vec::new();
+    for _ in 0..8 {
+        stalled.push(
+            driver
+                .run_until(other.reader(InitialPosition::Latest).begin())
+                .unwrap(),
+        );
+        for _ in 0..12 {
+            driver
+                .run_until(filler.send(vec![0; 500_000]).unwrap())
+                .unwrap();
+        }
+    }
+    assert_eq!(wakes.take(), 0);
+    driver
+        .run_until(producer.send(vec![0; 500_000]).unwrap())
+        .unwrap();
+    driver.run_for(LONG);
+    assert_eq!(
+        wakes.take(),
+        1,
+        "{:?}",
+        driver.run_until(engine.begin_explain())
+    );
+    assert_eq!(driver.run_until(second).unwrap().payload().len(), 500_000);
 }

@@ -141,6 +141,9 @@ impl Subscription {
         for pool in &mut self.pools.all {
             let consumer = &mut cx.consumers[pool.port()];
             pass.limit_bytes(pool.grant(consumer));
+            if cx.log.is_short_for_deliveries() {
+                pool.ask_for_sleepers(consumer);
+            }
             if consumer.is_eligible() {
                 consumer.unpark(cx.now.mono_ns);
                 self.selector.list(pool.port(), consumer);

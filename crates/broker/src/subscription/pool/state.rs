@@ -282,6 +282,15 @@ impl Pool {
         (removed, has_changed)
     }
 
+    /// Asks for an entry on behalf of the workers that sleep. They asked before the last offer, which has
+    /// woken only the worker that took it.
+    pub(super) fn ask_for_sleepers(&self, consumer: &Consumer) {
+        if self.queue.is_empty() && self.workers.waiting() > 0 {
+            let delivered = consumer.account().delivered();
+            self.granter.ack_sender().ask(delivered);
+        }
+    }
+
     /// See [`Ticks::tick`].
     pub(super) fn tick(&mut self, cx: &mut Ctx, start: impl FnMut((Range<u64>, u64), u64)) {
         self.observe(cx);

@@ -251,6 +251,19 @@ fn the_rest_of_a_batch_that_has_timed_out_runs_once() {
 }
 
 #[test]
+fn the_rest_of_a_dropped_clones_batch_goes_to_another_without_an_attempt() {
+    let options: [Options; 2] = [|it| it, |it| it.on_drop(OnDrop::Nack)];
+    for with in options {
+        let (mut f, mut pool) = start(with);
+        f.limit_attempts(1, 0);
+        f.send_batch("abc");
+        f.run_briefly();
+        pool.clone().try_recv_message().unwrap().unwrap().ack();
+        assert_eq!(letters(&take(&mut f, &mut pool)), "bc");
+    }
+}
+
+#[test]
 fn a_pool_that_claims_nothing_loses_its_offers_to_another_consumer() {
     let (mut f, _stalled) = start(|it| it.ack_timeout(SECOND));
     f.send("ab");

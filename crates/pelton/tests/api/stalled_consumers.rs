@@ -7,6 +7,7 @@ use std::task::{Context, Waker};
 use pelton::{Durability, Engine, InitialPosition, Retention, Topic};
 
 use crate::common::{LONG, Wakes, receive, stats_of};
+use crate::fixture::Fixture;
 
 /// Each entry occupies a 64 KiB block, so a full window needs twice the memory allowed for
 /// deliveries.
@@ -232,4 +233,21 @@ fn a_worker_that_has_slept_since_before_memory_became_short_gets_its_job() {
         driver.run_until(engine.begin_explain())
     );
     assert_eq!(driver.run_until(second).unwrap().payload().len(), 500_000);
+}
+
+#[test]
+fn a_stalled_clone_keeps_no_later_block_of_the_shared_tail() {
+    let mut f = Fixture::new(Durability::Memory);
+    let opening = f.topic.subscribe("s").begin_shared();
+    let mut stalled = f.driver.run_until(opening).unwrap();
+    let mut working = stalled.clone();
+    let [before, after] = [&mut stalled, &mut working].map(|clone| {
+        for _ in 0..2_000 {
+            f.producer.send([0; 10_000]).unwrap();
+            f.driver.run_until(clone.recv_async()).unwrap().ack();
+        }
+        f.driver.run_for(LONG);
+        f.driver.run_until(f.engine.begin_memory()).unwrap()[0].backlog
+    });
+    assert!(after <= before + (1 << 20), "{before} and {after}");
 }

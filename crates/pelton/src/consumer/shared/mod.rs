@@ -330,6 +330,8 @@ impl Clone for SharedConsumer {
 
 impl Drop for SharedConsumer {
     fn drop(&mut self) {
+        // The pool may stay open, and `OnDrop` is not meant for messages that were never received.
+        self.batch.iter_mut().for_each(IntoMessages::give_back);
         // A future that was leaked has not ended its wait.
         self.end_wait();
     }

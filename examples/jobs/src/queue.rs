@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use pelton::{
-    Backoff, Cancellation, Consumer, DeadLetter, Engine, Message, Policy, Position, Producer,
-    Receipt, SubscriptionKind, Topic,
+    Backoff, Cancellation, DeadLetter, Engine, Message, Policy, Position, Producer, Receipt,
+    SharedConsumer, Topic,
 };
 
 use crate::Result;
@@ -41,9 +41,9 @@ impl Queue {
         Ok(Queue { topic, producer })
     }
 
-    pub(crate) fn subscribe(&self) -> Result<Consumer> {
-        let shared = self.topic.subscribe(WORKERS).kind(SubscriptionKind::Shared);
-        Ok(shared.ack_timeout(ACK_TIMEOUT).open()?)
+    pub(crate) fn subscribe(&self) -> Result<SharedConsumer> {
+        let builder = self.topic.subscribe(WORKERS).ack_timeout(ACK_TIMEOUT);
+        Ok(builder.open_shared()?)
     }
 
     /// A client that got no answer can repeat this, because the id keeps the job from being stored twice.

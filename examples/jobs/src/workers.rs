@@ -1,24 +1,19 @@
 //! The threads that run jobs and report dead letters. They end when the engine does.
 
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use pelton::{Consumer, Delivery, Select};
+use pelton::{Consumer, Delivery, Select, SharedConsumer};
 
 use crate::queue::ACK_TIMEOUT;
 
 const THREADS: usize = 4;
 
-/// Starts the workers, given one consumer for each priority.
-///
-/// The workers share the consumers. With a set for each, a job could wait in the window of a worker that is
-/// busy or hangs, while another runs less urgent ones.
-pub(crate) fn start(consumers: Vec<Consumer>) {
-    for consumers in std::iter::repeat_n(Arc::new(Mutex::new(consumers)), THREADS) {
-        let next = move || Select::biased().recv(&mut consumers.lock().ok()?).ok();
+/// Starts the workers, given one pool for each priority. With a single topic, `Topic::workers` would do.
+pub(crate) fn start(pools: Vec<SharedConsumer>) {
+    for mut pools in std::iter::repeat_n(pools, THREADS) {
         thread::spawn(move || {
-            while let Some((_, job)) = next() {
+            while let Ok((_, job)) = Select::biased().recv(&mut pools) {
                 if perform(&job) {
                     report("done", job);
                 } else {

@@ -376,6 +376,16 @@ fn a_cancelled_job_learns_of_it_and_is_dropped_if_it_hangs() {
 }
 
 #[test]
+fn a_job_that_hangs_is_dropped_although_its_message_expires_first() {
+    let mut f = Fixture::new(Memory);
+    let update = f.topic.update_policy_async(|it| it.message_ttl_seconds = 1);
+    f.driver.run_until(update).unwrap();
+    let workers = f.workers(|it| it.timeout(LONG).grace_period(10 * LONG));
+    f.send("h");
+    assert_eq!(counts(&f.work_off(workers, |_| pending())), (0, 1, 0));
+}
+
+#[test]
 fn a_job_that_outlives_its_attempt_is_settled_and_stays_readable() {
     let mut f = Fixture::new(Memory);
     let workers = f.workers(|it| it.attempts(1).timeout(SECOND));

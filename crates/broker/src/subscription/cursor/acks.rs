@@ -6,7 +6,7 @@ use pelton_metrics::Counter;
 use pelton_storage::{Log, Position, TopicSlot};
 
 use super::window::State;
-use crate::api::{AckSet, Acks, RequestError};
+use crate::api::{AckSet, Acks, Interruption, RequestError};
 use crate::context::Ctx;
 use crate::ids::Port;
 use crate::selector::Selector;
@@ -389,6 +389,8 @@ impl Subscription {
             if let State::Held(port) = state {
                 let account = cx.consumers[port].account();
                 account.report_removed(first..ordinals.start, held - held_before);
+                self.pools
+                    .interrupt(first..ordinals.start, Interruption::Cancelled);
             }
         }
         held

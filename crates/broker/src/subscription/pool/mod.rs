@@ -107,10 +107,10 @@ impl Pools {
         self.all.iter_mut().for_each(|it| it.observe(cx));
     }
 
-    pub(super) fn interrupt(&self, ordinal: u64, why: Interruption) {
+    pub(super) fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {
         self.all
             .iter()
-            .for_each(|it| it.workers().interrupt(ordinal..ordinal + 1, why));
+            .for_each(|it| it.workers().interrupt(ordinals.clone(), why));
     }
 
     /// Returns how many more workers wait than there are pools.

@@ -108,7 +108,8 @@ impl Subscription {
                     hung.push(port);
                 }
                 cx.metrics.count(ShardCounter::AckTimeouts);
-                self.pools.interrupt(ordinal, Interruption::TimedOut);
+                self.pools
+                    .interrupt(ordinal..ordinal + 1, Interruption::TimedOut);
                 if cx.consumers[port].is_pool() && self.policy.dead_letter.is_some() {
                     (self.redeliveries).set_error(ordinal, number, "the job timed out");
                 }

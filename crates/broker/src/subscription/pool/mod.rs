@@ -66,6 +66,11 @@ impl Pools {
         self.all.first_mut()
     }
 
+    /// Returns whether a rate limit applies at present.
+    pub(super) fn has_rate(&self) -> bool {
+        self.by_rate.messages.min(self.by_rate.bytes) < u64::MAX
+    }
+
     pub(super) fn are_ready_for_lease(&self) -> bool {
         self.all.iter().all(Pool::is_ready_for_lease)
     }

@@ -12,11 +12,17 @@ mod process;
 mod scenario;
 mod worker;
 
+use self::plan::Plan;
 use crate::common::check_seeds;
 
 #[test]
 fn every_receive_follows_the_model_and_no_worker_sleeps_beside_a_job() {
-    check_seeds(|seed| (0..3).for_each(|it| scenario::run(3 * seed + it)));
+    check_seeds(|seed| (0..3).for_each(|it| scenario::run(3 * seed + it, Plan::draw)));
+}
+
+#[test]
+fn every_receive_follows_the_model_while_leases_come_and_go() {
+    check_seeds(|seed| scenario::run(seed, Plan::draw_for_leases));
 }
 
 /// There are 50 jobs for each kill, and `PELTON_POOL_KILLS` sets the kills of a seed.

@@ -23,6 +23,8 @@ pub(super) struct Plan {
     pub(super) has_crashes: bool,
     /// Whether another consumer comes and goes. Beside a keyed pool, that is another pool.
     pub(super) has_neighbour: bool,
+    /// Whether the run keeps returning to a state in which the pool has a read lease.
+    pub(super) has_leases: bool,
 }
 
 impl Plan {
@@ -45,6 +47,17 @@ impl Plan {
             has_moves: random.one_in(2),
             has_crashes,
             has_neighbour: random.one_in(3),
+            has_leases: false,
+        }
+    }
+
+    pub(super) fn draw_for_leases(random: &mut Random) -> Plan {
+        Plan {
+            durability: Memory,
+            is_keyed: false,
+            has_crashes: false,
+            has_leases: true,
+            ..Plan::draw(random)
         }
     }
 

@@ -11,10 +11,10 @@ use super::plan::Plan;
 
 pub(super) const SHARDS: usize = 2;
 
-/// Every message of an entry has the number of its job as the payload.
+/// Every message of an entry starts with the number of its job.
 pub(super) fn number_of(job: &Delivery) -> usize {
     let payload = job.messages().next().unwrap().payload;
-    usize::from_le_bytes(payload.try_into().unwrap())
+    usize::from_le_bytes(*payload.first_chunk().unwrap())
 }
 
 pub(super) struct Process {

@@ -18,9 +18,9 @@ const ROUNDS: usize = 4;
 const STEPS: usize = 300;
 const WORKERS: usize = 4;
 
-pub(super) fn run(seed: u64) {
+pub(super) fn run(seed: u64, draw: fn(&mut Random) -> Plan) {
     let (world, mut random) = (Engine::simulated(seed), Random(seed));
-    let plan = Plan::draw(&mut random);
+    let plan = draw(&mut random);
     println!("{plan:?}");
     let process = Process::create(&world, &plan);
     let mut it = Scenario::open(plan, random.fork(), Model::new(plan), process);
@@ -107,8 +107,8 @@ impl Scenario {
         let (at, choice) = (self.random.below(WORKERS), self.random.below(200));
         println!("{:?}: step {choice} of worker {at}", self.now());
         match choice {
-            0..20 => self.send(),
-            20 => (0..15).for_each(|_| self.send()),
+            0..20 => _ = self.send(false),
+            20 => (0..15).for_each(|_| _ = self.send(false)),
             21..60 => {
                 self.workers[at].wait();
                 self.poll(at);
@@ -145,6 +145,7 @@ impl Scenario {
             159..169 => self.check_sleepers(),
             169..172 => self.run_for(TIMEOUT / (1 + at as u32)),
             172..186 => _ = self.process.driver.run_once(),
+            186..192 if self.plan.has_leases => self.reach_lease(),
             _ => self.run_for(Duration::from_micros(500 << at)),
         }
     }
@@ -153,10 +154,13 @@ impl Scenario {
         self.process.driver.run_for(time);
     }
 
-    fn send(&mut self) {
+    /// Returns whether the job was stored without a turn of the shard.
+    fn send(&mut self, is_plain: bool) -> bool {
         let key = Some(self.random.below(7) as u8).filter(|&it| it < 6);
         let partition = key.map_or(self.random.below(3), usize::from) % self.plan.partitions;
-        let payload = self.model.jobs.len().to_le_bytes();
+        let mut payload = self.model.jobs.len().to_le_bytes().to_vec();
+        // The larger ones fill blocks.
+        payload.resize([8, 8, 3_000][self.random.below(3)], 0);
         let mut message = Message::new(&payload);
         if key.is_some() {
             message = message.key(key.as_slice());
@@ -164,18 +168,21 @@ impl Scenario {
         let (mut messages, mut deadline_ms) = (1, u64::MAX);
         let producer = &mut self.process.producers[partition];
         let receipt = match self.random.below(8) {
-            0 => {
+            0 if !is_plain => {
                 messages = BATCH;
                 producer.send_batch([message; BATCH as usize])
             }
-            1 => {
+            // A topic with deadlines gives a pool no lease.
+            1 if !self.plan.has_leases => {
                 deadline_ms =
                     self.process.engine.clock().wall_ms() + self.random.below(1_000) as u64;
                 producer.send_message(message.deadline_ms(deadline_ms))
             }
             _ => producer.send_message(message),
         };
-        let position = self.process.driver.run_until(receipt.unwrap()).unwrap();
+        let receipt = receipt.unwrap();
+        let at_once = receipt.try_get().map(Result::unwrap);
+        let position = at_once.unwrap_or_else(|| self.process.driver.run_until(receipt).unwrap());
         let sent = Sent {
             partition,
             position,
@@ -185,6 +192,28 @@ impl Scenario {
         };
         println!("job {} is {sent:?}", self.model.jobs.len());
         self.model.jobs.push(Job::new(sent, self.process.now()));
+        at_once.is_some()
+    }
+
+    /// Catches up, and sends jobs until one reaches a sleeping worker without a turn of the shard.
+    fn reach_lease(&mut self) {
+        self.set_paused(false);
+        self.set_rate(false);
+        if self.neighbour.is_some() {
+            self.toggle_neighbour();
+        }
+        let (kept, end) = (self.held.len(), self.model.jobs.len() + 2_000);
+        while self.model.jobs.len() < end {
+            self.run_for(Duration::from_millis(5));
+            self.workers.iter_mut().for_each(Worker::wait);
+            if !self.poll_all() && self.send(true) && self.poll_all() {
+                return;
+            }
+            for held in self.held.split_off(kept) {
+                self.ack(held);
+            }
+        }
+        panic!("the pool gets no lease");
     }
 
     fn send_chore(&mut self) {
@@ -204,6 +233,10 @@ impl Scenario {
             }
         }
         true
+    }
+
+    fn poll_all(&mut self) -> bool {
+        (0..WORKERS).fold(self.poll_neighbour(), |any, it| self.poll(it) || any)
     }
 
     fn start(&mut self, job: Delivery) {
@@ -413,7 +446,7 @@ impl Scenario {
         let mut since = self.now();
         while self.now() < since + self.plan.slack() {
             self.run_for(self.plan.slack() / 12);
-            if (0..WORKERS).fold(self.poll_neighbour(), |any, it| self.poll(it) || any) {
+            if self.poll_all() {
                 since = self.now();
             }
         }
@@ -486,7 +519,7 @@ impl Scenario {
     /// Finishes all jobs, after which the engine must be idle.
     fn drain(&mut self) {
         self.set_paused(false);
-        let end = self.now() + 200 * TIMEOUT;
+        let end = self.now() + TIMEOUT * (10 + self.model.jobs.len() as u32);
         loop {
             self.workers.iter_mut().for_each(Worker::wait);
             self.check_sleepers();

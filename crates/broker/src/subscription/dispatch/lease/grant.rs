@@ -130,7 +130,7 @@ impl Subscription {
         };
         // The lease of a pool checks neither rates nor times.
         let needs_checks = || {
-            self.rate.is_limited()
+            self.pools.has_rate()
                 || tail.credit.takes_deadlines
                 || self.policy.restrictions().max_age_ms != 0
         };

@@ -56,6 +56,7 @@ pub use entry::{
 pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::attempts::{Attempts, DeadReason, Running};
 
+pub use cache::pool::condensed_bytes;
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};
@@ -82,4 +83,4 @@ pub use topic::cursor::{AckDelta, CursorState};
 pub use topic::ids::ID_MEMORY_BYTES;
 pub use topic::positions::Positions;
 pub use topic::reads::{Place, ReadFailure};
-pub use topic::{Condensation, Opening, Reconciled, TailSize, TailView, condensed_bytes};
+pub use topic::{Condensation, Opening, Reconciled, TailSize, TailView};

@@ -120,6 +120,11 @@ impl EntryBuf {
         buffer
     }
 
+    /// Returns the `bytes` of a buffer from [`EntryBuf::with_room`] that has all its entries.
+    pub(super) fn room_bytes(&self) -> usize {
+        self.data.capacity() - self.metas.len() * PADDING_MAX
+    }
+
     /// Returns a buffer with a copy of an entry in slot 0, to read one that is not in a topic yet.
     #[must_use]
     pub fn of_entry(entry: &NewEntry<'_>) -> EntryBuf {
@@ -268,22 +273,27 @@ impl EntryBuf {
     /// Calls `visit` with the size of each entry in `slots`, until it returns `false`.
     #[inline(always)]
     pub fn visit_sizes(&self, slots: Range<u32>, mut visit: impl FnMut(EntrySize) -> bool) {
-        let _ = match &self.shared {
-            Some(block) => block.shapes(slots).all(|shape| {
+        if let Some(block) = &self.shared {
+            let _ = block.shapes(slots).all(|shape| {
                 visit(EntrySize {
                     messages: shape.tag,
                     bytes: shape.body.into(),
                     has_properties: false,
                 })
-            }),
-            None => (self.metas[slots.start as usize..slots.end as usize].iter()).all(|meta| {
-                visit(EntrySize {
-                    messages: meta.messages,
-                    bytes: meta.properties_bytes.wrapping_add(meta.bytes),
-                    has_properties: meta.properties_bytes > 0,
-                })
-            }),
-        };
+            });
+            return;
+        }
+        // `all` is not inlined here, and a pass for a single entry would pay for the call.
+        for meta in &self.metas[slots.start as usize..slots.end as usize] {
+            let size = EntrySize {
+                messages: meta.messages,
+                bytes: meta.properties_bytes.wrapping_add(meta.bytes),
+                has_properties: meta.properties_bytes > 0,
+            };
+            if !visit(size) {
+                return;
+            }
+        }
     }
 
     /// Returns the entries of a block of a shared tail from `slot` on, as far as they have been

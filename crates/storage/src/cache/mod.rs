@@ -16,7 +16,9 @@ use crate::cache::limits::{
     BacklogLimit, COPY_DIVISOR, HeldLimit, LOW_DIVISOR, MemoryLimits, MemoryUse, TAIL_MIN_DIVISOR,
 };
 use crate::cache::mapped::MappedBlocks;
-use crate::cache::pool::{BufKind, BufPool, Fit, class_charge, class_for, shared_charge};
+use crate::cache::pool::{
+    BufKind, BufPool, Fit, class_charge, class_for, condensed_charge, shared_charge,
+};
 use crate::cache::record::Origin;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
@@ -126,7 +128,7 @@ impl FrozenBuf {
         match self.kind {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
-            BufKind::Condensed(charge) => charge.into(),
+            BufKind::Condensed => condensed_charge(&self.entries),
             BufKind::Continued | BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
@@ -226,9 +228,8 @@ impl Cache {
         &mut self,
         entries: EntryBuf,
         runs: &[Range<u64>],
-        charge: u32,
     ) -> impl Iterator<Item = FrozenBuf> {
-        self.backlog_bytes += u64::from(charge);
+        self.backlog_bytes += condensed_charge(&entries);
         let (entries, mut next_slot) = (Arc::new(entries), 0);
         runs.iter().map(move |run| {
             let (first_slot, count) = (next_slot, (run.end - run.start) as u32);
@@ -239,7 +240,7 @@ impl Cache {
                 first_slot,
                 node: None,
                 kind: match next_slot == entries.len() {
-                    true => BufKind::Condensed(charge),
+                    true => BufKind::Condensed,
                     false => BufKind::Continued,
                 },
                 entries: Arc::clone(&entries),

@@ -82,15 +82,17 @@ struct Lent {
 }
 
 /// The use of a buffer, which determines how it is accounted and recycled.
+///
+/// No variant has more than a byte, so that it is passed in two registers without being unpacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufKind {
     /// Entries of a memory topic, with the size class.
     Memory(u8),
     /// A block of a shared tail, with the size class.
     Shared(u8),
-    /// Entries of a memory topic that were copied into a buffer of their exact size, with its charge.
+    /// Entries of a memory topic that were copied into a buffer of their exact size.
     /// They can have holes between them. Each run is then frozen apart, and this marks the last.
-    Condensed(u32),
+    Condensed,
     /// An earlier run of a condensed buffer. It is charged nothing, and never reaches the pool.
     Continued,
     /// Entries of a durable topic, with the size class.
@@ -404,7 +406,7 @@ impl BufPool {
                 class
             }
             BufKind::TailCache(class) => class,
-            BufKind::Condensed(_) | BufKind::Continued => {
+            BufKind::Condensed | BufKind::Continued => {
                 self.recycled_backlog += charge(&buf, kind);
                 return Ok(());
             }
@@ -418,12 +420,29 @@ impl BufPool {
     }
 }
 
+/// What each entry of a condensed buffer is charged beside its payload.
+///
+/// It is less than the head of a record in a shared tail, so a condensed entry never counts for more than
+/// it did when it was accepted. The rest of its metadata is outside the limit, like its key.
+const ENTRY_CHARGE_BYTES: u64 = 32;
+
+/// Returns what entries with `bytes` of payload count in the backlog once they are condensed.
+#[must_use]
+pub fn condensed_bytes(entries: u64, bytes: u64) -> u64 {
+    bytes + entries * ENTRY_CHARGE_BYTES
+}
+
+#[inline(never)]
+pub(super) fn condensed_charge(buf: &EntryBuf) -> u64 {
+    condensed_bytes(buf.len().into(), buf.room_bytes() as u64)
+}
+
 /// Returns the bytes accounted for a lent buffer.
 fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
     match kind {
         BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
         BufKind::Shared(class) => shared_charge(class),
-        BufKind::Condensed(charge) => charge.into(),
+        BufKind::Condensed => condensed_charge(buf),
         BufKind::Continued => 0,
         BufKind::Read => buf.capacity() as u64,
     }

@@ -18,7 +18,7 @@ use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
 use crate::topic::index::Totals;
 
-pub use condense::{Condensation, condensed_bytes};
+pub use condense::Condensation;
 pub use shared::{Opening, Reconciled, TailSize, TailView};
 
 /// The list of buffers keeps room for this many, so that light traffic never allocates.

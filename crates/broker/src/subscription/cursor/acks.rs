@@ -79,20 +79,12 @@ impl Subscription {
             && let most @ 1.. = ordinals.end.saturating_sub(ordinals.start)
             && let Some((port, entries, messages)) = self.cursor.ack_held(most)
         {
-            self.release_held(port, ordinals.start, messages, cx);
+            self.release_messages(&mut cx.consumers[port], messages);
             self.stats.count_acked(messages);
             ordinals.start = ordinals.start.wrapping_add(entries);
         }
         if !ordinals.is_empty() {
-            // An entry that has timed out has a history, so its ack always comes here.
-            if let Some(port) = acker.filter(|_| self.has_writes) {
-                self.check_plain_acks(port, ordinals.clone(), cx);
-            }
-            if !self.pools.is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
-                // The ack may be that of an attempt that has timed out, and the retry need not start.
-                self.recall(ordinals.clone(), cx);
-            }
-            self.ack_each(ordinals, cx);
+            self.ack_each(acker, ordinals, cx);
         }
         self.after_acks(cx);
     }
@@ -107,13 +99,21 @@ impl Subscription {
     }
 
     #[inline(never)]
-    fn ack_each(&mut self, mut ordinals: Range<u64>, cx: &mut Ctx) {
+    fn ack_each(&mut self, acker: Option<Port>, mut ordinals: Range<u64>, cx: &mut Ctx) {
+        // An entry that has timed out has a history, so its ack always comes here.
+        if let Some(port) = acker.filter(|_| self.has_writes) {
+            self.check_plain_acks(port, ordinals.clone(), cx);
+        }
+        if !self.pools.is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
+            // The ack may be that of an attempt that has timed out, and the retry need not start.
+            self.recall(ordinals.clone(), cx);
+        }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1
             && !self.tracks_entries()
             && let Some((port, entries, messages)) = self.cursor.ack_held_ahead(ordinals.clone())
         {
-            self.release_held(port, ordinals.start, messages, cx);
+            self.release_messages(&mut cx.consumers[port], messages);
             self.stats.count_acked(messages);
             ordinals.start += entries;
         }

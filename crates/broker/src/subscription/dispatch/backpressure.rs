@@ -320,25 +320,32 @@ impl Subscription {
         if !self.chunks.is_empty() {
             self.on_chunk_released(ordinal, holder, &cx.log);
         }
+        self.release_messages(holder, messages);
+        if let Selector::KeyShared(order) = &mut self.selector {
+            let hash = hash_in(order, &cx.log, self.info.topic.slot, ordinal);
+            if order.release(hash, messages).is_some() {
+                self.drains.finish(hash);
+                self.backpressure.request_pass();
+            } else if order.is_serial() && order.in_replay() > 0 {
+                self.backpressure.request_pass();
+            }
+        }
+    }
+
+    /// Like [`Self::release_held`], for a subscription that tracks neither chunks nor keys.
+    #[inline(always)]
+    pub(in crate::subscription) fn release_messages(
+        &mut self,
+        holder: &mut Consumer,
+        messages: u64,
+    ) {
         self.backpressure.remove(holder, messages);
-        match &mut self.selector {
-            Selector::Failover(election) => {
-                // A new active consumer may be waiting for this one to finish.
-                election.report_unacked(port.0, holder.unacked());
-                if holder.unacked() == 0 {
-                    self.backpressure.request_pass();
-                }
+        if let Selector::Failover(election) = &mut self.selector {
+            // A new active consumer may be waiting for this one to finish.
+            election.report_unacked(holder.port().0, holder.unacked());
+            if holder.unacked() == 0 {
+                self.backpressure.request_pass();
             }
-            Selector::KeyShared(order) => {
-                let hash = hash_in(order, &cx.log, self.info.topic.slot, ordinal);
-                if order.release(hash, messages).is_some() {
-                    self.drains.finish(hash);
-                    self.backpressure.request_pass();
-                } else if order.is_serial() && order.in_replay() > 0 {
-                    self.backpressure.request_pass();
-                }
-            }
-            Selector::Exclusive(_) | Selector::Shared(_) => {}
         }
     }
 

@@ -124,7 +124,7 @@ impl Stats {
     #[inline(always)]
     pub(crate) fn count_acked(&mut self, messages: u64) {
         probe!(ack, messages);
-        self.acked += messages;
+        self.acked = self.acked.wrapping_add(messages);
     }
 
     pub(crate) fn count_skipped(&mut self, messages: u64) {

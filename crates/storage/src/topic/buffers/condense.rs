@@ -8,24 +8,13 @@ use std::ops::Range;
 
 use super::{Buffers, Frozen};
 use crate::cache::buffer::EntryBuf;
+use crate::cache::pool::condensed_bytes;
 use crate::cache::{Cache, FrozenBuf};
 use crate::topic::index::Totals;
-
-/// What each entry of a condensed buffer is charged beside its payload.
-///
-/// It is less than the head of a record in a shared tail, so a condensed entry never counts for more than
-/// it did when it was accepted. The rest of its metadata is outside the limit, like its key.
-const ENTRY_CHARGE_BYTES: u64 = 32;
 
 /// A condensed buffer takes no further entries once it is charged this much. All of it is copied again
 /// to free any part.
 const CONDENSED_BYTES_FULL: u64 = 32 << 10;
-
-/// Returns what entries with `bytes` of payload count in the backlog once they are condensed.
-#[must_use]
-pub fn condensed_bytes(entries: u64, bytes: u64) -> u64 {
-    bytes + entries * ENTRY_CHARGE_BYTES
-}
 
 /// The buffers of one topic that [`crate::Log::condense`] is to replace.
 #[derive(Debug, Default)]
@@ -69,7 +58,7 @@ impl<'a> Group<'a> {
 
     /// Copies the entries, adds their runs to `out`, and leaves the group empty.
     fn flush(&mut self, out: &mut Vec<FrozenBuf>, cache: &mut Cache) {
-        let (charge, group) = (self.charge() as u32, std::mem::take(self));
+        let group = std::mem::take(self);
         if group.parts.is_empty() {
             return;
         }
@@ -87,7 +76,7 @@ impl<'a> Group<'a> {
                 _ => runs.push(run),
             }
         }
-        out.extend(cache.freeze_condensed(copy, &runs, charge));
+        out.extend(cache.freeze_condensed(copy, &runs));
     }
 }
 

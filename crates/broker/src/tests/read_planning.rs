@@ -67,6 +67,33 @@ fn nothing_is_read_beyond_the_unacked_cap() {
 }
 
 #[test]
+fn single_permits_share_the_reads_of_a_backlog() {
+    for (policy, reads) in [("{}", 2), (r#"{"dispatcherReadAheadBytes":0}"#, 300)] {
+        for kind in [Exclusive, Shared, KeyShared] {
+            let mut world = cold(kind, 300, |n| n);
+            world.policy_of(policy);
+            let c = world.attach(0);
+            for ordinal in 0..300 {
+                assert_eq!(world.flow(c, 1), 1);
+                world.ack(c, position(&world, ordinal));
+            }
+            let stats = world.broker.log().stats();
+            assert_eq!((stats.reads, stats.entries_read), (reads, 300), "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_continued_read_ends_at_64_kib_or_before_a_batch() {
+    let (mut world, c) = large(Shared, 9, |n, entry| entry.messages = 1 + u32::from(n == 6));
+    let read = [(); 6].map(|()| {
+        assert_eq!(world.flow(c, 1), 1);
+        entries_read(&world)
+    });
+    assert_eq!(read, [1, 4, 4, 4, 6, 6]);
+}
+
+#[test]
 fn keys_of_a_consumer_without_permits_are_not_read() {
     let (mut world, c) = large(KeyShared, 8, |n, entry| {
         entry.key_hash = 60_000 - n % 2 * 50_000

@@ -81,6 +81,16 @@ impl Log {
         both.is_some_and(|(from, to)| is_near(from.segment, index.stored_end(earlier, &from), &to))
     }
 
+    /// Returns the bytes from the start of one entry to the end of another, if they are in the same file
+    /// and their index pages are loaded.
+    #[must_use]
+    pub fn stored_span(&self, slot: TopicSlot, first: u64, last: u64) -> Option<u64> {
+        let index = self.topics.get(slot)?.index();
+        let (from, to) = (index.get(first)?, index.get(last)?);
+        let span = index.stored_end(last, &to).checked_sub(from.offset.into());
+        span.filter(|_| from.segment == to.segment)
+    }
+
     /// Returns the topic, file and byte offset of the next entry that failed verification. Each
     /// entry is returned once.
     pub fn poll_damage(&mut self) -> Option<(TopicSlot, SegmentId, u32)> {

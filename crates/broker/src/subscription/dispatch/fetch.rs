@@ -1,7 +1,8 @@
 //! Plans the reads for a pass that reached an entry on disk.
 //!
 //! The index shows which entries are deliverable and how many the permits, tokens and headroom
-//! cover. Others are read only if they fill a gap that is cheaper than another read.
+//! cover. Others are read only if they fill a gap that is cheaper than another read, or if a consumer
+//! with few permits works through a backlog, and would otherwise wait for a read of each entry.
 
 use pelton_flow::{Allowance, Budget, Stop};
 use pelton_storage::Fetch;
@@ -19,6 +20,8 @@ use crate::subscription::redelivery::timing::Timing;
 const RANGES_MAX: usize = 8;
 /// Entries that a plan examines beyond those it may take.
 const EXTRA_EXAMINED_MAX: usize = 1_024;
+/// The bytes on disk that a read covers if it continues the previous one.
+const CONTINUED_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Debug, Default)]
 struct Plan {
@@ -49,7 +52,10 @@ impl Subscription {
         cx: &mut Ctx,
     ) {
         let slot = self.info.topic.slot;
-        let plan = self.plan_for(next, port, allowance, cx);
+        let mut plan = self.plan_for(next, port, allowance, cx);
+        if plan.used == 1 && self.reads.is_continued_by(slot, next.ordinal, &cx.log) {
+            plan.ranges[0].1 = self.extend_read(plan.ranges[0], cx);
+        }
         let ahead_bytes = match plan.is_sequential() {
             true => self.policy.dispatcher_read_ahead_bytes,
             false => 0,
@@ -70,7 +76,31 @@ impl Subscription {
             // whose reads have begun, or can have waited for its page while later ones were read.
             let reached = if is_replay { first } else { next.ordinal };
             self.reads.advance_to(reached);
+            self.reads.on_started(first..last + 1);
         }
+    }
+
+    /// Returns the last entry of a read that is extended to [`CONTINUED_BYTES_MIN`].
+    ///
+    /// It stops before a batch. Permits count messages, so a few batches can be many times what the
+    /// consumer has asked for, and each of them already shares its read among its messages.
+    fn extend_read(&self, (first, mut last): (u64, u64), cx: &Ctx) -> u64 {
+        let (slot, log) = (self.slot(), &cx.log);
+        let bytes = CONTINUED_BYTES_MIN.min(self.policy.dispatcher_read_ahead_bytes);
+        for ordinal in (last + 1..log.ready_end(slot)).take(EXTRA_EXAMINED_MAX) {
+            let is_short = (log.stored_span(slot, first, last)).is_some_and(|it| it < bytes);
+            if !is_short || !log.can_merge_reads(slot, last, ordinal) {
+                break;
+            }
+            let is_waiting = matches!(self.cursor.state(ordinal), State::Unread | State::Replay);
+            if is_waiting && self.timing(ordinal, cx) == Timing::Due {
+                if log.messages(slot, ordinal) != Some(1) {
+                    break;
+                }
+                last = ordinal;
+            }
+        }
+        last
     }
 
     /// Moves the read-ahead window on when dispatch enters a buffer of `entries` that was read from

@@ -5,6 +5,7 @@
 //! - A *damaged* entry failed verification. It is skipped, and reported until it is acked.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use pelton_storage::{Log, Place, Position, TopicSlot};
 
@@ -30,6 +31,8 @@ pub(crate) struct Reads {
     starved: bool,
     /// The highest ordinal that dispatch has reached with a read, since it last released buffers.
     farthest: u64,
+    /// The entries of the last read.
+    last: Range<u64>,
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
     /// Entries in [`State::Damaged`].
@@ -75,6 +78,21 @@ impl Reads {
 
     pub(super) fn advance_to(&mut self, ordinal: u64) {
         self.farthest = self.farthest.max(ordinal);
+    }
+
+    /// Records a read. One that repeats a part of the last does not count: other readers have then taken
+    /// the buffer, and would also take that of another long read before it is used.
+    pub(super) fn on_started(&mut self, ordinals: Range<u64>) {
+        if ordinals.start < self.last.start || ordinals.end > self.last.end {
+            self.last = ordinals;
+        }
+    }
+
+    /// Returns whether an entry lies shortly after the last read on disk.
+    pub(super) fn is_continued_by(&self, slot: TopicSlot, ordinal: u64, log: &Log) -> bool {
+        // The entries of that read may have been trimmed since.
+        let end = self.last.end;
+        end > 0 && (ordinal == end || log.can_merge_reads(slot, end - 1, ordinal))
     }
 
     /// Releases what was read ahead if dispatch has gone back to `ordinal`, which has no buffer.

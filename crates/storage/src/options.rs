@@ -72,7 +72,7 @@ pub struct Options {
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
     pub ack_delay_ns: u64,
-    /// A random id for a new log. An existing log keeps its own.
+    /// A random id for a new log. An existing log keeps its own. It also seeds the tables of message ids.
     pub log_id: u128,
     /// The time at which the log is opened, in Unix microseconds. New ledger ids count from it.
     /// Without it they continue those of the log, so an older copy of the log reuses some.

@@ -35,15 +35,28 @@ impl Log {
             return Ok(appended.expect("the entry was accepted"));
         }
         let appended = self.append(slot, entry, now_ns)?;
-        let sent = SentId {
-            id,
-            position: appended.position,
-            publish_ms: entry.publish_ms,
-        };
-        self.topics.get_or_default(slot).ids_mut().insert(sent);
+        self.remember_id(slot, id, appended.position, entry.publish_ms);
         Ok(appended)
     }
 
+    /// Remembers the id of an entry that was just appended to a topic in memory, or to its shared tail.
+    #[inline]
+    pub fn remember_id(
+        &mut self,
+        slot: TopicSlot,
+        id: IdHash,
+        position: Position,
+        publish_ms: u64,
+    ) {
+        debug_assert!(!self.topics.durability(slot).is_stored());
+        self.topics.ids_mut(slot).insert(SentId {
+            id,
+            position,
+            publish_ms,
+        });
+    }
+
+    #[inline]
     fn ids(&self, slot: TopicSlot) -> Option<&SentIds> {
         self.topics.get(slot)?.ids()
     }
@@ -51,32 +64,35 @@ impl Log {
     /// Returns the position and the publish time of the entry that was appended with an id, even if
     /// it has been trimmed.
     #[must_use]
+    #[inline]
     pub fn find_id(&self, slot: TopicSlot, id: IdHash) -> Option<(Position, u64)> {
-        let ids = self.ids(slot)?;
-        let sent = ids.iter_from(ids.position_of(id)?).next()?;
+        let sent = self.ids(slot)?.find(id)?;
         Some((sent.position, sent.publish_ms))
     }
 
     /// Returns the number of ids that a topic remembers.
     #[must_use]
+    #[inline]
     pub fn id_count(&self, slot: TopicSlot) -> u64 {
         self.ids(slot).map_or(0, SentIds::len)
     }
 
     /// Returns the publish time of the oldest id.
     #[must_use]
+    #[inline]
     pub fn oldest_id_ms(&self, slot: TopicSlot) -> Option<u64> {
-        Some(self.ids(slot)?.iter().next()?.publish_ms)
+        Some(self.ids(slot)?.oldest()?.publish_ms)
     }
 
     /// Forgets the oldest id. A restart may bring it back.
     pub fn forget_oldest_id(&mut self, slot: TopicSlot) {
-        self.topics.get_or_default(slot).ids_mut().forget_oldest();
+        self.topics.ids_mut(slot).forget_oldest();
     }
 
-    /// Adds ids of another log, which the next checkpoint stores.
+    /// Adds ids of another log, oldest first. The next checkpoint stores them.
     pub(crate) fn restore_ids(&mut self, slot: TopicSlot, ids: impl IntoIterator<Item = SentId>) {
-        let topic = self.topics.get_or_default(slot);
-        ids.into_iter().for_each(|it| topic.ids_mut().restore(it));
+        for sent in ids {
+            self.topics.ids_mut(slot).restore(sent);
+        }
     }
 }

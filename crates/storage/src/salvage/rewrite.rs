@@ -124,7 +124,7 @@ impl<'a, 'b> Rewriter<'a, 'b> {
                 || self.log.ordinal(slot, at).is_some()
                 || (!cursors.is_empty() && cursors.values().all(|it| it.is_acked(at)))
         };
-        let ids = state.ids().into_iter().flat_map(|it| it.iter());
+        let ids = state.latest_ids().into_iter();
         let kept = Vec::from_iter(ids.filter(|it| is_kept(it.position)));
         self.log.restore_ids(slot, kept);
     }

@@ -6,48 +6,135 @@
 //!
 //! Forgetting is not recorded. Recovery may find ids that had left the window, and they leave it again.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 
 use crate::entry::IdHash;
 use crate::format::ids::SentId;
 use crate::position::Position;
 use crate::topic::TopicState;
 
-/// The memory of one id, in two B-trees that are partly full.
+/// The memory of one id, in a ring and a table that are about half full.
 pub const ID_MEMORY_BYTES: u64 = 128;
 
-#[derive(Debug, Default)]
+const CAPACITY_MIN: usize = 8;
+const BUCKETS_PER_ID: usize = 2;
+
+/// The secret of the bucket function. Anyone can compute the hash of an id, so without it a sender could
+/// choose ids that form one long chain.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct IdSeed([u64; 2]);
+
+impl IdSeed {
+    pub(crate) fn new(random: u128) -> IdSeed {
+        // Simulations have small numbers here, which would be poor multipliers.
+        let mixed = (!random).wrapping_mul(0x2360_ed05_1fc6_5da4_4385_df64_9fcc_f645);
+        IdSeed([mixed as u64 | 1, (mixed >> 64) as u64 | 1])
+    }
+}
+
+#[derive(Debug)]
+struct Link {
+    sent: SentId,
+    /// The number of the previous id in the same bucket.
+    previous: u32,
+}
+
+/// Ids in the order of their positions, with a chain from the newest to the oldest of each bucket.
+///
+/// Ids are numbered consecutively, and a chain ends at the first number that has left the ring. So
+/// forgetting an id unlinks nothing. Once the numbers wrap, a stale one can lead into another chain,
+/// which only costs a few comparisons.
+#[derive(Debug)]
 pub(crate) struct SentIds {
-    by_id: BTreeMap<IdHash, Position>,
-    /// Each id with its publish time, oldest first.
-    by_position: BTreeMap<Position, (IdHash, u64)>,
+    ring: VecDeque<Link>,
+    /// The number of the oldest id.
+    start: u32,
+    /// The number of each bucket's newest id. The length is a power of two.
+    heads: Vec<u32>,
+    seed: IdSeed,
     /// The entries up to this one are in blocks.
     stored_through: Option<Position>,
 }
 
 impl SentIds {
-    pub(crate) fn len(&self) -> u64 {
-        self.by_id.len() as u64
-    }
-
-    pub(crate) fn position_of(&self, id: IdHash) -> Option<Position> {
-        self.by_id.get(&id).copied()
-    }
-
-    /// Adds an id. If recovery finds one that was forgotten and sent again, the later entry applies.
-    pub(crate) fn insert(&mut self, sent: SentId) {
-        let position = self.by_id.entry(sent.id).or_insert(sent.position);
-        if *position <= sent.position {
-            self.by_position
-                .remove(&std::mem::replace(position, sent.position));
-            self.by_position
-                .insert(sent.position, (sent.id, sent.publish_ms));
+    fn new(seed: IdSeed) -> SentIds {
+        SentIds {
+            ring: VecDeque::new(),
+            start: 1,
+            heads: vec![0; CAPACITY_MIN * BUCKETS_PER_ID],
+            seed,
+            stored_through: None,
         }
     }
 
-    /// Adds an id that was recovered or copied.
+    pub(crate) fn len(&self) -> u64 {
+        self.ring.len() as u64
+    }
+
+    fn capacity(&self) -> usize {
+        self.heads.len() / BUCKETS_PER_ID
+    }
+
+    fn bucket(&self, IdHash([low, high]): IdHash) -> usize {
+        let IdSeed([a, b]) = self.seed;
+        let hash = low.wrapping_mul(a).wrapping_add(high.wrapping_mul(b));
+        ((u128::from(hash) * self.heads.len() as u128) >> 64) as usize
+    }
+
+    /// Returns the latest send with this id.
+    #[inline]
+    pub(crate) fn find(&self, id: IdHash) -> Option<&SentId> {
+        let (mut number, mut end) = (self.heads[self.bucket(id)], self.ring.len());
+        while let index = number.wrapping_sub(self.start) as usize
+            && index < end
+        {
+            let link = &self.ring[index];
+            if link.sent.id == id {
+                return Some(&link.sent);
+            }
+            (number, end) = (link.previous, index);
+        }
+        None
+    }
+
+    /// Adds the id of the newest entry. It hides an earlier send with that id, which has expired.
+    #[inline]
+    pub(crate) fn insert(&mut self, sent: SentId) {
+        debug_assert!(self.is_after_newest(sent.position));
+        if self.ring.len() == self.capacity() {
+            self.resize(2 * self.capacity());
+        }
+        let previous = self.replace_head(sent.id, self.ring.len());
+        self.ring.push_back(Link { sent, previous });
+    }
+
+    /// Makes the id at `index` the newest of its bucket. Returns the number of the one that was.
+    fn replace_head(&mut self, id: IdHash, index: usize) -> u32 {
+        let bucket = self.bucket(id);
+        std::mem::replace(
+            &mut self.heads[bucket],
+            self.start.wrapping_add(index as u32),
+        )
+    }
+
+    #[cold]
+    fn resize(&mut self, capacity: usize) {
+        self.ring.shrink_to(capacity);
+        (self.start, self.heads) = (1, vec![0; capacity * BUCKETS_PER_ID]);
+        for index in 0..self.ring.len() {
+            self.ring[index].previous = self.replace_head(self.ring[index].sent.id, index);
+        }
+    }
+
+    fn is_after_newest(&self, position: Position) -> bool {
+        (self.ring.back()).is_none_or(|it| it.sent.position < position)
+    }
+
+    /// Adds an id that was recovered or copied, unless it is known. They must come oldest first.
     pub(crate) fn restore(&mut self, sent: SentId) {
-        self.insert(sent);
+        if self.is_after_newest(sent.position) {
+            self.insert(sent);
+        }
         self.on_stored(sent.position);
     }
 
@@ -55,29 +142,30 @@ impl SentIds {
         self.stored_through = self.stored_through.max(Some(last));
     }
 
+    #[inline]
     pub(crate) fn forget_oldest(&mut self) {
-        if let Some((_, (id, _))) = self.by_position.pop_first() {
-            self.by_id.remove(&id);
+        if self.ring.pop_front().is_some() {
+            self.start = self.start.wrapping_add(1);
+        }
+        // Shrinking at one half would resize again and again for a count that varies around it.
+        if self.ring.len() < self.capacity() / 16 * 7 {
+            self.resize(self.capacity() / 2);
         }
     }
 
-    /// Returns the ids from a position on, oldest first.
-    pub(crate) fn iter_from(&self, from: Position) -> impl Iterator<Item = SentId> {
-        let ids = self.by_position.range(from..);
-        ids.map(|(&position, &(id, publish_ms))| SentId {
-            id,
-            position,
-            publish_ms,
-        })
+    pub(crate) fn oldest(&self) -> Option<&SentId> {
+        Some(&self.ring.front()?.sent)
     }
 
+    /// Returns the ids, oldest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = SentId> {
-        self.iter_from(Position::default())
+        self.ring.iter().map(|it| it.sent)
     }
 
-    /// Like [`SentIds::iter_from`], for those that a checkpoint may include.
+    /// Returns the ids from a position on that a checkpoint may include, oldest first.
     pub(crate) fn stored_from(&self, from: Position) -> impl Iterator<Item = SentId> {
-        self.iter_from(from)
+        let first = self.ring.partition_point(|it| it.sent.position < from);
+        (self.ring.range(first..).map(|it| it.sent))
             .take_while(|it| Some(it.position) <= self.stored_through)
     }
 }
@@ -87,7 +175,62 @@ impl TopicState {
         self.ids.as_deref()
     }
 
-    pub(crate) fn ids_mut(&mut self) -> &mut SentIds {
-        self.ids.get_or_insert_default()
+    #[inline]
+    pub(super) fn ids_mut(&mut self, seed: IdSeed) -> &mut SentIds {
+        self.ids.get_or_insert_with(|| Box::new(SentIds::new(seed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn sent(id: u64, entry: u64) -> SentId {
+        SentId {
+            id: IdHash([id, 7]),
+            position: Position { ledger: 1, entry },
+            publish_ms: 0,
+        }
+    }
+
+    proptest! {
+        /// The numbers are about to wrap, so the empty buckets soon point at ids of others.
+        #[test]
+        fn the_latest_send_of_each_remembered_id_is_found(
+            steps in prop::collection::vec((0u64..50, 0usize..400), 1..200),
+            window in prop::sample::select(vec![3, 7, 100]),
+            seed in any::<u128>(),
+        ) {
+            let (mut ids, mut model) = (SentIds::new(IdSeed::new(seed)), VecDeque::new());
+            ids.start = u32::MAX - 2;
+            for (entry, (id, kept)) in (0..).zip(steps) {
+                ids.insert(sent(id, entry));
+                model.push_back((id, entry));
+                while model.len() > kept.min(window) {
+                    ids.forget_oldest();
+                    model.pop_front();
+                }
+                prop_assert!(ids.iter().map(|it| it.position.entry).eq(model.iter().map(|it| it.1)));
+                for id in 0..50 {
+                    let found = ids.find(sent(id, 0).id).map(|it| it.position.entry);
+                    prop_assert_eq!(found, model.iter().rfind(|it| it.0 == id).map(|it| it.1));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_memory_stays_within_its_charge_as_ids_come_and_go() {
+        let mut ids = SentIds::new(IdSeed::new(0));
+        for step in 0..10_000 {
+            match step < 5_000 {
+                true => ids.insert(sent(step, step)),
+                false => ids.forget_oldest(),
+            }
+            let bytes = ids.ring.capacity() * size_of::<Link>() + size_of_val(&ids.heads[..]);
+            assert!(bytes as u64 <= ids.len().max(4) * ID_MEMORY_BYTES, "{step}");
+        }
     }
 }

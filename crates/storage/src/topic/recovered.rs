@@ -1,5 +1,6 @@
 //! Topics that recovery found and the broker has not opened yet.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::entry::{SubKey, TopicKey};
@@ -10,7 +11,7 @@ use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, CursorState, Cursors, RecoveredCursor};
 use crate::topic::dedup::Sequences;
-use crate::topic::ids::SentIds;
+use crate::topic::ids::IdSeed;
 use crate::topic::index::Index;
 use crate::topic::ledgers::LedgerList;
 
@@ -25,7 +26,8 @@ pub(crate) struct RecoveredTopic {
     index: Index,
     cursors: BTreeMap<SubKey, RecoveredCursor>,
     sequences: Sequences,
-    ids: Option<Box<SentIds>>,
+    /// Checkpoints repeat ids, and their parts lie between the records of newer ones.
+    ids: BTreeMap<Position, SentId>,
     trimmed: Option<Position>,
     description: Option<Description>,
     /// Descriptions of which only a part has been replayed.
@@ -42,7 +44,7 @@ impl RecoveredTopic {
         self.index.end() > 0
             || !self.cursors.is_empty()
             || !self.sequences.is_empty()
-            || self.ids.is_some()
+            || !self.ids.is_empty()
     }
 
     pub(crate) fn last_position(&self) -> Option<Position> {
@@ -86,12 +88,22 @@ impl RecoveredTopic {
         self.sequences.restore(producer, sequence);
     }
 
-    pub(crate) fn ids(&self) -> Option<&SentIds> {
-        self.ids.as_deref()
+    /// Returns the ids from a position on, oldest first.
+    pub(crate) fn ids_from(&self, from: Position) -> impl Iterator<Item = SentId> {
+        self.ids.range(from..).map(|(_, &it)| it)
+    }
+
+    /// Returns the ids, oldest first. One that was forgotten and sent again has only its later entry.
+    pub(crate) fn latest_ids(&self) -> Vec<SentId> {
+        let mut ids = Vec::from_iter(self.ids.values().copied());
+        ids.sort_unstable_by_key(|it| (it.id, Reverse(it.position)));
+        ids.dedup_by_key(|it| it.id);
+        ids.sort_unstable_by_key(|it| it.position);
+        ids
     }
 
     pub(crate) fn restore_id(&mut self, sent: SentId) {
-        self.ids.get_or_insert_default().restore(sent);
+        self.ids.insert(sent.position, sent);
     }
 
     /// Returns the number of messages in an entry, if it exists.
@@ -117,7 +129,7 @@ impl RecoveredTopic {
         self.index.release(self.index.end(), segments);
     }
 
-    pub(super) fn open(self) -> Option<TopicState> {
+    pub(super) fn open(self, seed: IdSeed) -> Option<TopicState> {
         if !self.has_state() {
             return None;
         }
@@ -125,12 +137,16 @@ impl RecoveredTopic {
         for (&key, recovered) in &self.cursors {
             cursors.insert(self.open_cursor(key, recovered));
         }
-        Some(TopicState {
+        let ids = self.latest_ids();
+        let mut state = TopicState {
             sequences: self.sequences,
-            ids: self.ids,
             cursors,
             ..TopicState::stored(self.first, self.ledgers, self.index)
-        })
+        };
+        for sent in ids {
+            state.ids_mut(seed).restore(sent);
+        }
+        Some(state)
     }
 
     /// Converts a cursor from positions to ordinals.

@@ -14,6 +14,7 @@ use crate::position::Position;
 use crate::segment::table::{SegmentSlot, Segments};
 use crate::shared_tail::SharedTail;
 use crate::topic::cursor::CursorState;
+use crate::topic::ids::{IdSeed, SentIds};
 use crate::topic::index::{Location, Totals};
 use crate::topic::reads::Place;
 use crate::topic::recovered::RecoveredTopics;
@@ -76,6 +77,7 @@ pub(crate) struct Topics {
     /// The memory topic that was last trimmed to nothing. It keeps its open buffer, since it will
     /// probably be the next to need one.
     emptied: Option<TopicSlot>,
+    id_seed: IdSeed,
 }
 
 impl Topics {
@@ -99,7 +101,14 @@ impl Topics {
             epoch,
             memory_entry_bytes_max: options.memory_entry_bytes_max(),
             emptied: None,
+            id_seed: IdSeed::new(options.log_id),
         }
+    }
+
+    #[inline]
+    pub(crate) fn ids_mut(&mut self, slot: TopicSlot) -> &mut SentIds {
+        let seed = self.id_seed;
+        self.get_or_default(slot).ids_mut(seed)
     }
 
     /// Opens a topic. A durable one takes over what recovery found under its key.
@@ -115,7 +124,7 @@ impl Topics {
             && let Some(recovered) = self.unopened.remove(&key)
         {
             topic.description = recovered.description().cloned().map(Box::new);
-            topic.state = recovered.open().map(Box::new);
+            topic.state = recovered.open(self.id_seed).map(Box::new);
         }
         let Some(slot) = self.vacant.pop() else {
             self.rows.push(topic);

@@ -168,7 +168,7 @@ impl Batches {
                 };
                 self.open.push_id(topics.key(slot), sent);
                 self.unsynced_bytes += SentId::LONE_BYTES as u64;
-                topics.get_or_default(slot).ids_mut().insert(sent);
+                topics.ids_mut(slot).insert(sent);
             }
             on_appended(appended);
         }

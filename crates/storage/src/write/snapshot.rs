@@ -18,7 +18,6 @@ use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::{Cursor, RecoveredCursor};
 use crate::topic::dedup::Sequences;
-use crate::topic::ids::SentIds;
 use crate::topic::recovered::RecoveredTopic;
 use crate::topic::table::Topics;
 
@@ -93,15 +92,14 @@ impl Part {
         Ok(())
     }
 
-    /// Writes the ids from the position `from` on. If suspended, sets it to where to resume.
+    /// Writes ids. If suspended, sets `from` to where to resume.
     fn put_ids(
         &mut self,
         topic: TopicKey,
-        ids: Option<&SentIds>,
+        ids: impl Iterator<Item = SentId>,
         from: &mut Position,
     ) -> Result<(), Suspended> {
-        let Some(ids) = ids else { return Ok(()) };
-        let mut stored = ids.stored_from(*from).peekable();
+        let mut stored = ids.peekable();
         while let Some(next) = stored.peek() {
             *from = next.position;
             let count = self.room().saturating_sub(SentId::HEAD_BYTES) / SentId::BYTES;
@@ -326,7 +324,7 @@ impl Snapshot {
                         if key != *from {
                             (*from, *position) = (key, Position::default());
                         }
-                        part.put_ids(key, topic.ids(), position)?;
+                        part.put_ids(key, topic.ids_from(*position), position)?;
                     }
                     Phase::OpenCursors(TopicSlot(0), None)
                 }
@@ -359,7 +357,9 @@ impl Snapshot {
                         if slot != *from {
                             (*from, *position) = (slot, Position::default());
                         }
-                        part.put_ids(key, topic.ids(), position)?;
+                        if let Some(ids) = topic.ids() {
+                            part.put_ids(key, ids.stored_from(*position), position)?;
+                        }
                     }
                     Phase::OpenSequences(TopicSlot(0), 0)
                 }

@@ -1,6 +1,7 @@
 //! A 64-byte message through the library: the handles, the event loop and the core.
 
 use std::hint::black_box;
+use std::ops::Range;
 
 use gungraun::prelude::*;
 use pelton::{
@@ -87,6 +88,26 @@ impl Driven {
         }
     }
 
+    /// Streams until the window of ids is full, so that each new one makes the shard forget another.
+    fn streaming_with_ids() -> Driven {
+        let mut driven = Driven::warm();
+        driven.stream_with_ids(0..150_000);
+        driven
+    }
+
+    /// Like [`Driven::stream`], in bursts of 50, with the turns that the shard needs to check their ids.
+    #[inline(always)]
+    fn stream_with_ids(&mut self, ids: Range<u64>) {
+        for first in ids.step_by(50) {
+            for id in (first..first + 50).map(u64::to_le_bytes) {
+                let message = Message::new(black_box(&[7; 64])).id(&id);
+                assert!(self.producer.send_message(message).is_ok());
+            }
+            while self.turn() > 0 {}
+            (0..50).for_each(|_| self.receive());
+        }
+    }
+
     /// Sends, delivers, receives and acks one message.
     #[inline(always)]
     fn pass_message(&mut self) {
@@ -137,6 +158,13 @@ fn lone_message_without_idle_turns_x1024(mut driven: Driven) -> Driven {
 #[bench::run(Driven::streaming())]
 fn stream_x10000(mut driven: Driven) -> Driven {
     driven.stream(10_000);
+    driven
+}
+
+#[library_benchmark(config = limit("stream_with_ids_x10000"))]
+#[bench::run(Driven::streaming_with_ids())]
+fn stream_with_ids_x10000(mut driven: Driven) -> Driven {
+    driven.stream_with_ids(150_000..160_000);
     driven
 }
 
@@ -245,6 +273,7 @@ library_benchmark_group!(
         recorded_lone_message_x1000,
         lone_message_without_idle_turns_x1024,
         stream_x10000,
+        stream_with_ids_x10000,
         key_shared_backlog_x10000,
         pool_stream_x10000,
         empty_turn_x1000

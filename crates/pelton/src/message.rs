@@ -267,7 +267,7 @@ impl<'a> Message<'a> {
         )
     }
 
-    /// Returns whether no shared tail can take it, because it has a delivery time or an id.
+    /// Returns whether a producer cannot append it to a shared tail, because it has a delivery time or an id.
     #[inline(always)]
     pub(crate) fn needs_shard(&self) -> bool {
         !matches!(self.deliver, Timestamp::Unset) || self.id.is_some()

@@ -14,7 +14,8 @@ pub(super) enum Added<'a> {
         entry: &'a NewEntry<'a>,
         has_id: bool,
     },
-    /// Those that it has found in the shared tail. They have no ids, properties or delivery times.
+    /// Those that it has found in the shared tail. They have no properties or delivery times, and the
+    /// shard has counted their ids when it appended them.
     Reconciled(&'a Reconciled),
 }
 

@@ -101,7 +101,7 @@ impl Topic {
             if self.names.is_sole_producer(name)
                 && cx.log.last_sequence(self.info.slot, name) == Some(stored.highest())
                 && !self.gate.refused.overlaps(name, later));
-        self.set_compares_ids(!deserves_credit);
+        self.set_detour((!deserves_credit).then_some(SendFallback::Sequence));
         if deserves_credit && producer.set_credit(tail.opening) {
             let (producer, opening) = (producer.id(), tail.opening);
             cx.effects.push_back(Effect::Credit { producer, opening });

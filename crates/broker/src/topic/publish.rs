@@ -26,7 +26,7 @@ use super::table::Topics;
 use super::turns::Room;
 use crate::api::{
     BacklogPolicy, Chunk, ChunkAction, Effect, Handled, MESSAGES_PER_ENTRY_MAX, Numbered, Outcome,
-    OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal, StopOn, TopicId,
+    OutputId, ProducerId, Publish, Receipts, RecentChunks, Refusal, SendFallback, StopOn, TopicId,
 };
 use crate::context::Ctx;
 use crate::ids::IdMap;
@@ -158,7 +158,7 @@ impl Producers {
             &mut topics[producer.topic()],
             new_entry(entry, producer, cx.now.wall_ms),
         );
-        if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
+        if self.append_to_tail(id, entry.sequence, (&new, None), topic, subs, cx) {
             return Handled::Taken;
         }
         if let Err(error) = self.append(id, entry.sequence, (&new, None), topic, subs, cx) {
@@ -173,7 +173,7 @@ impl Producers {
         &mut self,
         producer: ProducerId,
         sequence: u64,
-        new: &NewEntry<'_>,
+        (new, id): (&NewEntry<'_>, Option<&IdHash>),
         topic: &mut Topic,
         subs: &mut Subscriptions,
         cx: &mut Ctx,
@@ -181,6 +181,10 @@ impl Producers {
         let Some(position) = topic.append_to_tail(new, subs, cx) else {
             return false;
         };
+        if let Some(&id) = id {
+            (cx.log).remember_id(topic.info.slot, id, position, new.publish_ms);
+            topic.apply_id_window(cx);
+        }
         let append = Append {
             producer,
             sequence,
@@ -208,7 +212,7 @@ impl Producers {
     ) -> Handled {
         let producer = &mut self.by_port[id];
         let (topic, scope) = (&mut topics[producer.topic()], producer.scope());
-        let may_share = topic.tail.is_some() && is_shareable(entry);
+        let may_share = topic.tail.is_some() && is_shareable(entry, topic);
         match may_share {
             true => topic.prepare_checks(subs, cx),
             false => topic.bypass_tail(subs, cx),
@@ -231,7 +235,10 @@ impl Producers {
             Err(Rejection::Refused(why)) => return self.refuse(id, entry, why, topics, cx),
             Err(Rejection::Duplicate(outcome)) => {
                 cx.metrics.count(ShardCounter::Duplicates);
-                topic.set_compares_ids(true);
+                topic.set_detour(Some(match entry.id {
+                    Some(_) => SendFallback::Entry,
+                    None => SendFallback::Sequence,
+                }));
                 let (receipts, effects) = (&mut self.receipts, &mut cx.effects);
                 receipts.push_duplicate(
                     topic.info.durability,
@@ -262,7 +269,7 @@ impl Producers {
             (new.producer, new.sequence, new.is_numbered) = (stream.get(), sequence, true);
         }
         // A tail stays closed while the topic has a line, so this producer is not in one.
-        if self.append_to_tail(id, entry.sequence, &new, topic, subs, cx) {
+        if self.append_to_tail(id, entry.sequence, (&new, entry.id), topic, subs, cx) {
             if numbered.is_some() {
                 // The log learns the sequence ids in a tail only when it reconciles, and
                 // `credit_sequences` below needs this one.
@@ -282,6 +289,9 @@ impl Producers {
             topic.gate.refused.remove(scope.key(), numbered);
             self.by_port[id].record_stored(numbered);
             topic.credit_sequences(&mut self.by_port[id], numbered, cx);
+        }
+        if entry.id.is_some() {
+            topic.set_detour(Some(SendFallback::Entry));
         }
         Handled::Taken
     }
@@ -583,12 +593,13 @@ fn has_valid_count(entry: &Publish<'_>) -> bool {
 }
 
 /// Returns whether the shared tail can take an entry that needs checks, once it has passed them.
-fn is_shareable(entry: &Publish<'_>) -> bool {
+fn is_shareable(entry: &Publish<'_>, topic: &Topic) -> bool {
     has_valid_count(entry)
         && entry.deliver_at_ms == 0
         && entry.chunk.is_none()
         && entry.output.is_none()
-        && entry.id.is_none()
+        // A mapped tail has no place for an id, which must survive a crash with its entry.
+        && (entry.id.is_none() || !topic.is_stored())
 }
 
 #[inline(always)]

@@ -107,10 +107,10 @@ impl Topic {
         }
     }
 
-    /// Records whether the shard has to compare a producer's sequence ids, for the statistics.
-    pub(super) fn set_compares_ids(&mut self, compares_ids: bool) {
+    /// Records why an entry has come through the shard although the tail is open, for the statistics.
+    pub(super) fn set_detour(&mut self, cause: Option<SendFallback>) {
         if let Some(open) = self.opened_mut() {
-            open.compares_ids = compares_ids;
+            open.detour = cause;
         }
     }
 
@@ -409,7 +409,7 @@ impl Topic {
             return;
         };
         // If the shard has not appended all of them itself, a producer is appending directly again.
-        open.compares_ids &= new.entries <= open.own.entries;
+        open.detour = open.detour.filter(|_| new.entries <= open.own.entries);
         (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
         self.on_added(first, Added::Reconciled(&new), subs, cx);
         self.set_tail_awake(cx);

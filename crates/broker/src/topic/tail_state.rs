@@ -70,8 +70,8 @@ pub(super) struct Opened {
     pub(super) leased: Vec<SubId>,
     /// Unreconciled entries from producer rings, which the metrics already include.
     pub(super) own: Reconciled,
-    /// Whether the last entry had to come through the shard, to have its sequence ids compared.
-    pub(super) compares_ids: bool,
+    /// Why the last entry had to come through the shard: to have its id or its sequence ids compared.
+    pub(super) detour: Option<SendFallback>,
 }
 
 /// How soon to try again after a tail could not open.
@@ -123,9 +123,7 @@ impl TailState {
     pub(super) fn fallback(&self) -> Option<SendFallback> {
         match &self.phase {
             Phase::Closed(closed) => Some(closed.cause),
-            Phase::Awake(it) | Phase::Dormant(it) => {
-                it.compares_ids.then_some(SendFallback::Sequence)
-            }
+            Phase::Awake(it) | Phase::Dormant(it) => it.detour,
         }
     }
 
@@ -263,7 +261,7 @@ mod tests {
         assert!(!tail.is_dormant() && tail.opened().is_none());
         tail.open(0, 0);
         assert_eq!((tail.is_dormant(), tail.fallback()), (false, None));
-        tail.opened_mut().unwrap().compares_ids = true;
+        tail.opened_mut().unwrap().detour = Some(SendFallback::Sequence);
         tail.set_dormant(true);
         assert!(tail.is_dormant() && tail.take_due().is_none());
         assert_eq!(tail.fallback(), Some(SendFallback::Sequence));

@@ -53,20 +53,20 @@ impl Producer {
     /// # Cancel safety
     /// Same as [`Producer::send_async`].
     pub async fn send_message_async(&mut self, message: Message<'_>) -> Result<Receipt, SendError> {
-        let mut was_full = false;
+        let mut waits_for_drain = false;
         self.cooperate(|producer, context| {
             loop {
                 // If the queue was full and the shared tail is open, wait until the queue is empty.
                 // Taking each slot as it becomes free would keep the queue filled, and a producer
                 // can return to the tail only from an empty queue.
-                if was_full && !producer.poll_drained(Some(context.waker())) {
+                if waits_for_drain && !producer.poll_drained(Some(context.waker())) {
                     return Poll::Pending;
                 }
                 match producer.try_send_message(message) {
                     Ok(receipt) => return Poll::Ready(Ok(receipt)),
                     Err(TrySendError::Failed { error, .. }) => return Poll::Ready(Err(error)),
                     Err(TrySendError::Full(_)) => {
-                        was_full = true;
+                        waits_for_drain = !message.needs_shard();
                         ready!(producer.poll_ready(context))?;
                     }
                 }

@@ -94,6 +94,26 @@ fn large_and_delayed_entries_are_named_until_the_tail_opens_again() {
 }
 
 #[test]
+fn an_id_goes_through_the_shard_and_leaves_the_tail_and_its_leases_open() {
+    let (mut fixture, mut consumer) = leased();
+    let mut positions = Vec::new();
+    for (id, expected) in [("a", "ap"), ("b", "bp"), ("a", "p")] {
+        let message = Message::from(id).id(id.as_bytes());
+        let receipt = fixture.producer.send_message(message).unwrap();
+        positions.push(fixture.driver.run_until(receipt).unwrap());
+        append(&mut fixture, "p");
+        assert_eq!(letters(&take_leased(&mut consumer)), expected);
+    }
+    assert_eq!(positions[0], positions[2]);
+    assert_eq!(fallbacks(&mut fixture), FAST);
+
+    let receipt = fixture.producer.send_message(Message::from("c").id(b"c"));
+    fixture.driver.run_until(receipt.unwrap()).unwrap();
+    assert_eq!(letters(&take_leased(&mut consumer)), "c");
+    assert_eq!(fallbacks(&mut fixture), (Some(SendFallback::Entry), None));
+}
+
+#[test]
 fn a_quota_and_a_terminated_topic_are_named() {
     let (mut fixture, _consumer) = with_policy(|it| it.backlog_quota.limit_size = 1_000);
     assert_eq!(fallbacks(&mut fixture), slow_sends(SendFallback::Limit));

@@ -91,7 +91,7 @@ impl Driven {
     /// Streams until the window of ids is full, so that each new one makes the shard forget another.
     fn streaming_with_ids() -> Driven {
         let mut driven = Driven::warm();
-        driven.stream_with_ids(0..150_000);
+        driven.stream_with_ids(0..50_000);
         driven
     }
 
@@ -164,7 +164,7 @@ fn stream_x10000(mut driven: Driven) -> Driven {
 #[library_benchmark(config = limit("stream_with_ids_x10000"))]
 #[bench::run(Driven::streaming_with_ids())]
 fn stream_with_ids_x10000(mut driven: Driven) -> Driven {
-    driven.stream_with_ids(150_000..160_000);
+    driven.stream_with_ids(50_000..60_000);
     driven
 }
 

@@ -52,10 +52,10 @@ fn stall_on_most_of_the_memory(engine: &Engine) -> Consumer {
     let feed = engine.topic("feed").open().unwrap();
     let stalled = feed.subscribe("s").keep_newest(1 << 30).open().unwrap();
     let mut producer = feed.producer().open().unwrap();
-    // Ids keep the topic off the fast path, whose spare blocks would fill the rest of the memory.
-    for id in (0..1_700_u32).map(u32::to_le_bytes) {
+    // Delivery times keep the topic off the fast path, whose spare blocks would fill the rest of the memory.
+    for _ in 0..1_700 {
         producer
-            .send_message(Message::new(&[0; 1_000]).id(&id))
+            .send_message(Message::new(&[0; 1_000]).deliver_at_ms(1))
             .unwrap();
     }
     producer.flush().unwrap();
@@ -169,7 +169,6 @@ struct Driven {
     engine: Engine,
     driver: Driver,
     topics: Vec<(Topic, Producer)>,
-    ids: std::ops::RangeFrom<u32>,
     _consumer: Consumer,
 }
 
@@ -187,7 +186,6 @@ impl Driven {
             engine,
             driver,
             topics: topics.into(),
-            ids: 0..,
         }
     }
 
@@ -230,12 +228,12 @@ impl Driven {
     /// although the shard tries again many times.
     fn send(&mut self, topic: usize, count: usize, bytes: usize) -> bool {
         let payload = vec![0; bytes];
-        // Ids keep the topic off the fast path, where turns do not matter.
-        let send = |id: u32| {
-            let (producer, id) = (&mut self.topics[topic].1, id.to_le_bytes());
-            (producer.try_send_message(Message::new(&payload).id(&id))).unwrap()
+        // Delivery times keep the topic off the fast path, where turns do not matter.
+        let send = |_| {
+            let producer = &mut self.topics[topic].1;
+            (producer.try_send_message(Message::new(&payload).deliver_at_ms(1))).unwrap()
         };
-        let last = self.ids.by_ref().take(count).map(send).last().unwrap();
+        let last = (0..count).map(send).last().unwrap();
         (0..100).any(|_| {
             self.driver.run_once();
             last.try_get().transpose().unwrap().is_some()

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use pelton_storage::{Log, TopicSlot};
 
-use crate::api::{Effect, Now, ReadKeysFn, Reason, RequestError, RequestId, Response, Why};
+use crate::api::{Effect, EntryFormat, Now, Reason, RequestError, RequestId, Response, Why};
 use crate::consumer::Consumers;
 use crate::dead_letter::DeadLetters;
 use crate::isolation::Isolation;
@@ -33,13 +33,13 @@ pub(crate) struct Ctx {
     pub(crate) sampler: Sampler,
     /// Memory for the ranges of an ack counter. It is empty between calls.
     pub(crate) ack_ranges: Vec<Range<u64>>,
-    pub(crate) read_keys: Option<ReadKeysFn>,
+    pub(crate) format: EntryFormat,
     /// The error that poisoned the log, and its monotonic time.
     log_failure: Option<(String, u64)>,
 }
 
 impl Ctx {
-    pub(crate) fn new(log: Log, read_keys: Option<ReadKeysFn>) -> Self {
+    pub(crate) fn new(log: Log, format: EntryFormat) -> Self {
         Self {
             tracking: Tracking::new(log.tracking_limit()),
             log,
@@ -53,7 +53,7 @@ impl Ctx {
             metrics: Metrics::default(),
             sampler: Sampler::default(),
             ack_ranges: Vec::new(),
-            read_keys,
+            format,
             log_failure: None,
         }
     }

@@ -6,24 +6,24 @@
 //! messages, so permits and batch indexes mean the same on both sides.
 #![forbid(unsafe_code)]
 
+mod batches;
 mod chunks;
 mod compression;
 mod decode;
 mod encode;
 mod error;
 mod keys;
-mod letter;
 pub mod native;
 mod properties;
 mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use batches::{remove_acked, thin_batch};
 pub use compression::decompress;
 pub use decode::{Decoded, Decoder};
 pub use encode::{Content, to_pulsar, to_pulsar_within};
 pub use error::{DECODED_BYTES_MAX, DecodeError};
 pub use keys::{has_empty_value, read_keys};
-pub use letter::remove_acked;
 pub use properties::{MessageProperties, with_property};
 pub use stored::{Stored, pulsar_publish_time};

@@ -226,7 +226,7 @@ fn annotations_give_way_to_the_size_limit() {
 }
 
 #[test]
-fn acked_messages_leave_a_batch_of_any_compression() {
+fn acked_or_superseded_messages_leave_a_batch_of_any_compression() {
     for codec in CODECS.into_iter().chain([Compression::None]) {
         let mut batch = Vec::new();
         for payload in [b"a", b"b", b"c"] {
@@ -250,6 +250,19 @@ fn acked_messages_leave_a_batch_of_any_compression() {
             body: Owned::pulsar(metadata, &payload.unwrap()).body,
             encoding: Encoding::Pulsar,
         };
+        let block = pelton_broker::storage::EntryBuf::of_entry(&pelton_broker::storage::NewEntry {
+            body: &letter.body,
+            encoding: Encoding::Pulsar,
+            messages: 3,
+            ..Default::default()
+        });
+        let thinned = crate::thin_batch(&block, 0, &pelton_broker::AckSet::of(3, &[5])).unwrap();
+        let decoded = Owned::new(Encoding::Pulsar, 3, thinned).decode().unwrap();
+        assert_eq!(
+            frames(&decoded.body),
+            [plain(b"a"), plain(b""), plain(b"c")]
+        );
+
         push_property(&mut letter.properties, "PELTON_ACK_SET", "5");
         crate::remove_acked(&mut letter);
         assert!(letter.properties.is_empty());

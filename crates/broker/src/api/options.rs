@@ -3,7 +3,7 @@
 use pelton_flow::DispatchRate;
 use pelton_storage::EntryBuf;
 
-use super::{Letter, Retention};
+use super::{AckSet, Letter, Retention};
 
 /// The engine settings that a core needs.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +63,10 @@ pub struct KeyUpdate<'a> {
 /// read or decompressed, or `None` if the entry may have other keys too.
 pub type ReadKeysFn = fn(&EntryBuf, u32, &mut dyn FnMut(KeyUpdate<'_>)) -> Option<usize>;
 
+/// Returns the body of the batch in a slot, with an empty placeholder for each message that is not in the
+/// set. Returns `None` if it cannot be rewritten.
+pub type ThinBatchFn = fn(&EntryBuf, u32, &AckSet) -> Option<Vec<u8>>;
+
 /// Functions that read and edit entry bodies. By default they are opaque.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct EntryFormat {
@@ -72,4 +76,6 @@ pub struct EntryFormat {
     pub remove_acked: Option<fn(&mut Letter)>,
     /// Without it, continuous compaction removes nothing.
     pub read_keys: Option<ReadKeysFn>,
+    /// Without it, a batch in a compacted view keeps its size until its last message is superseded.
+    pub thin_batch: Option<ThinBatchFn>,
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pelton_flow::{DispatchRate, Lease, LeaseRequest, Limits, ScopeKind, Unit};
 use pelton_storage::{Durability, Encoding};
 
-use super::{AckSet, Properties};
+use super::{AckSet, Properties, push_property};
 
 /// A copy of an entry for a dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +29,8 @@ pub struct Letter {
     pub encoding: Encoding,
 }
 
-/// The property of a letter that lists the unacked messages of its batch, if others are acked. Its
+/// The property of a letter that lists the unacked messages of its batch, if others are acked. A
+/// thinned batch of a compacted view lists the messages that it still has in the same way. The
 /// value is the words of an [`AckSet`] in hexadecimal, separated by commas.
 pub const ACK_SET_PROPERTY: &str = "PELTON_ACK_SET";
 
@@ -48,6 +49,12 @@ impl AckSet {
         let words = Properties::of(properties).get(ACK_SET_PROPERTY)?.split(',');
         let words = words.map(|word| u64::from_str_radix(word, 16).ok());
         Some(AckSet::of(messages, &words.collect::<Option<Vec<_>>>()?))
+    }
+
+    /// Appends the set as an [`ACK_SET_PROPERTY`].
+    pub fn push_to(&self, properties: &mut Vec<u8>) {
+        let words = Vec::from_iter(self.words().iter().map(|word| format!("{word:016x}")));
+        push_property(properties, ACK_SET_PROPERTY, &words.join(","));
     }
 }
 

@@ -63,7 +63,7 @@ impl Broker {
     pub fn new(log: Log, options: Options) -> Self {
         let mut broker = Self {
             options,
-            cx: Ctx::new(log, options.format.read_keys),
+            cx: Ctx::new(log, options.format),
             topics: Topics::new(&options),
             subs: Subscriptions::default(),
             producers: Producers::default(),

@@ -237,7 +237,7 @@ impl Subscription {
     /// Acks the unread entries among `ordinals`, which are about to be removed from under a reader of
     /// a continuous view. It gets newer values in their place, so it has not missed them.
     pub(crate) fn skip_superseded(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
-        if self.gaps.stops() || !self.compacted.as_ref().is_some_and(|it| it.is_continuous) {
+        if !self.skips_superseded() {
             return;
         }
         let window = self.cursor.window();
@@ -246,6 +246,10 @@ impl Subscription {
         for run in unread.into_iter().filter(|it| !it.is_empty()) {
             self.pass_by(run, cx);
         }
+    }
+
+    pub(super) fn skips_superseded(&self) -> bool {
+        !self.gaps.stops() && self.compacted.as_ref().is_some_and(|it| it.is_continuous)
     }
 
     /// Makes a reader count removed entries as missed again, because the view is gone.

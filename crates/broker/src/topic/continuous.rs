@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use pelton_storage::{AckedExtent, Condensation, Durability, Log};
+use pelton_storage::{AckedExtent, Condensation, Durability, Kept, Log};
 
 use super::Topic;
 use crate::api::{RequestError, Resource};
@@ -146,13 +146,24 @@ impl Topic {
                 let unread = Some(run.start.max(window.end())..run.end).filter(|it| !it.is_empty());
                 window.runs(run.clone(), |_| true).chain(unread)
             });
-            (cx.log).plan_condensing(slot, &runs, kept.collect(), gain_divisor, &mut plan);
+            let kept = Kept {
+                runs: kept.collect(),
+                thinned: subs[view].thin_batches(first.start..last.end, &mut work, cx),
+            };
+            (cx.log).plan_condensing(slot, &runs, kept, gain_divisor, &mut plan);
             work += BUFFER_WORK + runs.iter().map(|it| it.end - it.start).sum::<u64>();
             next = last.end;
         }
         // This needs the sizes of the entries that are about to go.
         subs[view].update_backlog_bytes(&cx.log);
         self.skip_holes(plan.holes(), subs, cx);
+        for ordinal in plan.thinned() {
+            let kept = subs[view].cursor().partial(ordinal).cloned();
+            let kept = kept.expect("the view has a part of it");
+            for &id in &self.subs {
+                subs[id].before_thinning(ordinal, &kept, cx);
+            }
+        }
         cx.log.condense(slot, &plan);
         match subs[view].sweeps_mut() {
             sweeps if work >= SWEEP_WORK_MAX => sweeps.pause_at(next),

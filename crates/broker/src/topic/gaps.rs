@@ -26,7 +26,7 @@ impl Topic {
         };
         // Collection also removes acked entries from between those that are still needed.
         let start = Start::resolve(log, slot, to).ordinal();
-        is_gone || log.holes(slot, start).next().is_some()
+        is_gone || log.holes(slot, start).next().is_some() || log.last_thinned(slot) >= Some(start)
     }
 
     /// Returns whether a seek to the earliest entry finds less than its caller will expect. With a

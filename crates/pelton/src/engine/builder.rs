@@ -38,6 +38,7 @@ impl Builder {
                 format: EntryFormat {
                     remove_acked: Some(pelton_codec::remove_acked),
                     read_keys: Some(pelton_codec::read_keys),
+                    thin_batch: Some(pelton_codec::thin_batch),
                     ..EntryFormat::default()
                 },
                 ..EngineOptions::default()

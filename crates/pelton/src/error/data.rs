@@ -334,10 +334,10 @@ pub enum ReceiptError {
     )]
     IdUnsupported,
     /// The [compacted](crate::Topic::set_compaction) memory topics of the shard have no room for a new key,
-    /// a message without a key, or a larger value. Tombstones and other updates are still stored. A batch
-    /// takes its whole size until its last message is replaced, so an update of one of its keys is larger.
+    /// a message without a key, or a larger value. Tombstones and other updates are still stored. A replaced
+    /// message of a batch leaves a placeholder of a few bytes, so its update counts as that much larger.
     #[error(
-        "the entry was not stored: the compacted memory topics of its shard have no room for a new key, a larger value, or an update of part of a batch; delete keys, or raise memory_backlog_bytes"
+        "the entry was not stored: the compacted memory topics of its shard have no room for a new key, a larger value, or the placeholders of partly replaced batches; delete keys, or raise memory_backlog_bytes"
     )]
     ViewFull,
 }

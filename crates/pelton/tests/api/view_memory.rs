@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use pelton::Durability::Memory;
 use pelton::{
-    Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, Topic, TrySendError,
+    Driver, Engine, InitialPosition, Message, Producer, Receipt, ReceiptError, RecvError,
+    SubscribeError, Topic, TrySendError,
 };
 
 use crate::common::Random;
@@ -78,6 +79,27 @@ impl Table {
         assert_eq!(self.set(updates), 0);
     }
 
+    /// Sets keys in one batch, to values of these sizes that consist of `byte`.
+    fn set_batch(
+        &mut self,
+        updates: impl IntoIterator<Item = (u32, usize)>,
+        byte: u8,
+    ) -> Result<(), ReceiptError> {
+        let updates = Vec::from_iter(updates);
+        let owned = Vec::from_iter(
+            updates
+                .iter()
+                .map(|it| (it.0.to_le_bytes(), vec![byte; it.1])),
+        );
+        let messages = owned
+            .iter()
+            .map(|(key, value)| Message::new(value).key(key));
+        let receipt = self.producer.send_batch(messages).unwrap();
+        self.outcome(&receipt)?;
+        (self.model).extend(updates.iter().map(|&(key, bytes)| (key, (byte, bytes))));
+        Ok(())
+    }
+
     /// Adds keys until one is refused. Returns their number.
     fn fill(&mut self, bytes: usize) -> usize {
         while self.set((self.model.len() as u32..).take(10).map(|key| (key, bytes))) == 0 {}
@@ -95,11 +117,13 @@ impl Table {
             .read_compacted();
         let mut reader = self.driver.run_until(reader.begin()).unwrap();
         let mut view = BTreeMap::new();
-        for _ in 0..self.model.len() {
+        while view.len() < self.model.len() {
             let entry = self.driver.run_until(reader.read_async()).unwrap();
-            let message = entry.messages().next().unwrap();
-            let key = u32::from_le_bytes(message.key.unwrap().try_into().unwrap());
-            view.insert(key, (message.payload[0], message.payload.len()));
+            for message in entry.messages() {
+                let key = u32::from_le_bytes(message.key.unwrap().try_into().unwrap());
+                let value = (message.payload[0], message.payload.len());
+                assert_eq!(view.insert(key, value), None);
+            }
         }
         assert!(view == self.model);
     }
@@ -143,6 +167,126 @@ fn a_full_view_refuses_new_keys_and_takes_updates_and_tombstones() {
         assert_eq!(table.set((0..4).map(|key| (u32::MAX - key, bytes))), 1);
         table.check();
     }
+}
+
+#[test]
+fn random_updates_in_batches_go_on_even_in_a_full_view() {
+    const LIMIT: usize = 512 << 10;
+    for (batch, is_full) in [(100, false), (3, false), (100, true), (10, true)] {
+        let (mut table, mut random) = (Table::new(LIMIT), Random(7));
+        let keys = if is_full { table.fill(100) } else { 2_400 };
+        let stalled = table.topic.reader(InitialPosition::Earliest).window(1);
+        let _stalled = table.driver.run_until(stalled.begin()).unwrap();
+        for round in 0..12 * keys / batch {
+            let updates = (0..batch).map(|_| (random.below(keys) as u32, 100));
+            assert_eq!(
+                table.set_batch(updates, round as u8),
+                Ok(()),
+                "{batch} {round}"
+            );
+        }
+        let memory = table.backlog_memory();
+        assert!(memory <= LIMIT / 4 * 5, "{batch} {is_full}: {memory}");
+        table.check();
+    }
+}
+
+#[test]
+fn a_key_that_never_changes_does_not_keep_a_large_value_of_its_batch() {
+    let mut table = Table::new(512 << 10);
+    for key in 1..500 {
+        assert_eq!(table.set_batch([(0, 10_000), (key, 1)], key as u8), Ok(()));
+    }
+    table.check();
+}
+
+#[test]
+fn batches_that_a_subscription_has_yet_to_ack_stay_whole() {
+    let mut table = Table::new(2 << 20);
+    let subscribe = table.topic.subscribe("s").window(1).begin();
+    let mut consumer = table.driver.run_until(subscribe).unwrap();
+    send_mostly_superseded(&mut table);
+    for _ in 0..BATCHES {
+        let entry = table.driver.run_until(consumer.recv_async()).unwrap();
+        assert_eq!(entry.messages().count(), 3);
+        entry.ack();
+    }
+}
+
+const BATCHES: u32 = 40;
+
+/// Sends batches of which the next supersedes all but the message in the middle, and waits for a sweep.
+fn send_mostly_superseded(table: &mut Table) {
+    for key in 2..BATCHES + 2 {
+        table
+            .set_batch([(0, 9_000), (key, 10), (1, 9_000)], 1)
+            .unwrap();
+    }
+    table.driver.run_for(Duration::from_secs(5));
+}
+
+#[test]
+fn readers_that_fall_behind_learn_what_batches_have_lost() {
+    let mut table = Table::new(2 << 20);
+    let topic = table.topic.clone();
+    let reader = || topic.reader(InitialPosition::Earliest).window(1);
+    let readers = [reader(), reader().read_compacted(), reader().fail_on_gap()];
+    let [plain, compacted, mut strict] =
+        readers.map(|it| table.driver.run_until(it.begin()).unwrap());
+    send_mostly_superseded(&mut table);
+
+    let [plain, compacted] = [plain, compacted].map(|mut reader| {
+        let (mut got, mut missed) = (0, 0);
+        for _ in 0..BATCHES {
+            let entry = table.driver.run_until(reader.read_async()).unwrap();
+            assert!(entry.messages().all(|it| it.key.is_some()));
+            (got, missed) = (
+                got + entry.messages().count() as u32,
+                missed + entry.missed() as u32,
+            );
+        }
+        (got, missed)
+    });
+    assert!(plain.1 > 0 && plain.0 + plain.1 == 3 * BATCHES, "{plain:?}");
+    assert_eq!(compacted, (plain.0, 0));
+    let error = loop {
+        match table.driver.run_until(strict.read_async()) {
+            Ok(entry) => assert_eq!(entry.messages().count(), 3),
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, RecvError::Gap { .. }), "{error}");
+    let late = table.driver.run_until(reader().fail_on_gap().begin());
+    assert!(matches!(late, Err(SubscribeError::Gap { .. })));
+}
+
+#[test]
+fn a_thinned_batch_keeps_its_indexes_and_outlives_its_view() {
+    let mut table = Table::new(2 << 20);
+    send_mostly_superseded(&mut table);
+    let Table { topic, driver, .. } = &mut table;
+    driver
+        .run_until(topic.begin_create_subscription("s", InitialPosition::Earliest))
+        .unwrap();
+    let stats = driver.run_until(table.engine.begin_stats()).unwrap();
+    assert!(stats.subscription("t", "s").unwrap().backlog_messages < 2 * u64::from(BATCHES));
+    for is_on in [false, true] {
+        driver.run_until(topic.begin_set_compaction(is_on)).unwrap();
+    }
+    let mut consumer = driver.run_until(topic.subscribe("s").begin()).unwrap();
+    for key in 2..BATCHES {
+        let message = driver.run_until(consumer.recv_message_async()).unwrap();
+        assert_eq!(
+            (message.key(), message.index()),
+            (Some(&key.to_le_bytes()[..]), 1)
+        );
+        message.ack();
+    }
+    table.driver.run_for(Duration::from_secs(1));
+    let stats = table.driver.run_until(table.engine.begin_stats()).unwrap();
+    let view = stats.subscription("t", "__compaction").unwrap();
+    assert_eq!(view.backlog_messages, table.model.len() as u64);
+    table.check();
 }
 
 #[test]

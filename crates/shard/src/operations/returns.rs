@@ -201,8 +201,7 @@ fn letter_of(run: &Run, slot: u32) -> Result<Letter, &'static str> {
         unacked.merge(still);
     }
     if unacked.left() < meta.messages {
-        let words = Vec::from_iter(unacked.words().iter().map(|word| format!("{word:016x}")));
-        push_property(&mut properties, ACK_SET_PROPERTY, &words.join(","));
+        unacked.push_to(&mut properties);
     }
     Ok(Letter {
         topic: topic.to_owned(),

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::entry::TopicSlot;
 use crate::log::Log;
-use crate::topic::Condensation;
+use crate::topic::{Condensation, Kept};
 
 impl Log {
     /// Returns the ordinals from `ordinal` or the next live one to the end of their buffer, unless that
@@ -32,7 +32,7 @@ impl Log {
         &self,
         slot: TopicSlot,
         runs: &[Range<u64>],
-        kept: Vec<Range<u64>>,
+        kept: Kept,
         gain_divisor: u64,
         plan: &mut Condensation,
     ) {
@@ -47,6 +47,12 @@ impl Log {
         let (topic, cache) = self.topics.with_cache(slot);
         topic.condense(plan, cache);
         cache.credit_recycled(&mut self.events);
+    }
+
+    /// Returns the highest ordinal of a batch that was [thinned](crate::Thinned).
+    #[must_use]
+    pub fn last_thinned(&self, slot: TopicSlot) -> Option<u64> {
+        self.topics.get(slot)?.buffers().last_thinned()
     }
 
     /// Freezes a topic's open buffer, so that it can be condensed and the next entry needs room of its own.

@@ -18,7 +18,7 @@ use crate::entry::{EntryMeta, NewEntry, TopicSlot};
 use crate::position::Position;
 use crate::topic::index::Totals;
 
-pub use condense::Condensation;
+pub use condense::{Condensation, Kept, Thinned};
 pub use shared::{Opening, Reconciled, TailSize, TailView};
 
 /// The list of buffers keeps room for this many, so that light traffic never allocates.
@@ -55,6 +55,8 @@ pub(crate) struct Buffers {
     tail: Option<Box<OpenTail>>,
     /// No hole of a memory topic, and no copy that replaces a buffer, lies after this ordinal.
     holes_end: u64,
+    /// The highest ordinal of a batch that has lost some of its messages.
+    last_thinned: Option<u64>,
 }
 
 impl Buffers {

@@ -29,7 +29,7 @@ use crate::topic::ledgers::{LedgerList, LedgerSpan};
 use crate::topic::mapped::MappedTail;
 use crate::topic::reads::ReadState;
 
-pub use buffers::{Condensation, Opening, Reconciled, TailSize, TailView};
+pub use buffers::{Condensation, Kept, Opening, Reconciled, TailSize, TailView, Thinned};
 
 /// Remembers an item's index in a batch, so that it can be updated without a search.
 #[derive(Clone, Copy, Debug, Default)]

@@ -29,7 +29,7 @@ impl Subscription {
 
     /// The view must have seen all entries of its topic.
     pub(crate) fn growth(&self, entry: &NewEntry<'_>, cx: &Ctx) -> Growth {
-        let (Some(compactor), Some(read_keys)) = (&self.compactor, cx.read_keys) else {
+        let (Some(compactor), Some(read_keys)) = (&self.compactor, cx.format.read_keys) else {
             return Growth::Keys;
         };
         let (mut updates, mut tombstones, mut replaced) = (0, 0, BTreeSet::new());
@@ -45,7 +45,7 @@ impl Subscription {
         if updates + tombstones < entry.messages {
             return Growth::Keys;
         }
-        // A batch keeps its whole size until its last message is replaced.
+        // A batch that keeps some messages has its whole size until a sweep thins it.
         let replaced = Vec::from_iter(replaced);
         let whole = replaced
             .chunk_by(|a, b| a.ordinal == b.ordinal)

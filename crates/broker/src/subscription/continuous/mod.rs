@@ -6,6 +6,7 @@
 mod growth;
 mod keys;
 mod sweeps;
+mod thinning;
 
 use pelton_storage::{Place, Ticket};
 
@@ -118,6 +119,11 @@ impl Subscription {
         (self.compactor.as_ref()).is_some_and(|it| it.sweeps.is_swept(end))
     }
 
+    /// Estimates how much of [`Self::value_bytes`] a thorough sweep would free, in a topic that ends at `end`.
+    pub(crate) fn thinnable_bytes(&self, end: u64) -> u64 {
+        (self.compactor.as_ref()).map_or(0, |it| it.sweeps.thinnable_bytes(end))
+    }
+
     pub(crate) fn sweeps_mut(&mut self) -> &mut Sweeps {
         &mut self.compactor.as_mut().expect("it is continuous").sweeps
     }
@@ -219,7 +225,7 @@ impl Subscription {
     fn apply_entries(&mut self, it: &mut Compactor, cx: &mut Ctx) -> Stop {
         let (slot, end) = (self.slot(), cx.log.ready_end(self.slot()));
         let (mut messages_read, mut bytes_read) = (0, 0);
-        while it.keys.drain_superseded(|at| self.remove_message(at, cx)) {
+        while (it.keys).drain_superseded(|at| self.supersede(at, &mut it.sweeps, cx)) {
             let ordinal = self.cursor.window().next_unacked(it.read_end);
             (it.read_end, it.applied_end) = (ordinal, ordinal);
             if ordinal >= end {
@@ -249,7 +255,9 @@ impl Subscription {
                     };
                     (
                         messages,
-                        cx.read_keys.and_then(|read| read(block, at, &mut visit)),
+                        cx.format
+                            .read_keys
+                            .and_then(|read| read(block, at, &mut visit)),
                     )
                 }
                 Place::Damaged | Place::Absent => (1, Some(0)),
@@ -286,7 +294,9 @@ impl Subscription {
         }
         let (end, mut removed) = (end.min(it.durable_end), 0);
         it.keys.drain_tombstones(|at| {
-            let goes = removed < STEP_MESSAGES && at.ordinal < end && self.remove_message(at, cx);
+            let goes = removed < STEP_MESSAGES
+                && at.ordinal < end
+                && self.supersede(at, &mut it.sweeps, cx);
             removed += u64::from(goes);
             goes
         });
@@ -297,6 +307,16 @@ impl Subscription {
             it.stop = Stop::Budget;
         }
         self.compactor = Some(it);
+    }
+
+    /// Like [`Self::remove_message`], and tells `sweeps` of memory that only thinning its batch frees.
+    fn supersede(&mut self, at: MessageAt, sweeps: &mut Sweeps, cx: &mut Ctx) -> bool {
+        if at.messages > 1 && !self.info.is_stored() {
+            let left = (self.cursor.partial(at.ordinal)).map_or(at.messages, AckSet::left);
+            let bytes = cx.log.bytes(self.slot(), at.ordinal).filter(|_| left > 1);
+            sweeps.add_thinnable(bytes.map_or(0, |it| it.div_ceil(left)).into());
+        }
+        self.remove_message(at, cx)
     }
 
     fn has_message(&self, at: MessageAt) -> bool {

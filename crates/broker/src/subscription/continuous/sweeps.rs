@@ -21,6 +21,10 @@ pub(crate) struct Sweeps {
     is_thorough: bool,
     /// The end of the topic when the last thorough sweep finished.
     swept_end: Option<u64>,
+    /// The estimated bytes of superseded messages in batches that no thorough sweep has seen, and their
+    /// part from before the current one.
+    thinnable: u64,
+    thinnable_at_start: u64,
     /// The topic's memory after the last sweep, and when that ended.
     bytes: u64,
     ended_ns: u64,
@@ -34,7 +38,23 @@ impl Sweeps {
     /// Starts a thorough sweep in place of the current one, unless that is thorough.
     pub(crate) fn request_thorough(&mut self) {
         if !std::mem::replace(&mut self.is_thorough, true) {
-            self.next = Some(0);
+            (self.next, self.thinnable_at_start) = (Some(0), self.thinnable);
+        }
+    }
+
+    pub(super) fn is_thorough(&self) -> bool {
+        self.is_thorough
+    }
+
+    pub(super) fn add_thinnable(&mut self, bytes: u64) {
+        self.thinnable = self.thinnable.saturating_add(bytes);
+    }
+
+    pub(super) fn thinnable_bytes(&self, end: u64) -> u64 {
+        if self.is_swept(end) {
+            0
+        } else {
+            self.thinnable
         }
     }
 
@@ -76,6 +96,12 @@ impl Sweeps {
         self.is_wanted |= is_held;
         if std::mem::take(&mut self.is_thorough) {
             self.swept_end = Some(end);
+            if !is_held {
+                self.thinnable -= self.thinnable_at_start;
+            }
+        } else if !is_held && self.thinnable > 0 {
+            // Another thorough sweep would reach the batches that the last one had to leave.
+            self.swept_end = None;
         }
         (self.bytes, self.ended_ns) = (bytes, now_ns);
     }

@@ -338,6 +338,25 @@ impl Cursor {
         }
     }
 
+    /// Forgets the messages that thinned batches have lost, after the holes. The backlog would otherwise
+    /// count them until their batches are dispatched.
+    pub(crate) fn skip_placeholders(&mut self, slot: TopicSlot, log: &mut Log) {
+        let mut next = self.window.floor();
+        while Some(next) <= log.last_thinned(slot)
+            && let Some((block, first, count)) = log.run(slot, next, u32::MAX)
+        {
+            for (ordinal, at) in (next..).zip(first..first + count) {
+                if let Some(kept) = AckSet::of_letter(block.messages(at), block.properties(at))
+                    && self.state(ordinal) == State::Unread
+                    && self.narrow(ordinal, &kept) == 0
+                {
+                    self.forget(ordinal..ordinal + 1);
+                }
+            }
+            next = self.window.next_unacked(next + u64::from(count));
+        }
+    }
+
     /// Moves the cursor: everything before `ordinal` is acked, and nothing after it.
     pub(crate) fn reset(&mut self, ordinal: u64, partial: Option<AckSet>) {
         self.window = Window::new(ordinal);

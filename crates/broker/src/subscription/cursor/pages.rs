@@ -142,6 +142,7 @@ impl Subscription {
     pub(in crate::subscription) fn on_placed(&mut self, appended: u64, log: &mut Log) {
         let slot = self.slot();
         self.cursor.skip_holes(slot, log);
+        self.cursor.skip_placeholders(slot, log);
         self.stats
             .set_backlog(appended, self.cursor.backlog_messages(slot, log));
         self.estimates = Estimates::default();

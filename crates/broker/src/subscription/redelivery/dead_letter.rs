@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
-    ACK_SET_PROPERTY, AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect,
-    Letter, NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
+    AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect, Letter,
+    NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
@@ -196,9 +196,12 @@ impl Subscription {
         if let Some(error) = self.redeliveries.errors().get(ordinal) {
             add(ERROR_PROPERTY, error);
         }
-        if let Some(set) = self.cursor.partial(ordinal) {
-            let words = set.words().iter().map(|word| format!("{word:016x}"));
-            add(ACK_SET_PROPERTY, &words.collect::<Vec<_>>().join(","));
+        if let Some(mut set) = self.cursor.partial(ordinal).cloned() {
+            // The batch may have been thinned since its delivery.
+            if let Some(stored) = AckSet::of_letter(meta.messages, block.properties(at)) {
+                set.merge(stored.words());
+            }
+            set.push_to(&mut properties);
         }
         // The entry may be a dead letter itself. Its error would not match the new reason.
         let own = Properties::of(block.properties(at));
@@ -219,8 +222,8 @@ impl Subscription {
         }
     }
 
-    /// Acks the messages of a dead letter that were acked in its original batch. Returns false if no
-    /// others are left.
+    /// Acks the messages of a dead letter that were acked in its original batch, or the placeholders of a
+    /// thinned batch. Returns false if no others are left.
     #[cold]
     pub(in crate::subscription) fn inherit_acks(
         &mut self,

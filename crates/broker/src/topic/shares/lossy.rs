@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use pelton_metrics::Warning;
-use pelton_storage::{Condensation, Log, condensed_bytes};
+use pelton_storage::{Condensation, Kept, Log, condensed_bytes};
 
 use super::Census;
 use crate::api::TopicId;
@@ -169,7 +169,11 @@ impl Topic {
             && let Some(last) = runs.last()
         {
             next = last.end;
-            log.plan_condensing(slot, &runs, runs.clone(), GAIN_DIVISOR, &mut plan);
+            let kept = Kept {
+                runs: runs.clone(),
+                ..Kept::default()
+            };
+            log.plan_condensing(slot, &runs, kept, GAIN_DIVISOR, &mut plan);
         }
         log.condense(slot, &plan);
     }

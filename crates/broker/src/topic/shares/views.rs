@@ -16,6 +16,9 @@ use crate::topic::{Room, Topic, Topics};
 /// A view may keep superseded values of up to this part of its own size. A thorough sweep leaves less.
 const SUPERSEDED_DIVISOR: u64 = 8;
 
+/// An entry that does not fit waits for a view's batches to be thinned, if that may free this part of it.
+const THINNABLE_DIVISOR: u64 = 32;
+
 impl Topics {
     /// Decides on an entry for the compacted topic `id`, which no lossless backlog of its own holds up.
     pub(super) fn admit_to_view(
@@ -44,14 +47,18 @@ impl Topics {
             }
             census = self.census(id, subs, cx);
             let exceeds = |bytes, bound| census.values > 0 && census.values + bytes > bound;
-            match subs[view].growth(entry, cx) {
-                Growth::None => {}
-                Growth::Keys if exceeds(size, limit.open()) => return Verdict::ViewFull,
-                Growth::Values(bytes) if exceeds(bytes, limit.0) => return Verdict::ViewFull,
-                Growth::Keys | Growth::Values(_) if is_crowded => {
-                    return Verdict::Waits(Room::View);
-                }
-                Growth::Keys | Growth::Values(_) => {}
+            let growth = subs[view].growth(entry, cx);
+            let is_full = match growth {
+                Growth::None => false,
+                Growth::Keys => exceeds(size, limit.open()),
+                Growth::Values(bytes) => exceeds(bytes, limit.0),
+            };
+            if is_full || (is_crowded && growth != Growth::None) {
+                let updated = (growth != Growth::Keys).then_some(id);
+                return match self.thin_views(updated, &census, subs, cx) || !is_full {
+                    true => Verdict::Waits(Room::View),
+                    false => Verdict::ViewFull,
+                };
             }
         }
         if topic.needs_sweep(&census, subs, cx) {
@@ -62,6 +69,32 @@ impl Topics {
             true => Verdict::Waits(Room::View),
             false => Verdict::Passes,
         }
+    }
+
+    /// Starts a thorough sweep of each view whose values would count for much less after it, because they
+    /// are in batches with superseded ones. Returns whether there is such a view.
+    ///
+    /// An update must not be refused on an estimate, so any gain is enough for the `updated` topic.
+    fn thin_views(
+        &self,
+        updated: Option<TopicId>,
+        census: &Census,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) -> bool {
+        let mut is_thinning = false;
+        for topic in census.view_topics.iter().map(|&it| &self[it]) {
+            let view = &subs[topic.view_id(subs)];
+            let ignored = match updated == Some(topic.info.id) {
+                true => 0,
+                false => view.value_bytes(&cx.log) / THINNABLE_DIVISOR,
+            };
+            if view.thinnable_bytes(cx.log.end(topic.info.slot)) > ignored {
+                topic.start_thorough_sweep(topic.superseded_max(census, subs, cx), subs, cx);
+                is_thinning = true;
+            }
+        }
+        is_thinning
     }
 
     /// Starts a thorough sweep of each view that has too many superseded values.

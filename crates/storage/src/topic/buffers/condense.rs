@@ -2,8 +2,10 @@
 //!
 //! A buffer never changes, because deliveries share it. So the entries that stay are copied into a
 //! *condensed* buffer of their exact size, which the neighbouring buffers that are replaced share. The
-//! entries that are left out become holes.
+//! entries that are left out become holes. A batch of which only a part stays is *thinned*: the caller
+//! supplies a smaller payload for its copy.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Buffers, Frozen};
@@ -16,12 +18,31 @@ use crate::topic::index::Totals;
 /// to free any part.
 const CONDENSED_BYTES_FULL: u64 = 32 << 10;
 
+/// A smaller payload for a batch, with the same number of messages.
+#[derive(Debug)]
+pub struct Thinned {
+    /// Replaces the entry's properties.
+    pub properties: Vec<u8>,
+    /// Replaces its body, in the same encoding.
+    pub body: Vec<u8>,
+}
+
+/// What stays of one buffer.
+#[derive(Debug, Default)]
+pub struct Kept {
+    /// The entries, in ascending order.
+    pub runs: Vec<Range<u64>>,
+    /// Those of them that get another payload, by ordinal.
+    pub thinned: BTreeMap<u64, Thinned>,
+}
+
 /// The buffers of one topic that [`crate::Log::condense`] is to replace.
 #[derive(Debug, Default)]
 pub struct Condensation {
     /// The ordinals from the first entry of each to its end.
     spans: Vec<Range<u64>>,
     holes: Vec<Range<u64>>,
+    thinned: BTreeMap<u64, Thinned>,
 }
 
 impl Condensation {
@@ -29,6 +50,11 @@ impl Condensation {
     #[must_use]
     pub fn holes(&self) -> &[Range<u64>] {
         &self.holes
+    }
+
+    /// Returns the batches that are thinned, in ascending order.
+    pub fn thinned(&self) -> impl Iterator<Item = u64> {
+        self.thinned.keys().copied()
     }
 
     fn replaces(&self, buf: &FrozenBuf) -> bool {
@@ -46,9 +72,13 @@ struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn add(&mut self, buf: &'a FrozenBuf, run: Range<u64>) {
+    fn add(&mut self, buf: &'a FrozenBuf, run: Range<u64>, thinned: &BTreeMap<u64, Thinned>) {
         self.entries += run.end - run.start;
         self.bytes += totals_of(buf, &run).bytes;
+        for (&ordinal, it) in thinned.range(run.clone()) {
+            self.bytes += (it.properties.len() + it.body.len()) as u64;
+            self.bytes -= totals_of(buf, &(ordinal..ordinal + 1)).bytes;
+        }
         self.parts.push((buf, run));
     }
 
@@ -57,7 +87,7 @@ impl<'a> Group<'a> {
     }
 
     /// Copies the entries, adds their runs to `out`, and leaves the group empty.
-    fn flush(&mut self, out: &mut Vec<FrozenBuf>, cache: &mut Cache) {
+    fn flush(&mut self, plan: &Condensation, out: &mut Vec<FrozenBuf>, cache: &mut Cache) {
         let group = std::mem::take(self);
         if group.parts.is_empty() {
             return;
@@ -66,9 +96,13 @@ impl<'a> Group<'a> {
         let mut runs: Vec<Range<u64>> = Vec::new();
         for (buf, run) in group.parts {
             let from = buf.entries();
-            for at in buf.slot_of(run.start)..buf.slot_of(run.end) {
+            for ordinal in run.clone() {
+                let at = buf.slot_of(ordinal);
                 let meta = from.meta(at);
-                let entry = meta.to_new(from.properties(at), from.body(at));
+                let entry = match plan.thinned.get(&ordinal) {
+                    Some(it) => meta.to_new(&it.properties, &it.body),
+                    None => meta.to_new(from.properties(at), from.body(at)),
+                };
                 copy.push::<false>(&entry, &meta.position, meta.appended_ns);
             }
             match runs.last_mut() {
@@ -81,6 +115,10 @@ impl<'a> Group<'a> {
 }
 
 impl Buffers {
+    pub(crate) fn last_thinned(&self) -> Option<u64> {
+        self.last_thinned
+    }
+
     /// See [`crate::Log::runs_of_buffer`].
     pub(crate) fn runs_of_buffer(&self, ordinal: u64) -> Vec<Range<u64>> {
         let mut runs = Vec::new();
@@ -97,13 +135,14 @@ impl Buffers {
     pub(crate) fn plan_condensing(
         &self,
         runs: &[Range<u64>],
-        mut kept: Vec<Range<u64>>,
+        kept: Kept,
         gain_divisor: u64,
         plan: &mut Condensation,
     ) {
         let Some((first, last)) = runs.first().zip(runs.last()) else {
             return;
         };
+        let (mut kept, thinned) = (kept.runs, kept.thinned);
         if self.ending_after(last.end).next().is_none() {
             // The last block of an open tail may still grow.
             if self.tail.is_some() {
@@ -116,9 +155,11 @@ impl Buffers {
         }
         let buf = |run: &Range<u64>| self.get(run.start).expect("the run is in a buffer");
         let mut group = Group::default();
-        kept.iter().for_each(|it| group.add(buf(it), it.clone()));
+        kept.iter()
+            .for_each(|it| group.add(buf(it), it.clone(), &thinned));
         let charge = buf(last).backlog_charge();
         if group.charge() + charge.div_ceil(gain_divisor) <= charge {
+            plan.thinned.extend(thinned);
             plan.spans.push(first.start..last.end);
             (plan.holes).extend(runs.iter().flat_map(|it| without(it.clone(), &kept)));
         }
@@ -134,6 +175,7 @@ impl Buffers {
         let mut later = self.frozen.split_off(self.index_after(highest.end - 1));
         let next_first = later.front().map(|it| it.buf.first());
         self.holes_end = self.holes_end.max(next_first.unwrap_or(highest.end));
+        self.last_thinned = self.last_thinned.max(plan.thinned().last());
         let old = Vec::from_iter(self.frozen.drain(start..));
         let (oldest, newest) = (&old[0], &old[old.len() - 1]);
         let old_start = (
@@ -180,14 +222,15 @@ fn copy_kept(old: &[Frozen], plan: &Condensation, first: u64, cache: &mut Cache)
         let is_replaced = plan.replaces(buf);
         // The runs of a buffer follow each other, so a buffer that stays ends the group.
         if !is_replaced || group.charge() >= CONDENSED_BYTES_FULL {
-            group.flush(&mut copies, cache);
+            group.flush(plan, &mut copies, cache);
         }
         if is_replaced {
             let kept = without(buf.first().max(first)..buf.end(), &plan.holes);
-            kept.into_iter().for_each(|run| group.add(buf, run));
+            kept.into_iter()
+                .for_each(|run| group.add(buf, run, &plan.thinned));
         }
     }
-    group.flush(&mut copies, cache);
+    group.flush(plan, &mut copies, cache);
     copies
 }
 

@@ -1,8 +1,10 @@
-//! Removes the acked messages from a dead letter before it is stored.
+//! Removes messages from a batch: the acked ones of a dead letter, or the superseded ones in a view.
 
-use pelton_broker::storage::Encoding;
+use pelton_broker::storage::{Encoding, EntryBuf};
 use pelton_broker::{ACK_SET_PROPERTY, AckSet, Letter, Properties, keys, push_property};
-use pelton_wire::{Batch, Entry, MessageMetadata, encode_entry, push_single};
+use pelton_wire::{
+    Batch, Entry, MessageMetadata, SingleMessageMetadata, encode_entry, push_single,
+};
 
 use crate::compression::{compress, decompress};
 use crate::native::Frame;
@@ -22,8 +24,8 @@ pub fn remove_acked(letter: &mut Letter) {
     };
     let body = match letter.encoding {
         _ if kept.left() == 0 => None,
-        Encoding::Native => keep_frames(&letter.body, &kept),
-        Encoding::Pulsar => keep_singles(&letter.body, &kept),
+        Encoding::Native => keep_frames(&letter.body, &kept, Others::Omitted),
+        Encoding::Pulsar => keep_singles(&letter.body, &kept, Others::Omitted),
         Encoding::Unknown => None,
     };
     let Some(body) = body else {
@@ -40,29 +42,58 @@ pub fn remove_acked(letter: &mut Letter) {
     (letter.messages, letter.properties, letter.body) = (kept.left(), properties, body);
 }
 
-fn keep_frames(mut rest: &[u8], kept: &AckSet) -> Option<Vec<u8>> {
-    let mut body = Vec::new();
-    for index in 0..AckSet::end_of(kept.words()) {
+/// A [`pelton_broker::ThinBatchFn`] for both formats.
+#[must_use]
+pub fn thin_batch(block: &EntryBuf, slot: u32, kept: &AckSet) -> Option<Vec<u8>> {
+    match block.encoding(slot) {
+        Encoding::Native => keep_frames(block.body(slot), kept, Others::Emptied),
+        Encoding::Pulsar => keep_singles(block.body(slot), kept, Others::Emptied),
+        Encoding::Unknown => None,
+    }
+}
+
+/// What becomes of the messages that are not kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Others {
+    Omitted,
+    /// Each becomes a message without a key or a payload, so the kept ones have their old indexes.
+    Emptied,
+}
+
+fn keep_frames(mut rest: &[u8], kept: &AckSet, others: Others) -> Option<Vec<u8>> {
+    let (mut body, mut index) = (Vec::new(), 0);
+    while !rest.is_empty() {
         let (_, after) = Frame::split(rest)?;
         if kept.contains(index) {
             body.extend_from_slice(&rest[..rest.len() - after.len()]);
+        } else if others == Others::Emptied {
+            Frame::default().encode(&mut body);
         }
-        rest = after;
+        (rest, index) = (after, index + 1);
     }
-    Some(body)
+    (index >= AckSet::end_of(kept.words())).then_some(body)
 }
 
-fn keep_singles(stored: &[u8], kept: &AckSet) -> Option<Vec<u8>> {
+fn keep_singles(stored: &[u8], kept: &AckSet, others: Others) -> Option<Vec<u8>> {
     let entry = Entry::decode_trusted(stored).ok()?;
     let (all, mut batch) = (decompress(&entry.metadata, entry.payload).ok()?, Vec::new());
     for (index, single) in (0..).zip(Batch::new(&all, entry.metadata.message_count())) {
         let single = single.ok()?;
         if kept.contains(index) {
             push_single(&single.metadata, single.payload, &mut batch);
+        } else if others == Others::Emptied {
+            let empty = SingleMessageMetadata {
+                compacted_out: Some(true),
+                ..SingleMessageMetadata::default()
+            };
+            push_single(&empty, &[], &mut batch);
         }
     }
     let metadata = MessageMetadata {
-        num_messages_in_batch: Some(kept.left().cast_signed()),
+        num_messages_in_batch: match others {
+            Others::Omitted => Some(kept.left().cast_signed()),
+            Others::Emptied => entry.metadata.num_messages_in_batch,
+        },
         uncompressed_size: Some(batch.len() as u32),
         ..entry.metadata
     };

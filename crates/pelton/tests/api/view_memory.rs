@@ -264,7 +264,7 @@ fn readers_that_fall_behind_learn_what_batches_have_lost() {
 fn a_thinned_batch_keeps_its_indexes_and_outlives_its_view() {
     let mut table = Table::new(2 << 20);
     send_mostly_superseded(&mut table);
-    let Table { topic, driver, .. } = &mut table;
+    let (topic, driver) = (&table.topic, &mut table.driver);
     driver
         .run_until(topic.begin_create_subscription("s", InitialPosition::Earliest))
         .unwrap();

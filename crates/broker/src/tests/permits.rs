@@ -145,6 +145,7 @@ fn priority_round_robin_skips_unwritable_consumers() {
 fn pending_read_is_not_delivered_to_the_former_active() {
     for closes in [false, true] {
         let mut world = cold(SubscriptionKind::Failover, 400, |_| 0);
+        world.policy_of(r#"{"dispatcherReadAheadBytes":0}"#);
         let a = attach(&mut world, &[(1, 100)])[0];
         world.ack_all();
         assert_eq!(world.flow(a, 100) + world.flow(a, 100), 200);

@@ -121,6 +121,7 @@ fn replay_waits_for_pending_reads_and_read_buffers() {
 #[test]
 fn a_redelivery_takes_the_buffer_of_a_later_entry_that_waits_for_it() {
     let (mut world, c) = cold(SubscriptionKind::Shared, |disk| disk.read_buffers = Some(1));
+    world.policy_of(r#"{"dispatcherReadAheadBytes":0}"#);
     assert_eq!([world.flow(c, 1), world.flow(c, 1)], [1, 1]);
     world.disk.holds_reads = true;
     assert_eq!(world.flow(c, 1), 0);

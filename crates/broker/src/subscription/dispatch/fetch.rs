@@ -93,7 +93,10 @@ impl Subscription {
                 break;
             }
             let is_waiting = matches!(self.cursor.state(ordinal), State::Unread | State::Replay);
-            if is_waiting && self.timing(ordinal, cx) == Timing::Due {
+            if is_waiting
+                && self.timing(ordinal, cx) == Timing::Due
+                && self.is_key_free(ordinal, cx)
+            {
                 if log.messages(slot, ordinal) != Some(1) {
                     break;
                 }

@@ -273,27 +273,22 @@ impl EntryBuf {
     /// Calls `visit` with the size of each entry in `slots`, until it returns `false`.
     #[inline(always)]
     pub fn visit_sizes(&self, slots: Range<u32>, mut visit: impl FnMut(EntrySize) -> bool) {
-        if let Some(block) = &self.shared {
-            let _ = block.shapes(slots).all(|shape| {
+        let _ = match &self.shared {
+            Some(block) => block.shapes(slots).all(|shape| {
                 visit(EntrySize {
                     messages: shape.tag,
                     bytes: shape.body.into(),
                     has_properties: false,
                 })
-            });
-            return;
-        }
-        // `all` is not inlined here, and a pass for a single entry would pay for the call.
-        for meta in &self.metas[slots.start as usize..slots.end as usize] {
-            let size = EntrySize {
-                messages: meta.messages,
-                bytes: meta.properties_bytes.wrapping_add(meta.bytes),
-                has_properties: meta.properties_bytes > 0,
-            };
-            if !visit(size) {
-                return;
-            }
-        }
+            }),
+            None => (self.metas[slots.start as usize..slots.end as usize].iter()).all(|meta| {
+                visit(EntrySize {
+                    messages: meta.messages,
+                    bytes: meta.properties_bytes.wrapping_add(meta.bytes),
+                    has_properties: meta.properties_bytes > 0,
+                })
+            }),
+        };
     }
 
     /// Returns the entries of a block of a shared tail from `slot` on, as far as they have been

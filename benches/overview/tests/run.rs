@@ -1,19 +1,28 @@
 //! Runs the README's first command.
 
+#[path = "../../../tests/mappable.rs"]
+mod mappable;
+#[path = "../../../tests/skip.rs"]
+mod skip;
+
+use std::path::Path;
 use std::process::Command;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_pelton-overview");
 
 /// Returns the exit code and all output of a run, which must leave no files.
 fn run(args: &str) -> (Option<i32>, String) {
-    let dir = tempfile::tempdir().unwrap();
+    run_in(tempfile::tempdir().unwrap().path(), args)
+}
+
+fn run_in(dir: &Path, args: &str) -> (Option<i32>, String) {
     let mut command = Command::new(PROGRAM);
     let output = command
         .args(args.split_whitespace())
-        .current_dir(&dir)
+        .current_dir(dir)
         .output()
         .unwrap();
-    assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0);
     let text = String::from_utf8([output.stderr, output.stdout].concat());
     (output.status.code(), text.unwrap())
 }
@@ -35,7 +44,10 @@ fn it_prints_one_screen_and_leaves_no_files() {
 
 #[test]
 fn every_scene_passes_its_checks_and_has_both_figures_and_their_ratio() {
-    let (code, table) = run("all --rounds 1 --scale 0.002");
+    let Some(dir) = mappable::mappable_dir() else {
+        return;
+    };
+    let (code, table) = run_in(dir.path(), "all --rounds 1 --scale 0.002");
     assert_eq!(code, Some(0), "{table}");
     let (_, names) = run("--list");
     assert!(names.contains("plain.stream"), "{names}");

@@ -69,12 +69,14 @@ fn backlog(fixture: &mut Fixture, topic: &Topic, name: &str) -> String {
 
 #[test]
 fn a_kill_during_a_return_gives_other_subscriptions_no_copy() {
-    for (durability, turns) in (0..40).map(|it| ([Written, Synced][it % 2], it / 2)) {
+    // The copies fill more than a segment, so they need several commits.
+    const LETTERS: u64 = 70;
+    let ends_within = |durability, turns| {
         let mut fixture = Fixture::new(durability);
         fixture.set_policy(&policy());
         let (mut worker, topic) = (fixture.join(Shared, |it| it), fixture.topic.clone());
         subscribe(&mut fixture, &topic, "other");
-        for _ in 0..50 {
+        for _ in 0..LETTERS {
             let receipt = fixture.producer.send([0; 20_000]).unwrap();
             fixture.driver.run_until(receipt).unwrap();
             fixture.next(&mut worker).unwrap().reject();
@@ -83,20 +85,24 @@ fn a_kill_during_a_return_gives_other_subscriptions_no_copy() {
         drop(worker);
         let dead = dead_topic(&mut fixture);
         let mut returning = dead.begin_return_dead_letters("dlq", Letters::All);
-        for _ in 0..turns {
-            if returning.try_take().is_some() {
-                break;
-            }
+        let has_ended = (0..turns).any(|_| {
+            // The simulated disk makes progress only while the engine sleeps.
+            fixture.driver.park(Duration::from_millis(10));
             fixture.driver.run_once();
-        }
+            returning.try_take().map(Result::unwrap).is_some()
+        });
         let mut fixture = fixture.after_kill();
         let stats = fixture.driver.run_until(fixture.engine.begin_stats());
         let stats = stats.unwrap();
         let other = stats.subscription("t", "other").unwrap();
         assert_eq!(
-            other.backlog_messages, 50,
+            other.backlog_messages, LETTERS,
             "{durability:?} after {turns} turns"
         );
+        has_ended
+    };
+    for durability in [Written, Synced] {
+        assert!((0..200).any(|turns| ends_within(durability, turns)));
     }
 }
 

@@ -129,14 +129,6 @@ impl Waiter {
         self.policy.may_block()
     }
 
-    /// Returns a waiter that parks at once, unless the program has chosen [`Idle::Busy`].
-    pub(crate) fn without_spinning(&self) -> Waiter {
-        Waiter {
-            skip: SKIPPED_WAITS,
-            ..Waiter::new(self.policy)
-        }
-    }
-
     /// Returns whether this thread may wait for another by spinning.
     pub(crate) fn may_spin(&self) -> bool {
         !matches!(self.policy.idle, Idle::Park) && self.may_block()

@@ -106,14 +106,6 @@ impl<T> IdleSet<T> {
             .sum()
     }
 
-    /// Returns whether no worker would be woken before the one at `seat`.
-    #[must_use]
-    pub fn is_first(&self, seat: &Seat<T>) -> bool {
-        let mut earlier = self.groups().take_while(|it| !Arc::ptr_eq(it, &seat.group));
-        seat.group.waiting.load(Ordering::Relaxed) & (seat.bit() - 1) == 0
-            && earlier.all(|it| it.waiting.load(Ordering::Relaxed) == 0)
-    }
-
     /// Returns the values of the seats that are taken.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.groups().flat_map(|group| {

@@ -341,12 +341,6 @@ impl ReceivedMessage {
         self.settle(UNSTARTED);
     }
 
-    /// Returns whether another message of its batch will be redelivered.
-    pub(crate) fn is_batch_returning(&self) -> bool {
-        let tally = self.unsettled().tally.as_ref();
-        tally.is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
-    }
-
     /// See [`Settlement::NoteError`].
     pub(crate) fn note_error(&self, text: &str) {
         let held = &self.unsettled().held;
@@ -422,6 +416,11 @@ impl IntoMessages {
         if let Some(held) = self.held.take() {
             settle(held, self.tally.as_deref(), UNSTARTED, self.left);
         }
+    }
+
+    /// Returns whether a message that it has yielded will be redelivered.
+    pub(super) fn is_returning(&self) -> bool {
+        (self.tally.as_ref()).is_some_and(|it| it.outcome.load(Ordering::Relaxed) > REJECT)
     }
 
     /// Returns the entry, unless all of its messages have been yielded.

@@ -55,11 +55,6 @@ impl Worker {
     /// Records that a job starts, or returns `false` if its message is to be given back instead.
     #[inline]
     pub(super) fn start(&self, message: &ReceivedMessage) -> bool {
-        let workers = &self.run().workers;
-        // The rest of a batch must not overtake a job that will be retried. It returns with that job.
-        if workers.options.is_keyed && message.is_batch_returning() {
-            return false;
-        }
         let partition = self.pool.last_partition();
         self.progress().start(partition, message.position())
     }

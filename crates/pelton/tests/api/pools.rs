@@ -299,6 +299,82 @@ fn a_key_waits_for_its_retry_and_other_jobs_do_not() {
 }
 
 #[test]
+fn the_rest_of_a_keyed_batch_waits_for_a_retry() {
+    let (mut f, mut pool) = start(|it| it.kind(KeyShared));
+    f.send_batch("abc");
+    f.run_briefly();
+    pool.try_recv_message().unwrap().unwrap().ack();
+    pool.try_recv_message().unwrap().unwrap().nack();
+    assert!(pool.try_recv_message().unwrap().is_none());
+    assert_eq!(letters(&take(&mut f, &mut pool)), "bc");
+}
+
+/// Returns a pool that holds a read lease, and has no backlog.
+fn leased(with: Options) -> (Fixture, SharedConsumer) {
+    let (mut f, mut pool) = start(with);
+    for _ in 0..3 {
+        f.send("w");
+        next(&mut f, &mut pool).ack();
+    }
+    f.driver.run_for(10 * SECOND);
+    (f, pool)
+}
+
+#[test]
+fn under_a_lease_each_send_wakes_one_worker_without_the_shard() {
+    let (mut f, pool) = leased(|it| it);
+    let (mut clones, wakes) = (vec![pool; 20], Arc::new(Wakes::default()));
+    let waker = Waker::from(Arc::clone(&wakes));
+    // The jobs fill several blocks.
+    for _ in 0..10 {
+        let mut futures = Vec::from_iter(clones.iter_mut().map(|it| Box::pin(it.recv_async())));
+        for future in futures.iter_mut().rev() {
+            // The first poll may only yield.
+            for _ in 0..2 {
+                assert!(
+                    future
+                        .as_mut()
+                        .poll(&mut Context::from_waker(&waker))
+                        .is_pending()
+                );
+            }
+        }
+        wakes.take();
+        for _ in 0..15 {
+            f.producer.send([0; 100]).unwrap();
+            assert_eq!(wakes.take(), 1);
+        }
+        drop(futures);
+        clones[..15]
+            .iter_mut()
+            .for_each(|it| it.try_recv().unwrap().unwrap().ack());
+        f.run_briefly();
+    }
+}
+
+#[test]
+fn a_job_of_an_idle_lease_times_out_on_time() {
+    let (mut f, mut pool) = leased(|it| it.ack_timeout(SECOND));
+    f.producer.send("a").unwrap();
+    f.driver.run_for(Duration::from_millis(10));
+    assert_eq!(letters(&offered(&mut pool)), "a");
+    f.driver.run_for(Duration::from_millis(999));
+    assert!(offered(&mut pool).is_empty());
+    f.driver.run_for(Duration::from_millis(102));
+    assert_eq!(letters(&offered(&mut pool)), "a");
+}
+
+#[test]
+fn a_batch_ends_a_lease_and_keeps_its_place() {
+    let (mut f, mut pool) = leased(|it| it);
+    f.producer.send("a").unwrap();
+    f.producer.send_batch(["b", "c"]).unwrap();
+    f.producer.send("d").unwrap();
+    assert_eq!(letters(&offered(&mut pool)), "a");
+    assert_eq!(letters(&take(&mut f, &mut pool)), "bcd");
+}
+
+#[test]
 fn a_stop_leaves_running_jobs_to_finish_and_the_others_without_an_attempt() {
     let (mut f, mut pool) = start(|it| it);
     f.limit_attempts(1, 0);

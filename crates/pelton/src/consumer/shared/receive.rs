@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::SharedConsumer;
 use super::claimer::Claimer;
+use crate::SubscriptionKind;
 use crate::consumer::held::Held;
 use crate::consumer::{Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
@@ -79,7 +80,9 @@ impl SharedConsumer {
         loop {
             if let Some(batch) = &mut self.batch {
                 // After a timeout, another worker may have the rest of the batch.
+                // In a keyed pool, the rest must not overtake a message that will be retried.
                 let is_held = !self.seat.is_interrupted()
+                    && !(self.parts.kind == SubscriptionKind::KeyShared && batch.is_returning())
                     && !self.parts.workers.is_stopped()
                     && self.claimers[self.last].part.signal.closed().is_none();
                 if let Some(message) = is_held.then(|| batch.next()).flatten() {
@@ -149,17 +152,10 @@ impl SharedConsumer {
         if !self.waiter.may_block() {
             return Some(Err(self.would_block()));
         }
-        // A worker counts as waiting while it spins, or each offer would also wake one that sleeps. Only the
-        // worker that is next in line gains anything from spinning.
+        // A worker counts as waiting while it spins, or each offer would also wake one that sleeps.
         self.begin_wait(None);
         let attempt = |this: &mut Self, waker: Option<&Waker>| take(this.register(waker));
-        let found = match self.parts.workers.is_first(&self.seat) {
-            true => Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt),
-            false => self
-                .waiter
-                .without_spinning()
-                .wait(timeout, |waker| attempt(self, waker)),
-        };
+        let found = Waiter::wait_in(self, |it| &mut it.waiter, timeout, attempt);
         self.end_wait();
         found
     }

@@ -72,12 +72,6 @@ impl WorkerSet {
         self.is_stopped.load(Ordering::Acquire)
     }
 
-    /// See [`IdleSet::is_first`].
-    #[must_use]
-    pub fn is_first(&self, seat: &WorkerSeat) -> bool {
-        self.idle.is_first(&seat.0)
-    }
-
     /// See [`Seat::end_wait`].
     pub fn end_wait(&self, seat: &WorkerSeat, has_offers: impl FnOnce() -> bool) {
         seat.0

@@ -38,8 +38,9 @@ const KEYLESS: u16 = 1;
 pub struct KeyOrder {
     owners: Owners,
     known: KnownOwners,
-    /// `allowOutOfOrderDelivery`: ignore holders and earlier entries.
-    out_of_order: bool,
+    /// The hashes up to this one ignore holders and earlier entries. That is all with
+    /// `allowOutOfOrderDelivery`, [`KEYLESS`] in a serial order, and otherwise none.
+    unordered_max: u16,
     is_serial: bool,
     /// The index into `states` plus one, by hash. Empty until the first state is added.
     index: Box<[u16]>,
@@ -165,7 +166,7 @@ impl KeyOrder {
         Self {
             owners,
             known: KnownOwners::default(),
-            out_of_order,
+            unordered_max: if out_of_order { u16::MAX } else { 0 },
             is_serial: false,
             index: Box::default(),
             states: Vec::new(),
@@ -184,6 +185,7 @@ impl KeyOrder {
     pub(crate) fn serial(owners: Owners) -> Self {
         Self {
             is_serial: true,
+            unordered_max: KEYLESS,
             ..Self::new(owners, false)
         }
     }
@@ -205,7 +207,7 @@ impl KeyOrder {
 
     #[inline]
     fn is_unordered(&self, hash: u16) -> bool {
-        self.out_of_order || (self.is_serial && hash == KEYLESS)
+        hash <= self.unordered_max
     }
 
     /// Returns the hash assignment.
@@ -217,7 +219,7 @@ impl KeyOrder {
     /// Returns whether entries of a key may be reordered.
     #[must_use]
     pub fn is_out_of_order(&self) -> bool {
-        self.out_of_order
+        self.unordered_max == u16::MAX
     }
 
     /// Returns the memory of the tables by hash and of the hashes' states.
@@ -806,7 +808,9 @@ impl HashState {
 
     /// Returns whether the entries that are held keep the next one from its owner.
     fn is_occupied(&self) -> bool {
-        self.draining() || (self.is_serial && self.pending > self.parts.into())
+        self.pending > 0
+            && (self.owner != Some(self.holder)
+                || (self.is_serial && self.pending > self.parts.into()))
     }
 
     /// Returns whether the hash waits for a holder or a delay, which no permit would end.

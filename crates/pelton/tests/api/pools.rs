@@ -323,7 +323,7 @@ fn leased(with: Options) -> (Fixture, SharedConsumer) {
 #[test]
 fn under_a_lease_each_send_wakes_one_worker_without_the_shard() {
     let (mut f, pool) = leased(|it| it);
-    let (mut clones, wakes) = (vec![pool; 20], Arc::new(Wakes::default()));
+    let (mut clones, wakes) = (vec![pool; 10], Arc::new(Wakes::default()));
     let waker = Waker::from(Arc::clone(&wakes));
     // The jobs fill several blocks.
     for _ in 0..10 {
@@ -340,12 +340,12 @@ fn under_a_lease_each_send_wakes_one_worker_without_the_shard() {
             }
         }
         wakes.take();
-        for _ in 0..15 {
+        for _ in 0..9 {
             f.producer.send([0; 100]).unwrap();
             assert_eq!(wakes.take(), 1);
         }
         drop(futures);
-        clones[..15]
+        clones[..9]
             .iter_mut()
             .for_each(|it| it.try_recv().unwrap().unwrap().ack());
         f.run_briefly();

@@ -273,6 +273,11 @@ impl EntryBuf {
     /// Calls `visit` with the size of each entry in `slots`, until it returns `false`.
     #[inline(always)]
     pub fn visit_sizes(&self, slots: Range<u32>, mut visit: impl FnMut(EntrySize) -> bool) {
+        let size_of = |meta: &EntryMeta| EntrySize {
+            messages: meta.messages,
+            bytes: meta.properties_bytes.wrapping_add(meta.bytes),
+            has_properties: meta.properties_bytes > 0,
+        };
         let _ = match &self.shared {
             Some(block) => block.shapes(slots).all(|shape| {
                 visit(EntrySize {
@@ -281,13 +286,11 @@ impl EntryBuf {
                     has_properties: false,
                 })
             }),
-            None => (self.metas[slots.start as usize..slots.end as usize].iter()).all(|meta| {
-                visit(EntrySize {
-                    messages: meta.messages,
-                    bytes: meta.properties_bytes.wrapping_add(meta.bytes),
-                    has_properties: meta.properties_bytes > 0,
-                })
-            }),
+            None => match &self.metas[slots.start as usize..slots.end as usize] {
+                // The loop is a call, which costs a lone message more than its visit.
+                [only] => visit(size_of(only)),
+                several => several.iter().all(|meta| visit(size_of(meta))),
+            },
         };
     }
 

@@ -129,6 +129,13 @@ impl PoolLease {
         end.saturating_sub(from.max(self.counted.fetch_max(end, Ordering::AcqRel)))
     }
 
+    /// Returns how many of the entries that [`PoolLease::arm`] has counted are still untaken.
+    pub fn awaiting_workers(&self) -> u64 {
+        self.counted
+            .load(Ordering::Relaxed)
+            .saturating_sub(self.lease.taken())
+    }
+
     /// Returns whether there may be an entry to take.
     pub fn has_entry(&self) -> bool {
         let (ordinal, block) = self.place();

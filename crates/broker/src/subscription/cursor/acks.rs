@@ -105,8 +105,10 @@ impl Subscription {
             self.check_plain_acks(port, ordinals.clone(), cx);
         }
         if !self.pools.is_empty() && self.redeliveries.has_retry_in(ordinals.clone()) {
-            // The ack may be that of an attempt that has timed out, and the retry need not start.
+            // The ack may be that of an attempt that has timed out, and the retry need not run.
             self.recall(ordinals.clone(), cx);
+            self.pools
+                .interrupt(ordinals.clone(), Interruption::Cancelled);
         }
         // Competing consumers ack runs, but not in the order of the topic.
         if ordinals.end - ordinals.start > 1

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Wake, Waker};
 
 use arc_swap::ArcSwapOption;
-use pelton_broker::flow::AckSender;
+use pelton_broker::flow::{AckSender, Need};
 use pelton_broker::storage::PoolLease;
 use pelton_broker::{ConsumerId, Interruption, Offers, PoolWorkers};
 use pelton_rings::{IdleSet, Seat};
@@ -237,6 +237,11 @@ impl PoolPort {
     }
 }
 
+/// If this many workers have been woken and have not run yet, and as many still sleep, jobs arrive faster than
+/// workers wake. The producer would then spend its time on wake-ups. So the lease ends when the shard next
+/// looks at it, and passes offer many jobs at a time.
+const BURST_WORKERS: u32 = 6;
+
 /// The waker of a pool's lease, which producers call. The lease owns it.
 struct OnAppend(Weak<PoolLease>, Arc<WorkerSet>);
 
@@ -247,10 +252,13 @@ impl Wake for OnAppend {
 
     fn wake_by_ref(self: &Arc<Self>) {
         // A worker that begins to wait later arms the lease itself.
-        if self.1.idle.waiting() > 0
+        if let waiting @ 1.. = self.1.idle.waiting()
             && let Some(lease) = self.0.upgrade()
         {
             self.1.arm(&lease);
+            if waiting >= BURST_WORKERS && lease.awaiting_workers() >= BURST_WORKERS.into() {
+                lease.lease().terms().report(Need::Pass);
+            }
         }
     }
 }

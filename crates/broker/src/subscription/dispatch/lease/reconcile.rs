@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use pelton_flow::{Amounts, Filter, Judge, Judged, Judgement, Unlimited, routing_hash};
+use pelton_flow::{Amounts, Filter, Judge, Judged, Judgement, Need, Unlimited, routing_hash};
 use pelton_storage::{EntryBuf, Log, TopicSlot};
 
 use super::{Leased, Leases, LeftBehind, release_tokens};
@@ -16,6 +16,9 @@ use crate::subscription::dispatch::Taken;
 /// An entry that leases have left behind is delivered as a run of its own, which costs about as much
 /// as this many leased entries save.
 const LEFT_BEHIND_COST: u64 = 16;
+
+/// The passes before a pool that has asked for one gets another lease.
+const POOL_PASSES: u16 = 256;
 
 impl Leased {
     /// Reads the acks, the need and then the cursor, so that the cursor is no older than the others.
@@ -296,6 +299,10 @@ impl Subscription {
                 taken.saturating_sub(LEFT_BEHIND_COST * leases.left_behind),
                 cx.now.mono_ns.saturating_sub(leases.granted_ns),
             );
+        }
+        if !self.pools.is_empty() && leases.each[0].need == Need::Pass {
+            // The workers have met a batch or a burst, and more are likely to follow.
+            self.leasing.passes_left = POOL_PASSES;
         }
         let turn_of = |it: &Leased| match it.lease.rules().filter {
             Filter::Turn { turn, .. } => Some((turn, it.port)),

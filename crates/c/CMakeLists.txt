@@ -18,6 +18,7 @@ set(PELTON_CARGO_TARGET_DIR "${PROJECT_BINARY_DIR}/cargo" CACHE PATH "Cargo's bu
 
 set(cargo_flags --locked --package pelton-c --target-dir "${PELTON_CARGO_TARGET_DIR}")
 set(built "${PELTON_CARGO_TARGET_DIR}")
+set(cargo_env "")
 include(cmake/RustTarget.cmake)
 if(CMAKE_BUILD_TYPE STREQUAL "Debug")
   string(APPEND built /debug)
@@ -32,7 +33,7 @@ endif()
 # Cargo knows what is out of date, so it always runs.
 set(library "${PROJECT_BINARY_DIR}/libpelton")
 add_custom_target(pelton ALL
-  COMMAND "${CARGO}" build ${cargo_flags}
+  COMMAND "${CMAKE_COMMAND}" -E env ${cargo_env} "${CARGO}" build ${cargo_flags}
   COMMAND "${CMAKE_COMMAND}" -E copy_if_different "${built}/libpelton_c.so" "${library}.so.1"
   COMMAND "${CMAKE_COMMAND}" -E copy_if_different "${built}/libpelton_c.a" "${library}_c.a"
   COMMAND "${CMAKE_COMMAND}" "-DFROM=${library}_c.a" "-DTO=${library}.a"

@@ -1,6 +1,7 @@
 // The library works under seccomp filters, and leaves the host's memory, calls and limits alone.
 // Filters cannot be removed, so each case has a process of its own.
 #include <errno.h>
+#include <glob.h>
 #include <linux/filter.h>
 #include <linux/seccomp.h>
 #include <sys/mman.h>
@@ -69,7 +70,8 @@ static void a_killed_probe_dumps_no_core_but_the_host_still_can(void) {
     set_soft_limit(RLIMIT_CORE, limit);
     filter(SYS_io_uring_setup, SECCOMP_RET_KILL_PROCESS);
     use_and_close(open_queue("data", NULL));
-    CHECK(access("core", F_OK) != 0);
+    glob_t dumps;
+    CHECK(glob("core*", 0, NULL, &dumps) == GLOB_NOMATCH);
     CHECK(prctl(PR_GET_DUMPABLE) == 1 && limit_of(RLIMIT_CORE).rlim_cur == limit);
 }
 
@@ -120,6 +122,9 @@ static void io_uring_can_be_forbidden_after_the_open(void) {
     while (!__atomic_load_n(&seen, __ATOMIC_RELAXED)) {
         store(q, "x", NULL);
     }
+    char *metrics = NULL;
+    OK(pelton_engine_metrics(q.engine, &metrics, &error));
+    CHECK(contained(metrics, "kind=\"io_uring_fallback\"} 1"));
     use_and_close(q);
 }
 

@@ -43,7 +43,8 @@ message(STATUS "Pelton: building for ${rust_target}")
 
 if(rust_target MATCHES "-musl$")
   # Rust links musl statically by default, and then builds no shared library.
-  list(APPEND cargo_flags --config "build.rustflags=['-Ctarget-feature=-crt-static']")
+  # RUSTFLAGS overrides Cargo's configuration, so the flag has to be part of it.
+  set(cargo_env "RUSTFLAGS=$ENV{RUSTFLAGS} -Ctarget-feature=-crt-static")
 endif()
 
 if(CMAKE_CROSSCOMPILING OR NOT rust_target STREQUAL rust_host)

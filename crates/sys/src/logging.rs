@@ -75,7 +75,7 @@ struct Queue {
 
 enum Command {
     Log(Record),
-    /// The sender is dropped once all earlier records are emitted.
+    /// The flag is set once all earlier records are emitted.
     Flush(SetOnDrop),
 }
 

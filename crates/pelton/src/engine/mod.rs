@@ -297,8 +297,8 @@ impl Engine {
         crate::host_report(dir, self.runtime.shards(), None)
     }
 
-    /// Returns the disk driver in use and the reason it was chosen, or `None` for an in-memory
-    /// engine.
+    /// Returns the disk driver that was chosen at the open and the reason, or `None` for an in-memory
+    /// engine. [`Engine::health`] reports a later fallback from io_uring.
     #[must_use]
     pub fn disk_report(&self) -> Option<&DiskReport> {
         self.runtime.disk_report()

@@ -68,7 +68,8 @@ pub(crate) fn check_folder(folder: &AnchoredPath) -> Result<(), OpenError> {
 /// Creates the file, and gives its blocks to `log`.
 ///
 /// On a full disk the shard runs without it, because only a running engine can ack the entries that
-/// fill the disk. It also does on XFS with reflinks, where a full disk could kill the process.
+/// fill the disk. The shard also runs without it on XFS with reflinks, where a full disk could kill the
+/// process.
 pub(crate) fn map(
     folder: &AnchoredPath,
     log: &mut Log,

@@ -68,7 +68,17 @@ struct DataDir {
     kv: Arc<Kv>,
     pool: IoPool,
     /// Declared last, so that it is released last.
-    _lock: DirLock,
+    lock: Option<DirLock>,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // That write could land on the data of the next engine, so the directory stays locked until the
+        // process exits.
+        if self.pool.has_abandoned_write() {
+            std::mem::forget(self.lock.take());
+        }
+    }
 }
 
 impl Resources {
@@ -107,7 +117,7 @@ impl Resources {
             plan,
             kv: Arc::new(kv),
             pool,
-            _lock: lock,
+            lock: Some(lock),
         });
         let cpus = CpuClaim::default();
         Ok((Resources { data_dir, cpus }, records))

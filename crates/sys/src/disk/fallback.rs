@@ -8,6 +8,11 @@ use crate::disk::plan::DiskReport;
 use crate::disk::table::Kind;
 
 impl Disk {
+    #[cfg(test)]
+    pub(crate) fn has_abandoned_write(&self) -> bool {
+        self.pool.has_abandoned_write()
+    }
+
     /// Gives up the ring, and restarts its operations on the threads. Returns the number of
     /// completions passed to `done`.
     ///
@@ -33,6 +38,7 @@ impl Disk {
                 if let Kind::Read(reading) = &mut operation.kind {
                     reading.restart();
                 } else {
+                    self.pool.abandon_write();
                     // The kernel only reads this buffer.
                     memory.as_mut_slice().copy_from_slice(leaked.as_slice());
                     let cause = io::Error::from_raw_os_error(errno);

@@ -24,7 +24,7 @@ pub enum DiskChoice {
     /// Use io_uring if available, otherwise the pread pool.
     #[default]
     Auto,
-    /// Require io_uring.
+    /// Require io_uring at the open.
     Uring,
     /// Always use the pread pool.
     Pread,

@@ -35,6 +35,7 @@ struct Pool {
     calls: IoCalls,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_count: usize,
+    has_abandoned_write: AtomicBool,
 }
 
 struct Queues {
@@ -131,6 +132,7 @@ impl IoPool {
             queues,
             calls: IoCalls(calls),
             threads: Mutex::new(handles),
+            has_abandoned_write: AtomicBool::new(false),
             thread_count,
         })))
     }
@@ -139,6 +141,16 @@ impl IoPool {
     #[must_use]
     pub fn calls(&self) -> IoCalls {
         self.0.calls.clone()
+    }
+
+    /// Returns whether a disk of this pool has given up a write whose end it cannot wait for.
+    #[must_use]
+    pub fn has_abandoned_write(&self) -> bool {
+        self.0.has_abandoned_write.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn abandon_write(&self) {
+        self.0.has_abandoned_write.store(true, Ordering::Relaxed);
     }
 
     /// Makes dropping the last clone wait for `thread` too.

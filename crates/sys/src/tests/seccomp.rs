@@ -243,7 +243,10 @@ fn forbid_a_ring_in_use() {
                 let stored = std::fs::read(fixture.dir.path().join("1")).expect("the file");
                 assert!(stored[page] == [7; 4096]);
             }
-            (TAKEN_COMMIT, Err(error)) => assert!(error.to_string().contains("forbidden")),
+            (TAKEN_COMMIT, Err(error)) => {
+                assert!(error.to_string().contains("forbidden"));
+                assert!(fixture.disk.has_abandoned_write());
+            }
             other => panic!("{other:?}"),
         }
     }

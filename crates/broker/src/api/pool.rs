@@ -84,7 +84,7 @@ pub trait PoolWorkers: Debug + Send + Sync {
 pub enum Interruption {
     /// Its ack timeout has passed.
     TimedOut,
-    /// It was cancelled, or the subscription has been moved by a seek.
+    /// It was cancelled, skipped, removed or acked by an earlier attempt, or there has been a seek.
     Cancelled,
 }
 

@@ -32,7 +32,8 @@ impl Job {
     }
 
     /// Returns whether the job has been [cancelled](crate::Topic::cancel), or was taken away by a seek,
-    /// a TTL or an eviction. An error then causes no retry, so a long job can return early.
+    /// a skip, a TTL, an eviction or the late success of an earlier attempt.
+    /// An error then causes no retry, so a long job can return early.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.interruption() == Some(Interruption::Cancelled)

@@ -36,6 +36,10 @@ impl Run {
 
     pub(super) fn is_stopped(&self, waker: Option<&Waker>) -> bool {
         waker.inspect(|it| self.caller.register(it));
+        // No receive notices a shutdown while every worker is in a job.
+        if let Some(error) = self.workers.pool.poll_stopped(waker) {
+            let _ = self.outcome.set(Err(error.into()));
+        }
         self.outcome.get().is_some()
     }
 

@@ -61,7 +61,11 @@ impl Worker {
 
     /// Settles a job. `message` is `None` if an atomic write does that.
     #[inline]
-    pub(super) fn finish(&self, message: Option<ReceivedMessage>, result: Result<(), JobError>) {
+    pub(super) fn finish(
+        &mut self,
+        message: Option<ReceivedMessage>,
+        result: Result<(), JobError>,
+    ) {
         match (message, &result) {
             (Some(message), Ok(())) => message.ack(),
             (Some(message), Err(error)) => self.fail(message, error),
@@ -72,10 +76,15 @@ impl Worker {
     }
 
     #[cold]
-    fn fail(&self, message: ReceivedMessage, error: &JobError) {
+    fn fail(&mut self, message: ReceivedMessage, error: &JobError) {
         self.log_failure(error.text());
         message.note_error(error.text());
         if error.is_permanent() {
+            // A batch has one dead letter. If a later job of it were retried, this one would return with
+            // that, out of order.
+            if self.run().workers.options.is_keyed {
+                self.pool.reject_rest_of_batch();
+            }
             return message.reject();
         }
         // A hash stands in for a random number, so that a simulated run can be repeated.

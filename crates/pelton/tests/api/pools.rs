@@ -1,6 +1,6 @@
 //! The guarantees of pools, one at a time.
 
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -103,6 +103,40 @@ fn threads_get_every_job_once_with_any_window() {
         all.sort_unstable();
         assert_eq!(all, Vec::from_iter(0..2_000));
     }
+}
+
+/// No job ends before all of its round have started, so a worker that misses its wake-up stops the test.
+#[test]
+fn every_job_of_a_round_wakes_a_thread() {
+    const WORKERS: usize = 3;
+    let engine = pelton::Engine::in_memory()
+        .waiting(pelton::Idle::Park)
+        .open()
+        .unwrap();
+    let topic = engine.topic("t").open().unwrap();
+    let pool = topic.subscribe("s").open_shared().unwrap();
+    let round = &Barrier::new(2 * WORKERS);
+    std::thread::scope(|scope| {
+        for mut worker in vec![pool; WORKERS] {
+            let mut producer = topic.producer().open().unwrap();
+            scope.spawn(move || {
+                for size in 0..2_000 {
+                    producer.send(vec![0; size % 700]).unwrap();
+                    round.wait();
+                }
+            });
+            scope.spawn(move || {
+                for index in 0..2_000 {
+                    // This ends the lease, so that wake-ups also race with the changes to and from offers.
+                    if index % 300 == 299 {
+                        worker.recv().unwrap().release();
+                    }
+                    worker.recv().unwrap().ack();
+                    round.wait();
+                }
+            });
+        }
+    });
 }
 
 #[test]
@@ -237,6 +271,19 @@ fn a_late_ack_keeps_the_retry_from_starting() {
     f.driver.run_for(2 * SECOND);
     slow.ack();
     assert!(take(&mut f, &mut pool).is_empty());
+}
+
+#[test]
+fn each_job_of_a_batch_gets_the_whole_timeout() {
+    let (mut f, mut pool) = start(|it| it.ack_timeout(SECOND));
+    f.send_batch("abcd");
+    f.run_briefly();
+    for _ in 0..4 {
+        let job = pool.try_recv_message().unwrap().unwrap();
+        assert_eq!(job.redelivery_count(), 0);
+        f.driver.run_for(Duration::from_millis(900));
+        job.ack();
+    }
 }
 
 #[test]

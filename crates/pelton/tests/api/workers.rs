@@ -548,6 +548,39 @@ fn a_run_fails_with_its_cause() {
 }
 
 #[test]
+fn a_shutdown_ends_a_run_whose_workers_all_hang() {
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    let workers = topic.workers("s").open().unwrap();
+    send(&topic, "a");
+    let (start, started) = mpsc::channel();
+    let hang = async |_| {
+        start.send(()).unwrap();
+        pending::<Result<(), JobError>>().await
+    };
+    thread::scope(|scope| {
+        scope.spawn(move || started.recv().map(|()| engine.shutdown(LONG)));
+        let closed = block_on(workers.run_async(pending::<()>(), hang));
+        assert!(
+            matches!(closed, Err(WorkersError::Recv(RecvError::Closed { .. }))),
+            "{closed:?}"
+        );
+    });
+}
+
+#[test]
+fn the_rest_of_a_keyed_batch_joins_a_permanent_failure() {
+    let mut f = Fixture::new(Memory);
+    let workers = f.workers(|it| it.by_key());
+    f.send_batch("albr");
+    let report = f.work_off(workers, async |job| by_letter(&job));
+    assert_eq!(
+        (counts(&report), f.dead_letters()),
+        ((1, 1, 0), "lbr".into())
+    );
+}
+
+#[test]
 fn workers_that_are_refused_change_nothing() {
     let engine = memory();
     let topic = engine.topic("t").open().unwrap();

@@ -538,7 +538,10 @@ impl Drop for ConsumerPort {
     /// Releases every waiter, even if the shard panicked. An earlier close reason is kept.
     fn drop(&mut self) {
         self.signal.close(CloseReason::EngineStopped);
-        self.wake_pool();
+        // If the pool was never attached, whoever has asked for that stops it, with the cause.
+        if let (Sink::Pool { workers, .. }, Some(_)) = (&self.sink, self.id) {
+            workers.stop();
+        }
     }
 }
 

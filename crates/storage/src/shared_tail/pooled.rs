@@ -77,6 +77,11 @@ impl PoolLease {
         ordinal.wrapping_add(self.number_offset)
     }
 
+    /// Returns the messages that the pool has received so far.
+    pub fn received(&self) -> u64 {
+        self.number(self.lease.taken()) - 1
+    }
+
     /// Claims the entry that a [`PoolReader`] has found.
     #[inline(always)]
     pub fn claim(&self, ordinal: u64) -> Claim {

@@ -12,8 +12,8 @@ use crate::consumer::converted::Converted;
 use crate::consumer::held::Held;
 use crate::consumer::key_check::KeyCheck;
 use crate::port::{
-    AckSet, AtCursor, Data, DeliveryOp, Encoding, EntryBuf, LeasedPool, Lender, Offer, OfferPart,
-    Offered, PoolReader, Settlement, WorkerSeat,
+    AckSet, AtCursor, Data, DeliveryOp, EntryBuf, LeasedPool, Lender, Offer, OfferPart, Offered,
+    PoolReader, Settlement, WorkerSeat,
 };
 
 /// How many entries ahead a claim starts loading, to hide the transfer from the producer's core.
@@ -98,7 +98,7 @@ impl Claimer {
         self.is_caught_up = found == AtCursor::Nothing;
         match found {
             AtCursor::NeedsPass => {
-                self.received = lease.entries.number(lease.entries.lease().taken()) - 1;
+                self.received = lease.entries.received();
                 part.shard().granted(acker.id().slot);
             }
             AtCursor::Revoked => self.lease = None,
@@ -200,21 +200,19 @@ impl Claimer {
                     (&part.topic.name, part.options),
                 )),
             };
-            // Read this first, so that it includes no offer that we have not seen.
-            self.received = acker.counter().offered();
-            let Some(offered) = part.port.offers.current() else {
-                if let Some(lease) = part
-                    .port
-                    .lease()
-                    .filter(|it| !it.entries.lease().is_revoked())
-                {
-                    if lease.serial != acker.id().serial {
-                        continue;
-                    }
+            // Read this before the offers, so that it includes none that we have not seen.
+            self.received = match part.port.lease() {
+                None => acker.counter().offered(),
+                Some(lease) if lease.serial != acker.id().serial => continue,
+                // The shard has yet to count its takes.
+                Some(lease) if lease.entries.lease().is_revoked() => lease.entries.received(),
+                Some(lease) => {
                     let reader = PoolReader::new(&lease.entries);
                     self.lease = Some((lease, reader));
                     return Some(());
                 }
+            };
+            let Some(offered) = part.port.offers.current() else {
                 acker.release_item();
                 acker.counter().ask(self.received);
                 if acker.counter().notices().report_demand(self.received) {
@@ -228,7 +226,6 @@ impl Claimer {
                 self.is_plain = (offer.messages_each, offer.expires_ms, self.missed)
                     == (1, u64::MAX, 0)
                     && offer.part.is_none()
-                    && offer.block.encoding(offer.first_slot) == Encoding::Native
                     && offer.block.count_native(slots) == offer.count;
                 self.offer = Some(offered);
                 return Some(());

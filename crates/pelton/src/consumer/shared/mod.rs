@@ -6,6 +6,7 @@ mod receive;
 
 use std::fmt;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use self::claimer::Claimer;
@@ -35,7 +36,8 @@ use crate::wait::{WaitPolicy, Waiter};
 ///   seek. A rate limit is exceeded by at most 20 ms of its rate and one entry, on each partition.
 /// - Only a message that was received has an attempt or an
 ///   [ack timeout](crate::SubscribeBuilder::ack_timeout). That is never early, and is late by at most an
-///   eighth of its time, from 1 to 100 ms.
+///   eighth of its time, from 1 to 100 ms. The exception is the suspect of a crash: another crash counts
+///   against it once a worker could have received it.
 /// - After [`stop`](SharedConsumer::stop) or a shutdown of the engine, no message starts.
 ///
 /// The pool closes with its last clone, and its unacknowledged messages are then redelivered.
@@ -45,7 +47,7 @@ use crate::wait::{WaitPolicy, Waiter};
 /// only after the previous one is acknowledged or a dead letter, also across retries. An attempt that has
 /// timed out or was cancelled can overlap the next, and a restart repeats a key's last messages in order.
 ///
-/// Messages without a key are never held back, and a delayed one joins the order when it is due. Keys are
+/// Messages without a key have no order, and a delayed one joins the order when it is due. Keys are
 /// told apart by 16 bits of their hashes, so two keys occasionally wait for each other. All consumers of
 /// the subscription must be pools.
 ///
@@ -314,6 +316,21 @@ impl SharedConsumer {
     /// Returns a clone that does not keep the pool open. Neither do its own clones.
     pub(crate) fn weak_clone(&self) -> SharedConsumer {
         SharedConsumer::new(Arc::clone(&self.parts), Arc::new(()))
+    }
+
+    /// Returns the error of all receives if the pool has stopped, after registering `waker` for that.
+    pub(crate) fn poll_stopped(&self, waker: Option<&Waker>) -> Option<RecvError> {
+        waker.inspect(|it| self.parts.workers.wake_on_stop(it));
+        self.parts.workers.is_stopped().then(|| self.parts.closed())
+    }
+
+    /// Rejects the messages of its batch that this clone has not received.
+    pub(crate) fn reject_rest_of_batch(&mut self) {
+        self.batch
+            .take()
+            .into_iter()
+            .flatten()
+            .for_each(ReceivedMessage::reject);
     }
 
     fn wait_policy(&self) -> WaitPolicy {

@@ -43,7 +43,10 @@ impl SharedConsumer {
         let (count, mut is_at_end) = (self.claimers.len(), true);
         for index in (self.last + 1..count).chain(0..=self.last) {
             let claimer = &mut self.claimers[index];
-            if self.parts.workers.is_stopped() || claimer.part.signal.closed().is_some() {
+            // A new partition that has refused the pool is closed before the cause is known.
+            let is_closed =
+                claimer.part.signal.closed().is_some() && claimer.part.port.attachment().is_some();
+            if self.parts.workers.is_stopped() || is_closed {
                 return Some(Err(self.parts.closed()));
             }
             is_at_end &= claimer.part.signal.at_end();
@@ -79,10 +82,12 @@ impl SharedConsumer {
     ) -> Option<Result<ReceivedMessage, RecvError>> {
         loop {
             if let Some(batch) = &mut self.batch {
-                // After a timeout, another worker may have the rest of the batch.
-                // In a keyed pool, the rest must not overtake a message that will be retried.
-                let is_held = !self.seat.is_interrupted()
-                    && !(self.parts.kind == SubscriptionKind::KeyShared && batch.is_returning())
+                // In a keyed pool, the rest of the batch must not overtake a message that will be retried.
+                let is_in_order =
+                    self.parts.kind != SubscriptionKind::KeyShared || !batch.is_returning();
+                // After a timeout, another worker may have it.
+                let is_held = is_in_order
+                    && !self.seat.is_interrupted()
                     && !self.parts.workers.is_stopped()
                     && self.claimers[self.last].part.signal.closed().is_none();
                 if let Some(message) = is_held.then(|| batch.next()).flatten() {

@@ -39,6 +39,7 @@ struct Worker {
 pub struct WorkerSet {
     idle: IdleSet<Worker>,
     is_stopped: AtomicBool,
+    on_stop: UserWaker,
 }
 
 impl WorkerSet {
@@ -63,6 +64,12 @@ impl WorkerSet {
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::Release);
         self.wake(u32::MAX);
+        self.on_stop.wake();
+    }
+
+    /// Registers the one waker that [`WorkerSet::stop`] calls besides those of the workers.
+    pub fn wake_on_stop(&self, waker: &Waker) {
+        self.on_stop.register(waker);
     }
 
     /// Returns whether [`WorkerSet::stop`] was called.

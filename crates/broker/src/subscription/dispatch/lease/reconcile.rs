@@ -8,6 +8,7 @@ use pelton_storage::{EntryBuf, Log, TopicSlot};
 
 use super::{Leased, Leases, LeftBehind, release_tokens};
 use crate::context::Ctx;
+use crate::scheduler::BACKOFF_MAX;
 use crate::selector::Selector;
 use crate::subscription::Subscription;
 use crate::subscription::cursor::window::State;
@@ -16,9 +17,6 @@ use crate::subscription::dispatch::Taken;
 /// An entry that leases have left behind is delivered as a run of its own, which costs about as much
 /// as this many leased entries save.
 const LEFT_BEHIND_COST: u64 = 16;
-
-/// The passes before a pool that has asked for one gets another lease.
-const POOL_PASSES: u16 = 256;
 
 impl Leased {
     /// Reads the acks, the need and then the cursor, so that the cursor is no older than the others.
@@ -302,7 +300,7 @@ impl Subscription {
         }
         if !self.pools.is_empty() && leases.each[0].need == Need::Pass {
             // The workers have met a batch or a burst, and more are likely to follow.
-            self.leasing.passes_left = POOL_PASSES;
+            self.leasing.passes_left = BACKOFF_MAX;
         }
         let turn_of = |it: &Leased| match it.lease.rules().filter {
             Filter::Turn { turn, .. } => Some((turn, it.port)),

@@ -493,9 +493,15 @@ fn options_that_a_pool_cannot_honour_are_refused() {
             .unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
-    let (mut f, _pool) = start(|it| it.kind(KeyShared));
+    let (mut f, pool) = start(|it| it.kind(KeyShared));
     let error = f.try_join(KeyShared, |it| it).unwrap_err();
     assert!(error.to_string().contains("pools"), "{error}");
+    drop(pool);
+    f.run_briefly();
+    assert!(matches!(
+        whys(&mut f)[..],
+        [Why::NoConsumer, Why::CaughtUp { .. }]
+    ));
 }
 
 #[test]

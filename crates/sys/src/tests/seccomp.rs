@@ -67,7 +67,8 @@ fn child_process() {
             return memlock_many();
         }
         "no pwritev2" => return commit_without_pwritev2(),
-        "late" => return forbid_a_ring_in_use(),
+        "late" => return forbid_a_ring_in_use(libc::EPERM),
+        "late EAGAIN" => return forbid_a_ring_in_use(libc::EAGAIN),
         "TRAP after a probe" => {
             DiskPlan::decide(DiskChoice::Auto, 1).expect("auto never fails");
             filter(ALL, libc::SECCOMP_RET_TRAP);
@@ -213,10 +214,11 @@ fn commit_without_pwritev2() {
 fn every_operation_ends_when_a_ring_in_use_is_forbidden() {
     if super::ring_plan().is_some() {
         assert!(child("late").contains("works"));
+        assert!(child("late EAGAIN").contains("works"));
     }
 }
 
-fn forbid_a_ring_in_use() {
+fn forbid_a_ring_in_use(errno: i32) {
     const READS: u64 = 400;
     const TAKEN_COMMIT: u64 = READS;
     const QUEUED_COMMIT: u64 = READS + 1;
@@ -229,7 +231,7 @@ fn forbid_a_ring_in_use() {
         if page == 50 {
             fixture.submit(TAKEN_COMMIT, commit(TAKEN_COMMIT * 4096));
             fixture.disk.enter();
-            fail_with(ALL, libc::EPERM);
+            fail_with(ALL, errno);
             fixture.submit(QUEUED_COMMIT, commit(QUEUED_COMMIT * 4096));
         }
     }

@@ -255,6 +255,13 @@ impl Uring {
                 Err(error) => error,
             };
             match error.raw_os_error() {
+                // These normally pass, but a filter can return any number.
+                errno @ Some(
+                    libc::EINTR | libc::EAGAIN | libc::EBUSY | libc::ENOMEM | libc::ETIME,
+                ) if timeout.is_none() && self.is_filtered() => {
+                    self.refusal = errno;
+                    return Err(error);
+                }
                 Some(libc::EINTR) if timeout.is_none() => {}
                 // A completion was lost, another thread used the ring, or it was closed. It is no
                 // longer known which buffers the kernel may write to.
@@ -270,6 +277,23 @@ impl Uring {
                     return Err(error);
                 }
             }
+        }
+    }
+
+    /// Returns whether even an enter that asks for nothing fails, which the kernel itself has no cause for.
+    #[cold]
+    fn is_filtered(&self) -> bool {
+        // SAFETY: the call submits nothing, waits for nothing and passes no pointer.
+        unsafe {
+            libc::syscall(
+                libc::SYS_io_uring_enter,
+                self.ring.as_raw_fd(),
+                0,
+                0,
+                0,
+                0_usize,
+                0_usize,
+            ) < 0
         }
     }
 

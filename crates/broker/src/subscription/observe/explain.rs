@@ -217,7 +217,8 @@ impl Subscription {
             consumer.map_or_else(String::new, |consumer| consumer.name().to_owned())
         };
         let limit = self.look_ahead();
-        if order.in_replay() >= limit {
+        // Without consumers the limit is 0, but it is not what entries wait for.
+        if order.in_replay() >= limit && !self.ports().is_empty() {
             let hottest = order.hottest();
             let share = |(_, entries)| f64::from(entries) / order.in_replay().max(1) as f64;
             whys.push(Why::KeyLookAheadFull {

@@ -252,7 +252,7 @@ impl Pool {
     }
 }
 
-#[library_benchmark]
+#[library_benchmark(config = limit("pool_stream_x10000"))]
 #[bench::run(Pool::streaming())]
 fn pool_stream_x10000(mut pool: Pool) -> Pool {
     pool.stream(10_000);

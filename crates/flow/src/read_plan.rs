@@ -112,7 +112,7 @@ impl Budget {
     ///
     /// # Errors
     /// The [`Stop`] reason; nothing is charged then.
-    #[inline]
+    #[inline(always)]
     pub fn admit(&mut self, messages: Messages, bytes: Bytes) -> Result<(), Stop> {
         if !self.least.has_room() {
             // By value: a reference would keep the plan in memory instead of in registers.

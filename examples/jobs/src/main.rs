@@ -12,8 +12,7 @@
 #![forbid(unsafe_code)]
 #![expect(
     clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "an application has its own threads and locks"
+    reason = "an application has its own threads"
 )]
 
 mod queue;

@@ -224,11 +224,11 @@ impl Subscription {
             }
         }
         let ranges = view.cursor.ack_ranges();
-        self.compacted = Some(Compacted {
+        self.compacted = Some(Box::new(Compacted {
             ranges,
             is_continuous: view.is_continuous(),
             end,
-        });
+        }));
         self.on_placed(appended, &mut cx.log);
         self.check_ack_ranges(cx);
         self.after_acks(cx);

@@ -76,7 +76,7 @@ impl Subscription {
                 self.enable_timing();
             }
             self.members.set_type(&request);
-            self.compacted = request.read_compacted.then(Compacted::default);
+            self.compacted = request.read_compacted.then(Box::<Compacted>::default);
             if !self.members.reorders().nacks {
                 // A cumulative ack would cover a delayed entry that the consumer never saw.
                 self.release_redeliveries(u64::MAX, &cx.log);

@@ -121,7 +121,7 @@ pub(crate) struct Subscription {
     drains: Drains,
     warnings: Warnings,
     /// Present if its consumers read the compacted view, or the last one did.
-    compacted: Option<Compacted>,
+    compacted: Option<Box<Compacted>>,
     /// Present if it holds the compacted view, and the shard keeps that up to date.
     compactor: Option<Box<Compactor>>,
     properties: SubscriptionProperties,

@@ -146,6 +146,16 @@ impl Log {
         }
     }
 
+    /// Returns the [`Hints::key_hash`] of a live entry, without decoding the rest of a memory topic's record.
+    #[must_use]
+    pub fn key_hash(&self, slot: TopicSlot, ordinal: u64) -> Option<u32> {
+        let topic = self.topics.get(slot).filter(|it| it.contains(ordinal))?;
+        match self.topics.durability(slot).is_stored() {
+            true => Some(topic.index().hints(ordinal)?.key_hash),
+            false => Some(topic.buffers().meta(ordinal)?.key_hash),
+        }
+    }
+
     /// Returns the publish time of a live entry. Without its page, returns that of the page's first.
     #[must_use]
     pub fn publish_ms(&self, slot: TopicSlot, ordinal: u64) -> Option<u64> {

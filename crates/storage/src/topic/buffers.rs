@@ -55,8 +55,8 @@ pub(crate) struct Buffers {
     tail: Option<Box<OpenTail>>,
     /// No hole of a memory topic, and no copy that replaces a buffer, lies after this ordinal.
     holes_end: u64,
-    /// The highest ordinal of a batch that has lost some of its messages.
-    last_thinned: Option<u64>,
+    /// The ordinal after the last batch that has lost some of its messages, or 0.
+    thinned_end: u64,
 }
 
 impl Buffers {
@@ -218,7 +218,8 @@ impl Buffers {
         self.frozen.partition_point(|it| it.buf.first() <= ordinal)
     }
 
-    pub(super) fn meta(&self, ordinal: u64) -> Option<EntryMeta> {
+    #[inline(always)]
+    pub(crate) fn meta(&self, ordinal: u64) -> Option<EntryMeta> {
         if self.is_open(ordinal) {
             let index = (ordinal - self.open_first) as usize;
             return self.open.metas().get(index).copied();

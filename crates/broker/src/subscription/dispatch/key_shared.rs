@@ -19,17 +19,14 @@ use crate::subscription::cursor::window::State;
 /// Returns the routing hash of an entry.
 #[inline]
 pub(crate) fn hash_of(log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
-    let key_hash = log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash);
+    let key_hash = log.key_hash(slot, ordinal).unwrap_or(0);
     routing_hash(key_hash, ordinal)
 }
 
 /// Returns the hash by which `order` knows an entry.
 #[inline]
 pub(crate) fn hash_in(order: &KeyOrder, log: &Log, slot: TopicSlot, ordinal: u64) -> u16 {
-    order.hash(
-        log.hints(slot, ordinal).map_or(0, |hints| hints.key_hash),
-        ordinal,
-    )
+    order.hash(log.key_hash(slot, ordinal).unwrap_or(0), ordinal)
 }
 
 impl Subscription {

@@ -33,6 +33,13 @@ pub(crate) struct Reads {
     farthest: u64,
     /// The entries of the last read.
     last: Range<u64>,
+    /// Allocated with the first failure, which most subscriptions never have.
+    failed: Option<Box<Failed>>,
+}
+
+/// The entries whose reads have failed.
+#[derive(Debug, Default)]
+struct Failed {
     /// Entries in [`State::Replay`] that are kept out of the replay set until a retry.
     unreadable: BTreeSet<u64>,
     /// Entries in [`State::Damaged`].
@@ -40,13 +47,17 @@ pub(crate) struct Reads {
     damaged_ns: u64,
 }
 
+static NO_ENTRIES: BTreeSet<u64> = BTreeSet::new();
+
 impl Reads {
     pub(crate) fn unreadable(&self) -> &BTreeSet<u64> {
-        &self.unreadable
+        self.failed
+            .as_ref()
+            .map_or(&NO_ENTRIES, |it| &it.unreadable)
     }
 
     pub(crate) fn damaged(&self) -> &BTreeSet<u64> {
-        &self.damaged
+        self.failed.as_ref().map_or(&NO_ENTRIES, |it| &it.damaged)
     }
 
     pub(crate) fn is_waiting(&self) -> bool {
@@ -63,11 +74,15 @@ impl Reads {
     }
 
     pub(crate) fn forget_unreadable(&mut self, ordinal: u64) -> bool {
-        self.unreadable.remove(&ordinal)
+        self.failed
+            .as_mut()
+            .is_some_and(|it| it.unreadable.remove(&ordinal))
     }
 
     pub(crate) fn forget_damaged(&mut self, ordinal: u64) {
-        self.damaged.remove(&ordinal);
+        if let Some(failed) = &mut self.failed {
+            failed.damaged.remove(&ordinal);
+        }
     }
 
     /// Has the next freed read buffer schedule a pass.
@@ -115,36 +130,41 @@ impl Reads {
 
     /// Sets an entry aside until a retry. Returns `false` if there are too many.
     fn park_unreadable(&mut self, ordinal: u64) -> bool {
-        let has_room = self.unreadable.len() < UNREADABLE_MAX;
+        let has_room = self.unreadable().len() < UNREADABLE_MAX;
         if has_room {
-            self.unreadable.insert(ordinal);
+            self.failed
+                .get_or_insert_default()
+                .unreadable
+                .insert(ordinal);
         }
         has_room
     }
 
     fn pop_unreadable(&mut self) -> Option<u64> {
-        self.unreadable.pop_first()
+        self.failed.as_mut()?.unreadable.pop_first()
     }
 
     fn add_damaged(&mut self, ordinal: u64, now_ns: u64) {
-        if self.damaged.is_empty() {
-            self.damaged_ns = now_ns;
+        let failed = self.failed.get_or_insert_default();
+        if failed.damaged.is_empty() {
+            failed.damaged_ns = now_ns;
         }
-        self.damaged.insert(ordinal);
+        failed.damaged.insert(ordinal);
     }
 
     fn pop_damaged(&mut self) -> Option<u64> {
-        self.damaged.pop_first()
+        self.failed.as_mut()?.damaged.pop_first()
     }
 
     pub(crate) fn first_damaged(&self, slot: TopicSlot, cx: &Ctx) -> Option<Position> {
-        cx.log.position(slot, *self.damaged.first()?)
+        cx.log.position(slot, *self.damaged().first()?)
     }
 
     pub(crate) fn damage_reason(&self, slot: TopicSlot, cx: &Ctx) -> Option<Reason> {
-        let (position, entries) = (self.first_damaged(slot, cx), self.damaged.len() as u64);
+        let failed = self.failed.as_ref()?;
+        let (position, entries) = (self.first_damaged(slot, cx), failed.damaged.len() as u64);
         let why = Why::Damaged { position, entries };
-        (entries > 0).then(|| cx.now.reason(self.damaged_ns, why))
+        (entries > 0).then(|| cx.now.reason(failed.damaged_ns, why))
     }
 
     /// Describes an entry that is not in memory and has a wake-up pending.

@@ -130,7 +130,7 @@ impl Subscription {
             + self.record_bytes()
             + self.cursor.window().old_runs().min(entries) * RUN_BYTES
             + self.details().min(3 * entries) * DETAIL_BYTES
-            + self.redeliveries.errors().bytes()
+            + self.redeliveries.errors().map_or(0, |it| it.bytes())
     }
 
     /// Estimates the memory of the index records that the active entries keep. A time doubles one.

@@ -193,7 +193,7 @@ impl Subscription {
         add("PELTON_REASON", reason.name());
         let count = self.redelivery_count(ordinal).to_string();
         add("PELTON_REDELIVERY_COUNT", &count);
-        if let Some(error) = self.redeliveries.errors().get(ordinal) {
+        if let Some(error) = self.redeliveries.errors().and_then(|it| it.get(ordinal)) {
             add(ERROR_PROPERTY, error);
         }
         if let Some(mut set) = self.cursor.partial(ordinal).cloned() {

@@ -36,7 +36,7 @@ pub(crate) enum Return {
 pub(crate) struct Redeliveries {
     entries: BTreeMap<u64, Redelivery>,
     /// Only entries with a history have an error.
-    errors: LastErrors,
+    errors: Option<Box<LastErrors>>,
     /// Entries that wait for their redelivery delay.
     timers: DueQueue,
     /// When `timers` last became non-empty.
@@ -102,7 +102,9 @@ impl Redeliveries {
 
     #[inline(never)]
     fn remove(&mut self, ordinal: u64) {
-        self.errors.remove(ordinal);
+        if let Some(errors) = &mut self.errors {
+            errors.remove(ordinal);
+        }
         if let Some(removed) = self.entries.remove(&ordinal).filter(|it| it.has_timeout) {
             self.timeouts.disarm(removed.due_ns, ordinal);
         }
@@ -248,18 +250,20 @@ impl Redeliveries {
 
 /// The errors of failed attempts.
 impl Redeliveries {
-    pub(crate) fn errors(&self) -> &LastErrors {
-        &self.errors
+    pub(crate) fn errors(&self) -> Option<&LastErrors> {
+        self.errors.as_deref()
     }
 
     /// Records why the current delivery of a held entry, which has this number, has failed.
     pub(super) fn set_error(&mut self, ordinal: u64, delivery: u64, text: &str) {
         self.entries.entry(ordinal).or_default().delivery = delivery;
-        self.errors.set(ordinal, text);
+        self.errors.get_or_insert_default().set(ordinal, text);
     }
 
     pub(super) fn on_retry(&mut self, ordinal: u64) {
-        self.errors.on_retry(ordinal);
+        if let Some(errors) = &mut self.errors {
+            errors.on_retry(ordinal);
+        }
     }
 }
 

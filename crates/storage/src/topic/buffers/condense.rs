@@ -116,7 +116,7 @@ impl<'a> Group<'a> {
 
 impl Buffers {
     pub(crate) fn last_thinned(&self) -> Option<u64> {
-        self.last_thinned
+        self.thinned_end.checked_sub(1)
     }
 
     /// See [`crate::Log::runs_of_buffer`].
@@ -175,7 +175,9 @@ impl Buffers {
         let mut later = self.frozen.split_off(self.index_after(highest.end - 1));
         let next_first = later.front().map(|it| it.buf.first());
         self.holes_end = self.holes_end.max(next_first.unwrap_or(highest.end));
-        self.last_thinned = self.last_thinned.max(plan.thinned().last());
+        if let Some(last) = plan.thinned().last() {
+            self.thinned_end = self.thinned_end.max(last + 1);
+        }
         let old = Vec::from_iter(self.frozen.drain(start..));
         let (oldest, newest) = (&old[0], &old[old.len() - 1]);
         let old_start = (

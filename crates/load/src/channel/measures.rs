@@ -400,3 +400,26 @@ pub(super) fn requests<const BYTES: usize>(engine: &Engine, count: u64) -> Resul
     })?;
     InOrder::verify(&[answered], &[count]).map(|()| times)
 }
+
+#[cfg(test)]
+mod tests {
+    use pelton::SubscriptionKind;
+
+    use super::super::checks::OnceEach;
+    use super::super::setup::watched;
+    use super::*;
+
+    #[test]
+    fn a_round_ends_although_one_consumer_gets_every_end_marker() {
+        let engine = Engine::in_memory().open().unwrap();
+        let topic = engine.topic("t").open().unwrap();
+        let consumers = [0, 1].map(|level| {
+            let shared = topic.subscribe("s").kind(SubscriptionKind::Shared);
+            shared.priority_level(level).open().unwrap()
+        });
+        let mut queue = Queue::new([topic.producer().open().unwrap()], consumers);
+        let round = || stream::<64, OnceEach>(&mut queue, Length::Messages(100));
+        let outcome = watched(&engine, 0.0, round).unwrap().unwrap();
+        assert!(outcome.verified().unwrap() > 0.0);
+    }
+}

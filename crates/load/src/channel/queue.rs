@@ -37,6 +37,7 @@ pub(super) trait Receivers {
     fn count(&self) -> usize;
 
     /// Returns the work of their threads in one round. There is a record for each receiver.
+    /// Only a sole receiver can be used for another round.
     fn tasks<'a>(&'a mut self, records: &'a mut [Padded<impl Record>]) -> Vec<Task<'a>>;
 }
 
@@ -57,10 +58,15 @@ impl<R: Receiver> Receivers for PerThread<R> {
     }
 
     fn tasks<'a>(&'a mut self, records: &'a mut [Padded<impl Record>]) -> Vec<Task<'a>> {
-        let pairs = self.iter_mut().zip(records);
+        if self.len() == 1 {
+            return vec![Box::new(|| self[0].0.receive_all(&mut records[0].0))];
+        }
+        // One of several competing consumers may be assigned the end markers of the others. Each is
+        // therefore dropped when it is done, which passes those on.
+        let pairs = self.drain(..).zip(records);
         pairs
-            .map(|(receiver, record)| {
-                Box::new(|| receiver.0.receive_all(&mut record.0)) as Task<'a>
+            .map(|(Padded(mut receiver), record)| {
+                Box::new(move || receiver.receive_all(&mut record.0)) as Task<'a>
             })
             .collect()
     }

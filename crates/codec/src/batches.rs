@@ -52,7 +52,7 @@ pub fn thin_batch(block: &EntryBuf, slot: u32, kept: &AckSet) -> Option<Vec<u8>>
     }
 }
 
-/// What becomes of the messages that are not kept.
+/// The handling of messages that are removed from a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Others {
     Omitted,

@@ -1,4 +1,4 @@
-//! What the core shares with the workers of a pool.
+//! The interface between the core and the workers of a pool.
 //!
 //! A pool is one consumer, from which any number of workers take entries. The core does not hand its runs
 //! over, but publishes them as [`Offer`]s. An entry counts as received when a worker claims it, and until

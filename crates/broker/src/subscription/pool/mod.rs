@@ -38,7 +38,7 @@ const OFFERED_NS: u64 = 20_000_000;
 #[derive(Debug)]
 pub(crate) struct Pools {
     all: Vec<Pool>,
-    /// What the rate limits allow each to have on offer.
+    /// The limit on the unclaimed offers of each pool, derived from the rate limits.
     by_rate: Amount,
 }
 

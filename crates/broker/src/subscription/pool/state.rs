@@ -24,7 +24,7 @@ pub(crate) struct Pool {
     granter: Granter,
     /// The messages that may be on offer without a rate limit.
     window: u32,
-    /// What may be on offer now.
+    /// The current limit on unclaimed offers.
     limit: Amount,
     queue: Queue,
     assembly: Assembly,

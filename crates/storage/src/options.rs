@@ -29,6 +29,9 @@ pub struct Options {
     pub segment_bytes: u64,
     /// Length of the first segments, unless `segment_bytes` is less. A power of two from 64 KiB on.
     pub first_segment_bytes: u64,
+    /// Whether the files and the memory of a steady load are allocated and touched in advance.
+    /// Segments then have their full length from the start.
+    pub prepare: bool,
     /// A segment's live entries are moved to packs once this many bytes of newer segments are
     /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
     /// With `u64::MAX` nothing is moved, not even on a full disk.
@@ -91,6 +94,7 @@ impl Default for Options {
         Options {
             segment_bytes: 64 << 20,
             first_segment_bytes: 1 << 20,
+            prepare: false,
             log_bytes: 128 << 20,
             tail_bytes: 32 << 20,
             read_buffers: 64,
@@ -142,6 +146,9 @@ impl Options {
     }
 
     pub(crate) fn segment_sizes(&self) -> RangeInclusive<u64> {
+        if self.prepare {
+            return self.segment_bytes..=self.segment_bytes;
+        }
         self.first_segment_bytes.min(self.segment_bytes)..=self.segment_bytes
     }
 

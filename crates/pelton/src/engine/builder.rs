@@ -248,6 +248,13 @@ impl Builder {
         self
     }
 
+    /// Makes opening allocate and touch the files and the memory that a steady load needs, so that
+    /// no message waits for them later. Disabled by default.
+    pub fn prepare(mut self, is_prepared: bool) -> Builder {
+        self.options.log.prepare = is_prepared;
+        self
+    }
+
     /// Sets the maximum encoded size of an entry. The default is 5 MiB + 16 KiB.
     ///
     /// [`Builder::segment_bytes`] and [`Builder::memory_backlog_bytes`] can impose a lower limit.

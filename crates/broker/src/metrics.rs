@@ -54,6 +54,17 @@ impl Metrics {
         self.counters.add_any(counter.into(), 1);
     }
 
+    /// Counts a fallback from the fast path, if its `cause` has one of the `counters`.
+    pub(crate) fn count_fallback<C: PartialEq>(
+        &mut self,
+        counters: &[(C, ShardCounter)],
+        cause: C,
+    ) {
+        if let Some(&(_, counter)) = counters.iter().find(|it| it.0 == cause) {
+            self.count(counter);
+        }
+    }
+
     /// Counts the entries of a shared tail, except for the shard's `own`, which it has counted.
     pub(crate) fn count_appended(&mut self, all: Reconciled, own: Reconciled) {
         let (counters, entries) = (&mut self.counters, all.entries - own.entries);

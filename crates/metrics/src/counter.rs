@@ -155,6 +155,16 @@ counters! {
     AckTimeouts = "pelton_ack_timeouts_total", Count, None, "Deliveries that were nacked because their ack timeout had passed.";
     Writes = "pelton_atomic_writes_total", Count, None, "Atomic writes that were stored.";
     WriteConflicts = "pelton_atomic_write_conflicts_total", Count, None, "Atomic writes that failed because an input was stale or gone.";
+    SendFallbackBlocks = "pelton_send_fallbacks_total", Count, Some(("cause", "blocks")), "Times that sends left the fast path, by cause.";
+    SendFallbackEntry = "pelton_send_fallbacks_total", Count, Some(("cause", "entry")), "Times that sends left the fast path, by cause.";
+    SendFallbackRequest = "pelton_send_fallbacks_total", Count, Some(("cause", "request")), "Times that sends left the fast path, by cause.";
+    SendFallbackLimit = "pelton_send_fallbacks_total", Count, Some(("cause", "limit")), "Times that sends left the fast path, by cause.";
+    SendFallbackMemory = "pelton_send_fallbacks_total", Count, Some(("cause", "memory")), "Times that sends left the fast path, by cause.";
+    ReceiveFallbackRequest = "pelton_receive_fallbacks_total", Count, Some(("cause", "request")), "Times that receives left the fast path while sends stayed on it, by cause.";
+    ReceiveFallbackStalled = "pelton_receive_fallbacks_total", Count, Some(("cause", "stalled")), "Times that receives left the fast path while sends stayed on it, by cause.";
+    ReceiveFallbackOrder = "pelton_receive_fallbacks_total", Count, Some(("cause", "order")), "Times that receives left the fast path while sends stayed on it, by cause.";
+    ReceiveFallbackLimit = "pelton_receive_fallbacks_total", Count, Some(("cause", "limit")), "Times that receives left the fast path while sends stayed on it, by cause.";
+    ReceiveFallbackConsumer = "pelton_receive_fallbacks_total", Count, Some(("cause", "consumer")), "Times that receives left the fast path while sends stayed on it, by cause.";
 }
 
 impl From<Counter> for ShardCounter {

@@ -169,9 +169,9 @@ pub use diagnostics::{
 pub use error::{
     AckError, BackupError, BalanceError, DecodeError, DeleteError, ForwardError, GrantError,
     LookupError, MoveError, OpenError, PauseError, PolicyError, PositionError, ProducerError,
-    RateError, ReceiptError, RecvError, ReplyError, ReturnError, SelectError, SendError,
-    StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError, WriteError,
-    WriterError,
+    RateError, ReceiptError, RecvError, ReplyError, ReserveError, ReturnError, SelectError,
+    SendError, StageError, StatsError, SubscribeError, TerminateError, TopicError, TrySendError,
+    WriteError, WriterError,
 };
 #[doc(hidden)]
 pub use metrics::{ShardMetrics, Warning};

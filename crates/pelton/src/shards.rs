@@ -144,19 +144,20 @@ impl Shards {
         }
     }
 
-    /// Sends a close request to the topic's `owner` without waiting for its reply.
+    /// Sends a close request to the topic's `owner` without waiting for its reply. Later sends to
+    /// `topic` wait for the close of a consumer.
     ///
     /// If the topic migrated meanwhile, sends it to the new shard too, so that a later open cannot
     /// overtake it while it is being forwarded.
     pub(crate) fn detach<'s>(
         &self,
-        topic: TopicId,
+        topic: impl Into<Option<TopicId>> + Copy,
         owner: impl Fn() -> &'s ShardHandle,
         request: impl Fn() -> Request,
     ) {
         loop {
             let (shard, request) = (owner(), request());
-            let precedence = self.precede(&request, Some(topic));
+            let precedence = self.precede(&request, topic.into());
             let (mut control, _reply) = Control::request(request, Ports::None);
             control.set_precedence(precedence);
             shard.send_control(control);

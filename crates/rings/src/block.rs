@@ -96,6 +96,22 @@ impl<H> Block<H> {
         Block::with_memory(bytes, |bytes| BlockMemory::borrow(bytes, memory), header)
     }
 
+    /// Removes the [label](Block::label), for lent memory that is not a part of a file.
+    #[must_use]
+    pub fn without_label(mut self) -> Block<H> {
+        self.memory.remove_label();
+        self
+    }
+
+    /// Writes to the bytes that are still [untouched](Block::untouched_bytes), so that no writer
+    /// takes a page fault for them.
+    pub fn touch(&mut self) {
+        let len = self.untouched_bytes();
+        // SAFETY: they are the last bytes of the block and hold no record, and the borrow is exclusive.
+        unsafe { self.at(self.capacity() - len).write_bytes(0, len) };
+        self.initialised = self.capacity();
+    }
+
     fn with_memory(bytes: usize, memory: impl FnOnce(usize) -> BlockMemory, header: H) -> Block<H> {
         assert!(bytes.is_power_of_two() && (256..=BLOCK_BYTES_MAX).contains(&bytes));
         let memory = memory(bytes);

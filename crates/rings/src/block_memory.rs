@@ -42,7 +42,7 @@ pub(crate) struct BlockMemory {
 }
 
 struct Lender {
-    label: NonNull<[AtomicU64; LABEL_WORDS]>,
+    label: Option<NonNull<[AtomicU64; LABEL_WORDS]>>,
     /// A box. It is not touched before it is dropped, because its words are borrowed until then.
     owner: NonNull<dyn AsMut<[u64]> + Send + Sync>,
 }
@@ -74,7 +74,7 @@ impl BlockMemory {
         let (cells, bytes) = rest.split_at_mut(bytes / BYTES_PER_CELL);
         // Any other cell could refer to bytes beyond the block.
         assert!(label.iter().chain(&*cells).all(|&word| word == 0));
-        let label = NonNull::from(label).cast();
+        let label = Some(NonNull::from(label).cast());
         BlockMemory {
             cells: cast_slice(cells),
             bytes: cast_slice(bytes),
@@ -102,7 +102,13 @@ impl BlockMemory {
     #[inline]
     pub(crate) fn label(&self) -> Option<&[AtomicU64; LABEL_WORDS]> {
         // SAFETY: it is a part of the same words as the cells.
-        (self.lender.as_ref()).map(|it| unsafe { it.label.as_ref() })
+        (self.lender.as_ref()?.label).map(|it| unsafe { it.as_ref() })
+    }
+
+    pub(crate) fn remove_label(&mut self) {
+        if let Some(lender) = &mut self.lender {
+            lender.label = None;
+        }
     }
 }
 

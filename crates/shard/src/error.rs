@@ -152,6 +152,14 @@ pub enum OpenError {
         /// The underlying error.
         source: io::Error,
     },
+    /// A shard cannot lock its tail file in memory.
+    #[error("lock {}: {source}", path.display())]
+    LockMemory {
+        /// The tail file.
+        path: PathBuf,
+        /// The underlying error, which names the limit.
+        source: io::Error,
+    },
     /// The entries that a crash has left in a tail file cannot be moved to the log. They are kept.
     #[error(
         "replay {}: {source}; keep that file, which holds receipted entries, and make sure that the \

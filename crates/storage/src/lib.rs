@@ -57,6 +57,7 @@ pub use event::{Appended, Fetch, LogEvent, Refused};
 pub use format::attempts::{Attempts, DeadReason, Running};
 
 pub use cache::pool::condensed_bytes;
+pub use cache::reserve::{RESERVE_STEP_BYTES, ReserveBlocks};
 pub use format::pack::{has_pack_directory, pack_directory_offset};
 pub use format::tail::TailFile;
 pub use log::migration::{CopyStart, CopyState, ExportedTopic};

@@ -32,6 +32,8 @@ pub struct Options {
     /// Whether the files and the memory of a steady load are allocated and touched in advance.
     /// Segments then have their full length from the start.
     pub prepare: bool,
+    /// Whether the tail file and the reserves of topics are locked in memory, by those who map them.
+    pub lock_memory: bool,
     /// A segment's live entries are moved to packs once this many bytes of newer segments are
     /// sealed. At four times as many, appends wait for that. A pack holds up to half of it.
     /// With `u64::MAX` nothing is moved, not even on a full disk.
@@ -95,6 +97,7 @@ impl Default for Options {
             segment_bytes: 64 << 20,
             first_segment_bytes: 1 << 20,
             prepare: false,
+            lock_memory: false,
             log_bytes: 128 << 20,
             tail_bytes: 32 << 20,
             read_buffers: 64,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use pelton_metrics::ShardCounter;
 use serde::{Serialize, Serializer};
 
 /// Whether a topic's messages go from senders to receivers without the shard.
@@ -112,6 +113,10 @@ fallbacks! {
             "the shard is short of memory or, with a mapped tail, of free blocks or log space",
         Pending = "pending"
             "nothing prevents the fast path, and one of the next 256 sends starts it",
+        Blocks = "blocks"
+            "the shard has not replaced the used blocks in time, or has not answered a request that the \
+             sends follow",
+        Request = "request" "a request has changed the topic, such as a new policy or a move",
     }
 }
 
@@ -132,5 +137,35 @@ fallbacks! {
              caught-up consumers",
         Pending = "pending"
             "the fast path has ended early several times, and is tried again within 256 deliveries",
+        Request = "request"
+            "a request has changed the subscription, or has had its waiting messages dispatched",
+        Stalled = "stalled" "a consumer has left its messages waiting for 100 ms",
     }
 }
+
+/// The counter of each cause that ends the fast path of sends.
+pub const SEND_FALLBACK_COUNTERS: [(SendFallback, ShardCounter); 5] = [
+    (SendFallback::Blocks, ShardCounter::SendFallbackBlocks),
+    (SendFallback::Entry, ShardCounter::SendFallbackEntry),
+    (SendFallback::Request, ShardCounter::SendFallbackRequest),
+    (SendFallback::Limit, ShardCounter::SendFallbackLimit),
+    (SendFallback::Memory, ShardCounter::SendFallbackMemory),
+];
+
+/// The counter of each cause that ends the fast path of receives alone.
+pub const RECEIVE_FALLBACK_COUNTERS: [(ReceiveFallback, ShardCounter); 5] = [
+    (
+        ReceiveFallback::Request,
+        ShardCounter::ReceiveFallbackRequest,
+    ),
+    (
+        ReceiveFallback::Stalled,
+        ShardCounter::ReceiveFallbackStalled,
+    ),
+    (ReceiveFallback::Order, ShardCounter::ReceiveFallbackOrder),
+    (ReceiveFallback::Limit, ShardCounter::ReceiveFallbackLimit),
+    (
+        ReceiveFallback::Consumer,
+        ShardCounter::ReceiveFallbackConsumer,
+    ),
+];

@@ -76,6 +76,13 @@ impl Broker {
                 self.topics.find_mut(topic)?.add_writer(writer);
                 Ok(Some(Reply::Shard(self.options.shard)))
             }
+            TopicOp::Reserve(bytes, blocks) => {
+                let missing =
+                    self.topics
+                        .find_mut(topic)?
+                        .reserve(bytes, blocks, &mut self.subs, cx)?;
+                Ok(Some(Reply::Bytes(missing)))
+            }
             TopicOp::Terminate => self.terminate(id, topic),
             TopicOp::CancelProducer(name) => {
                 let topic = self.topics.find_mut(topic)?;
@@ -258,8 +265,12 @@ impl Broker {
                 self.catch_up_all(Needs::Deliveries);
                 Reply::Stats(Box::new(self.stats()))
             }
-            ShardOp::StatsPage { after } => {
-                self.catch_up_page(&after);
+            ShardOp::StatsPage { after, is_scrape } => {
+                let needs = match is_scrape {
+                    true => Needs::Counts,
+                    false => Needs::Deliveries,
+                };
+                self.catch_up_page(&after, needs);
                 Reply::StatsPage(Box::new(self.stats_page(&after)))
             }
             ShardOp::StorageStats => {

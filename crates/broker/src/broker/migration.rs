@@ -31,6 +31,7 @@ use crate::rate_limit::DetachedLimits;
 use crate::subscription::{Subscription, TopicInfo};
 use crate::topic::{Producer, Topic};
 
+const HAS_RESERVE: &str = "its reserve keeps it on its shard";
 const PRODUCER_WAITING: &str = "a producer waits for exclusive access";
 
 /// A topic in transit between two cores.
@@ -170,6 +171,8 @@ impl Broker {
             .flat_map(|&id| self.cx.dead_letters.pending(id));
         if topic.has_waiting_producer() {
             Some(PRODUCER_WAITING)
+        } else if topic.has_reserve(&self.cx.log) {
+            Some(HAS_RESERVE)
         } else if topic.is_stored() && self.is_poisoned() {
             Some("its log has failed")
         } else if letters.any(|(_, failure)| failure.is_some()) {
@@ -185,6 +188,8 @@ impl Broker {
         let has_letters = |&id| cx.dead_letters.pending(id).next().is_some();
         if topic.has_waiting_producer() {
             Some(PRODUCER_WAITING)
+        } else if topic.has_reserve(&self.cx.log) {
+            Some(HAS_RESERVE)
         } else if topic.subs().iter().any(has_letters) {
             Some("its dead letters are in flight")
         } else if !cx.effects.is_empty() || receipts.has_ready() {

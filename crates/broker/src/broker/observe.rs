@@ -130,7 +130,7 @@ impl Broker {
         shard_reasons: impl Fn(&str) -> Vec<Reason>,
     ) -> Paged<Vec<Explanation>> {
         self.cx.now = now;
-        self.catch_up_page(after);
+        self.catch_up_page(after, Needs::Deliveries);
         self.rate_limits.apply_pending(&mut self.cx);
         let Paged { content, next } = self.page(after, |topic| self.objects_in(topic));
         let content = self.explain_topics(content, shard_reasons);

@@ -7,8 +7,8 @@ use pelton_storage::{SubKey, TopicKey};
 
 use super::Broker;
 use crate::api::{
-    Address, CopyId, Effect, LimitMessage, MetaDone, Reply, Request, RequestError, RequestId,
-    Response, TopicId, TopicRecord,
+    Address, CopyId, Effect, LimitMessage, MetaDone, Needs, Reply, Request, RequestError,
+    RequestId, Response, TopicId, TopicRecord,
 };
 use crate::metadata::{Change, ENGINE_NAME, RequestQueue, Transaction, Written};
 use crate::scan::STEPS_PER_TURN;
@@ -102,7 +102,11 @@ impl Broker {
         else {
             return;
         };
-        self.close_mapped_tail(&name);
+        let needs = match change {
+            Change::NewSubscription(..) | Change::CreateSubscription { .. } => Needs::Counts,
+            _ => Needs::Closed,
+        };
+        self.catch_up_mapped(&name, needs);
         let is_stored = done.result.is_ok();
         let response = match done.result {
             Ok(()) => self.apply(id, change),

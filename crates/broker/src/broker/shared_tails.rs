@@ -6,7 +6,9 @@ use std::sync::Arc;
 use pelton_storage::SharedTail;
 
 use super::Broker;
-use crate::api::{Address, Event, Needs, Now, Request, Settlement, TopicId};
+use crate::api::{
+    Address, Event, Needs, Now, ReceiveFallback, Request, SendFallback, Settlement, TopicId,
+};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::subscription::Subscriptions;
@@ -30,21 +32,24 @@ impl Broker {
         self.cx.now = now;
         self.cx.log.suspend_mapped_tails(is_suspended);
         if is_suspended {
-            self.close_mapped_tails();
+            self.for_each_mapped_tail(Topic::close_tail);
         }
     }
 
+    /// Closes the mapped tails, because the log cannot take their entries.
     pub(super) fn close_mapped_tails(&mut self) {
-        self.for_each_mapped_tail(Topic::close_tail);
+        self.for_each_mapped_tail(|topic, subs, cx| {
+            topic.close_tail_for(SendFallback::Memory, subs, cx)
+        });
     }
 
-    /// Closes a topic's mapped tail before a request goes on that has waited for the disk.
+    /// Catches up with a topic's mapped tail before a request goes on that has waited for the disk.
     ///
     /// The request has caught up with the tail when it began. But producers may have appended since,
     /// or the tail may have opened with credit that the request is about to change.
-    pub(super) fn close_mapped_tail(&mut self, name: &str) {
+    pub(super) fn catch_up_mapped(&mut self, name: &str, needs: Needs) {
         if let Some(topic) = self.topics.named(name).filter(|it| it.is_stored()) {
-            self.catch_up(topic.info().id, Needs::Closed);
+            self.catch_up(topic.info().id, needs);
         }
     }
 
@@ -106,7 +111,7 @@ impl Broker {
     /// Reconciles the tails that are not dormant. The others notify the shard of their next entry.
     pub fn reconcile_awake_tails(&mut self, now: Now) {
         self.cx.now = now;
-        for id in self.cx.scheduler.tails.listed().to_vec() {
+        for id in self.cx.scheduler.tails.listed().clone() {
             self.reconcile_topic(id);
         }
     }
@@ -149,7 +154,7 @@ impl Broker {
             return;
         }
         if revokes || (last.is_none() && how.is_some_and(|it| !it.is_timing())) {
-            subs[id].revoke_leases(cx);
+            subs[id].revoke_leases(ReceiveFallback::Order, cx);
         }
         topic.reconcile_tail(subs, cx);
         let Some(last) = last.filter(|_| subs[id].is_leased()) else {
@@ -158,7 +163,7 @@ impl Broker {
         let first = how.and_then(Settlement::first_acked);
         let first = first.map_or(0, |at| cx.log.ordinal_at_or_after(slot, at));
         if subs[id].has_unread(first..cx.log.ordinal_after(slot, last)) {
-            subs[id].revoke_leases(cx);
+            subs[id].revoke_leases(ReceiveFallback::Order, cx);
             topic.reconcile_tail(subs, cx);
         }
     }
@@ -169,7 +174,7 @@ impl Broker {
     pub(super) fn recall_tokens(&mut self, id: SubId) -> bool {
         let holders = self.rate_limits.holders(id);
         for &holder in &holders {
-            self.subs[holder].revoke_leases(&mut self.cx);
+            self.subs[holder].revoke_leases(ReceiveFallback::Limit, &mut self.cx);
             self.reconcile_topic(self.subs[holder].info().topic.id);
         }
         !holders.is_empty()
@@ -203,13 +208,26 @@ impl Broker {
             }
             Address::Shard => None,
         };
-        if let Some(topic) = topic {
-            self.catch_up(topic, needs);
+        let Some(topic) = topic else { return };
+        if needs == Needs::OwnLeases
+            && let Some(sub) = self.addressed_sub(request)
+        {
+            self.subs[sub].revoke_leases(ReceiveFallback::Request, &mut self.cx);
+        }
+        self.catch_up(topic, needs);
+    }
+
+    fn addressed_sub(&self, request: &Request) -> Option<SubId> {
+        match request {
+            Request::Subscribe(it) => self.find_sub(it.topic, &it.subscription).ok(),
+            Request::Subscription(topic, name, _) => self.find_sub(*topic, name).ok(),
+            Request::Consumer(id, _) => Some(self.cx.consumers.get(Port(id.slot))?.sub()),
+            _ => None,
         }
     }
 
     /// The first page also has the shard's counters, which need every topic reconciled.
-    pub(super) fn catch_up_page(&mut self, after: &str) {
+    pub(super) fn catch_up_page(&mut self, after: &str, needs: Needs) {
         if self.cx.scheduler.tails.open.is_empty() {
             return;
         }
@@ -217,7 +235,7 @@ impl Broker {
             self.reconcile_tails(self.cx.now);
         }
         for id in self.page_ids(after) {
-            self.catch_up(id, Needs::Deliveries);
+            self.catch_up(id, needs);
         }
     }
 
@@ -233,8 +251,9 @@ impl Broker {
         };
         match needs {
             Needs::Nothing => {}
-            Needs::Deliveries => topic.reclaim_untaken(subs, cx),
-            Needs::NoLeases => topic.reclaim_all(subs, cx),
+            Needs::Counts | Needs::OwnLeases => topic.reconcile_tail(subs, cx),
+            Needs::Deliveries => topic.reclaim_untaken(ReceiveFallback::Request, subs, cx),
+            Needs::NoLeases => topic.reclaim_all(ReceiveFallback::Request, subs, cx),
             Needs::Closed => topic.close_tail(subs, cx),
         }
         // In reverse, each is found at the end of the run queue.
@@ -252,6 +271,10 @@ impl Broker {
     #[inline(never)]
     pub(super) fn renew_tails(&mut self) {
         while let Some(id) = self.cx.scheduler.tails.to_renew.pop() {
+            if (self.topics.get(id)).is_some_and(|it| it.has_reserve(&self.cx.log)) {
+                // The renewal offers only the blocks that are free, and it may be the last for a long time.
+                self.trim_now(id);
+            }
             if let Some(topic) = self.topics.get_mut(id) {
                 topic.renew_tail(&mut self.rate_limits, &mut self.subs, &mut self.cx);
             }
@@ -261,11 +284,11 @@ impl Broker {
     }
 
     pub(super) fn sweep_tails(&mut self) {
-        let mut listed = self.cx.scheduler.tails.begin_sweep();
-        listed.retain(|&id| {
-            let topic = self.topics.get_mut(id);
-            topic.is_some_and(|it| it.sweep_tail(&mut self.subs, &mut self.cx))
-        });
-        self.cx.scheduler.end_sweep(listed, self.cx.now.mono_ns);
+        for _ in 0..self.cx.scheduler.tails.begin_sweep_step() {
+            let topic = self.topics.get_mut(self.cx.scheduler.tails.listed()[0]);
+            let stays = topic.is_some_and(|it| it.sweep_tail(&mut self.subs, &mut self.cx));
+            self.cx.scheduler.tails.on_swept(stays);
+        }
+        self.cx.scheduler.end_sweep_step(self.cx.now.mono_ns);
     }
 }

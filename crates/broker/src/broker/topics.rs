@@ -9,9 +9,9 @@ use super::Broker;
 use crate::api::SubscriptionOp::{CancelSubscribe, Delete};
 use crate::api::{
     ConsumerId, DEDUPLICATION_LIMITS, DeduplicationLimits, IdWindow, InheritedPolicy, Letter,
-    NamedOp, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId, Resource,
-    Response, Settings, SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp, TopicRecord,
-    check_name,
+    NamedOp, Needs, OpenProducer, Policy, ProducerId, Reply, Request, RequestError, RequestId,
+    Resource, Response, Settings, SubscriptionRecord, SubscriptionSettings, TopicId, TopicOp,
+    TopicRecord, check_name,
 };
 use crate::ids::Port;
 use crate::metadata::Change;
@@ -297,7 +297,7 @@ impl Broker {
         while let Some((id, request)) = self.commits.pop_open(&self.cx) {
             let name = self.topics[request.topic].info().name.to_string();
             let queue = self.metadata.release(&name);
-            self.close_mapped_tail(&name);
+            self.catch_up_mapped(&name, Needs::Counts);
             let response = self
                 .cx
                 .check_log()
@@ -310,6 +310,7 @@ impl Broker {
 
     fn attach_producer(&mut self, request: &OpenProducer) -> Response {
         let (topic, serial) = (&mut self.topics[request.topic], self.serials.issue());
+        topic.before_attach(&request.name, &mut self.subs, &mut self.cx);
         let opened = topic.attach_producer(request, serial, &mut self.producers, &mut self.cx.log);
         Ok(Some(Reply::Producer(opened)))
     }
@@ -319,6 +320,7 @@ impl Broker {
             let topic = &mut self.topics[producer.topic()];
             topic.close_name(&producer, &mut self.cx);
             if topic.detach_producer(&mut producer) {
+                topic.after_last_detach(&mut self.subs, &mut self.cx);
                 self.admit_waiting_producer(producer.topic());
             }
         }

@@ -3,7 +3,7 @@
 use pelton_storage::{Durability, LogEvent};
 
 use super::Broker;
-use crate::api::{Effect, LogState, Now, Receipts, Reply, RequestError, Wait};
+use crate::api::{Effect, LogState, Now, Receipts, ReceiveFallback, Reply, RequestError, Wait};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::Timer;
@@ -235,7 +235,7 @@ impl Broker {
             self.subs[id].update_stall(&self.cx);
         }
         if self.subs[id].has_timed_out(now_ns) {
-            self.subs[id].revoke_leases(&mut self.cx);
+            self.subs[id].revoke_leases(ReceiveFallback::Order, &mut self.cx);
             self.reconcile_topic(topic);
             self.writes.excuse_waiting(&mut self.cx);
             self.subs[id].nack_timed_out(&mut self.cx);

@@ -14,6 +14,9 @@ use crate::ids::{IdMap, Port, SubId};
 
 pub(crate) use cap::Cap;
 
+/// See [`Consumer::wants_lease`]. Each revoked lease in a ring keeps a block from being reused.
+const MISSED_LEASES_MAX: u8 = 2;
+
 /// The consumers of a shard, by port slot.
 pub(crate) type Consumers = IdMap<Port, Consumer>;
 
@@ -72,9 +75,8 @@ pub(crate) struct Consumer {
     end_notified: bool,
     /// True from a nack until the rewind that it asks for.
     wants_rewind: bool,
-    has_lost_lease: bool,
-    /// Whether its last lease was revoked before the application had taken it from the ring.
-    has_missed_lease: bool,
+    /// How many leases in a row were revoked before the application had taken them from the ring.
+    missed_leases: u8,
     /// How many entries its handler was last measured to take in a short turn, or else 0.
     handler_entries: u32,
     /// The held messages that count towards the unacked caps.
@@ -122,8 +124,7 @@ impl Consumer {
             unwritable_ns: None,
             end_notified: false,
             wants_rewind: false,
-            has_lost_lease: false,
-            has_missed_lease: false,
+            missed_leases: 0,
             handler_entries: 0,
             unacked: 0,
             uncapped: 0,
@@ -287,25 +288,28 @@ impl Consumer {
         self.is_handle() && !self.blocked && self.open && !self.wants_rewind
     }
 
-    /// Returns whether a new read lease would be used. After a revocation the application must ask
+    /// Returns whether a new read lease would be used. After a few missed ones the application must ask
     /// for entries, or leases would pile up in the ring of one that has stopped receiving.
     pub(crate) fn wants_lease(&self, is_caught_up: bool) -> bool {
         if self.is_pool {
             return is_caught_up || self.account.is_asking();
         }
-        (is_caught_up && !self.has_lost_lease)
+        (is_caught_up && self.missed_leases < MISSED_LEASES_MAX)
             || (self.account.is_asking() && self.account.available() > 0)
     }
 
     /// Returns whether an earlier lease may still be in its ring. Consumers that get their leases
     /// together need not ask, since one that has no entries would never be woken to do so.
     pub(crate) fn has_unseen_lease(&self) -> bool {
-        self.has_missed_lease && !self.account.is_asking()
+        self.missed_leases > 0 && !self.account.is_asking()
     }
 
     pub(crate) fn lose_lease(&mut self, lease: &ReadLease) {
         self.account.forget_ask();
-        (self.has_lost_lease, self.has_missed_lease) = (true, !lease.is_accepted());
+        self.missed_leases = match lease.is_accepted() {
+            true => 0,
+            false => self.missed_leases.saturating_add(1),
+        };
         self.account.set_quiet_acks(false);
     }
 

@@ -100,10 +100,10 @@ impl Scheduler {
         }
     }
 
-    /// Ends a sweep, which leaves `listed` for the next.
-    pub(crate) fn end_sweep(&mut self, listed: Vec<TopicId>, now_ns: u64) {
-        if self.tails.end_sweep(listed) {
-            self.timers.insert(Timer::SweepTails, now_ns + SWEEP_NS);
+    /// Sets the timer for the rest of a sweep, or for the next one.
+    pub(crate) fn end_sweep_step(&mut self, now_ns: u64) {
+        if let Some(wait_ns) = self.tails.end_sweep_step() {
+            self.timers.insert(Timer::SweepTails, now_ns + wait_ns);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The topics whose shared tail is open, and when they are reconciled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::WorkList;
 use crate::api::TopicId;
@@ -8,6 +8,9 @@ use crate::api::TopicId;
 /// The interval at which a shared tail is reconciled if nothing else causes that.
 pub(super) const SWEEP_NS: u64 = 100_000_000;
 
+/// A sweep visits this many tails in one turn, and then pauses for this long.
+const SWEEP_STEP_TAILS: usize = 32;
+const SWEEP_PAUSE_NS: u64 = 100_000;
 /// The most shared tails that a shard polls. Each lengthens its spin loop.
 const POLLED_MAX: usize = 4;
 
@@ -33,10 +36,10 @@ pub(crate) struct Tails {
     pub(crate) open: BTreeSet<TopicId>,
     /// Topics that were reconciled or had a pass in this turn.
     pub(crate) to_renew: WorkList<TopicId>,
-    /// Topics for the next sweep, and the memory of the previous list.
-    listed: Vec<TopicId>,
-    spare: Vec<TopicId>,
-    /// Whether the timer for that sweep is set.
+    /// Topics to sweep. The present sweep has yet to visit the first `unswept` of them.
+    listed: VecDeque<TopicId>,
+    unswept: usize,
+    /// Whether the timer for the next step of a sweep is set.
     is_sweep_due: bool,
     /// Topics whose next append the shard finds by itself, if it never sleeps.
     pub(crate) polled: Vec<TopicId>,
@@ -46,7 +49,7 @@ pub(crate) struct Tails {
 
 impl Tails {
     /// Returns the tails that have been active lately.
-    pub(crate) fn listed(&self) -> &[TopicId] {
+    pub(crate) fn listed(&self) -> &VecDeque<TopicId> {
         &self.listed
     }
 
@@ -64,7 +67,10 @@ impl Tails {
     pub(super) fn forget(&mut self, id: TopicId) {
         self.open.remove(&id);
         self.to_renew.remove(id);
-        self.listed.retain(|&it| it != id);
+        if let Some(index) = self.listed.iter().position(|&it| it == id) {
+            self.listed.remove(index);
+            self.unswept -= usize::from(index < self.unswept);
+        }
         self.polled.retain(|&it| it != id);
     }
 
@@ -78,22 +84,31 @@ impl Tails {
 
     /// Returns whether the caller has to set the timer.
     pub(super) fn list(&mut self, id: TopicId) -> bool {
-        self.listed.push(id);
+        self.listed.push_back(id);
         !std::mem::replace(&mut self.is_sweep_due, true)
     }
 
-    /// Returns the topics to check. They stay listed until [`Tails::end_sweep`].
-    pub(crate) fn begin_sweep(&mut self) -> Vec<TopicId> {
-        self.listed.sort_unstable();
-        let mut listed = std::mem::take(&mut self.spare);
-        listed.clone_from(&self.listed);
-        listed
+    /// Returns how many of the first listed topics to check in this turn.
+    pub(crate) fn begin_sweep_step(&mut self) -> usize {
+        if self.unswept == 0 {
+            self.unswept = self.listed.len();
+        }
+        self.unswept.min(SWEEP_STEP_TAILS)
     }
 
-    /// Keeps `listed` for the next sweep. Returns whether the caller has to set the timer.
-    pub(super) fn end_sweep(&mut self, listed: Vec<TopicId>) -> bool {
-        self.spare = std::mem::replace(&mut self.listed, listed);
+    /// Removes the first listed topic, or keeps it for the next sweep.
+    pub(crate) fn on_swept(&mut self, stays: bool) {
+        let id = self.listed.pop_front();
+        self.listed.extend(id.filter(|_| stays));
+        self.unswept -= 1;
+    }
+
+    /// Returns the time until the next step, for which the caller has to set the timer.
+    pub(super) fn end_sweep_step(&mut self) -> Option<u64> {
         self.is_sweep_due = !self.listed.is_empty();
-        self.is_sweep_due
+        self.is_sweep_due.then_some(match self.unswept {
+            0 => SWEEP_NS,
+            _ => SWEEP_PAUSE_NS,
+        })
     }
 }

@@ -124,7 +124,7 @@ impl Topic {
     /// Frees the entries before `end` that the view lacks, from the next few buffers of a memory topic.
     fn free_superseded(&self, view: SubId, end: u64, subs: &mut Subscriptions, cx: &mut Ctx) {
         let (slot, now_ns) = (self.info.slot, cx.now.mono_ns);
-        let (bytes, topic_end) = (cx.log.memory_bytes_of(slot), cx.log.end(slot));
+        let (bytes, topic_end) = (cx.log.occupied_bytes(slot), cx.log.end(slot));
         let sweeps = subs[view].sweeps_mut();
         let (gain_divisor, Some(mut next)) = (sweeps.gain_divisor(), sweeps.resume(bytes, now_ns))
         else {
@@ -167,7 +167,7 @@ impl Topic {
         cx.log.condense(slot, &plan);
         match subs[view].sweeps_mut() {
             sweeps if work >= SWEEP_WORK_MAX => sweeps.pause_at(next),
-            sweeps => sweeps.finish(is_held, (cx.log.memory_bytes_of(slot), topic_end), now_ns),
+            sweeps => sweeps.finish(is_held, (cx.log.occupied_bytes(slot), topic_end), now_ns),
         }
     }
 

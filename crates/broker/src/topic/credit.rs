@@ -85,7 +85,7 @@ impl Topic {
     /// closes. Its entry with the ids `stored` has just been stored.
     ///
     /// Those entries cannot be duplicates if `stored` has the highest id of the producer's name, and
-    /// no other producer can raise that. Opening one closes the tail. So does a refusal, whose resend
+    /// no other producer can raise that. Opening a namesake closes the tail. So does a refusal, whose resend
     /// the shard has to see.
     pub(super) fn credit_sequences(
         &mut self,

@@ -9,7 +9,7 @@ use std::ops::Range;
 use pelton_storage::{Durability, Hints, Log, Position, TopicSlot};
 
 use super::Topic;
-use crate::api::{Policy, TopicId};
+use crate::api::{Policy, ReceiveFallback, TopicId};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, DueQueue, WallTimer};
 use crate::subscription::{Lifetime, SWEEP_ENTRIES_MAX, Subscription, Subscriptions};
@@ -268,7 +268,7 @@ impl Topic {
         expiry.arm(self.info.id, u64::MAX, cx);
         expiry.not_before_ms = now_ms + SWEEP_MS;
         // A lessee whose clock is a moment behind could take an entry that the sweep removes.
-        self.reclaim_untaken(subs, cx);
+        self.reclaim_untaken(ReceiveFallback::Limit, subs, cx);
         let expiry = self.expiry.as_mut().expect("it was above");
         // Removals must not follow the record of a pending seek in the log.
         if is_seeking {

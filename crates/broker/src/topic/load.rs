@@ -22,8 +22,8 @@ pub struct TopicLoad {
     pub handled_ns: u64,
     /// Bytes that a move would copy now: those of a durable topic that are not in packs.
     pub move_bytes: u64,
-    /// Whether an atomic writer keeps it on its shard.
-    pub has_writers: bool,
+    /// Whether an atomic writer or a reserve keeps it on its shard.
+    pub is_pinned: bool,
 }
 
 /// A topic so busy that no migration would clearly relieve its shard.
@@ -135,7 +135,7 @@ impl Topic {
             bytes_out: totals.bytes_out - reported.bytes_out,
             handled_ns: std::mem::take(&mut self.load.handled_ns),
             move_bytes: log.copy_bytes(self.info.slot),
-            has_writers: self.writers() > 0,
+            is_pinned: self.writers() > 0 || self.has_reserve(log),
         }
     }
 

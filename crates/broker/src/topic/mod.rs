@@ -25,6 +25,7 @@ mod quota;
 mod receipts;
 mod refusals;
 mod release;
+mod reserve;
 mod retention;
 mod shared_tail;
 mod shares;
@@ -369,13 +370,16 @@ impl Topic {
             // The first durable subscription may start after entries that are now unneeded.
             self.on_released(subs, cx);
         }
-        self.on_cursor_placed(subs, cx);
+        self.on_cursor_placed(id, subs, cx);
         id
     }
 
     /// Accounts for entries that a new or moved cursor has turned into backlog again.
-    fn on_cursor_placed(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.recheck_quota(subs, cx);
+    fn on_cursor_placed(&mut self, id: SubId, subs: &mut Subscriptions, cx: &mut Ctx) {
+        // Quotas ignore readers, so those need not close the shared tail.
+        if subs[id].info().durable {
+            self.recheck_quota(subs, cx);
+        }
         if self.expiry.is_some() {
             self.rebuild_expiry(subs, cx);
         }
@@ -402,7 +406,7 @@ impl Topic {
     ) {
         subs[id].move_cursor(start, self.messages(), cx);
         self.skip_compacted(id, subs, cx);
-        self.on_cursor_placed(subs, cx);
+        self.on_cursor_placed(id, subs, cx);
         self.schedule_trim(cx);
         self.notify_if_ended(&subs[id], cx);
     }

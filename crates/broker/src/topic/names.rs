@@ -35,6 +35,11 @@ pub(super) struct Names {
 }
 
 impl Names {
+    /// Returns whether a producer has this name.
+    pub(super) fn is_open(&self, name: u64) -> bool {
+        self.open.contains_key(&name)
+    }
+
     /// Returns whether exactly one producer has this name.
     pub(super) fn is_sole_producer(&self, name: u64) -> bool {
         self.open.get(&name) == Some(&1)

@@ -6,7 +6,7 @@
 use pelton_storage::{AtomicAck, Durability};
 
 use super::Topic;
-use crate::api::{BacklogPolicy, BacklogQuota};
+use crate::api::{BacklogPolicy, BacklogQuota, ReceiveFallback};
 use crate::context::Ctx;
 use crate::scheduler::{Deadline, WallTimer};
 use crate::subscription::{Removal, Subscription, Subscriptions};
@@ -266,7 +266,7 @@ impl Topic {
     pub(super) fn evict(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         if self.evicts() {
             // A lessee could take an entry that is being evicted.
-            self.reclaim_untaken(subs, cx);
+            self.reclaim_untaken(ReceiveFallback::Limit, subs, cx);
         }
         self.quota.eviction_queued = false;
         if self.evicts() {

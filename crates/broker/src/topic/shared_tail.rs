@@ -7,7 +7,7 @@
 //! tail cannot express closes it first.
 //!
 //! A topic gets a [`Tail`] when the first producer of the library attaches, and it starts closed. A move,
-//! a policy change, a producer that opens or closes, a refusal, a lack of memory or an entry that the tail
+//! a policy change, the close of its last producer, a refusal, a lack of memory or an entry that the tail
 //! cannot take closes it. [`TailState`] decides when it opens and goes dormant, and this file carries that
 //! out on the log and the subscriptions.
 //!
@@ -33,7 +33,7 @@ use pelton_storage::{
 use super::Topic;
 use super::appends::Added;
 use super::tail_state::{Needs, Opened, Retry, TailState};
-use crate::api::SendFallback;
+use crate::api::{ReceiveFallback, SEND_FALLBACK_COUNTERS, SendFallback, producer_number};
 use crate::context::Ctx;
 use crate::ids::SubId;
 use crate::scheduler::{Deadline, Timer};
@@ -60,8 +60,7 @@ impl Topic {
     /// Returns the tail to which a producer of the library may append.
     pub(crate) fn share_tail(&mut self, log: &Log) -> Option<Arc<SharedTail>> {
         self.has_library_producer = true;
-        let is_mapped = self.info.durability == Durability::Written && log.maps_tails();
-        (self.info.durability == Durability::Memory || is_mapped).then(|| {
+        self.can_have_tail(log).then(|| {
             let tail = self.tail.get_or_insert_with(|| {
                 Box::new(Tail {
                     appender: Appender::new(Arc::default()),
@@ -73,6 +72,40 @@ impl Topic {
             });
             Arc::clone(tail.appender.tail())
         })
+    }
+
+    pub(super) fn can_have_tail(&self, log: &Log) -> bool {
+        let is_mapped = self.info.durability == Durability::Written && log.maps_tails();
+        self.info.durability == Durability::Memory || is_mapped
+    }
+
+    /// Prepares the tail for a new producer with this `name`.
+    pub(crate) fn before_attach(&mut self, name: &str, subs: &mut Subscriptions, cx: &mut Ctx) {
+        // The credit of a producer for its sequence ids holds only while no other has its name.
+        if self.policy.deduplication_enabled && self.names.is_open(producer_number(name)) {
+            self.close_tail(subs, cx);
+        }
+        self.queue_renewal(cx);
+    }
+
+    /// Frees the blocks of a topic that has no producer left, unless they are its reserve.
+    pub(crate) fn after_last_detach(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        if self.has_open_tail() && !self.has_reserve(&cx.log) {
+            let needs = self.least_needs(cx);
+            self.close_tail_for(SendFallback::Pending, subs, cx);
+            if let Some(tail) = &mut self.tail {
+                tail.state.set_vacated(needs);
+            }
+        }
+    }
+
+    /// Returns the needs with which the open tail would start again.
+    fn least_needs(&self, cx: &Ctx) -> Needs {
+        let tail = cx.log.tail_view(self.info.slot);
+        Needs {
+            body_bytes: 0,
+            has_deadlines: tail.is_some_and(|it| it.credit.takes_deadlines),
+        }
     }
 
     #[inline(always)]
@@ -143,7 +176,7 @@ impl Topic {
                 credit: opening,
             }),
         };
-        let (mut position, mut cause) = (None, SendFallback::Pending);
+        let (mut position, mut cause) = (None, SendFallback::Entry);
         if is_plain(new) {
             // Producers often fall back to their ring because the spare blocks have run out.
             // Replace those and try once more, before giving up on the tail.
@@ -184,7 +217,7 @@ impl Topic {
 
     /// Closes the tail for an entry that it cannot take, and keeps it closed for a while.
     pub(super) fn bypass_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.close_tail(subs, cx);
+        self.close_tail_for(SendFallback::Entry, subs, cx);
         if let Some(tail) = &mut self.tail {
             tail.state.on_other_entry();
         }
@@ -194,7 +227,9 @@ impl Topic {
     pub(super) fn prepare_checks(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         match cx.log.tail_view(self.info.slot) {
             // The age of the backlog has to be found again, which needs the acks too.
-            Some(tail) if cx.now.wall_ms >= tail.credit.until_ms => self.close_tail(subs, cx),
+            Some(tail) if cx.now.wall_ms >= tail.credit.until_ms => {
+                self.close_tail_for(SendFallback::Limit, subs, cx)
+            }
             Some(tail) if tail.credit.deduplicates => self.reconcile_appends(subs, cx),
             _ => {}
         }
@@ -240,6 +275,16 @@ impl Topic {
         }
     }
 
+    /// Opens a closed tail that need not wait for a publish.
+    fn resume_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+        let has_reserve = self.has_reserve(&cx.log) && cx.log.has_ledger(self.info.slot);
+        // Without a producer the topic may be about to be deleted, with its tail closed for that.
+        let tail = self.tail.as_mut().filter(|_| self.access.attached() > 0);
+        if let Some(needs) = tail.and_then(|it| it.state.take_resumable(has_reserve)) {
+            self.open_tail(needs, subs, cx);
+        }
+    }
+
     /// If deadlines are among the `needs`, the topic must have had an entry with one.
     fn open_tail(&mut self, needs: Needs, subs: &Subscriptions, cx: &mut Ctx) {
         debug_assert!(self.expiry.is_some() || !needs.has_deadlines);
@@ -279,7 +324,7 @@ impl Topic {
     }
 
     /// Has [`Topic::renew_tail`] called at the end of the turn.
-    fn queue_renewal(&mut self, cx: &mut Ctx) {
+    pub(super) fn queue_renewal(&mut self, cx: &mut Ctx) {
         if let Some(tail) = &mut self.tail {
             (cx.scheduler.tails.to_renew).push(self.info.id, &mut tail.renewal_queued);
         }
@@ -302,11 +347,16 @@ impl Topic {
 
     /// Reconciles the tail, and ends its leases if a lessee has not taken all reconciled entries.
     /// The caller can then deliver or remove any of those without racing a consumer.
-    pub(crate) fn reclaim_untaken(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
+    pub(crate) fn reclaim_untaken(
+        &mut self,
+        cause: ReceiveFallback,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         self.reconcile_tail(subs, cx);
         let end = cx.log.end(self.info.slot);
         if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
-            self.reclaim_all(subs, cx);
+            self.reclaim_all(cause, subs, cx);
         }
     }
 
@@ -314,26 +364,43 @@ impl Topic {
     pub(crate) fn reclaim_written(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
         let end = cx.log.written_end(self.info.slot);
         if self.leased().iter().any(|&id| !subs[id].has_read_all(end)) {
-            self.reclaim_untaken(subs, cx);
+            self.reclaim_untaken(ReceiveFallback::Order, subs, cx);
         }
     }
 
     /// Reconciles the tail and ends its leases.
-    pub(crate) fn reclaim_all(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.revoke_leases(subs, cx);
+    pub(crate) fn reclaim_all(
+        &mut self,
+        cause: ReceiveFallback,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
+        self.revoke_leases(cause, subs, cx);
         self.reconcile_tail(subs, cx);
     }
 
-    /// Revokes the leases and ends direct appends. Later entries come through the rings.
+    /// Closes the tail for a request.
     pub(crate) fn close_tail(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        self.close_tail_for(SendFallback::Pending, subs, cx);
+        self.close_tail_for(SendFallback::Request, subs, cx);
     }
 
-    fn close_tail_for(&mut self, cause: SendFallback, subs: &mut Subscriptions, cx: &mut Ctx) {
+    /// Revokes the leases and ends direct appends. Later entries come through the rings.
+    pub(crate) fn close_tail_for(
+        &mut self,
+        cause: SendFallback,
+        subs: &mut Subscriptions,
+        cx: &mut Ctx,
+    ) {
         if !self.has_open_tail() {
             return;
         }
-        self.revoke_leases(subs, cx);
+        (cx.metrics).count_fallback(&SEND_FALLBACK_COUNTERS, cause);
+        // Once the request is executed, it is no reason for the tail to stay closed.
+        let cause = match cause {
+            SendFallback::Request => SendFallback::Pending,
+            other => other,
+        };
+        self.revoke_leases(ReceiveFallback::Sends, subs, cx);
         self.reconcile(true, subs, cx);
         let Some(tail) = &mut self.tail else { return };
         (tail.state).close(cx.log.end(self.info.slot), cx.now.mono_ns, cause);
@@ -356,8 +423,8 @@ impl Topic {
     }
 
     /// The leases end when the tail is next reconciled.
-    fn revoke_leases(&self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cx));
+    fn revoke_leases(&self, cause: ReceiveFallback, subs: &mut Subscriptions, cx: &mut Ctx) {
+        (self.leased().iter()).for_each(|&id| subs[id].revoke_leases(cause, cx));
     }
 
     /// Brings the topic up to date with the appends, takes and acks that have bypassed the shard.
@@ -408,6 +475,12 @@ impl Topic {
         let Some(open) = self.opened_mut().filter(|_| new.entries > 0) else {
             return;
         };
+        if open.own.entries > 0 {
+            let cause = open
+                .detour
+                .map_or(SendFallback::Blocks, |_| SendFallback::Entry);
+            (cx.metrics).count_fallback(&SEND_FALLBACK_COUNTERS, cause);
+        }
         // If the shard has not appended all of them itself, a producer is appending directly again.
         open.detour = open.detour.filter(|_| new.entries <= open.own.entries);
         (cx.metrics).count_appended(new, std::mem::take(&mut open.own));
@@ -431,8 +504,8 @@ impl Topic {
             subs[id].count_pass_without_lease();
             return is_granted;
         }
-        if subs[id].lessees(cx).is_err() {
-            subs[id].revoke_leases(cx);
+        if let Err(cause) = subs[id].lessees(cx) {
+            subs[id].revoke_leases(cause, cx);
             self.reconcile_tail(subs, cx);
         }
         subs[id].is_leased()
@@ -468,6 +541,9 @@ impl Topic {
         subs: &mut Subscriptions,
         cx: &mut Ctx,
     ) {
+        if !self.has_open_tail() {
+            self.resume_tail(subs, cx);
+        }
         let mut rounds = 1..=RENEWAL_ROUNDS_MAX;
         while self.has_open_tail() {
             // A topic without subscriptions needs no limit on the rounds. Its tail is watched only
@@ -514,6 +590,9 @@ impl Topic {
             (cx.log.end(self.info.slot), is_dormant, true);
         for index in 0..self.subs.len() {
             let id = self.subs[index];
+            if subs[id].is_lease_interrupted() && !subs[id].is_scheduled() {
+                self.grant_leases(id, tokens, subs, cx);
+            }
             let sub = &subs[id];
             // Its consumers have everything so far, and would get the next entry from a pass. A
             // subscription that is behind waits for something else, such as permits, and an append
@@ -533,7 +612,8 @@ impl Topic {
             if sub.is_leased() && !sub.renew_terms(tokens, cx) {
                 // The subscription needs passes again. Revoking only stops the takes. Reconciling
                 // counts the last of them and schedules the pass.
-                sub.revoke_leases(cx);
+                let cause = sub.lessees(cx).err().unwrap_or(ReceiveFallback::Limit);
+                sub.revoke_leases(cause, cx);
                 is_reconciled = false;
             } else if sub.set_quiet_acks(!is_dormant, cx) {
                 // Acks have to notify the shard from now on, but some were counted without notice
@@ -563,7 +643,7 @@ impl Topic {
             // The lessee has left entries waiting for a whole interval. Passes take over: they fill
             // the consumer's window, and record what it then waits for.
             if subs[id].is_lease_stalled(cx) {
-                subs[id].revoke_leases(cx);
+                subs[id].revoke_leases(ReceiveFallback::Stalled, cx);
                 has_stalled = true;
             }
         }
@@ -573,11 +653,8 @@ impl Topic {
         let size = cx.log.tail_size(slot, cx.now.mono_ns);
         // The blocks of an opening never shrink, so a tail that has slowed down is opened anew.
         if size == TailSize::Oversized {
-            let needs = Needs {
-                body_bytes: 0,
-                has_deadlines: (cx.log.tail_view(slot)).is_some_and(|it| it.credit.takes_deadlines),
-            };
-            self.close_tail(subs, cx);
+            let needs = self.least_needs(cx);
+            self.close_tail_for(SendFallback::Pending, subs, cx);
             self.open_tail(needs, subs, cx);
         }
         let may_stall = self.leased().iter().any(|&id| subs[id].may_lease_stall());

@@ -9,7 +9,7 @@ use pelton_storage::{Durability, Log, TopicKey, TopicSlot};
 use super::Topic;
 use super::retention::Trimmer;
 use super::shares::Shares;
-use crate::api::{Options, RequestError, Resource, Settings, TopicId};
+use crate::api::{Options, RequestError, Resource, SendFallback, Settings, TopicId};
 use crate::context::Ctx;
 use crate::ids::IdMap;
 use crate::scheduler::WallTimer;
@@ -209,10 +209,12 @@ impl Topics {
         self.trimmer.trim(&mut self.by_id[id], subs, cx);
     }
 
-    /// Closes every shared tail, which frees its spare blocks.
+    /// Closes the shared tails, which frees their spare blocks. One that lives within its reserve stays open.
     pub(super) fn close_tails(&mut self, subs: &mut Subscriptions, cx: &mut Ctx) {
-        while let Some(&id) = cx.scheduler.tails.open.first() {
-            self[id].close_tail(subs, cx);
+        for id in Vec::from_iter(cx.scheduler.tails.open.iter().copied()) {
+            if !self[id].is_within_reserve(subs, &cx.log) {
+                self[id].close_tail_for(SendFallback::Memory, subs, cx);
+            }
         }
     }
 

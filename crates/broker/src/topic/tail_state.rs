@@ -12,7 +12,8 @@
 //!
 //! - **Closed.** Entries come through the producers' rings. The tail counts the consecutive publishes
 //!   that it could have taken, and is due to open after `backoff` of them. It then still needs credit
-//!   and memory, and a mapped tail waits until those entries are written.
+//!   and memory, and a mapped tail waits until those entries are written. A tail does not wait for
+//!   publishes if it has closed with its last producer, or has a reserve and was closed by a request.
 //! - **Awake.** A *sweep* reconciles the tail every 100 ms, so the lessees' acks need not notify the
 //!   shard, and appends only if a pass may have to deliver them. The tail stays awake as long as it
 //!   needs refills of blocks that have grown, or a lessee has entries waiting.
@@ -50,6 +51,8 @@ struct Closed {
     needs: Needs,
     /// Why it is closed, unless the topic's present state has a reason.
     cause: SendFallback,
+    /// Whether it has closed only because its last producer did, and so opens with the next.
+    is_vacated: bool,
 }
 
 /// What the entries of an opening are expected to need.
@@ -87,6 +90,7 @@ impl Closed {
             plain: 0,
             needs: Needs::default(),
             cause,
+            is_vacated: false,
         })
     }
 }
@@ -152,6 +156,22 @@ impl TailState {
             }
             _ => None,
         }
+    }
+
+    /// Records that the tail, which was open for these `needs`, has closed with its last producer.
+    pub(super) fn set_vacated(&mut self, needs: Needs) {
+        if let Phase::Closed(closed) = &mut self.phase {
+            (closed.is_vacated, closed.needs) = (true, needs);
+        }
+    }
+
+    /// Returns what to open the tail for, if it should open without waiting for a publish.
+    pub(super) fn take_resumable(&mut self, has_reserve: bool) -> Option<Needs> {
+        let Phase::Closed(closed) = &mut self.phase else {
+            return None;
+        };
+        let is_due = std::mem::take(&mut closed.is_vacated) || has_reserve;
+        (is_due && closed.cause == SendFallback::Pending).then_some(closed.needs)
     }
 
     /// Records that there were no blocks for an opening. A `cause` replaces the earlier one.

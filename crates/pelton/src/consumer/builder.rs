@@ -387,6 +387,7 @@ impl SubscribeBuilder {
             let handle = unattached.attach(id, shards.clone());
             convert(Consumer {
                 pacer: Pacer::new(),
+                is_reader: false,
                 acker: Acker::new(
                     &handle,
                     shards,

@@ -117,6 +117,7 @@ pub struct Consumer {
     subscription: String,
     /// Whether no entry overtakes another, which cumulative acks rely on.
     is_ordered: bool,
+    is_reader: bool,
     name: String,
 }
 
@@ -680,7 +681,9 @@ impl Drop for Consumer {
         self.set_final_counts();
         let request = || self.handle.close_request();
         let shards = self.topic.shards();
-        shards.detach(self.topic.id, || self.handle.shard(), request);
+        // No other consumer gets the entries of a reader, so sends stay on the fast path while it closes.
+        let topic = (!self.is_reader).then_some(self.topic.id);
+        shards.detach(topic, || self.handle.shard(), request);
     }
 }
 

@@ -139,7 +139,8 @@ pub struct Reader {
 }
 
 impl Reader {
-    fn new(consumer: Consumer) -> Reader {
+    fn new(mut consumer: Consumer) -> Reader {
+        consumer.is_reader = true;
         Reader {
             consumer,
             read: None,

@@ -255,6 +255,16 @@ impl Builder {
         self
     }
 
+    /// Locks the [reserves](crate::Topic::reserve) of topics and the [tail file](Builder::mapped_tail)
+    /// in memory, so that the kernel cannot evict their pages. Disabled by default.
+    ///
+    /// They count against `RLIMIT_MEMLOCK`, which is often 8 MiB. If that is too low, opening or
+    /// reserving fails with an error that names it.
+    pub fn lock_memory(mut self, is_locked: bool) -> Builder {
+        self.options.log.lock_memory = is_locked;
+        self
+    }
+
     /// Sets the maximum encoded size of an entry. The default is 5 MiB + 16 KiB.
     ///
     /// [`Builder::segment_bytes`] and [`Builder::memory_backlog_bytes`] can impose a lower limit.

@@ -5,6 +5,7 @@ mod balance;
 mod builder;
 mod deletion;
 mod driver;
+mod fallbacks;
 mod listing;
 mod memory;
 mod metrics;

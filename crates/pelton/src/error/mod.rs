@@ -32,7 +32,9 @@ pub(crate) use request::{FORKED, Failure};
 pub use returns::ReturnError;
 pub use stage::StageError;
 pub use subscription::{PauseError, PositionError, RateError, SubscribeError};
-pub use topic::{DeleteError, PolicyError, ProducerError, TerminateError, TopicError};
+pub use topic::{
+    DeleteError, PolicyError, ProducerError, ReserveError, TerminateError, TopicError,
+};
 pub use workers::WorkersError;
 pub use write::{WriteError, WriterError};
 

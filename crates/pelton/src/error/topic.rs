@@ -111,6 +111,60 @@ request_error! {
 }
 
 request_error! {
+    /// An error setting memory aside for a topic.
+    pub enum ReserveError {
+        /// The shard cannot set that much aside.
+        #[error(
+            "reserving memory for {topic:?} failed: {asked} bytes exceed the {available} that are \
+             available: {limit}"
+        )]
+        TooLarge {
+            /// The topic.
+            topic: String,
+            /// The requested size.
+            asked: u64,
+            /// The largest size that the topic can have now.
+            available: u64,
+            /// The limit that applies.
+            limit: &'static str,
+        },
+        /// The topic has no fast path, which is all that would use a reserve.
+        #[error("reserving memory for {topic:?} failed: it {why}")]
+        NotPossible {
+            /// The topic.
+            topic: String,
+            /// The reason.
+            why: &'static str,
+        },
+        /// The kernel has refused to map or to [lock](crate::Builder::lock_memory) the memory.
+        #[error("reserving memory for {topic:?} failed: {error}")]
+        Memory {
+            /// The topic.
+            topic: String,
+            /// The kernel's error, with the limit on locked memory if that applies.
+            error: String,
+        },
+        /// The topic was deleted.
+        #[error("reserving memory for {topic:?} failed: it was deleted; reopen the topic")]
+        TopicGone {
+            /// The topic.
+            topic: String,
+        },
+    }
+    action "reserving memory for {topic:?}"
+    subject {
+        /// The topic.
+        topic: String,
+    }
+    from {
+        RequestError::ReserveTooLarge { asked, available, limit } =>
+            Self::TooLarge { topic, asked, available, limit },
+        RequestError::NotPossible { why, .. } => Self::NotPossible { topic, why },
+        RequestError::NotFound { .. } => Self::TopicGone { topic },
+    }
+}
+
+request_error! {
     /// An error terminating a topic.
     pub enum TerminateError {
         /// The topic was deleted.

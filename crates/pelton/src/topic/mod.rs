@@ -9,6 +9,7 @@ mod partitioned_consumer;
 mod partitioned_pool;
 mod partitioned_producer;
 mod policy;
+mod reserve;
 mod returns;
 mod subscriptions;
 

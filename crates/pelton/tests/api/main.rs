@@ -78,6 +78,7 @@ mod rates;
 mod redelivery;
 mod reopening;
 mod requests;
+mod reserves;
 mod retention;
 mod returns;
 mod rewinds;

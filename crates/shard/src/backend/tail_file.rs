@@ -74,6 +74,7 @@ pub(crate) fn map(
     folder: &AnchoredPath,
     log: &mut Log,
     watch: &FileWatch,
+    is_locked: bool,
 ) -> Result<(), OpenError> {
     let path = folder.join(TAIL_FILE);
     if MappedWords::can_share_blocks(folder).map_err(|error| map_error(folder, error))? {
@@ -88,6 +89,11 @@ pub(crate) fn map(
     }
     match MappedWords::create(&path, TailFile::empty().as_bytes()) {
         Ok(mut words) => {
+            if is_locked && let Err(source) = words.lock() {
+                drop(path.remove_file());
+                let path = path.shown();
+                return Err(OpenError::LockMemory { path, source });
+            }
             log.map_tails(|count| Box::new(words.take_front(count)));
             watch.add_tail(path);
         }

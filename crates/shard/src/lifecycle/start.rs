@@ -226,7 +226,12 @@ impl ShardConfig {
         let mut disk = self.open_disk(data, &poller)?;
         (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
         if self.options.mapped_tail {
-            tail_file::map(dir, &mut recovered.log, disk.files())?;
+            tail_file::map(
+                dir,
+                &mut recovered.log,
+                disk.files(),
+                self.options.log.lock_memory,
+            )?;
         }
         let broker = self.restore_broker(recovered)?;
         let keeps_mark = end < mark && high_water::awaits_erasure(broker.log());

@@ -103,7 +103,7 @@ impl LoadWindow {
         let capacity = DATA_LANE_SLOTS as u64;
         let mut sample = self.window.close(ShardId(shard), round, capacity, None);
         for (busy_ns, load) in &loads {
-            if load.has_writers || load.move_bytes * COPY_NS_PER_BYTE > busy_ns * PAYBACK_ROUNDS {
+            if load.is_pinned || load.move_bytes * COPY_NS_PER_BYTE > busy_ns * PAYBACK_ROUNDS {
                 let unit = unit_of(&load.name);
                 sample
                     .units

@@ -123,6 +123,7 @@ impl Shard {
     ) {
         let request = Request::Shard(ShardOp::StatsPage {
             after: String::new(),
+            is_scrape: matches!(period, Period::SinceStart),
         });
         let pending = Pending::Stats {
             spare,

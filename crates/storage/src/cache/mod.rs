@@ -6,6 +6,7 @@ pub(crate) mod limits;
 pub(crate) mod mapped;
 pub(crate) mod pool;
 pub(crate) mod record;
+pub(crate) mod reserve;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use crate::cache::pool::{
     BufKind, BufPool, Fit, class_charge, class_for, condensed_charge, shared_charge,
 };
 use crate::cache::record::Origin;
+use crate::cache::reserve::Reserves;
 use crate::entry::{EntryMeta, TopicSlot};
 use crate::event::{Events, LogEvent, Refused};
 use crate::format::tail::Owner;
@@ -118,6 +120,10 @@ impl FrozenBuf {
         matches!(self.kind, BufKind::TailCache(_))
     }
 
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.kind == BufKind::Reserved
+    }
+
     /// Counts entries that were appended to a block of a shared tail.
     pub(crate) fn grow(&mut self, entries: u32) {
         self.count += entries;
@@ -129,7 +135,7 @@ impl FrozenBuf {
             BufKind::Memory(class) => class_charge(class),
             BufKind::Shared(class) => shared_charge(class),
             BufKind::Condensed => condensed_charge(&self.entries),
-            BufKind::Continued | BufKind::TailCache(_) | BufKind::Read => 0,
+            BufKind::Reserved | BufKind::Continued | BufKind::TailCache(_) | BufKind::Read => 0,
         }
     }
 }
@@ -161,6 +167,7 @@ pub(crate) struct Cache {
     open_tails: u64,
     /// Its blocks are the kernel's memory, and count towards no limit here.
     mapped: Option<Box<MappedBlocks>>,
+    reserves: Reserves,
 }
 
 impl Cache {
@@ -181,12 +188,17 @@ impl Cache {
             spare_bytes: 0,
             open_tails: 0,
             mapped: None,
+            reserves: Reserves::default(),
         }
     }
 
     pub(crate) fn set_limits(&mut self, limits: &MemoryLimits) {
         self.pool.set_limits(limits);
-        self.held_max = HeldLimit(limits.held_bytes);
+        self.set_held_max(HeldLimit(limits.held_bytes));
+    }
+
+    fn set_held_max(&mut self, held_max: HeldLimit) {
+        self.held_max = held_max;
         self.lent_bytes_safe = (self.held_max.deliveries_min()).min(self.backlog_max.deliveries());
     }
 
@@ -278,7 +290,11 @@ impl Cache {
 
     /// Registers a spare block as the one that holds the entries from `first` on.
     pub(crate) fn use_spare(&mut self, Spare { entries, class }: Spare, first: u64) -> FrozenBuf {
-        if entries.shared_block().label().is_none() {
+        let mut kind = BufKind::Shared(class);
+        if entries.shared_block().header().is_reserved {
+            kind = BufKind::Reserved;
+            self.reserves.on_used(&entries);
+        } else if entries.shared_block().label().is_none() {
             self.spare_bytes -= shared_charge(class);
         }
         FrozenBuf {
@@ -286,7 +302,7 @@ impl Cache {
             count: 0,
             first_slot: 0,
             node: None,
-            kind: BufKind::Shared(class),
+            kind,
             entries,
         }
     }
@@ -367,8 +383,8 @@ impl Cache {
     pub(crate) fn release(&mut self, buf: FrozenBuf) {
         if let Some(node) = buf.node {
             self.eviction.remove(node);
-        } else if let BufKind::Shared(class) = buf.kind {
-            return self.release_block(buf.entries, class);
+        } else if let BufKind::Shared(_) | BufKind::Reserved = buf.kind {
+            return self.release_block(buf.entries, buf.kind);
         } else if buf.is_continued() {
             return;
         }
@@ -376,8 +392,11 @@ impl Cache {
     }
 
     #[inline(never)]
-    fn release_block(&mut self, entries: Arc<EntryBuf>, class: u8) {
+    fn release_block(&mut self, entries: Arc<EntryBuf>, kind: BufKind) {
         entries.link(None);
+        let BufKind::Shared(class) = kind else {
+            return self.reserves.put(entries);
+        };
         match (&mut self.mapped, entries.shared_block().label()) {
             (Some(mapped), Some(_)) => mapped.put(entries, class),
             _ => self.pool.put(entries, BufKind::Shared(class)),
@@ -565,7 +584,7 @@ impl Cache {
     /// Returns the memory by use, except for writes.
     pub(crate) fn memory_use(&self) -> MemoryUse {
         MemoryUse {
-            backlog: self.backlog_bytes,
+            backlog: self.backlog_bytes + self.reserves.total_bytes(Home::Memory),
             tail: self.eviction.tail_bytes(),
             reads: self.pool.read_bytes() + self.eviction.copy_bytes(),
             deliveries: self.pool.lent_stored_bytes(),

@@ -73,6 +73,8 @@ pub(crate) struct BufPool {
     refused_read_bytes: usize,
     /// Bytes recycled from memory topics that have not been credited yet.
     recycled_backlog: u64,
+    /// Whether new blocks are touched before producers get them.
+    touches_blocks: bool,
 }
 
 #[derive(Debug)]
@@ -86,10 +88,12 @@ struct Lent {
 /// No variant has more than a byte, so that it is passed in two registers without being unpacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufKind {
-    /// Entries of a memory topic, with the size class.
-    Memory(u8),
     /// A block of a shared tail, with the size class.
     Shared(u8),
+    /// A block of a topic's reserve. It is charged nothing, and never reaches the pool.
+    Reserved,
+    /// Entries of a memory topic, with the size class.
+    Memory(u8),
     /// Entries of a memory topic that were copied into a buffer of their exact size.
     /// They can have holes between them. Each run is then frozen apart, and this marks the last.
     Condensed,
@@ -142,6 +146,7 @@ impl BufPool {
             large_read_bytes_max: u64::MAX,
             refused_read_bytes: 0,
             recycled_backlog: 0,
+            touches_blocks: false,
         }
     }
 
@@ -167,14 +172,29 @@ impl BufPool {
         (Arc::new(EntryBuf::with_capacity(class_bytes(class))), class)
     }
 
+    /// Allocates the blocks that a few busy tails need, and touches those and all later ones.
+    pub(crate) fn prepare_blocks(&mut self, bytes: u64) {
+        self.touches_blocks = true;
+        for _ in 0..bytes / shared_charge(CLASS_GROW_MAX) {
+            let block = self.new_block(CLASS_GROW_MAX, Origin::default());
+            self.free_bytes += shared_charge(CLASS_GROW_MAX);
+            self.free_shared[usize::from(CLASS_GROW_MAX)].push(block);
+        }
+    }
+
+    fn new_block(&self, class: u8, origin: Origin) -> Arc<EntryBuf> {
+        let mut block = SharedBlock::new(class_bytes(class), origin);
+        if self.touches_blocks {
+            block.touch();
+        }
+        Arc::new(EntryBuf::of_block(block))
+    }
+
     /// Returns an empty block for a shared tail.
     pub(super) fn take_shared(&mut self, class: u8, origin: Origin) -> Arc<EntryBuf> {
         self.poll_lent();
         let Some(mut buf) = self.free_shared[class as usize].pop() else {
-            return Arc::new(EntryBuf::of_block(SharedBlock::new(
-                class_bytes(class),
-                origin,
-            )));
+            return self.new_block(class, origin);
         };
         self.free_bytes -= shared_charge(class);
         let block = Arc::get_mut(&mut buf).and_then(EntryBuf::unshared_block);
@@ -406,7 +426,7 @@ impl BufPool {
                 class
             }
             BufKind::TailCache(class) => class,
-            BufKind::Condensed | BufKind::Continued => {
+            BufKind::Condensed | BufKind::Continued | BufKind::Reserved => {
                 self.recycled_backlog += charge(&buf, kind);
                 return Ok(());
             }
@@ -443,7 +463,7 @@ fn charge(buf: &EntryBuf, kind: BufKind) -> u64 {
         BufKind::Memory(class) | BufKind::TailCache(class) => class_charge(class),
         BufKind::Shared(class) => shared_charge(class),
         BufKind::Condensed => condensed_charge(buf),
-        BufKind::Continued => 0,
+        BufKind::Continued | BufKind::Reserved => 0,
         BufKind::Read => buf.capacity() as u64,
     }
 }

@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pelton_rings::{Block, Shape};
 
-use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN};
+use crate::entry::{Encoding, EntryMeta, PAYLOAD_ALIGN, TopicSlot};
 use crate::format::tail::Label;
 use crate::position::Position;
 
@@ -39,6 +39,9 @@ pub(crate) struct Origin {
     pub(crate) first: AtomicU64,
     /// Whether a producer that enters the block asks the shard for more.
     pub(crate) is_refill_due: bool,
+    /// Whether the block belongs to the reserve of the topic in `slot`.
+    pub(crate) is_reserved: bool,
+    pub(crate) slot: TopicSlot,
     /// Identifies the opening of the tail that the block belongs to. It is never 0.
     pub(crate) opening: u64,
     pub(crate) credit: Credit,

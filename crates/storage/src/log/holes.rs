@@ -38,7 +38,12 @@ impl Log {
     ) {
         debug_assert!(!self.topics.durability(slot).is_stored());
         if let Some(topic) = self.topics.get(slot) {
-            (topic.buffers()).plan_condensing(runs, kept, gain_divisor, plan);
+            (topic.buffers()).plan_condensing(
+                runs,
+                kept,
+                (gain_divisor, self.topics.cache()),
+                plan,
+            );
         }
     }
 

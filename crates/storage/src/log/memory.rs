@@ -7,10 +7,17 @@ use crate::entry::TopicSlot;
 use crate::log::Log;
 use crate::topic::reads::Place;
 
+/// The free blocks with which a prepared log starts, if its budget allows.
+const PREPARED_BLOCK_BYTES: u64 = 4 << 20;
+
 impl Log {
     /// Applies the limits of a memory budget.
     pub fn set_memory_limits(&mut self, limits: &MemoryLimits) {
-        self.topics.cache_mut().set_limits(limits);
+        let cache = self.topics.cache_mut();
+        cache.set_limits(limits);
+        if self.options.prepare {
+            (cache.pool_mut()).prepare_blocks((limits.free_bytes / 4).min(PREPARED_BLOCK_BYTES));
+        }
     }
 
     /// Returns [`crate::Options::tracking_bytes`].
@@ -120,7 +127,7 @@ impl Log {
         self.topics.cache().delivery_memory(self.home(slot))
     }
 
-    fn home(&self, slot: TopicSlot) -> Home {
+    pub(super) fn home(&self, slot: TopicSlot) -> Home {
         match self.topics.durability(slot).is_stored() {
             true => Home::Disk,
             false => Home::Memory,

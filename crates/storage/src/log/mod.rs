@@ -11,6 +11,7 @@ mod memory;
 pub(crate) mod migration;
 mod reads;
 pub(crate) mod recent;
+mod reserves;
 pub(crate) mod salvaged;
 mod sequences;
 mod shared_tail;

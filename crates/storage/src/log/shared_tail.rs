@@ -31,6 +31,12 @@ impl Log {
         is_open
     }
 
+    /// Returns whether the topic has the open ledger that [`Log::open_tail`] needs.
+    #[must_use]
+    pub fn has_ledger(&self, slot: TopicSlot) -> bool {
+        self.topics.get(slot).is_some_and(|it| it.has_ledger())
+    }
+
     /// Makes the entries that were appended to an open tail part of the topic.
     pub fn reconcile_tail(&mut self, slot: TopicSlot) -> Reconciled {
         self.reconcile(slot, false)

@@ -299,6 +299,10 @@ impl TopicState {
         });
     }
 
+    pub(crate) fn has_ledger(&self) -> bool {
+        self.next.ledger != 0
+    }
+
     /// Makes the next append open a new ledger, because a ledger has only one writer.
     fn close_ledger(&mut self) {
         self.next.ledger = 0;

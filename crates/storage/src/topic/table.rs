@@ -153,6 +153,7 @@ impl Topics {
             }
             state.buffers.discard_open(durable, self.cache.pool_mut());
         }
+        self.cache.remove_reserve(slot);
         self.cache.credit_recycled(events);
     }
 
@@ -334,7 +335,7 @@ impl Topics {
         let (state, cache) = self.with_cache(slot);
         let owner = state.mapped().map(|it| it.owner);
         // After a crash, a mapped entry must not follow one that was lost.
-        if state.next.ledger == 0 || is_stored && (owner.is_none() || state.ready < state.end) {
+        if !state.has_ledger() || is_stored && (owner.is_none() || state.ready < state.end) {
             return false;
         }
         if !is_stored {
@@ -342,7 +343,7 @@ impl Topics {
             state.buffers.shrink(cache.pool_mut());
         }
         let end = (state.end, state.next, state.totals);
-        (state.tail_buffers_mut()).open_tail(tail, (opening, owner), end, now_ns, cache)
+        (state.tail_buffers_mut()).open_tail(tail, (opening, slot, owner), end, now_ns, cache)
     }
 
     #[inline(always)]
@@ -454,7 +455,7 @@ impl Topics {
     }
 
     #[inline(always)]
-    fn with_ledger(&mut self, slot: TopicSlot) -> &mut TopicState {
+    pub(crate) fn with_ledger(&mut self, slot: TopicSlot) -> &mut TopicState {
         let state = self.rows[slot.0 as usize].state_or_default();
         if state.next.ledger == 0 {
             let ledger = self.next_ledger;

@@ -3,6 +3,8 @@
 //! A store to it survives the death of the process without a system call. In return, an I/O error
 //! cannot be reported: the access raises SIGBUS.
 
+mod resident;
+
 use std::io::{self, Write as _};
 use std::os::fd::AsRawFd;
 use std::ptr::NonNull;

@@ -21,8 +21,9 @@ impl ConsumerOp {
     /// held is redelivered without delay.
     pub(super) fn handling(self) -> Handling<'static> {
         let handling = match self {
-            Self::Close => Handling::immediate(Needs::NoLeases).before_sends(),
-            Self::FlushAcks | Self::Stats => Handling::immediate(Needs::Deliveries),
+            Self::Close => Handling::immediate(Needs::OwnLeases).before_sends(),
+            Self::FlushAcks => Handling::immediate(Needs::Counts),
+            Self::Stats => Handling::immediate(Needs::Deliveries),
             Self::NackAll => Handling::immediate(Needs::NoLeases),
         };
         handling.behind(Fence::Data)

@@ -42,6 +42,16 @@ pub enum RequestError {
         /// The requested durability.
         asked: Durability,
     },
+    /// A topic's reserve would exceed what its shard can set aside.
+    #[error("a reserve of {asked} bytes exceeds the {available} that are available: {limit}")]
+    ReserveTooLarge {
+        /// The requested size.
+        asked: u64,
+        /// The largest size that the topic can have now.
+        available: u64,
+        /// The limit that applies.
+        limit: &'static str,
+    },
     /// No such topic, subscription, producer or consumer.
     #[error("no {what} {name:?}")]
     NotFound {

@@ -44,11 +44,15 @@ pub enum NameChange {
     Free,
 }
 
-/// The preconditions of a request on a topic with an open shared tail. Each implies the earlier
-/// ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The preconditions of a request on a topic with an open shared tail. Each but the first
+/// implies [`Needs::Counts`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Needs {
     Nothing,
+    /// Every append, take and ack is counted. The fast path goes on.
+    Counts,
+    /// The subscription that it addresses has no read lease, so that its consumers can change.
+    OwnLeases,
     /// Every entry is counted, and delivered as far as permits allow.
     Deliveries,
     /// No read lease is left, so that cursors and consumers can change.

@@ -133,12 +133,12 @@ impl Request {
                 Handling::changes(Needs::Closed).opens()
             }
             // Sends must not wait for it, because it may wait until their producer closes.
-            Request::OpenProducer(_) => Handling::ordered(Needs::Closed).opens(),
+            Request::OpenProducer(_) => Handling::ordered(Needs::Counts).opens(),
             Request::CloseProducer { .. } => {
-                Handling::immediate(Needs::Closed).behind(Fence::Entries)
+                Handling::immediate(Needs::Counts).behind(Fence::Entries)
             }
             // A client that closes a consumer and subscribes again must find the old one gone.
-            Request::Subscribe(request) => Handling::changes(Needs::NoLeases)
+            Request::Subscribe(request) => Handling::changes(Needs::OwnLeases)
                 .behind(Fence::Fenced)
                 .looks_up(Lookup::Start {
                     initial: request.initial,

@@ -43,10 +43,10 @@ pub enum NamedOp {
 impl NamedOp {
     pub(super) fn handling(&self) -> Handling<'_> {
         match self {
-            Self::Create { .. } => Handling::ordered(Needs::NoLeases)
+            Self::Create { .. } => Handling::ordered(Needs::Counts)
                 .changes_name(NameChange::Take)
                 .opens(),
-            Self::Find => Handling::ordered(Needs::Deliveries),
+            Self::Find => Handling::ordered(Needs::Counts),
             Self::Delete => Handling::changes(Needs::Closed)
                 .changes_name(NameChange::Free)
                 .behind(Fence::Data),

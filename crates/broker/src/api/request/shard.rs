@@ -39,6 +39,9 @@ pub enum ShardOp {
     StatsPage {
         /// From [`crate::Paged::next`]; empty for the first page.
         after: String,
+        /// Whether it leaves the read leases alone. Otherwise the entries that lessees have not taken
+        /// are dispatched first, as far as their permits allow.
+        is_scrape: bool,
     },
     /// Returns the log's disk use and collection work.
     StorageStats,

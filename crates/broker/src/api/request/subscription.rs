@@ -96,7 +96,7 @@ impl SubscriptionOp {
                     unless_exists: None,
                 })
             }
-            Self::CancelSubscribe(_) => changes.behind(Fence::Fenced),
+            Self::CancelSubscribe(_) => Handling::changes(Needs::OwnLeases).behind(Fence::Fenced),
             Self::Delete => changes.behind(Fence::Data),
             Self::Seek(to) => changes.behind(Fence::Data).looks_up(Lookup::Seek(to)),
             Self::Skip(to) | Self::Expire(to) => changes.looks_up(skip(*to, None)),
@@ -115,7 +115,7 @@ impl SubscriptionOp {
                 .looks_up(Lookup::Acks(&acks.entries)),
             Self::Cancel(_) => Handling::ordered(Needs::NoLeases).behind(Fence::Data),
             Self::FlushAcks => reads,
-            Self::LastPosition => reads
+            Self::LastPosition => Handling::ordered(Needs::Counts)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Last(subscription)),
             Self::SetProperties(_) => Handling::ordered(Needs::Closed),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Weak;
 
-use pelton_storage::Position;
+use pelton_storage::{Position, ReserveBlocks};
 
 use super::{COMPACTION_SUBSCRIPTION, Handling, Lookup, Needs, SeekTo};
 use crate::api::{DeduplicationLimits, IdWindow, Policy, Settings, WriterState};
@@ -36,6 +36,9 @@ pub enum TopicOp {
         /// The fields that are no longer overridden.
         revert: BTreeSet<String>,
     },
+    /// Raises the topic's reserve to this many bytes. Replies with [`crate::Reply::Bytes`]: 0, or else the
+    /// bytes for which the request has to bring blocks. In that case it has changed nothing.
+    Reserve(u64, ReserveBlocks),
     /// Terminates the topic: publishes are refused, and the backlog is still delivered.
     Terminate,
     /// Refuses the producers of this name that wait for exclusive access. Attached ones are
@@ -84,7 +87,9 @@ impl TopicOp {
             | Self::ApplySettings { .. }
             | Self::Terminate => Handling::changes(Needs::Closed),
             Self::SetCompaction(_) => Handling::changes(Needs::NoLeases),
-            Self::CancelProducer(_) | Self::CancelOpen(_) => Handling::ordered(Needs::Closed),
+            Self::CancelProducer(_) | Self::CancelOpen(_) | Self::Reserve(..) => {
+                Handling::ordered(Needs::Counts)
+            }
             // What the scans of these two have loaded could be evicted during a wait.
             Self::ReadCompacted { from } => {
                 Handling::immediate(Needs::Closed).looks_up(Lookup::Unacked {

@@ -61,7 +61,7 @@ impl LossyBacklog {
             older_end,
             older_bytes: bytes - newest_bytes,
             newest_bytes,
-            is_loose: bytes + buffers / GAIN_DIVISOR <= buffers,
+            is_loose: buffers > 0 && bytes + buffers / GAIN_DIVISOR <= buffers,
         })
     }
 

@@ -139,7 +139,7 @@ impl Topics {
         (self.shares.view_full).warn(Warning::ViewFull, messages.into(), (&name, None), cx);
     }
 
-    /// Counts the memory for an entry of the topic `waiting`. All tails must be closed.
+    /// Counts the memory for an entry of the topic `waiting`. [`Topics::close_tails`] must precede it.
     fn census(&self, waiting: TopicId, subs: &Subscriptions, cx: &Ctx) -> Census {
         let (log, (used, limit)) = (&cx.log, cx.log.backlog_memory());
         let (lent, _) = log.delivery_memory(self[waiting].info.slot);

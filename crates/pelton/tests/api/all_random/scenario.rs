@@ -140,6 +140,11 @@ impl<'w> Scenario<'w> {
             (136, _) => self.check_waits(),
             (142 | 143, Some(sub)) => self.return_letters(topic, sub),
             (144, _) if plan.is_compacted => self.check_view(topic),
+            (145 | 146, _) => {
+                // Only memory topics get one, and only under the largest limit.
+                let reserve = self.topics[topic].topic.begin_reserve(512 << 10);
+                let _may_be_refused = self.process.finish(reserve);
+            }
             (137..142, _) => self.run_for(Duration::from_millis(world.below(1_500))),
             _ => self.run_for(Duration::from_micros(world.below(2_000))),
         }

@@ -55,7 +55,7 @@ pub(in crate::admin) async fn unset_subscription(sub: Subscription<'_>) -> Resul
 }
 
 pub(in crate::admin) async fn get_server(cx: &Context) -> Result {
-    let first_page = ShardCall::stats_page(String::new());
+    let first_page = ShardCall::stats_page(String::new(), true);
     let (stats, _) = call(&cx.shared().handles[0], first_page).await?.content;
     let rate = stats.dispatch_rate;
     match cx.request().flag("applied", false)? || rate != DispatchRate::default() {

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use pelton_broker::storage::{Durability, Position};
+use pelton_broker::storage::{Durability, Position, ReserveBlocks};
 use pelton_broker::{
     BacklogCount, BrokerStats, Cancellation, ConsumerId, Entries, Explanation, FoundTopic,
     InitialPosition, LastPosition, Letter, NamedOp, OpenProducer, OpenedProducer, Paged, Policy,
@@ -251,10 +251,20 @@ impl ShardCall<()> {
         call!(request, Reply::Cancellation(result) => result)
     }
 
+    /// Sends [`TopicOp::Reserve`].
+    #[must_use]
+    pub fn reserve(topic: TopicId, bytes: u64, blocks: ReserveBlocks) -> ShardCall<u64> {
+        call!(Request::Topic(topic, TopicOp::Reserve(bytes, blocks)), Reply::Bytes(missing) => missing)
+    }
+
     /// Sends [`ShardOp::StatsPage`].
     #[must_use]
-    pub fn stats_page(after: String) -> ShardCall<Paged<(BrokerStats, Vec<TopicTotals>)>> {
-        call!(Request::Shard(ShardOp::StatsPage { after }), Reply::StatsPage(page) => *page)
+    pub fn stats_page(
+        after: String,
+        is_scrape: bool,
+    ) -> ShardCall<Paged<(BrokerStats, Vec<TopicTotals>)>> {
+        let op = ShardOp::StatsPage { after, is_scrape };
+        call!(Request::Shard(op), Reply::StatsPage(page) => *page)
     }
 
     pub(super) fn names_page(after: String) -> ShardCall<Paged<Vec<String>>> {

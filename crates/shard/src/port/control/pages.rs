@@ -43,19 +43,21 @@ impl ShardHandle {
     /// # Errors
     /// Fails if the shard stops.
     pub async fn complete_stats(&self, first: Paged<ShardTotals>) -> Result<ShardStats, NoReply> {
-        Ok(self.complete(first).await?.stats)
+        Ok(self
+            .complete(first, |after| ShardCall::stats_page(after, false))
+            .await?
+            .stats)
     }
 
-    async fn complete(&self, first: Paged<ShardTotals>) -> Result<ShardTotals, NoReply> {
-        let rest = self.pages(
-            first.next,
-            ShardCall::stats_page,
-            first.content,
-            |all, page| {
-                append(&mut all.stats.broker, &page.0);
-                all.topics.extend_from_slice(&page.1);
-            },
-        );
+    async fn complete(
+        &self,
+        first: Paged<ShardTotals>,
+        page: PageCall<(BrokerStats, Vec<TopicTotals>)>,
+    ) -> Result<ShardTotals, NoReply> {
+        let rest = self.pages(first.next, page, first.content, |all, page| {
+            append(&mut all.stats.broker, &page.0);
+            all.topics.extend_from_slice(&page.1);
+        });
         let mut all = rest.await?;
         all.stats.notes.extend(damage_notes(&all.stats.broker));
         Ok(all)
@@ -66,7 +68,11 @@ impl ShardHandle {
     pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
         let (shard, spare) = (self.clone(), Box::default());
         let first = self.ask(|reply| Control::Totals { spare, reply });
-        async move { shard.complete(first.await?).await }
+        async move {
+            shard
+                .complete(first.await?, |after| ShardCall::stats_page(after, true))
+                .await
+        }
     }
 
     /// Lists every topic. One that is leaving the shard may be listed more than once. The first

@@ -18,7 +18,7 @@ use std::cell::Cell;
 
 use pelton_broker::fake::{Disk, Meta, Rng};
 use pelton_broker::flow::DispatchRate;
-use pelton_broker::storage::{Durability, Options as LogOptions};
+use pelton_broker::storage::{Durability, Options as LogOptions, RESERVE_STEP_BYTES};
 use pelton_broker::{Now, Policy, Reply, Request, TopicId, TopicOp};
 
 use crate::check::{Check, Violation, ensure, violation};
@@ -57,6 +57,8 @@ struct World {
     consumers: Vec<Option<Consumer>>,
     /// Whether the last entry was appended directly.
     was_direct: bool,
+    /// The size of the topic's reserve, or 0.
+    reserve_bytes: u64,
     reply: Option<Reply>,
     totals: Totals,
 }
@@ -88,6 +90,7 @@ impl World {
             producers: Vec::new(),
             consumers: (0..consumers).map(|_| None).collect(),
             was_direct: false,
+            reserve_bytes: 0,
             reply: None,
             totals: Totals::default(),
         };
@@ -101,6 +104,9 @@ impl World {
         for (at, name) in NAMES.into_iter().enumerate() {
             let producer = world.open_producer(at, name)?;
             world.producers.push(producer);
+        }
+        if seed % 3 == 2 && options.memory_backlog_bytes >= 2 * RESERVE_STEP_BYTES {
+            world.reserve(RESERVE_STEP_BYTES)?;
         }
         Ok(world)
     }
@@ -196,7 +202,7 @@ impl World {
                 self.run_until_idle()
             }
             Step::Pass { micros } => self.pass(u64::from(micros.min(11_000)) * 100_000),
-            Step::Crash { .. } => self.move_topic(),
+            Step::Crash { .. } if self.reserve_bytes == 0 => self.move_topic(),
             Step::Turn { shard } => self.turn(shard),
             _ => self.turn(0),
         }
@@ -257,8 +263,10 @@ impl World {
         (0..8).try_for_each(|_| self.turn(0))?;
         let (due, log) = (self.core.next_deadline(), self.core.broker().log());
         ensure("dormant", due.is_none(), || format!("a timer at {due:?}"))?;
-        let bytes = log.memory_use().backlog;
+        let bytes = log.memory_use().backlog - self.reserve_bytes;
         let bytes_max = match self.producers[0].appender.tail().is_open() {
+            // A tail with a reserve keeps the blocks that it has needed beyond that.
+            true if self.reserve_bytes > 0 => 1_400 << 10,
             // Three of the smallest blocks: the current one and its neighbours. Otherwise, one buffer.
             true => 15 << 10,
             false => 128 << 10,

@@ -1,6 +1,7 @@
 //! The requests and acks of consumers and operators, and the checks of their replies.
 
 use pelton_broker::flow::Granter;
+use pelton_broker::storage::ReserveBlocks;
 use pelton_broker::{
     ConsumerOp, InitialPosition, KeyShared, Policy, Reply, Request, Settlement, SkipTo,
     SubscriptionKind, SubscriptionOp, TopicOp,
@@ -215,6 +216,13 @@ impl World {
             ))?;
             self.model.sub(sub).states[..=to].fill(State::Acked);
         }
+        Ok(())
+    }
+
+    pub(super) fn reserve(&mut self, bytes: u64) -> Check {
+        let blocks = ReserveBlocks::new(bytes, |words| Box::new(vec![0; words]));
+        self.ask(Request::Topic(self.topic, TopicOp::Reserve(bytes, blocks)))?;
+        self.reserve_bytes = bytes;
         Ok(())
     }
 

@@ -136,7 +136,7 @@ impl Buffers {
         &self,
         runs: &[Range<u64>],
         kept: Kept,
-        gain_divisor: u64,
+        (gain_divisor, cache): (u64, &Cache),
         plan: &mut Condensation,
     ) {
         let Some((first, last)) = runs.first().zip(runs.last()) else {
@@ -157,7 +157,12 @@ impl Buffers {
         let mut group = Group::default();
         kept.iter()
             .for_each(|it| group.add(buf(it), it.clone(), &thinned));
-        let charge = buf(last).backlog_charge();
+        // A copy frees a block of the reserve for new entries, but it takes a part of the backlog.
+        let charge = match buf(last).is_reserved() {
+            true if group.entries > 0 && !cache.backlog_has_room(group.charge()) => return,
+            true => buf(last).entries().capacity() as u64,
+            false => buf(last).backlog_charge(),
+        };
         if group.charge() + charge.div_ceil(gain_divisor) <= charge {
             plan.thinned.extend(thinned);
             plan.spans.push(first.start..last.end);

@@ -14,6 +14,7 @@ use crate::cache::mapped;
 use crate::cache::pool::{CLASS_GROW_MAX, class_bytes, class_for};
 use crate::cache::record::{Credit, Origin, label_of, set_first};
 use crate::cache::{Cache, Spare};
+use crate::entry::TopicSlot;
 use crate::format::tail::Owner;
 use crate::page::PAGE_BYTES;
 use crate::position::Position;
@@ -59,6 +60,9 @@ pub(super) struct OpenTail {
     refilled_ns: u64,
     /// Whether the next refill is the first, or replaces a spare that producers have used.
     has_demand: bool,
+    /// Whether the topic in `slot` has a reserve, and room for its blocks.
+    has_reserve: bool,
+    slot: TopicSlot,
 }
 
 /// How a shared tail is opened.
@@ -137,16 +141,65 @@ impl OpenTail {
         Some(spare)
     }
 
-    fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
+    /// Returns the number of spares after a refill. A memory topic has its whole reserve on top.
+    fn spares_max(&self, cache: &Cache) -> usize {
+        let reserved = match self.has_reserve && self.owner.is_some() {
+            true => cache.reserves().bytes_of(self.slot) as usize / class_bytes(self.class),
+            false => 0,
+        };
+        self.spares_wanted().max(reserved)
+    }
+
+    fn needs_refill(&self, cache: &Cache) -> bool {
+        self.spares.len() + self.spares_wanted().div_ceil(2) <= self.spares_max(cache)
+    }
+
+    fn next_origin(&self) -> Origin {
         let number = self.shared.next_number();
-        let origin = Origin {
+        Origin {
             number,
             zero: self.zero,
             is_refill_due: number.is_multiple_of(self.spares_wanted().div_ceil(2) as u64),
             opening: self.opening,
             credit: self.credit,
             ..Origin::default()
-        };
+        }
+    }
+
+    fn reserved_block(&self, cache: &mut Cache) -> Option<Spare> {
+        let reserves = self.has_reserve.then_some(cache.reserves_mut())?;
+        reserves.take(self.slot, || self.next_origin())
+    }
+
+    /// Links blocks after the last one, as long as there is room and `next` returns one.
+    fn add_spares(
+        &mut self,
+        current: &Arc<EntryBuf>,
+        room_bytes: &mut u64,
+        mut next: impl FnMut(&OpenTail) -> Option<Spare>,
+    ) {
+        let mut is_awaited = false;
+        while let Some(left) = room_bytes.checked_sub(class_bytes(self.class) as u64)
+            && let Some(spare) = next(self)
+        {
+            let last = self.spares.back().map_or(current, Spare::entries);
+            last.link(Some(spare.entries()));
+            // A consumer that reaches a seal without a link cannot register in any cell, so nobody
+            // else would wake it. This fence pairs with the one in `LeaseReader::enter_next_block`:
+            // either the consumer sees the link, or we see the seal.
+            fence(Ordering::SeqCst);
+            is_awaited |= last.shared_block().is_sealed();
+            self.spares.push_back(spare);
+            *room_bytes = left;
+        }
+        // The seal does not record who is waiting, so wake every lease.
+        if is_awaited {
+            self.shared.wake(u64::MAX);
+        }
+    }
+
+    fn new_block(&self, cache: &mut Cache) -> Option<Spare> {
+        let origin = self.next_origin();
         match self.owner {
             Some(owner) => cache.take_mapped(self.class, origin, owner),
             None => cache.take_spare(self.class, origin),
@@ -186,7 +239,7 @@ impl Buffers {
     pub(in crate::topic) fn open_tail(
         &mut self,
         shared: &Arc<SharedTail>,
-        (opening, owner): (Opening, Option<Owner>),
+        (opening, slot, owner): (Opening, TopicSlot, Option<Owner>),
         (end, next, totals): (u64, Position, Totals),
         now_ns: u64,
         cache: &mut Cache,
@@ -194,7 +247,11 @@ impl Buffers {
         let fits = |&class: &u8| {
             opening.body_bytes <= body_bytes_max(class_bytes(class)) && is_available(class, owner)
         };
+        let (reserve_bytes, largest) =
+            (cache.reserves().bytes_of(slot), class_bytes(CLASS_GROW_MAX));
+        let has_reserve = reserve_bytes > 0 && 2 * largest as u64 <= opening.room_bytes;
         let least = match cache.open_tails() {
+            _ if has_reserve => largest,
             ..CROWD_TAILS => BYTES_MIN,
             _ => CROWD_BYTES,
         };
@@ -216,12 +273,17 @@ impl Buffers {
             credit: opening.credit,
             owner,
             class,
-            spare_bytes: class_bytes(class),
+            spare_bytes: match has_reserve {
+                true => SPARE_BYTES_MAX.min(reserve_bytes as usize / 4),
+                false => class_bytes(class),
+            },
             // The first refill says nothing about the rate.
             refilled_ns: now_ns.wrapping_sub(REST_NS),
             has_demand: true,
+            has_reserve,
+            slot,
         };
-        let Some(block) = tail.new_block(cache) else {
+        let Some(block) = tail.reserved_block(cache).or_else(|| tail.new_block(cache)) else {
             return false;
         };
         cache.count_tails(1);
@@ -302,13 +364,22 @@ impl Buffers {
     /// Links new spares in place of those that were used, as long as all blocks that producers can
     /// fill have at most `room_bytes`. Returns `false` if there is no spare.
     pub(crate) fn refill_tail(&mut self, room_bytes: u64, now_ns: u64, cache: &mut Cache) -> bool {
-        if (self.tail.as_ref()).is_some_and(|it| it.spares.len() > it.spares_wanted() / 2) {
+        if (self.tail.as_ref()).is_some_and(|it| !it.has_reserve && !it.needs_refill(cache)) {
             return true;
         }
-        let mut room_bytes = room_bytes.saturating_sub(self.offered_bytes());
+        // The sum reads every spare, so it is left out where nothing limits them.
+        let mut room_bytes = match room_bytes {
+            u64::MAX => room_bytes,
+            _ => room_bytes.saturating_sub(self.offered_bytes()),
+        };
         let (Some(tail), Some(current)) = (&mut self.tail, self.frozen.back()) else {
             return false;
         };
+        let current = current.buf.entries();
+        tail.add_spares(current, &mut room_bytes, |it| it.reserved_block(cache));
+        if !tail.needs_refill(cache) {
+            return true;
+        }
         // While room or memory is short, every turn tries again. That says nothing about the rate.
         if std::mem::take(&mut tail.has_demand) {
             if now_ns.wrapping_sub(tail.refilled_ns) < grow_ns(cache) {
@@ -316,28 +387,10 @@ impl Buffers {
             }
             tail.refilled_ns = now_ns;
         }
-        let mut is_awaited = false;
-        while tail.spares.len() < tail.spares_wanted()
-            && let Some(left) = room_bytes.checked_sub(class_bytes(tail.class) as u64)
-            && let Some(spare) = tail.new_block(cache)
-        {
-            let last = tail
-                .spares
-                .back()
-                .map_or(current.buf.entries(), Spare::entries);
-            last.link(Some(spare.entries()));
-            // A consumer that reaches a seal without a link cannot register in any cell, so nobody
-            // else would wake it. This fence pairs with the one in `LeaseReader::enter_next_block`:
-            // either the consumer sees the link, or we see the seal.
-            fence(Ordering::SeqCst);
-            is_awaited |= last.shared_block().is_sealed();
-            tail.spares.push_back(spare);
-            room_bytes = left;
-        }
-        // The seal does not record who is waiting, so wake every lease.
-        if is_awaited {
-            tail.shared.wake(u64::MAX);
-        }
+        let most = tail.spares_max(cache);
+        tail.add_spares(current, &mut room_bytes, |it| {
+            (it.spares.len() < most).then(|| it.new_block(cache))?
+        });
         !tail.spares.is_empty()
     }
 
@@ -385,6 +438,7 @@ impl Buffers {
     /// Returns whether the tail has more than the least memory, and whether it should give it up.
     pub(crate) fn tail_size(&self, now_ns: u64) -> TailSize {
         match &self.tail {
+            Some(tail) if tail.has_reserve => TailSize::Least,
             Some(tail) if tail.spare_bytes > BYTES_MIN || class_bytes(tail.class) > BYTES_MIN => {
                 match now_ns.wrapping_sub(tail.refilled_ns) {
                     ..REST_NS => TailSize::Grown,
@@ -473,7 +527,7 @@ impl Buffers {
 /// How much memory an open tail has for its rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TailSize {
-    /// The least possible.
+    /// The least possible, or its reserve.
     Least,
     /// More, which it uses.
     Grown,

@@ -42,6 +42,7 @@ struct Plan {
 impl Subscription {
     /// Grants leases if the subscription can have them and they would be used. Returns whether it did.
     pub(crate) fn grant_leases(&mut self, tokens: &mut impl TokenSource, cx: &mut Ctx) -> bool {
+        let is_interrupted = std::mem::take(&mut self.leasing.is_interrupted);
         let Some(tail) = cx.log.tail_view(self.slot()) else {
             return false;
         };
@@ -58,7 +59,7 @@ impl Subscription {
         }
         let (ports, end) = (lessees.ports(), cx.log.end(self.slot()));
         let is_wanted = match ports {
-            &[port] => cx.consumers[port].wants_lease(self.has_read_all(end)),
+            &[port] => cx.consumers[port].wants_lease(is_interrupted || self.has_read_all(end)),
             _ => ports.iter().all(|&it| !cx.consumers[it].has_unseen_lease()),
         };
         if !is_wanted || self.check_start(ports, &tail, cx).is_err() {

@@ -27,7 +27,7 @@ use pelton_flow::{Amounts, Filter, Need, Spent};
 use pelton_storage::{Log, ReadLease};
 
 use super::Candidate;
-use crate::api::ReceiveFallback;
+use crate::api::{RECEIVE_FALLBACK_COUNTERS, ReceiveFallback};
 use crate::context::Ctx;
 use crate::ids::{Port, SubId};
 use crate::scheduler::next_backoff;
@@ -57,6 +57,9 @@ pub(crate) struct Leasing {
     backoff: u16,
     /// Why the last grant failed although the subscription was eligible.
     refusal: Option<ReceiveFallback>,
+    /// Whether a request has ended its leases in this turn. Its consumers then get new ones at once, even
+    /// if they are behind.
+    is_interrupted: bool,
 }
 
 /// The entries that slower consumers had not taken when their leases ended, although others had taken
@@ -182,6 +185,11 @@ impl Subscription {
         (self.leasing.each().iter().map(|it| it.reconciled)).fold(u64::MAX, u64::min)
     }
 
+    /// See [`Leasing::is_interrupted`].
+    pub(crate) fn is_lease_interrupted(&self) -> bool {
+        self.leasing.is_interrupted && !self.is_leased()
+    }
+
     /// Returns whether the consumer at `port` has a lease.
     #[inline(always)]
     pub(crate) fn is_leased_to(&self, port: Port) -> bool {
@@ -227,7 +235,12 @@ impl Subscription {
     }
 
     /// Stops further takes. The leases end when the topic is next reconciled.
-    pub(crate) fn revoke_leases(&mut self, cx: &mut Ctx) {
+    pub(crate) fn revoke_leases(&mut self, cause: ReceiveFallback, cx: &mut Ctx) {
+        if (self.leasing.each().first()).is_none_or(|it| it.lease.is_revoked()) {
+            return;
+        }
+        (cx.metrics).count_fallback(&RECEIVE_FALLBACK_COUNTERS, cause);
+        self.leasing.is_interrupted = cause == ReceiveFallback::Request;
         for leased in self.leasing.each() {
             leased.lease.revoke();
             cx.consumers[leased.port].lose_lease(&leased.lease);

@@ -1,0 +1,81 @@
+//! A prepared sender takes no page fault, and locking memory names its limit.
+//!
+//! This is a program of its own with a single test, because a fork by another test would make every page
+//! fault again.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+
+use pelton::{Engine, ReserveError};
+
+/// Returns the minor and major faults in a thread's `stat` file, without allocating.
+fn page_faults(stat: &File) -> u64 {
+    let mut bytes = [0; 1_024];
+    let len = stat.read_at(&mut bytes, 0).unwrap();
+    let (_, fields) = str::from_utf8(&bytes[..len])
+        .unwrap()
+        .rsplit_once(") ")
+        .unwrap();
+    let field = |index| {
+        fields
+            .split(' ')
+            .nth(index)
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    };
+    field(7) + field(9)
+}
+
+#[test]
+fn prepared_memory() {
+    a_million_sends_take_no_page_fault();
+    a_reserve_is_locked_or_the_limit_is_named();
+}
+
+fn a_million_sends_take_no_page_fault() {
+    let engine = Engine::in_memory().prepare(true).open().unwrap();
+    let stat = File::open("/proc/thread-self/stat").unwrap();
+    let faults_of = |name: &str, bursts: u32| {
+        let topic = engine.topic(name).open().unwrap();
+        topic.reserve(16 << 20).unwrap();
+        let mut consumer = topic.subscribe("s").open().unwrap();
+        let mut producer = topic.producer().open().unwrap();
+        let burst = |_| {
+            // The shard gets a turn between two bursts, however busy the host is.
+            consumer.flush_acks().unwrap();
+            let before = page_faults(&stat);
+            (0..20_000).for_each(|_| drop(producer.send([7; 128]).unwrap()));
+            let faults = page_faults(&stat) - before;
+            (0..20_000).for_each(|_| consumer.recv().unwrap().ack());
+            faults
+        };
+        (0..bursts).map(burst).sum::<u64>()
+    };
+    // This loads the code and grows the stack. It touches none of the next topic's memory.
+    faults_of("warm-up", 5);
+    assert_eq!(faults_of("t", 50), 0);
+}
+
+fn locked_kib() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let (_, rest) = status.split_once("VmLck:").unwrap();
+    rest.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+/// Which of the two happens depends on the limit and the privileges of the process.
+fn a_reserve_is_locked_or_the_limit_is_named() {
+    let engine = Engine::in_memory().lock_memory(true).open().unwrap();
+    for mib in [1, 16] {
+        match engine.topic("t").open().unwrap().reserve(mib << 20) {
+            Ok(()) => assert!(locked_kib() > mib * 1_000),
+            Err(ReserveError::Memory { error, .. }) => {
+                assert!(error.contains("RLIMIT_MEMLOCK is"), "{error}");
+                assert_eq!(engine.memory().unwrap()[0].backlog, 0);
+            }
+            Err(error) => panic!("{error}"),
+        }
+        engine.delete_topic("t").unwrap();
+        assert_eq!(locked_kib(), 0);
+    }
+}

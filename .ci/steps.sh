@@ -257,6 +257,8 @@ lint_peers() {
     cargo clippy --manifest-path benches/peers/Cargo.toml --all-targets --locked -- -D warnings
 }
 
+lint_jvm_peers() { need_java; benches/peers/jvm/build.sh "$target/peers/jvm"; }
+
 rust_clients() { bash tests/clients/rust.sh; }
 
 # The cfg rebuilds every dependency, hence the separate target directory.

@@ -77,6 +77,7 @@ DEFAULT = (
     Step("msrv", BUILD, EVERYTHING),
     Step("loom", reads=LOOM_INPUTS, uses_engine=False, holds=COMPILER, skips_unchanged=True),
     Step("docs", holds=COMPILER),
+    Step("lint_jvm_peers", reads=PEERS, programs=JAVA),
     Step("lint_peers", reads=PEERS, holds=COMPILER),
 )
 

@@ -32,6 +32,18 @@ install_pulsar() {
   mv "$home/pulsar.partial" "$home/pulsar"
 }
 
+install_jvm() {
+  if ! command -v mvn >/dev/null || ! command -v javac >/dev/null; then
+    if ! command -v micromamba >/dev/null; then
+      echo "run.sh: Aeron and Chronicle Queue need Maven and a JDK, or micromamba; --tail rust leaves them out" >&2
+      exit 1
+    fi
+    [[ -x $home/jdk/bin/mvn ]] || micromamba create -qy -p "$home/jdk" -c conda-forge openjdk=17 maven >&2
+    export PATH=$home/jdk/bin:$PATH JAVA_HOME=$home/jdk/lib/jvm
+  fi
+  "$here/jvm/build.sh" "$home/jvm"
+}
+
 install_pelton() {
   [[ -z ${PELTON:-} ]] || return 0
   cargo build --release --locked --manifest-path "$root/Cargo.toml" --target-dir "$root/target" --bin pelton
@@ -53,7 +65,7 @@ done
 selected=$("${client[@]}" --list "$@")
 for peer in $selected; do
   case $peer in
-    redis | nats | pulsar | pelton) "install_$peer" ;;
+    redis | nats | pulsar | jvm | pelton) "install_$peer" ;;
   esac
 done
 exec "${client[@]}" "$@"

@@ -32,20 +32,17 @@ final class AeronIpc implements Peer {
     final Image image;
     int recordedCounter = -1;
 
-    /** The sender and the receiver occupy two CPUs, so the other threads sleep when they have no work. */
-    static IdleStrategy idle() {
-        return new SleepingIdleStrategy(1_000_000);
-    }
-
     <T extends AutoCloseable> T keep(T part) {
         opened.push(part);
         return part;
     }
 
-    AeronIpc(File files, File shm, boolean records) throws InterruptedException {
+    /** The sender and the receiver occupy two CPUs, so the other threads sleep for idleNs when they have no work. */
+    AeronIpc(File files, File shm, boolean records, long idleNs) throws InterruptedException {
+        IdleStrategy idle = new SleepingIdleStrategy(idleNs);
         String dir = new File(shm, "driver").getPath();
         keep(MediaDriver.launch(new MediaDriver.Context().aeronDirectoryName(dir).errorHandler(Peer::fail)
-            .threadingMode(ThreadingMode.SHARED).sharedIdleStrategy(idle())
+            .threadingMode(ThreadingMode.SHARED).sharedIdleStrategy(idle)
             .termBufferSparseFile(false).dirDeleteOnShutdown(true)));
         aeron = keep(Aeron.connect(new Aeron.Context().aeronDirectoryName(dir).errorHandler(Peer::fail)
             .preTouchMappedMemory(true)));
@@ -58,7 +55,7 @@ final class AeronIpc implements Peer {
         // The replication channel is required, and never opened.
         keep(Archive.launch(new Archive.Context().aeronDirectoryName(dir).errorHandler(Peer::fail)
             .archiveDir(files).fileSyncLevel(0).catalogFileSyncLevel(0)
-            .threadingMode(ArchiveThreadingMode.SHARED).idleStrategySupplier(AeronIpc::idle)
+            .threadingMode(ArchiveThreadingMode.SHARED).idleStrategySupplier(() -> idle)
             .controlChannelEnabled(false).localControlChannel(CONTROL).recordingEventsEnabled(false)
             .archiveClientContext(new AeronArchive.Context().controlResponseChannel(CONTROL))
             .replicationChannel("aeron:udp?endpoint=127.0.0.1:0")));

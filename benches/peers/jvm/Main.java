@@ -11,7 +11,7 @@ import org.agrona.IoUtil;
  *
  * <p>The arguments are PEER SHARED_MEMORY_DIR WARM_UP_NS PACED_NS STREAM_NS. The output is one line: p50, p99, p99.9,
  * p99.99 and the maximum in nanoseconds, the stream's messages per second, and the garbage collections and the
- * milliseconds of compiling while latency was timed.
+ * milliseconds of compiling during the paced messages.
  */
 final class Main {
     static final long INTERVAL_NS = 10_000;
@@ -19,10 +19,10 @@ final class Main {
     static final int WARM_ROUNDS_MIN = 4, WARM_ROUNDS_MAX = 20;
     static final Sink SINK = Sink.INSTANCE;
 
-    static Peer open(String name, File files, File shm) throws InterruptedException {
+    static Peer open(String name, File files, File shm, long idleNs) throws InterruptedException {
         return switch (name) {
-            case "aeron" -> new AeronIpc(files, shm, false);
-            case "archive" -> new AeronIpc(files, shm, true);
+            case "aeron" -> new AeronIpc(files, shm, false, idleNs);
+            case "archive" -> new AeronIpc(files, shm, true, idleNs);
             case "chronicle" -> new Chronicle(files, false);
             case "chronicle_pretouch" -> new Chronicle(files, true);
             default -> throw new IllegalArgumentException("no peer is named " + name);
@@ -96,12 +96,14 @@ final class Main {
         SINK.latencies = latencies;
 
         // Bursts on a queue that is then deleted show the compiler the rare paths: a new term or index, a full window.
-        Peer first = open(args[0], firstFiles, shm);
-        for (int i = 0; i < 20; i++) round(first, burst, false);
+        // Aeron's own threads hardly sleep here, or their loops would only get hot in the timed round.
+        Peer first = open(args[0], firstFiles, shm, 1_000);
+        for (int i = 0; i < 10; i++) round(first, burst, false);
+        warmUp(first, burst, false);
         first.close();
         IoUtil.delete(firstFiles, false);
 
-        Peer peer = open(args[0], new File("second"), shm);
+        Peer peer = open(args[0], new File("second"), shm, 1_000_000);
         // The first call loads classes, which must not happen just before the timed round.
         collections();
         System.gc();

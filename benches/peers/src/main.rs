@@ -4,6 +4,7 @@
 mod busy;
 mod durable;
 mod in_process;
+mod jvm;
 mod options;
 mod report;
 mod tasks;
@@ -15,6 +16,7 @@ use std::{fs, io, process, thread};
 use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 use nix::sys::signal::{SigSet, Signal};
+use pelton_load::channel::tail;
 use pelton_load::{Watch, channel};
 use tempfile::TempDir;
 
@@ -26,8 +28,13 @@ use crate::workload::Peer;
 /// The peers take turns, so that a change in the host's speed affects all of them.
 const ROUNDS: u32 = 5;
 
+const TAIL_ROUNDS: u32 = 3;
+
 fn main() -> Result<()> {
     let options = Options::parse();
+    if let Some(names) = &options.tail {
+        return run_tail(&tail::select(names)?, &options);
+    }
     let names = options.selected();
     if options.list {
         for value in names.iter().filter_map(Name::to_possible_value) {
@@ -46,7 +53,7 @@ fn main() -> Result<()> {
     }
     let out = options.out.clone().unwrap_or(options.home.join("results"));
     fs::create_dir_all(&out).with_context(|| format!("creating {}", out.display()))?;
-    let data = data_directory(&options)?;
+    let data = data_directory(&options, None)?;
     let rows = measure(&names, &options, data.path())?;
     let table = report::table(&rows);
     println!("{table}");
@@ -61,9 +68,9 @@ fn run_scenes(names: &[String], options: &Options) -> Result<()> {
     let mut rows = channel::rows();
     rows.extend(tasks::rows());
     let rows = channel::select(rows, names)?;
-    let data = data_directory(options)?;
+    let data = data_directory(options, None)?;
     let plan = channel::Plan {
-        rounds: options.rounds.into(),
+        rounds: options.rounds.unwrap_or(ROUNDS).into(),
         pelton_only: options.pelton_only,
         dir: Some(data.path().to_owned()),
         ..channel::Plan::default()
@@ -76,23 +83,66 @@ fn run_scenes(names: &[String], options: &Options) -> Result<()> {
     )?)
 }
 
-fn data_directory(options: &Options) -> Result<TempDir> {
+fn run_tail(rows: &[tail::Row], options: &Options) -> Result<()> {
+    let needs_java = rows.iter().any(tail::Row::needs_java);
+    if options.list && needs_java {
+        println!("jvm");
+    }
+    if options.list || options.install_only {
+        return Ok(());
+    }
+    let shm = needs_java.then(|| TempDir::with_prefix_in("pelton-peers-", "/dev/shm"));
+    let shm = shm
+        .transpose()
+        .context("creating a directory for Aeron's buffers")?;
+    let shm = shm.as_ref().map(TempDir::path);
+    let data = data_directory(options, shm)?;
+    let build = options.home.join("jvm");
+    let plan = tail::Plan {
+        rounds: options.rounds.unwrap_or(TAIL_ROUNDS).into(),
+        paced: options.seconds,
+        stream: options.stream_seconds,
+        traces: options.trace,
+        dir: data.path(),
+        jvm: &|peer, dir, plan| {
+            let shm = shm.expect("a row needs Java");
+            Ok(jvm::round(&build, shm, peer, dir, plan)?)
+        },
+    };
+    Ok(tail::run(
+        rows,
+        &plan,
+        &|line| eprintln!("{line}"),
+        &mut io::stdout(),
+    )?)
+}
+
+/// Creates the directory for a run's files. A signal removes it, and also `other`.
+fn data_directory(options: &Options, other: Option<&Path>) -> Result<TempDir> {
     let parent = options.dir.as_ref().unwrap_or(&options.home);
     let data = tempfile::Builder::new()
         .prefix("pelton-peers-")
         .tempdir_in(parent)
         .with_context(|| format!("creating a data directory in {}", parent.display()))?;
-    remove_on_signal(data.path().to_owned())?;
+    remove_on_signal(
+        other
+            .into_iter()
+            .chain([data.path()])
+            .map(Path::to_owned)
+            .collect(),
+    )?;
     Ok(data)
 }
 
 /// Ctrl-C runs no destructors, and the servers' data can be gigabytes.
-fn remove_on_signal(data: PathBuf) -> Result<()> {
+fn remove_on_signal(dirs: Vec<PathBuf>) -> Result<()> {
     let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]);
     signals.thread_block()?;
     thread::spawn(move || {
         let _ = signals.wait();
-        let _ = fs::remove_dir_all(data);
+        for dir in dirs {
+            let _ = fs::remove_dir_all(dir);
+        }
         process::exit(1);
     });
     Ok(())

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Parser, ValueEnum};
+use clap::{ArgGroup, Parser, ValueEnum};
 
 const NOT_FOR_SCENES: [&str; 3] = ["peers", "duration", "out"];
 
 /// Compares Pelton with other channels and servers, on an idle and on a busy host.
 #[derive(Debug, Parser)]
 #[command(override_usage = "run.sh [OPTIONS]")]
+#[command(group = ArgGroup::new("for_tail").multiple(true).requires("tail")
+    .conflicts_with("scenes").conflicts_with_all(NOT_FOR_SCENES))]
 pub struct Options {
     /// Peers to run, separated by commas (default: all)
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -33,13 +35,31 @@ pub struct Options {
 
     /// Compares default options and calls with a channel, in Cargo's default release profile.
     /// A name selects a scene (key_shared) or one measure (key_shared.stream), or is a prefix (default: all)
-    #[arg(long, value_name = "NAME", num_args = 0.., conflicts_with_all = NOT_FOR_SCENES)]
+    #[arg(long, value_name = "NAME", num_args = 0.., group = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
     pub scenes: Option<Vec<String>>,
 
-    /// Paired rounds of each scene
-    #[arg(long, value_name = "N", requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]
-    #[arg(default_value_t = crate::ROUNDS, value_parser = clap::value_parser!(u32).range(1..))]
-    pub rounds: u32,
+    /// Measures latency up to p99.99 beside Aeron and Chronicle Queue. A name is a row (mapped+prepared+scrape)
+    /// or a group: targets, rust (the same without Java), disturbed or settings (default: targets disturbed)
+    #[arg(long, value_name = "NAME", num_args = 0.., group = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
+    #[arg(conflicts_with_all = ["uses", "pelton_only"])]
+    pub tail: Option<Vec<String>>,
+
+    /// Seconds for which --tail times the latency of a row, after a warm-up
+    #[arg(long, value_name = "S", default_value = "10", value_parser = seconds, group = "for_tail")]
+    pub seconds: Duration,
+
+    /// Seconds of each stream of --tail
+    #[arg(long, value_name = "S", default_value = "1", value_parser = seconds, group = "for_tail")]
+    pub stream_seconds: Duration,
+
+    /// Shows what held the slowest messages of --tail
+    #[arg(long, group = "for_tail")]
+    pub trace: bool,
+
+    /// Rounds of each row (default: 5 with --scenes, 3 with --tail)
+    #[arg(long, value_name = "N", requires = "in_rounds", conflicts_with_all = NOT_FOR_SCENES)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub rounds: Option<u32>,
 
     /// Runs only Pelton's side of each scene, for profiling
     #[arg(long, requires = "scenes", conflicts_with_all = NOT_FOR_SCENES)]

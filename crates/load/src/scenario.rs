@@ -503,6 +503,7 @@ mod tests {
     fn invalid_options_are_rejected_with_a_remedy() {
         assert!(error_for(|o| o.scenario = Scenario::Replay).contains("--input FILE"));
         assert!(error_for(|o| o.input = Some("x".into())).contains("throughput"));
+        #[cfg(feature = "scenarios")]
         assert!(error_for(|o| o.format.key = Some("x".into())).contains("--key"));
         assert!(error_for(|o| o.rate = Some(0)).contains("--rate 1"));
         assert!(

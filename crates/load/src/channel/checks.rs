@@ -45,6 +45,9 @@ pub(super) fn key(message: &[u8]) -> usize {
 pub(super) trait Record: Default + Send + 'static {
     /// Records a message or an end marker. Returns false if the receiver is done.
     fn record(&mut self, message: &[u8]) -> bool;
+
+    /// Called now and then by a receiver that polls and finds nothing.
+    fn idle(&mut self) {}
 }
 
 /// A record that shows whether the right messages have arrived.

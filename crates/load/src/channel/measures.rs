@@ -7,6 +7,8 @@ use pelton::{Clock, Engine};
 use pelton_metrics::Histogram;
 
 use super::checks::{Check, END, InOrder, Record, due_ns, message, sequence, timed_message};
+use super::pace::Pace;
+use super::probe::{History, Probe, Step};
 use super::queue::{
     CAPACITY, Padded, PerThread, Queue, Receiver, Receivers, Sender, Task, beside, per_thread,
 };
@@ -128,6 +130,7 @@ struct Timer<K> {
     clock: Clock,
     waits: Histogram,
     work: Work,
+    probe: Option<Probe>,
 }
 
 impl<K: Check> Default for Timer<K> {
@@ -137,6 +140,7 @@ impl<K: Check> Default for Timer<K> {
             clock: Clock::new(),
             waits: Histogram::new(DIGITS),
             work: NO_WORK,
+            probe: None,
         }
     }
 }
@@ -160,14 +164,25 @@ impl<K: Check> Timer<K> {
 
 impl<K: Check> Record for Timer<K> {
     fn record(&mut self, message: &[u8]) -> bool {
-        if let Some(due_ns) = due_ns(message) {
-            self.waits
-                .record(self.clock.now_ns().saturating_sub(due_ns));
+        // Reading the message can miss the cache, which is part of its wait.
+        let (sequence, due_ns) = hint::black_box((sequence(message), due_ns(message)));
+        let now_ns = self.clock.now_ns();
+        if let Some(due_ns) = due_ns {
+            self.waits.record(now_ns.saturating_sub(due_ns));
         }
-        if sequence(message) < END {
-            sleep((self.work)(sequence(message)));
+        if sequence < END {
+            if let Some(probe) = &mut self.probe {
+                probe.message(sequence, due_ns.unwrap_or(now_ns)..now_ns);
+            }
+            sleep((self.work)(sequence));
         }
         self.check.record(message)
+    }
+
+    fn idle(&mut self) {
+        if let Some(probe) = &mut self.probe {
+            probe.idle(self.clock.now_ns(), Step::Call);
+        }
     }
 }
 
@@ -187,36 +202,41 @@ const WARM_UP_NS: u64 = 50_000_000;
 /// A sender spins if its interval is shorter than this, because a sleep would take longer.
 const SHORTEST_SLEEP_NS: u64 = 100_000;
 
-/// Sends `timed` messages after the warm-up, and returns how many in all.
-///
-/// Their times are fixed in advance, so a stall counts against every message that it delays.
+/// Sends each message when it is due, or as soon after as it can.
 fn send_paced<const BYTES: usize>(
     sender: &mut impl Sender<BYTES>,
-    per_s: u64,
-    timed: u64,
-) -> Result<u64> {
+    pace: Pace,
+    probe: &mut Option<Probe>,
+) -> Result<()> {
     let clock = Clock::new();
-    let interval_ns = 1_000_000_000 / per_s;
-    let untimed = WARM_UP_NS / interval_ns;
     let start_ns = clock.now_ns();
     // Oversleeping is the sender's delay, so no message is timed from before it woke.
     let mut woke_ns = start_ns;
-    for sequence in 0..untimed + timed {
-        let due_ns = start_ns + sequence * interval_ns;
-        while let left_ns @ 1.. = due_ns.saturating_sub(clock.now_ns()) {
-            if interval_ns < SHORTEST_SLEEP_NS {
+    for sequence in 0..pace.messages() {
+        let due_ns = start_ns + pace.offset_ns(sequence);
+        let mut now_ns = clock.now_ns();
+        while now_ns < due_ns {
+            if let Some(probe) = probe {
+                probe.idle(now_ns, Step::Own);
+            }
+            if pace.interval_ns < SHORTEST_SLEEP_NS {
                 hint::spin_loop();
             } else {
-                sleep(Duration::from_nanos(left_ns));
+                sleep(Duration::from_nanos(due_ns - now_ns));
                 woke_ns = clock.now_ns();
             }
+            now_ns = clock.now_ns();
         }
-        sender.send(match sequence < untimed {
+        sender.send(match sequence < pace.untimed {
             true => message(sequence),
             false => timed_message(sequence, due_ns.max(woke_ns)),
         })?;
+        if let Some(probe) = probe {
+            probe.mark(now_ns, Step::Own);
+            probe.message(sequence, now_ns..clock.now_ns());
+        }
     }
-    Ok(untimed + timed)
+    Ok(())
 }
 
 /// A measure of messages that go one way. The numbers of messages are before scaling.
@@ -265,8 +285,8 @@ impl Measure {
                 work,
                 shows_cpu,
             } => {
-                let (waits, cpu_ns) =
-                    paced::<BYTES, K>(&mut queue, per_s, setup.scaled(messages), work)?;
+                let pace = Pace::steady(per_s, WARM_UP_NS, setup.scaled(messages));
+                let Paced { waits, cpu_ns, .. } = paced::<BYTES, K>(&mut queue, pace, work, false)?;
                 let cpu = shows_cpu.then(|| Reading::time("CPU each", cpu_ns));
                 Ok(cpu.into_iter().chain([Reading::latency(&waits)]).collect())
             }
@@ -279,28 +299,44 @@ impl Measure {
     }
 }
 
-/// Returns the waits of the messages, and the CPU time of the whole process for each.
-fn paced<const BYTES: usize, K: Check>(
+/// What a paced round has measured.
+pub(super) struct Paced {
+    pub(super) waits: Histogram,
+    /// The CPU time of the whole process for each message.
+    cpu_ns: f64,
+    /// Of the sender and of the receiver, if the round was traced.
+    pub(super) histories: Option<(History, History)>,
+}
+
+/// Runs and verifies a paced round. Only one with a sole receiver can be traced.
+pub(super) fn paced<const BYTES: usize, K: Check>(
     Queue { senders, receivers }: &mut Queue<impl Sender<BYTES>, impl Receivers>,
-    per_s: u64,
-    messages: u64,
+    pace: Pace,
     work: Work,
-) -> Result<(Histogram, f64)> {
+    is_traced: bool,
+) -> Result<Paced> {
     let sender = &mut senders[0].0;
     let markers = K::end_markers(receivers.count());
     let mut timers = Timer::<K>::for_each_of(receivers.count(), work);
-    let mut sent = 0;
+    let new_probe = || is_traced.then(|| Probe::new(pace));
+    let mut probe = new_probe();
+    timers[0].0.probe = new_probe();
     let mut cpu_ns = 0;
     beside(receivers.tasks(&mut timers), &mut || {
         let before_ns = threads_cpu_ns("");
-        let result = send_paced(sender, per_s, messages).map(|it| sent = it);
+        let result = send_paced(sender, pace, &mut probe);
         // Reading the times keeps a CPU busy, which would delay the last messages.
         sleep(Duration::from_millis(1));
         cpu_ns = threads_cpu_ns("").saturating_sub(before_ns);
         result.and(send_end_markers(sender, markers))
     })?;
     sender.check_stored()?;
-    Ok((Timer::finish(timers, sent)?, cpu_ns as f64 / sent as f64))
+    let probes = probe.zip(timers[0].0.probe.take());
+    Ok(Paced {
+        waits: Timer::finish(timers, pace.messages())?,
+        cpu_ns: cpu_ns as f64 / pace.messages() as f64,
+        histories: probes.map(|(sender, receiver)| (sender.finish(), receiver.finish())),
+    })
 }
 
 /// Returns the time from the start of the receivers until they have all finished.

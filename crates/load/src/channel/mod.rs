@@ -3,7 +3,7 @@
 //!
 //! `topics` and `peers` open queues, and `measures` runs the same loops on either. `list` pairs them
 //! into named scenes, which `table` runs. `scenario` and `overview` report a stream and round trips
-//! as parts of `pelton bench`.
+//! as parts of `pelton bench`. [`tail`] runs the same loops for longer, to compare high percentiles.
 
 mod atomic;
 mod checks;
@@ -11,14 +11,17 @@ mod feed;
 mod list;
 mod measures;
 pub(crate) mod overview;
+mod pace;
 mod peers;
 mod pools;
+mod probe;
 mod queue;
 mod recipe;
 mod row;
 pub(crate) mod scenario;
 mod setup;
 mod table;
+pub mod tail;
 mod topics;
 
 pub use list::rows;

@@ -109,7 +109,7 @@ pub(super) fn pipeline(
 }
 
 /// How a scene differs from a memory topic with default options.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Feature {
     Plain,
     /// A limit that no scene reaches.

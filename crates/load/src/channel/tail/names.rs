@@ -1,0 +1,198 @@
+//! The names of rows: a scene and any changes to it, as in `mapped+prepared+scrape`.
+
+use super::disturb::Disturbance;
+use crate::channel::topics::Feature;
+use crate::error::LoadError;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scene {
+    Ring,
+    MappedFile,
+    GroupCommit,
+    Jvm,
+    Pelton(Feature),
+}
+
+const SCENES: &[(&str, Scene)] = &[
+    ("ring", Scene::Ring),
+    ("mapped_file", Scene::MappedFile),
+    ("group_commit", Scene::GroupCommit),
+    ("aeron", Scene::Jvm),
+    ("archive", Scene::Jvm),
+    ("chronicle", Scene::Jvm),
+    ("chronicle_pretouch", Scene::Jvm),
+    ("memory", Scene::Pelton(Feature::Plain)),
+    ("mapped", Scene::Pelton(Feature::Mapped)),
+    ("written", Scene::Pelton(Feature::Written)),
+    ("synced", Scene::Pelton(Feature::Synced)),
+];
+
+/// The call with which a consumer receives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Receive {
+    Blocking,
+    Spinning,
+    Batches,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Prepared,
+    Prepare,
+    Receive(Receive),
+    Bursts,
+    Disturb(Disturbance),
+}
+
+const CHANGES: &[(&str, Change)] = &[
+    ("prepared", Change::Prepared),
+    ("prepare", Change::Prepare),
+    ("blocking", Change::Receive(Receive::Blocking)),
+    ("spinning", Change::Receive(Receive::Spinning)),
+    ("for_each", Change::Receive(Receive::Batches)),
+    ("bursts", Change::Bursts),
+    ("scrape", Change::Disturb(Disturbance::Scrape)),
+    ("clients", Change::Disturb(Disturbance::Clients)),
+    ("replay", Change::Disturb(Disturbance::Replay)),
+    ("backup", Change::Disturb(Disturbance::Backup)),
+];
+
+const TARGETS: &str = "ring aeron memory memory+prepared archive chronicle mapped mapped+prepared \
+    mapped_file written written+prepared group_commit synced synced+prepared";
+
+const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients mapped+prepared+clients \
+    mapped+replay mapped+prepared+replay mapped+backup mapped+prepared+backup \
+    mapped+bursts mapped+prepared+bursts";
+
+const SETTINGS: &str = "ring memory memory+prepare memory+for_each mapped mapped+prepare";
+
+/// A queue with its settings, and what disturbs it.
+#[derive(Clone, Debug)]
+pub struct Row {
+    pub(super) name: String,
+    pub(super) scene: Scene,
+    pub(super) changes: Vec<Change>,
+    /// Whether it takes part in the first round only.
+    pub(super) runs_once: bool,
+}
+
+fn refuse(why: String) -> LoadError {
+    LoadError::Options {
+        why,
+        remedy: "give a row such as mapped+prepared+scrape, or one of the groups targets, rust, disturbed and settings",
+    }
+}
+
+fn find<T: Copy>(what: &str, known: &[(&str, T)], name: &str) -> Result<T, LoadError> {
+    known
+        .iter()
+        .find(|it| it.0 == name)
+        .map(|it| it.1)
+        .ok_or_else(|| {
+            let names = Vec::from_iter(known.iter().map(|it| it.0)).join(", ");
+            refuse(format!("no {what} is named {name:?}; there are {names}"))
+        })
+}
+
+impl Row {
+    fn parse(name: &str, runs_once: bool) -> Result<Row, LoadError> {
+        let mut parts = name.split('+');
+        let first = parts.next().unwrap_or_default();
+        let scene = find("scene", SCENES, first)?;
+        let changes = parts.map(|part| {
+            let change = find("change", CHANGES, part)?;
+            let applies = match (scene, change) {
+                (Scene::Jvm, _) => false,
+                (Scene::Pelton(Feature::Plain), Change::Disturb(it)) => !it.needs_history(),
+                (Scene::Pelton(_), _) | (_, Change::Bursts) => true,
+                _ => false,
+            };
+            applies
+                .then_some(change)
+                .ok_or_else(|| refuse(format!("{part} does not apply to {first}")))
+        });
+        Ok(Row {
+            name: name.to_owned(),
+            scene,
+            changes: changes.collect::<Result<_, _>>()?,
+            runs_once,
+        })
+    }
+
+    /// Returns whether this row is measured by [`Plan::jvm`](super::Plan::jvm).
+    #[must_use]
+    pub fn needs_java(&self) -> bool {
+        self.scene == Scene::Jvm
+    }
+
+    pub(super) fn is_disturbed(&self) -> bool {
+        self.changes
+            .iter()
+            .any(|it| matches!(it, Change::Bursts | Change::Disturb(_)))
+    }
+}
+
+/// Returns the rows that `names` stand for. No names mean the groups `targets` and `disturbed`.
+///
+/// # Errors
+/// If a name is unknown, or has a change that does not apply to its scene.
+pub fn select(names: &[String]) -> Result<Vec<Row>, LoadError> {
+    if names.is_empty() {
+        return select(&["targets", "disturbed"].map(String::from));
+    }
+    let mut rows = Vec::<Row>::new();
+    for name in names {
+        let members = match name.as_str() {
+            "targets" | "rust" => TARGETS,
+            "disturbed" => DISTURBED,
+            "settings" => SETTINGS,
+            row => row,
+        };
+        for member in members.split(' ') {
+            let row = Row::parse(member, name == "disturbed")?;
+            match rows.iter_mut().find(|it| it.name == member) {
+                Some(known) => known.runs_once &= row.runs_once,
+                None if name == "rust" && row.needs_java() => {}
+                None => rows.push(row),
+            }
+        }
+    }
+    Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bad_name_is_refused_with_its_cause() {
+        for (name, cause) in [
+            ("", "no scene is named \"\"; there are ring, "),
+            (
+                "memory+fast",
+                "no change is named \"fast\"; there are prepared, ",
+            ),
+            ("memory+backup", "backup does not apply to memory"),
+            ("ring+scrape", "scrape does not apply to ring"),
+            ("aeron+bursts", "bursts does not apply to aeron"),
+        ] {
+            let error = select(&[name.to_owned()]).unwrap_err().to_string();
+            assert!(error.starts_with(cause), "{error}");
+        }
+    }
+
+    #[test]
+    fn groups_share_their_rows() {
+        let names = ["rust", "settings", "disturbed", "mapped+backup"];
+        let rows = select(&names.map(String::from)).unwrap();
+        assert!(!rows.iter().any(Row::needs_java));
+        for (name, runs_once) in [
+            ("ring", false),
+            ("mapped+backup", false),
+            ("mapped+replay", true),
+        ] {
+            let found = rows.iter().filter(|it| it.name == name);
+            assert_eq!(Vec::from_iter(found.map(|it| it.runs_once)), [runs_once]);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! One round of one row: a warm-up, paced messages and then a stream, all on the same queue.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use pelton::{Builder, Engine};
+use pelton_sys::nanos;
+
+use super::blame::Blame;
+use super::disturb::Disturber;
+use super::names::{Change, Receive, Row, Scene};
+use super::spinning::{BYTES, Batches, ring, spinning};
+use crate::baseline::neighbours::Neighbours;
+use crate::channel::checks::InOrder;
+use crate::channel::measures::{Length, NO_WORK, paced, stream};
+use crate::channel::pace::Pace;
+use crate::channel::queue::{Queue, Receivers, Sender};
+use crate::channel::setup::watched;
+use crate::channel::topics::{Feature, SUBSCRIPTION};
+use crate::channel::{Result, peers};
+
+const PER_S: u64 = 100_000;
+const HISTORY_MESSAGES_MAX: u64 = 500_000;
+
+/// A topic gives up memory after a quiet second, so the pauses between bursts are longer.
+const BURST_PERIOD_NS: u64 = 2_000_000_000;
+
+/// Runs a round of the peer with this name, in an empty directory.
+pub type Jvm<'a> = &'a dyn Fn(&str, &Path, &Plan<'_>) -> Result<Figures>;
+
+/// How to [`run`](super::run) rows.
+pub struct Plan<'a> {
+    /// The rounds of each row.
+    pub rounds: u64,
+    /// For how long latency is timed; at least a millisecond.
+    pub paced: Duration,
+    /// The length of a stream.
+    pub stream: Duration,
+    /// Whether to find out what held the slowest messages.
+    pub traces: bool,
+    /// The existing parent of the working directories.
+    pub dir: &'a Path,
+    /// Measures the rows that [need Java](Row::needs_java).
+    pub jvm: Jvm<'a>,
+}
+
+impl fmt::Debug for Plan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Plan")
+            .field("rounds", &self.rounds)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Plan<'_> {
+    /// Returns for how long paced messages precede the timed ones.
+    #[must_use]
+    pub fn warm_up(&self) -> Duration {
+        (self.paced / 2).min(Duration::from_secs(1))
+    }
+
+    fn pace(&self) -> Pace {
+        Pace::steady(
+            PER_S,
+            nanos(self.warm_up()),
+            nanos(self.paced) / (1_000_000_000 / PER_S),
+        )
+    }
+}
+
+/// What a round has measured.
+#[derive(Clone, Debug, Default)]
+pub struct Figures {
+    /// The p50, p99, p99.9, p99.99 and maximum of the latency.
+    pub latency_ns: [u64; 5],
+    /// The rate of the stream, if there was one.
+    pub per_s: Option<f64>,
+    /// What else happened while latency was timed.
+    pub note: String,
+}
+
+#[derive(Default)]
+pub(super) struct Round {
+    pub(super) figures: Figures,
+    pub(super) blame: Option<Blame>,
+    /// The share of all CPUs that went to other processes or was stolen. A JVM would count as one.
+    pub(super) others: Option<f64>,
+}
+
+pub(super) fn measure(row: &Row, plan: &Plan<'_>, dir: &Path) -> Result<Round> {
+    match row.scene {
+        Scene::Ring => on_queue(row, plan, ring()),
+        Scene::MappedFile => on_queue(row, plan, peers::written::<BYTES>(dir)?),
+        Scene::GroupCommit => on_queue(row, plan, peers::synced::<BYTES>(dir, 1)?),
+        Scene::Jvm => Ok(Round {
+            figures: (plan.jvm)(&row.name, dir, plan)?,
+            ..Round::default()
+        }),
+        Scene::Pelton(feature) => {
+            let engine = builder(row, feature, dir).open()?;
+            let seconds = (plan.paced + plan.stream).as_secs_f64();
+            watched(&engine, seconds, || {
+                on_engine(row, plan, &engine, feature, dir)
+            })?
+        }
+    }
+}
+
+fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
+    let builder = match feature {
+        Feature::Plain => Engine::in_memory(),
+        _ => Engine::builder(dir.join("data")).mapped_tail(feature == Feature::Mapped),
+    };
+    row.changes
+        .iter()
+        .fold(builder, |builder, change| match change {
+            Change::Prepared | Change::Prepare => builder.prepare(true),
+            _ => builder,
+        })
+}
+
+fn on_engine(
+    row: &Row,
+    plan: &Plan<'_>,
+    engine: &Engine,
+    feature: Feature,
+    dir: &Path,
+) -> Result<Round> {
+    let topic = engine.topic("topic").durability(feature.durability());
+    // Each scene receives as its peer does.
+    let mut receive = match feature {
+        Feature::Plain | Feature::Mapped => Receive::Spinning,
+        _ => Receive::Blocking,
+    };
+    let mut disturbances = Vec::new();
+    for &change in &row.changes {
+        match change {
+            Change::Receive(it) => receive = it,
+            Change::Disturb(it) => disturbances.push(it),
+            _ => {}
+        }
+    }
+    let topic = topic.open()?;
+    let disturber = Disturber {
+        engine,
+        topic: &topic,
+        delay: plan.warm_up() + plan.paced / 20,
+        history_messages: (plan.pace().timed / 2).min(HISTORY_MESSAGES_MAX),
+        backup_dir: dir.join("backup"),
+    };
+    let mut round = Round::default();
+    round.figures.note = disturber.beside(&disturbances, &mut || {
+        let consumer = topic.subscribe(SUBSCRIPTION).open()?;
+        let producer = topic.producer().open()?;
+        round = match receive {
+            Receive::Blocking => on_queue(row, plan, Queue::new([producer], [consumer])),
+            Receive::Spinning => on_queue(row, plan, spinning(producer, consumer)),
+            Receive::Batches => on_queue(row, plan, spinning(producer, Batches(consumer))),
+        }?;
+        Ok(())
+    })?;
+    Ok(round)
+}
+
+fn on_queue(
+    row: &Row,
+    plan: &Plan<'_>,
+    mut queue: Queue<impl Sender<BYTES>, impl Receivers>,
+) -> Result<Round> {
+    let pace = match row.changes.contains(&Change::Bursts) {
+        true => plan.pace().in_bursts(BURST_PERIOD_NS),
+        false => plan.pace(),
+    };
+    let neighbours = Neighbours::now();
+    let timed = paced::<BYTES, InOrder<BYTES>>(&mut queue, pace, NO_WORK, plan.traces)?;
+    let others = Some(neighbours.share());
+    let quantile = |it| timed.waits.as_hdr().value_at_quantile(it);
+    let mut rate =
+        |time| stream::<BYTES, InOrder<BYTES>>(&mut queue, Length::Ns(nanos(time)))?.verified();
+    let per_s =
+        (!row.is_disturbed()).then(|| rate(plan.stream / 10).and_then(|_| rate(plan.stream)));
+    Ok(Round {
+        figures: Figures {
+            latency_ns: [0.5, 0.99, 0.999, 0.9999, 1.0].map(quantile),
+            per_s: per_s.transpose()?,
+            note: String::new(),
+        },
+        blame: timed
+            .histories
+            .map(|(sender, receiver)| Blame::new(&sender, &receiver)),
+        others,
+    })
+}

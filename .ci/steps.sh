@@ -219,7 +219,7 @@ apache_pulsar() {
 # The metrics, the dashboard and the alert rules with Debian's Prometheus.
 prometheus() {
   ((EUID != 0)) || with_apt_lock apt-get update -qq
-  bash tests/clients/prometheus.sh
+  PELTON_SERVICE=$target/debug/examples/scraped_service bash tests/clients/prometheus.sh
 }
 
 # Installs NATS and SeaweedFS.

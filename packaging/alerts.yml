@@ -1,4 +1,5 @@
-# Prometheus alert rules for Pelton. Those about subscriptions need --metrics-detail subscription or consumer.
+# Prometheus alert rules for Pelton's server and for an embedded engine.
+# On a server, those about subscriptions need --metrics-detail subscription or consumer.
 groups:
   - name: pelton
     rules:
@@ -14,9 +15,10 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ $labels.instance }} has logged {{ $labels.kind }}.
       - alert: PeltonSubscriptionStuck
+        # An embedded engine reports no rates, only the counter.
         expr: >-
           pulsar_subscription_back_log_no_delayed{subscription!="__compaction"} > 0
-          and pulsar_subscription_msg_ack_rate == 0
+          and (pulsar_subscription_msg_ack_rate == 0 or rate(pelton_subscription_acked_messages_total[3m]) == 0)
         for: 5m
         labels: {severity: warning}
         annotations:

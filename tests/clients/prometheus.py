@@ -1,6 +1,8 @@
-"""Runs promtool, and the queries of the dashboard and the alert rules on a Prometheus that scrapes a busy server.
+"""Runs promtool, and the queries of the dashboard and the alert rules on a real Prometheus.
 
-prometheus.py URL ADMIN WORK
+That scrapes a busy server, and SERVICE, a program with an embedded engine.
+
+prometheus.py URL ADMIN WORK SERVICE
 """
 
 import contextlib
@@ -18,11 +20,12 @@ from urllib.request import Request, urlopen
 
 import pulsar
 
-URL, ADMIN, WORK = sys.argv[1:]
+URL, ADMIN, WORK, SERVICE = sys.argv[1:]
 PACKAGING = Path(__file__).resolve().parents[2] / "packaging"
 RULES = str(PACKAGING / "alerts.yml")
 TOPIC = "persistent://public/default/t"
-VARIABLES = {"$job": "pelton", "$topic": TOPIC, "$__rate_interval": "15s"}
+# The topic that the dashboard shows, by job.
+TOPICS = {"pelton": TOPIC, "embedded": "t"}
 
 # Pulsar's names break these conventions, and its dashboards depend on them.
 PULSAR_LINT = re.compile(r'pulsar_\w+ .*("_total" suffix|"_count" suffix|"quantile" label|abbreviated units)')
@@ -75,15 +78,31 @@ class Traffic:
         return found
 
 
+@contextlib.contextmanager
+def embedded_service():
+    """Yields the address of its metrics."""
+    with subprocess.Popen([SERVICE], stdout=subprocess.PIPE, text=True) as process:
+        try:
+            address = process.stdout.readline().strip()
+            assert address, "the service did not start"
+            yield address
+        finally:
+            process.kill()
+
+
 class Prometheus:
-    def __init__(self):
+    def __init__(self, service):
+        # Here a stuck subscription fires after seconds. check_rules tests the shipped times.
+        rules = Path(WORK, "alerts.yml")
+        rules.write_text(Path(RULES).read_text().replace("for: 5m", "for: 10s"))
         target = {"metrics_path": "/metrics", "static_configs": [{"targets": [urlsplit(ADMIN).netloc]}]}
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
-            "rule_files": [RULES],
+            "rule_files": [str(rules)],
             "scrape_configs": [
                 {"job_name": "pelton", **target},
                 {"job_name": "broker", "params": {"splitCounts": ["true"]}, **target},
+                {"job_name": "embedded", "static_configs": [{"targets": [service]}]},
             ],
         }
         flags = [f"--config.file={write('prometheus.yml', config)}", f"--storage.tsdb.path={WORK}/tsdb"]
@@ -102,8 +121,6 @@ class Prometheus:
         return found and "Server is ready" in log and found[1]
 
     def query(self, query):
-        for name, value in VARIABLES.items():
-            query = query.replace(name, value)
         try:
             response = fetch(f"http://{self.address()}/api/v1/query?{urlencode({'query': query})}")
         except HTTPError as error:
@@ -113,8 +130,8 @@ class Prometheus:
     def labels(self, query, label):
         return {it["metric"].get(label) for it in self.query(query)} - {None}
 
-    def selects(self, query, subscription):
-        return self.labels(query, "subscription") == {subscription}
+    def selects(self, query, *subscriptions):
+        return self.labels(query, "subscription") == set(subscriptions)
 
 
 def check_rules():
@@ -130,22 +147,33 @@ def check_rules():
         }
         for alert, (series, values) in FAULTS.items()
     ]
+    # An embedded engine with a steady backlog, whose acks stop after 30 minutes.
+    stuck = {"pulsar_subscription_back_log_no_delayed": "5x60", "pelton_subscription_acked_messages_total": "0+9x30 270x29"}
+    tests.append(
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": values} for series, values in stuck.items()],
+            "promql_expr_test": [firing("30m", []), firing("35m", []), firing("38m", ["PeltonSubscriptionStuck"])],
+        }
+    )
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
     subprocess.run(["promtool", "test", "rules", write("tests.yml", {"rule_files": [RULES], "tests": tests})], check=True)
 
 
-def check_page(path):
-    page = fetch(ADMIN + path)
+def check_page(url):
+    page = fetch(url)
     result = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, text=True, check=False)
     remarks = (result.stdout + result.stderr).splitlines()
     others = [it for it in remarks if not PULSAR_LINT.match(it)]
     # Status 3 means that the page is valid but has lints.
     assert result.returncode in (0, 3) and not others, (result.returncode, others)
-    print(f"ok   promtool parses {path}, with {len(remarks)} lints about Pulsar's names", flush=True)
+    print(f"ok   promtool parses {url}, with {len(remarks)} lints about Pulsar's names", flush=True)
 
 
-def check_dashboard(traffic, prometheus):
-    dashboard = json.loads((PACKAGING / "dashboard.json").read_text())
+def check_dashboard(traffic, prometheus, job):
+    print(f"--- job {job}")
+    text = (PACKAGING / "dashboard.json").read_text()
+    dashboard = json.loads(text.replace("$job", job).replace("$topic", TOPICS[job]).replace("$__rate_interval", "15s"))
     for variable in dashboard["templating"]["list"]:
         if variable["type"] == "query":
             query, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]).groups()
@@ -156,17 +184,22 @@ def check_dashboard(traffic, prometheus):
             traffic.until(f"panel {title}", prometheus.query, query)
     for title, name in ("Stuck subscriptions", "stuck"), ("Why they are stuck", "stuck"), ("Time throttled", "throttled"):
         traffic.until(f"{title} shows only {name}", prometheus.selects, queries[title][0], name)
-    alert = 'ALERTS{alertname="PeltonSubscriptionStuck"}'
-    traffic.until("the alert is raised only for stuck", prometheus.selects, alert, "stuck")
+
+
+def check_alert(traffic, prometheus, job, *stuck):
+    labels = f'alertname="PeltonSubscriptionStuck", job="{job}"'
+    traffic.until(f"the alert is raised only for {stuck}", prometheus.selects, f"ALERTS{{{labels}}}", *stuck)
+    fired = f'max_over_time(ALERTS{{{labels}, alertstate="firing"}}[1h])'
+    traffic.until("it fires, and never has for another", prometheus.selects, fired, *stuck)
 
 
 def check_pulsar_series(traffic, prometheus):
     labels = 'job="broker", cluster="pelton", namespace="public/default"'
     for query in (
         f"sum(pulsar_topics_count{{{labels}}}) == 1",
-        f'sum(pulsar_consumers_count{{{labels}, topic="$topic"}}) == 3',
+        f'sum(pulsar_consumers_count{{{labels}, topic="{TOPIC}"}}) == 3',
         "count(sum by (job) (pulsar_consumers_count) == 3) == 2",
-        f'pulsar_entry_size_le_512{{{labels}, topic="$topic"}} == pulsar_storage_write_latency_count',
+        f'pulsar_entry_size_le_512{{{labels}, topic="{TOPIC}"}} == pulsar_storage_write_latency_count',
         'pulsar_broker_publish_latency{quantile="1.0"} > 0',
     ):
         traffic.until(query, prometheus.query, query)
@@ -175,12 +208,16 @@ def check_pulsar_series(traffic, prometheus):
 def main():
     check_rules()
     traffic = Traffic()
-    with contextlib.closing(Prometheus()) as prometheus:
+    with embedded_service() as service, contextlib.closing(Prometheus(service)) as prometheus:
         traffic.until("Prometheus is ready", prometheus.address)
-        check_dashboard(traffic, prometheus)
+        check_dashboard(traffic, prometheus, "pelton")
+        check_alert(traffic, prometheus, "pelton", "stuck")
         check_pulsar_series(traffic, prometheus)
-    check_page("/metrics")
-    check_page("/metrics?splitCounts=true")
+        check_dashboard(traffic, prometheus, "embedded")
+        check_alert(traffic, prometheus, "embedded", "stuck", "hung_consumer", "hung_worker")
+        check_page(f"http://{service}/metrics")
+    check_page(f"{ADMIN}/metrics")
+    check_page(f"{ADMIN}/metrics?splitCounts=true")
     # The client can abort when the interpreter exits.
     os._exit(0)
 

@@ -3,7 +3,9 @@
 //! Each function takes the figures of every shard, by index. Topic and subscription series have
 //! Pulsar's names.
 
-use pelton_broker::{Delivered, FastPath, StorageStats, SubscriptionStats, Tokens, TopicStats};
+use pelton_broker::{
+    ConsumerStats, Delivered, FastPath, StorageStats, SubscriptionStats, Tokens, TopicStats,
+};
 use pelton_metrics::{Kind, Page};
 use pelton_sys::{Kv, logging};
 
@@ -16,7 +18,7 @@ use crate::stats::LaneLevels;
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Reads the value of a series.
-pub type Get<T> = fn(&T) -> u64;
+pub type Get<T, V = u64> = fn(&T) -> V;
 
 /// Reads the value of a topic's series.
 pub type GetOfTopic = fn(&TopicStats, Delivered) -> u64;
@@ -132,6 +134,68 @@ pub const SUBSCRIPTION_FAMILIES: [(&str, &str, Get<SubscriptionStats>); 11] = [
         |sub| sub.consumers.len() as u64,
     ),
 ];
+
+/// Writes the series of one subscription, given its labels.
+pub type SubscriptionSeries = fn(&mut Page, &[(&str, &str)], &SubscriptionStats);
+
+/// The name, help text and series of a subscription's counters, except those of rate limits.
+pub const SUBSCRIPTION_COUNTERS: [(&str, &str, SubscriptionSeries); 2] = [
+    (
+        "pelton_subscription_acked_messages_total",
+        "Messages acked.",
+        |page, labels, sub| page.number(labels, sub.acked_messages),
+    ),
+    (
+        "pelton_subscription_wait_seconds_total",
+        "Time spent waiting between dispatch passes, by reason.",
+        |page, labels, sub| {
+            for (kind, ns) in sub.waited.iter() {
+                page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
+            }
+        },
+    ),
+];
+
+/// The name, help text and value of each gauge that has a series per consumer.
+pub const CONSUMER_FAMILIES: [(&str, &str, Get<ConsumerStats, f64>); 4] = [
+    (
+        "pulsar_consumer_blocked_on_unacked_messages",
+        "1 if the unacked limit is reached.",
+        |consumer| consumer.blocked.into(),
+    ),
+    (
+        "pulsar_consumer_unacked_messages",
+        "Messages delivered and not acked.",
+        |consumer| consumer.unacked_messages as f64,
+    ),
+    (
+        "pulsar_consumer_available_permits",
+        "Permits in messages; below zero is debt.",
+        |consumer| consumer.available_permits as f64,
+    ),
+    (
+        "pelton_consumer_avg_messages_per_entry",
+        "Moving average of messages per entry.",
+        |consumer| (consumer.avg_messages_per_entry + 0.5).floor(),
+    ),
+];
+
+/// Writes a series of the current family for each consumer of the subscription that has `labels`.
+pub fn consumers(
+    page: &mut Page,
+    labels: &[(&str, &str)],
+    sub: &SubscriptionStats,
+    gauge: impl Fn(&ConsumerStats) -> f64,
+) {
+    for consumer in &sub.consumers {
+        let number = consumer.id.slot.to_string();
+        let own = [
+            ("consumer_name", &*consumer.name),
+            ("consumer_id", &*number),
+        ];
+        page.decimal(&[labels, &own].concat(), gauge(consumer));
+    }
+}
 
 /// Writes the series of one topic, given its labels.
 pub type FastPathSeries = fn(&mut Page, &[(&str, &str)], &FastPath);

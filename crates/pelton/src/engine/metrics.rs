@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use pelton_shard::broker::TopicTotals;
-use pelton_shard::exposition::{self, FAST_PATH_FAMILIES, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES};
+use pelton_shard::exposition::{
+    self, CONSUMER_FAMILIES, FAST_PATH_FAMILIES, SUBSCRIPTION_COUNTERS, SUBSCRIPTION_FAMILIES,
+    TOPIC_FAMILIES,
+};
 
 use super::Engine;
 use super::stats::{ask_shards, join_all};
@@ -129,8 +132,8 @@ impl EngineMetrics {
 
     /// Renders the metrics in the Prometheus text format. Serve it as [`PROMETHEUS_CONTENT_TYPE`].
     ///
-    /// The series have the names of the server's `/metrics`. They cover shards, topics and
-    /// subscriptions, and leave rates for Prometheus to compute.
+    /// The series have the names of the server's `/metrics`. They cover shards, topics,
+    /// subscriptions and consumers, and leave rates for Prometheus to compute.
     #[must_use]
     pub fn to_prometheus(&self) -> String {
         let mut page = Page::new();
@@ -149,6 +152,16 @@ impl EngineMetrics {
             page.family(name, Kind::Gauge, help);
             self.subscriptions()
                 .for_each(|(labels, sub)| page.number(&labels, get(sub)));
+        }
+        for (name, help, series) in SUBSCRIPTION_COUNTERS {
+            page.family(name, Kind::Counter, help);
+            self.subscriptions()
+                .for_each(|(labels, sub)| series(&mut page, &labels, sub));
+        }
+        for (name, help, get) in CONSUMER_FAMILIES {
+            page.family(name, Kind::Gauge, help);
+            self.subscriptions()
+                .for_each(|(labels, sub)| exposition::consumers(&mut page, &labels, sub, get));
         }
         for &(name, help, series) in THROTTLED_FAMILIES {
             page.family(name, Kind::Counter, help);

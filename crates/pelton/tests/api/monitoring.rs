@@ -65,6 +65,9 @@ fn the_prometheus_text_covers_shards_topics_and_subscriptions() {
         r#"pelton_warnings_total{shard="0",kind="no_subscription"} 2"#,
         r#"pulsar_in_messages_total{topic="lost"} 2"#,
         r#"pulsar_subscription_back_log{topic="a\"b",subscription="s"} 2"#,
+        r#"pelton_subscription_acked_messages_total{topic="a\"b",subscription="s"} 0"#,
+        "# TYPE pelton_subscription_wait_seconds_total counter",
+        "# TYPE pulsar_consumer_available_permits gauge",
         "# TYPE pelton_sync_seconds histogram",
         "# TYPE pelton_memory_bytes gauge",
     ] {

@@ -9,7 +9,8 @@ use std::io;
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
-    FAST_PATH_FAMILIES, FastPathSeries, SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES,
+    CONSUMER_FAMILIES, FAST_PATH_FAMILIES, FastPathSeries, SUBSCRIPTION_COUNTERS,
+    SUBSCRIPTION_FAMILIES, TOPIC_FAMILIES, consumers,
 };
 
 use super::{Label, storage};
@@ -61,29 +62,6 @@ const TOPIC_RATES: [(&str, &str, Get<Measured, f64>); 5] = [
         "pulsar_throughput_out",
         "Bytes delivered per second.",
         Measured::bytes_out,
-    ),
-];
-
-const CONSUMER_FAMILIES: [(&str, &str, Get<ConsumerStats, f64>); 4] = [
-    (
-        "pulsar_consumer_blocked_on_unacked_messages",
-        "1 if the unacked limit is reached.",
-        |consumer| consumer.blocked.into(),
-    ),
-    (
-        "pulsar_consumer_unacked_messages",
-        "Messages delivered and not acked.",
-        |consumer| consumer.unacked_messages as f64,
-    ),
-    (
-        "pulsar_consumer_available_permits",
-        "Permits in messages; below zero is debt.",
-        |consumer| consumer.available_permits as f64,
-    ),
-    (
-        "pelton_consumer_avg_messages_per_entry",
-        "Moving average of messages per entry.",
-        |consumer| (consumer.avg_messages_per_entry + 0.5).floor(),
     ),
 ];
 
@@ -246,14 +224,12 @@ impl Writer<'_> {
             })
             .await?;
         }
-        let name = "pelton_subscription_wait_seconds_total";
-        let help = "Time spent waiting between dispatch passes, by reason.";
-        self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
-            for (kind, ns) in sub.waited.iter() {
-                page.seconds(&[labels, &[("kind", kind)]].concat(), ns.into());
-            }
-        })
-        .await?;
+        for (name, help, series) in SUBSCRIPTION_COUNTERS {
+            self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
+                series(page, labels, sub);
+            })
+            .await?;
+        }
         for &(name, help, series) in THROTTLED_FAMILIES {
             self.per_subscription((name, Kind::Counter, help), |page, labels, _, sub| {
                 series(page, labels, &sub.throttled);
@@ -322,14 +298,7 @@ impl Writer<'_> {
         gauge: impl Fn(&Measured, &SubscriptionStats, &ConsumerStats) -> f64,
     ) -> io::Result<()> {
         self.per_subscription((name, Kind::Gauge, help), |page, labels, topic, sub| {
-            for consumer in &sub.consumers {
-                let number = consumer.id.slot.to_string();
-                let own = [
-                    ("consumer_name", &*consumer.name),
-                    ("consumer_id", &*number),
-                ];
-                page.decimal(&[labels, &own].concat(), gauge(topic, sub, consumer));
-            }
+            consumers(page, labels, sub, |it| gauge(topic, sub, it));
         })
         .await
     }

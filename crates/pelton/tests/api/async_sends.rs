@@ -149,6 +149,8 @@ fn an_async_send_reports_bad_input_and_a_closed_engine() {
     let error = fixture.driver.run_until(empty).unwrap_err();
     assert!(matches!(error, SendError::BatchSize { .. }), "{error}");
 
+    // The first topic now has an open tail, which would take these sends in place of the queue.
+    let mut fixture = Fixture::new(Durability::Memory);
     let mut producer = full_producer(&mut fixture);
     let wakes = Arc::new(Wakes::default());
     let waker = Waker::from(Arc::clone(&wakes));

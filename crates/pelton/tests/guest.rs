@@ -7,7 +7,7 @@ use std::process::{self, Command};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use pelton::Engine;
+use pelton::{Builder, Engine};
 use pelton_sys::fork::run_in_child;
 use pelton_sys::{CpuSet, cpus_allowed, start_threads};
 use tempfile::TempDir;
@@ -36,6 +36,7 @@ fn threads() {
     }
     run(&a_main_thread_that_the_program_has_pinned_confines_no_engine);
     run(&a_thread_that_an_engine_has_pinned_confines_no_other);
+    run(&helper_cpus_confine_every_thread_but_the_shards);
     run(&taskset_on_a_running_process_confines_new_threads);
     let mut confined = Command::new("taskset");
     let cpu = last_cpu().to_string();
@@ -46,10 +47,14 @@ fn threads() {
 
 /// Opens an engine that has shards, disk threads, a balancer, a trace writer and the log's thread.
 fn open_with_all_threads() -> (Engine, TempDir) {
+    open_configured(|builder| builder)
+}
+
+fn open_configured(configure: impl FnOnce(Builder) -> Builder) -> (Engine, TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let builder = Engine::builder(dir.path().join("data")).shards(2);
     let builder = builder.trace_stalls(dir.path().join("traces"), Duration::from_secs(3_600));
-    let engine = builder.open().unwrap();
+    let engine = configure(builder).open().unwrap();
     engine.topic("t").open().unwrap();
     engine.balance().pin("t").unwrap();
     (engine, dir)
@@ -154,5 +159,28 @@ fn taskset_on_a_running_process_confines_new_threads() {
         taskset.args(["-a", "-c", "-p", &cpus, &process::id().to_string()]);
         assert!(taskset.output().unwrap().status.success());
         assert_threads_run_on(&(&first, Engine::in_memory().open().unwrap()), &cpus);
+    }
+}
+
+fn helper_cpus_confine_every_thread_but_the_shards() {
+    let (all, cpu) = (cpus_allowed().to_string(), last_cpu());
+    let _open = open_configured(|builder| builder.helper_cpus([cpu]));
+    let mut confined = Vec::new();
+    for task in fs::read_dir("/proc/self/task").unwrap().flatten() {
+        let Ok(status) = fs::read_to_string(task.path().join("status")) else {
+            continue;
+        };
+        let [name, cpus] = ["Name:", "Cpus_allowed_list:"].map(|it| field_of(&status, it));
+        if name.starts_with("pelton-shard") || task.file_name() == *process::id().to_string() {
+            assert_eq!(cpus, all, "{name}");
+        } else {
+            assert_eq!(cpus, cpu.to_string(), "{name}");
+            confined.push(name);
+        }
+    }
+    for name in [
+        "commit", "io-0", "meta", "collect", "balance", "trace", "log",
+    ] {
+        assert!(confined.contains(&format!("pelton-{name}")), "{confined:?}");
     }
 }

@@ -20,6 +20,8 @@ use tracing::level_filters::LevelFilter;
 use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, dispatcher};
 
+use crate::cpu::affinity::CpuSet;
+use crate::cpu::process::confine;
 use crate::cpu::spawn::spawn_named;
 use crate::event::flag::{Flag, SetOnDrop};
 use crate::fork::Process;
@@ -77,6 +79,8 @@ enum Command {
     Log(Record),
     /// The flag is set once all earlier records are emitted.
     Flush(SetOnDrop),
+    /// The flag is set once the thread has moved.
+    Move(Box<CpuSet>, SetOnDrop),
 }
 
 impl Site {
@@ -132,6 +136,16 @@ pub fn flush(timeout: Duration) {
     }
 }
 
+/// Moves the log thread, which the engines of a process share, to `cpus`. Waits for that unless the
+/// subscriber blocks.
+pub fn move_thread(cpus: CpuSet) {
+    if let Some(queue) = &own_queue().get_or_init(start).commands {
+        let done = Arc::new(Flag::default());
+        let _ = queue.send(Command::Move(Box::new(cpus), SetOnDrop(Arc::clone(&done))));
+        done.wait(Some(WINDOW));
+    }
+}
+
 fn own_queue() -> &'static OnceLock<Box<Queue>> {
     let mut slot = &QUEUES;
     while let Some(inherited) = slot.get().filter(|it| !it.process.is_current()) {
@@ -171,6 +185,7 @@ fn run_window(first: Command, commands: &Receiver<Command>) {
                     first_per_site.push(record);
                 }
             }
+            Command::Move(cpus, _done) => confine(&cpus),
             Command::Flush(done) => {
                 flushes.push(done);
                 end = Instant::now();

@@ -123,6 +123,28 @@ impl Builder {
         self
     }
 
+    /// Confines the engine's helper threads to these CPUs, so that they never interrupt a thread on
+    /// another. By default they use all CPUs of the process.
+    ///
+    /// Helpers are the threads for commits, files, metadata, backups, balancing, traces and an
+    /// embedded server, and the workers of io_uring. Shards follow [`Builder::cpus`] instead, and the
+    /// two lists may overlap. The process has one thread for log messages, which follows the engine
+    /// that was last opened with this option. The network threads of a cluster are not confined.
+    ///
+    /// Opening fails with [`OpenError::Cpus`] if the list is empty, or if a CPU is repeated or
+    /// unavailable.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// // The program keeps the CPUs from 2 on for itself.
+    /// let engine = pelton::Engine::builder("data").helper_cpus([0]).cpus([1]).open()?;
+    /// # Ok::<(), pelton::error::OpenError>(())
+    /// ```
+    pub fn helper_cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> Builder {
+        self.options.helper_cpus = Some(cpus.into_iter().collect());
+        self
+    }
+
     /// Replaces the system clock.
     ///
     /// With [`Clock::manual`] and [`Builder::open_driven`], tests can exercise delays and rate

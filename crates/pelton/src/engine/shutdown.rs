@@ -27,7 +27,8 @@ impl Engine {
         self.runtime.start_shutdown(wait, false);
         let (runtime, (to, from)) = (Arc::clone(&self.runtime), reply());
         let finish = move || to.send(runtime.shutdown(wait, false));
-        if spawn_named("pelton-shutdown", finish).is_err() {
+        let start = || spawn_named("pelton-shutdown", finish);
+        if self.runtime.helpers().scope(start).is_err() {
             // Blocking is better than letting the process exit before the data is durable.
             return Pending::ready(self.shutdown(wait));
         }

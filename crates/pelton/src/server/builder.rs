@@ -232,11 +232,14 @@ impl ServerBuilder {
             cluster_name: cluster_name(self.cluster_name)?,
             require_namespaces: self.require_namespaces,
         };
-        let mut bound = BoundServer::bind(options, engine.clock()).map_err(ServerError::start)?;
+        let helpers = runtime.helpers();
+        let bound = helpers.scope(|| BoundServer::bind(options, engine.clock()));
+        let mut bound = bound.map_err(ServerError::start)?;
         let admin = admin.map(|address| bound.bind_admin(address)).transpose();
         let admin = admin.map_err(ServerError::start)?;
         bound.embed(claim);
-        let running = Some(bound.start(runtime).map_err(ServerError::start)?);
+        let running = helpers.scope(|| bound.start(runtime));
+        let running = Some(running.map_err(ServerError::start)?);
         Ok(Server {
             running,
             admin,

@@ -65,6 +65,13 @@ fn a_bad_list_is_refused_before_the_directory_is_created() {
     ] {
         let error = refusal(small(&dir).shards(shards).cpus(cpus.iter().copied()));
         assert!(error.contains(cause), "{error}");
+        if shards == 1 {
+            let error = refusal(small(&dir).helper_cpus(cpus.iter().copied()));
+            assert!(
+                error.contains("helper_cpus") && error.contains(cause),
+                "{error}"
+            );
+        }
         assert!(!dir.exists());
     }
 }

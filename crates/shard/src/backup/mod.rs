@@ -19,7 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use pelton_sys::{AnchoredPath, Clock, Kv, LOCK_FILE, make_absolute, spawn_named};
+use pelton_sys::{
+    AnchoredPath, Clock, Kv, LOCK_FILE, Priority, ThreadPolicy, make_absolute, spawn_named,
+};
 
 use self::destination::Destination;
 use self::hold::Hold;
@@ -35,6 +37,7 @@ pub struct Backups {
     /// The metadata of the data directory, which this must not keep open.
     metadata: Option<Weak<Kv>>,
     clock: Clock,
+    helpers: ThreadPolicy,
     is_running: Arc<AtomicBool>,
 }
 
@@ -79,11 +82,13 @@ impl Backups {
         handles: &[ShardHandle],
         metadata: Option<Weak<Kv>>,
         clock: Clock,
+        helpers: ThreadPolicy,
     ) -> Backups {
         Backups {
             handles: handles.into(),
             metadata,
             clock,
+            helpers,
             is_running: Arc::default(),
         }
     }
@@ -109,7 +114,7 @@ impl Backups {
         make_absolute(&mut to);
         let (result, receiver) = reply();
         let (backups, running) = (self.clone(), Running(Arc::clone(&self.is_running)));
-        let spawned = spawn_named("pelton-backup", move || {
+        let body = move || {
             let report = backups.run(&to, server_store);
             drop(running);
             match &report {
@@ -123,7 +128,8 @@ impl Backups {
                 Err(error) => pelton_sys::log!(WARN, "backup_failed", "{error}"),
             }
             result.send(report);
-        });
+        };
+        let spawned = self.helpers.scope(|| spawn_named("pelton-backup", body));
         spawned.map_or_else(|error| failed(error.into()), |_| receiver)
     }
 
@@ -145,7 +151,10 @@ impl Backups {
         hold.thaw();
         let pause_ns = self.clock.now_ns() - frozen_ns;
 
-        let copied = snapshot.copy(dir, &destination, || hold.is_cancelled());
+        // Writes have waited for this thread so far, so only the copy gets a low priority.
+        let copy = || snapshot.copy(dir, &destination, || hold.is_cancelled());
+        let background = self.helpers.with_priority(Priority::Background);
+        let copied = background.run("pelton-copy", copy).flatten();
         // A cancelled hold explains a failed copy, so its error comes first.
         let overwritten = hold.release()?;
         self.check_files()?;

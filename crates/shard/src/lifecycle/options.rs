@@ -6,7 +6,7 @@ use pelton_broker::flow::DispatchRate;
 use pelton_broker::storage::Options as LogOptions;
 use pelton_broker::{EntryFormat, Retention};
 use pelton_rings::{CONTROL_LANE_SLOTS, DATA_LANE_SLOTS};
-use pelton_sys::{Clock, DiskChoice, cpus_free, memory_limit};
+use pelton_sys::{Clock, CpuSet, DiskChoice, cpus_free, memory_limit, usable_cpus};
 
 use crate::SHARDS_MAX;
 use crate::backend::layout::{count_shards, open_dir};
@@ -34,6 +34,8 @@ pub struct EngineOptions {
     pub pin: bool,
     /// Pins the shards to the first free CPUs of this list, or fails to open. Overrides `pin`.
     pub cpus: Option<Vec<usize>>,
+    /// Confines all threads but the shards to these CPUs, or fails to open.
+    pub helper_cpus: Option<Vec<usize>>,
     /// The source of all time in the engine.
     pub clock: Clock,
     /// Options of each shard's log. A `log_id` of 0 is replaced by a random one.
@@ -72,6 +74,7 @@ impl Default for EngineOptions {
             idle: Idle::default(),
             pin: false,
             cpus: None,
+            helper_cpus: None,
             clock: Clock::new(),
             log: LogOptions::default(),
             mapped_tail: false,
@@ -124,6 +127,7 @@ impl EngineOptions {
             return Err(OpenError::Options(text.to_owned()));
         }
         self.validate()?;
+        self.usable_helper_cpus()?;
         self.size_memory(true, memory_limit()).map(drop)
     }
 
@@ -149,6 +153,11 @@ impl EngineOptions {
             cgroup_limit,
         };
         sizing.resolve().map_err(OpenError::Options)
+    }
+
+    pub(super) fn usable_helper_cpus(&self) -> Result<Option<CpuSet>, OpenError> {
+        let cpus = self.helper_cpus.as_deref().map(usable_cpus).transpose();
+        cpus.map_err(|why| OpenError::Cpus(format!("helper_cpus: {why}")))
     }
 
     pub(super) fn validate(&self) -> Result<(), OpenError> {

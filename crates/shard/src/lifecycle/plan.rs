@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use pelton_broker::{Isolation, TOPIC_PREFIX, TopicRecord, join_amendments};
 use pelton_sys::{
-    Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, cpus_allowed, format_cpu_list, log, quota,
-    raise_open_files, raise_open_files_on_demand, spin_verdict, system_time_us,
+    Clock, CpuClaim, DiskChoice, SpinInput, SpinVerdict, ThreadPolicy, cpus_allowed,
+    format_cpu_list, log, logging, quota, raise_open_files, raise_open_files_on_demand,
+    spin_verdict, system_time_us, thread_policy,
 };
 
 use crate::backend::high_water;
@@ -41,6 +42,7 @@ pub(crate) struct Plan {
     /// High-water marks of the logs, by shard.
     high_water: Vec<u64>,
     spin: SpinVerdict,
+    helpers: ThreadPolicy,
     is_simulated: bool,
     shards: Vec<Arc<Shared>>,
     stall_writer: Option<StallWriter>,
@@ -87,7 +89,12 @@ impl Plan {
             let list = format_cpu_list(cpus.cpus().iter().copied());
             notes.push(format!("pinned to CPUs: {list}"));
         }
-        let start_writer = |traces| StallWriter::start(traces, options.dir.as_deref());
+        let helper_cpus = options.usable_helper_cpus()?;
+        notes.extend(helper_cpus.map(|cpus| format!("helper threads on CPUs: {cpus}")));
+        let policy = options.dir.as_ref().map(|_| thread_policy(options.disk));
+        let helpers = policy.unwrap_or_default().with_cpus(helper_cpus);
+        let start_writer =
+            |traces| helpers.scope(|| StallWriter::start(traces, options.dir.as_deref()));
         let stall_writer = options
             .stall_traces
             .as_ref()
@@ -99,7 +106,7 @@ impl Plan {
                 Resources::default(),
                 world.map_or_else(Vec::new, World::records),
             ),
-            (Some(dir), _) => Resources::open(dir, &options)?,
+            (Some(dir), _) => helpers.scope(|| Resources::open(dir, &options))?,
         };
         // After the lock is taken, and so after the previous engine has issued its last ledger id.
         // Stored ids outlive a manual clock, so only an engine that stores nothing follows one.
@@ -124,6 +131,7 @@ impl Plan {
             records,
             high_water,
             spin,
+            helpers,
             is_simulated: world.is_some(),
             shards: Vec::new(),
             stall_writer,
@@ -134,6 +142,11 @@ impl Plan {
 
     pub(crate) fn resources(&self) -> Arc<Resources> {
         Arc::clone(&self.resources)
+    }
+
+    /// Returns the policy for the threads of the shards, which pin themselves.
+    pub(crate) fn shard_policy(&self) -> ThreadPolicy {
+        self.helpers.with_cpus(None)
     }
 
     /// Creates the lanes and the mesh, and returns each shard's configuration. Call it only once.
@@ -190,7 +203,11 @@ impl Plan {
     }
 
     pub(crate) fn into_runtime(self, exits: Vec<ExitWatch>, executor: Executor) -> Runtime {
+        if let Some(cpus) = self.helpers.cpus() {
+            logging::move_thread(cpus);
+        }
         let info = EngineInfo {
+            helpers: self.helpers,
             durable: self.is_simulated || self.options.is_durable(),
             dir: self.options.dir,
             disk: self.resources.disk_plan().map(|plan| plan.report().clone()),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use pelton_sys::fork::Process;
-use pelton_sys::{AnchoredPath, Clock, DiskReport, Flag, Kv, SetOnDrop, nanos};
+use pelton_sys::{AnchoredPath, Clock, DiskReport, Flag, Kv, SetOnDrop, ThreadPolicy, nanos};
 
 use crate::backup::Backups;
 use crate::event_loop::shutdown::ShardReport;
@@ -49,6 +49,7 @@ pub(super) struct EngineInfo {
     pub(super) durable: bool,
     pub(super) disk: Option<DiskReport>,
     pub(super) cpus: Vec<usize>,
+    pub(super) helpers: ThreadPolicy,
     pub(super) notes: Vec<String>,
 }
 
@@ -205,7 +206,7 @@ impl Runtime {
         };
         let handles = Vec::from_iter(shards.into_iter().map(handle));
         Runtime {
-            backups: Backups::new(&handles, resources.metadata(), clock.clone()),
+            backups: Backups::new(&handles, resources.metadata(), clock.clone(), info.helpers),
             handles,
             routes,
             clock,
@@ -258,6 +259,12 @@ impl Runtime {
         Owners::new(self.handles.as_slice().into(), Arc::clone(&self.routes))
     }
 
+    /// Returns the policy for threads that work for this engine.
+    #[must_use]
+    pub fn helpers(&self) -> ThreadPolicy {
+        self.info.helpers
+    }
+
     /// Returns the balancer, starting its thread on the first call.
     ///
     /// # Errors
@@ -267,7 +274,8 @@ impl Runtime {
             return Ok(balancer.clone());
         }
         // If two callers race, the losing thread exits when its handle is dropped.
-        let balancer = Balancer::start(self.handles.clone(), self.clock())?;
+        let start = || Balancer::start(self.handles.clone(), self.clock());
+        let balancer = self.helpers().scope(start)?;
         Ok(self.balancer.get_or_init(|| balancer).clone())
     }
 

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::thread::JoinHandle;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use pelton_sys::{make_absolute, spawn_named};
+use pelton_sys::{Priority, make_absolute, set_priority, spawn_named};
 
 use crate::SHARDS_MAX;
 use crate::backend::simulated::World;
@@ -53,7 +53,8 @@ pub(crate) fn open_with(options: EngineOptions, build: Build) -> Result<Runtime,
         let start_rx = start_rx.clone();
         let shard = config.links.shared.index;
         let body = move || run_shard(guard, config, build, built_tx, &start_rx);
-        match spawn_named(&format!("pelton-shard-{shard}"), body) {
+        let start = || spawn_named(&format!("pelton-shard-{shard}"), body);
+        match plan.shard_policy().scope(start) {
             Ok(thread) => threads.push(thread),
             Err(source) => {
                 return Err(abort_open(
@@ -167,6 +168,8 @@ fn run_shard(
         Ok(shard) => shard,
         Err(error) => return built_tx.send(Err(error)),
     };
+    // Only now, or the commit thread would inherit it. That has made commits slower on a busy host.
+    set_priority(Priority::Prompt);
     built_tx.send(Ok(()));
     // Fails if another shard could not be built.
     if start_rx.recv().is_ok() {

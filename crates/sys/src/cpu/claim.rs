@@ -2,6 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::cpu::affinity::CpuSet;
 use crate::cpu::cgroup::quota;
 use crate::cpu::list::{check_cpu_list, format_cpu_list};
 use crate::cpu::process::{cpus_allowed, pin};
@@ -21,8 +22,7 @@ impl CpuClaim {
     /// A description of why the list is unusable or has too few free CPUs. Nothing is claimed.
     pub fn take(shards: usize, list: Option<&[usize]>) -> Result<CpuClaim, String> {
         if let Some(list) = list {
-            check_cpu_list(list)?;
-            check_available(list)?;
+            usable_cpus(list)?;
         }
         let mut claimed = claimed();
         let (mut free, taken) = partition(list, &claimed);
@@ -83,6 +83,20 @@ fn claimed() -> MutexGuard<'static, Vec<usize>> {
 fn partition(list: Option<&[usize]>, claimed: &[usize]) -> (Vec<usize>, Vec<usize>) {
     let all = list.map_or_else(|| cpus_allowed().iter().collect(), <[usize]>::to_vec);
     all.into_iter().partition(|cpu| !claimed.contains(cpu))
+}
+
+/// Returns the CPUs of `list` as a set, without claiming them.
+///
+/// # Errors
+/// A description of why the list is empty, or has a CPU that is repeated or unavailable.
+pub fn usable_cpus(list: &[usize]) -> Result<CpuSet, String> {
+    check_cpu_list(list)?;
+    check_available(list)?;
+    let mut cpus = CpuSet::empty();
+    for &cpu in list {
+        cpus.add(cpu).map_err(|error| error.to_string())?;
+    }
+    Ok(cpus)
 }
 
 /// Asks the kernel, on a thread of its own, whether each CPU can be used. The affinity mask cannot

@@ -1,9 +1,10 @@
-//! Threads and CPUs: affinity, signals, reservations, cgroup quotas and the spin policy.
+//! Threads and CPUs: affinity, priorities, signals, reservations, cgroup quotas and the spin policy.
 
 pub(crate) mod affinity;
 pub(crate) mod cgroup;
 pub(crate) mod claim;
 pub(crate) mod list;
+pub(crate) mod priority;
 pub(crate) mod process;
 mod signals;
 pub(crate) mod spawn;

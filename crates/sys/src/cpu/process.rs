@@ -86,6 +86,15 @@ pub fn pin(cpu: usize) -> io::Result<()> {
     }
 }
 
+/// Moves the calling thread, which Pelton has started, to `cpus` if it can.
+pub(crate) fn confine(cpus: &CpuSet) {
+    UNPINNED.set(None);
+    // The cpuset may have lost the CPUs since they were checked.
+    if cpus.apply_if_different().is_err() {
+        unpin();
+    }
+}
+
 /// Lets the calling thread, which is new, run on the CPUs of the process.
 pub(super) fn unpin() {
     if cpus_allowed().apply_if_different().is_ok() {

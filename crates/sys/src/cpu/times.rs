@@ -49,6 +49,12 @@ impl ThreadTimer {
     }
 }
 
+/// Returns [`ThreadTimes::runnable_ns`] of the calling thread, without keeping a file open.
+#[must_use]
+pub fn thread_runnable_ns() -> u64 {
+    ThreadTimer::current().runnable_ns().unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

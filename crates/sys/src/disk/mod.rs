@@ -107,11 +107,14 @@ impl Disk {
     /// spawned.
     pub fn open(plan: &DiskPlan, pool: &IoPool, notifier: &Notifier) -> io::Result<Self> {
         let mut report = plan.report().clone();
+        let helpers = pool.policy();
         let driver = match plan.backend() {
             Backend::Pread => Driver::Pread,
             Backend::Uring => {
-                let uring = Uring::new(&plan.uring_options(), notifier)
-                    .map_err(|error| plan.explain_build(&error))?;
+                let mut options = plan.uring_options();
+                options.worker_cpus = helpers.cpus().unwrap_or(options.worker_cpus);
+                let uring =
+                    Uring::new(&options, notifier).map_err(|error| plan.explain_build(&error))?;
                 report.built(uring.step(), uring.restricted());
                 Driver::Uring(Box::new(uring))
             }
@@ -119,7 +122,7 @@ impl Disk {
         let (port, results) = Port::new(IN_FLIGHT_MAX, notifier.clone());
         Ok(Self {
             driver,
-            committer: Committer::start()?,
+            committer: helpers.scope(Committer::start)?,
             table: OpTable::new(IN_FLIGHT_MAX),
             files: BTreeMap::new(),
             reserves: None,

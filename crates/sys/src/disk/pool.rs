@@ -8,14 +8,17 @@ use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, select};
+use crossbeam_channel::{Receiver, Sender, TrySendError, bounded, never, select};
 
-use crate::cpu::spawn::spawn_named;
-use crate::disk::op::RawCompletion;
+use crate::cpu::priority::Priority;
+use crate::cpu::spawn::{ThreadPolicy, spawn_named};
+use crate::disk::op::{FileTask, RawCompletion};
+use crate::disk::plan::{DiskChoice, kernel_release};
 use crate::disk::tasks::{self, TaskWork};
 use crate::event::notify::Notifier;
 use crate::fs::file::{IoMode, SegmentFile};
 use crate::fs::memory::Memory;
+use crate::uring::seccomp::try_priorities;
 
 /// Queued reads of all shards. Excess operations wait in their shard's table, which bounds memory
 /// without blocking.
@@ -25,7 +28,8 @@ const SLOW_QUEUE_CAPACITY: usize = 256;
 
 /// A shared I/O thread pool. Dropping the last clone joins the threads.
 ///
-/// Thread 0 runs only reads, so that slow file tasks cannot starve them.
+/// Thread 0 runs only reads, so that slow file tasks cannot starve them. For the same reason, metadata
+/// commits have a thread of their own. One more, with a low priority, runs small appends.
 #[derive(Clone)]
 pub struct IoPool(Arc<Pool>);
 
@@ -35,12 +39,15 @@ struct Pool {
     calls: IoCalls,
     threads: Mutex<Vec<JoinHandle<()>>>,
     thread_count: usize,
+    policy: ThreadPolicy,
     has_abandoned_write: AtomicBool,
 }
 
 struct Queues {
     fast: Sender<Job>,
     slow: Sender<Job>,
+    metadata: Sender<Job>,
+    background: Sender<Job>,
 }
 
 type Call = Box<dyn FnOnce() + Send>;
@@ -106,8 +113,19 @@ pub fn pool_threads(shards: usize) -> usize {
     shards.saturating_mul(4).clamp(2, 16)
 }
 
+/// Returns the policy for the threads of an engine with a directory. Under a seccomp filter, it tries
+/// priorities in a child process, but only where the probe of io_uring starts one too.
+#[must_use]
+pub fn thread_policy(choice: DiskChoice) -> ThreadPolicy {
+    match choice != DiskChoice::Pread && kernel_release().1 >= Some((5, 16)) {
+        true => try_priorities(ThreadPolicy::default()),
+        false => ThreadPolicy::default(),
+    }
+}
+
 impl IoPool {
-    /// Starts `threads` threads (at least 2) named `pelton-io-N`.
+    /// Starts `threads` threads (at least 2) named `pelton-io-N`, and `pelton-meta` and
+    /// `pelton-collect`. They follow the current [`ThreadPolicy`], as do the threads of its disks.
     ///
     /// # Errors
     /// If a thread cannot be spawned.
@@ -120,20 +138,33 @@ impl IoPool {
         for index in 0..thread_count {
             let fast_jobs = fast_jobs.clone();
             let (slow_jobs, queued_calls) = if index == 0 {
-                (crossbeam_channel::never(), crossbeam_channel::never())
+                (never(), never())
             } else {
                 (slow_jobs.clone(), queued_calls.clone())
             };
             let body = move || serve(&fast_jobs, &slow_jobs, &queued_calls);
             handles.push(spawn_named(&format!("pelton-io-{index}"), body)?);
         }
-        let queues = Some(Queues { fast, slow });
+        let policy = ThreadPolicy::current();
+        let mut dedicate = |name, priority| {
+            let (queue, jobs) = bounded(SLOW_QUEUE_CAPACITY);
+            let start = || spawn_named(name, move || serve(&jobs, &never(), &never()));
+            handles.push(policy.with_priority(priority).scope(start)?);
+            io::Result::Ok(queue)
+        };
+        let queues = Some(Queues {
+            fast,
+            slow,
+            metadata: dedicate("pelton-meta", Priority::Inherited)?,
+            background: dedicate("pelton-collect", Priority::Background)?,
+        });
         Ok(Self(Arc::new(Pool {
             queues,
             calls: IoCalls(calls),
             threads: Mutex::new(handles),
             has_abandoned_write: AtomicBool::new(false),
             thread_count,
+            policy,
         })))
     }
 
@@ -147,6 +178,10 @@ impl IoPool {
     #[must_use]
     pub fn has_abandoned_write(&self) -> bool {
         self.0.has_abandoned_write.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn policy(&self) -> ThreadPolicy {
+        self.0.policy
     }
 
     pub(crate) fn abandon_write(&self) {
@@ -167,8 +202,10 @@ impl IoPool {
             .queues
             .as_ref()
             .expect("open as long as a handle lives");
-        let queue = match job.work {
+        let queue = match &job.work {
             Work::Read { .. } => &queues.fast,
+            Work::Task(work) if matches!(work.task, FileTask::Kv(_)) => &queues.metadata,
+            Work::Task(work) if work.is_background() => &queues.background,
             _ => &queues.slow,
         };
         queue

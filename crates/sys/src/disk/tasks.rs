@@ -83,6 +83,14 @@ pub(crate) struct TaskWork {
     pub(crate) reserves: Option<Arc<Reserves>>,
 }
 
+impl TaskWork {
+    /// Returns whether the task may run with a low priority. The collector appends single chunks only
+    /// while it keeps up, so a busy host cannot starve it until sends have to wait.
+    pub(super) fn is_background(&self) -> bool {
+        matches!(&self.task, FileTask::Append { memory, .. } if memory.len() as u64 <= CHUNK_BYTES)
+    }
+}
+
 /// Runs a task and returns its result and buffer. `closing` cancels one that writes much.
 pub(crate) fn run(work: TaskWork, closing: &AtomicBool) -> (io::Result<usize>, Option<Memory>) {
     let reserves = work.reserves.as_deref();

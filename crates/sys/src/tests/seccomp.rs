@@ -6,7 +6,10 @@ use std::process::Command;
 
 use super::{Fixture, pattern, read};
 use crate::syscall::check;
-use crate::{Backend, CommitRoute, DiskChoice, DiskPlan, FileId, Memory, Op, Verdict, host_report};
+use crate::{
+    Backend, CommitRoute, DiskChoice, DiskPlan, FileId, Memory, Op, Priority, ThreadPolicy,
+    Verdict, host_report, thread_policy,
+};
 
 const ROLE: &str = "PELTON_TEST_CHILD";
 
@@ -67,6 +70,7 @@ fn child_process() {
             return memlock_many();
         }
         "no pwritev2" => return commit_without_pwritev2(),
+        "priorities" => return set_priorities_under_filters(),
         "late" => return forbid_a_ring_in_use(libc::EPERM),
         "late EAGAIN" => return forbid_a_ring_in_use(libc::EAGAIN),
         "TRAP after a probe" => {
@@ -257,6 +261,42 @@ fn forbid_a_ring_in_use(errno: i32) {
     assert!(!disk.work_pending() && !disk.commit_in_flight());
     assert!(disk.stats().enters_total >= enters);
     assert_eq!(disk.report().backend, Backend::Pread);
+    println!("works");
+}
+
+#[test]
+fn priorities_are_set_only_where_no_filter_kills_for_it() {
+    if super::ring_plan().is_some() {
+        assert!(child("priorities").contains("works"));
+    }
+}
+
+fn set_priorities_under_filters() {
+    // SAFETY: the call takes only integers.
+    let own = || unsafe { libc::syscall(libc::SYS_ioprio_get, 1, 0) };
+    let is_lowered = |policy: ThreadPolicy| {
+        let policy = policy.with_priority(Priority::Background);
+        policy.run("lowered", own).expect("a thread") != own()
+    };
+    assert!(is_lowered(thread_policy(DiskChoice::Auto)));
+    fail_with(&[libc::SYS_ptrace], libc::EPERM);
+    let tested = thread_policy(DiskChoice::Auto);
+    assert!(is_lowered(tested));
+    assert!(!is_lowered(thread_policy(DiskChoice::Pread)));
+    for call in [
+        libc::SYS_ioprio_set,
+        libc::SYS_sched_setattr,
+        libc::SYS_sched_getattr,
+    ] {
+        filter(&[call], libc::SECCOMP_RET_KILL_PROCESS);
+        for policy in [
+            tested,
+            ThreadPolicy::default(),
+            thread_policy(DiskChoice::Auto),
+        ] {
+            assert!(!is_lowered(policy));
+        }
+    }
     println!("works");
 }
 

@@ -1,14 +1,16 @@
-//! Probes io_uring in a child process, because a seccomp filter may kill the caller.
+//! Probes io_uring and thread priorities in a child process, because a seccomp filter may kill the caller.
 
 use std::ffi::{c_int, c_void};
 use std::{io, mem, ptr};
 
+use crate::cpu::priority::{Priority, seccomp_filters};
+use crate::cpu::spawn::ThreadPolicy;
 use crate::syscall::{check, retry};
 
 /// The outcome of the probe.
 #[derive(Debug)]
 pub(crate) enum ChildVerdict {
-    /// Setup, register and enter all succeeded.
+    /// All calls succeeded.
     Works,
     /// A call failed with this errno.
     Errno(i32),
@@ -40,6 +42,25 @@ unsafe extern "C" {
     ) -> c_int;
 }
 
+/// Tries the system calls of io_uring.
+pub(crate) fn try_in_child() -> ChildVerdict {
+    run_in_child(child_calls)
+}
+
+/// Lets `policy` set priorities under the caller's filters, if a child survives doing so.
+pub(crate) fn try_priorities(policy: ThreadPolicy) -> ThreadPolicy {
+    let calls = || {
+        let _a_refusal_is_harmless = [Priority::Prompt, Priority::Background].map(Priority::apply);
+        0
+    };
+    match seccomp_filters() {
+        Some(filters @ 1..) if matches!(run_in_child(calls), ChildVerdict::Works) => {
+            policy.with_tested_filters(filters)
+        }
+        _ => policy,
+    }
+}
+
 /// Starts a child that makes only raw system calls, and waits for it.
 ///
 /// This must not disturb an embedding program, so it does not re-execute it, raise SIGCHLD or run
@@ -47,13 +68,13 @@ unsafe extern "C" {
 /// the program's next write to each of its pages would be a page fault.
 ///
 /// It needs Linux 5.16. Before that, SIGSYS also kills every process that shares the memory.
-pub(crate) fn try_in_child() -> ChildVerdict {
+fn run_in_child(mut calls: fn() -> i32) -> ChildVerdict {
     let mut stack = vec![0_u128; STACK_BYTES / size_of::<u128>()];
     let top = stack.as_mut_ptr_range().end.cast();
     let flags = libc::CLONE_VM | libc::CLONE_VFORK;
     // SAFETY: the child writes only to `stack`, which is aligned, and to this thread's `errno`.
     // CLONE_VFORK suspends this thread until the child has exited.
-    let pid = match check(unsafe { clone(child, top, flags, ptr::null_mut()) }) {
+    let pid = match check(unsafe { clone(child, top, flags, (&raw mut calls).cast()) }) {
         Ok(pid) => pid,
         Err(error) => return ChildVerdict::Unknown(error),
     };
@@ -72,7 +93,7 @@ pub(crate) fn try_in_child() -> ChildVerdict {
 }
 
 /// Runs in the child, where allocating and locking are not allowed.
-extern "C" fn child(_: *mut c_void) -> c_int {
+extern "C" fn child(calls: *mut c_void) -> c_int {
     // No handler of the program may run here. A filter's SIGSYS kills a process that blocks it.
     let (all, none) = (u64::MAX, ptr::null_mut::<u64>());
     let call = libc::SYS_rt_sigprocmask;
@@ -99,7 +120,9 @@ extern "C" fn child(_: *mut c_void) -> c_int {
             none,
         )
     };
-    child_calls()
+    // SAFETY: this points to the argument of `run_in_child`, whose thread is suspended.
+    let calls = unsafe { *calls.cast::<fn() -> i32>() };
+    calls()
 }
 
 /// Tries setup, register and enter, since a filter may block any one of them.

@@ -37,8 +37,11 @@ pub(super) enum Receive {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
+    /// `Prepare`, and `Reserve` if the topic can have one.
     Prepared,
     Prepare,
+    Reserve,
+    LockMemory,
     Receive(Receive),
     Bursts,
     Disturb(Disturbance),
@@ -47,6 +50,8 @@ pub(super) enum Change {
 const CHANGES: &[(&str, Change)] = &[
     ("prepared", Change::Prepared),
     ("prepare", Change::Prepare),
+    ("reserve", Change::Reserve),
+    ("lock_memory", Change::LockMemory),
     ("blocking", Change::Receive(Receive::Blocking)),
     ("spinning", Change::Receive(Receive::Spinning)),
     ("for_each", Change::Receive(Receive::Batches)),
@@ -64,7 +69,8 @@ const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients map
     mapped+replay mapped+prepared+replay mapped+backup mapped+prepared+backup \
     mapped+bursts mapped+prepared+bursts";
 
-const SETTINGS: &str = "ring memory memory+prepare memory+for_each mapped mapped+prepare";
+const SETTINGS: &str = "ring memory memory+reserve memory+prepare memory+prepared memory+for_each \
+    mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory";
 
 /// A queue with its settings, and what disturbs it.
 #[derive(Clone, Debug)]
@@ -74,6 +80,16 @@ pub struct Row {
     pub(super) changes: Vec<Change>,
     /// Whether it takes part in the first round only.
     pub(super) runs_once: bool,
+}
+
+/// Returns the size of the reserve, for a topic that can have one.
+pub(super) fn reserve_bytes(feature: Feature) -> Option<u64> {
+    match feature {
+        Feature::Plain => Some(16 << 20),
+        // The tail file allows no more.
+        Feature::Mapped => Some(2 << 20),
+        _ => None,
+    }
 }
 
 fn refuse(why: String) -> LoadError {
@@ -103,6 +119,7 @@ impl Row {
             let change = find("change", CHANGES, part)?;
             let applies = match (scene, change) {
                 (Scene::Jvm, _) => false,
+                (Scene::Pelton(feature), Change::Reserve) => reserve_bytes(feature).is_some(),
                 (Scene::Pelton(Feature::Plain), Change::Disturb(it)) => !it.needs_history(),
                 (Scene::Pelton(_), _) | (_, Change::Bursts) => true,
                 _ => false,
@@ -173,6 +190,7 @@ mod tests {
                 "no change is named \"fast\"; there are prepared, ",
             ),
             ("memory+backup", "backup does not apply to memory"),
+            ("synced+reserve", "reserve does not apply to synced"),
             ("ring+scrape", "scrape does not apply to ring"),
             ("aeron+bursts", "bursts does not apply to aeron"),
         ] {

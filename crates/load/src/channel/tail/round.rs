@@ -9,7 +9,7 @@ use pelton_sys::nanos;
 
 use super::blame::Blame;
 use super::disturb::Disturber;
-use super::names::{Change, Receive, Row, Scene};
+use super::names::{Change, Receive, Row, Scene, reserve_bytes};
 use super::spinning::{BYTES, Batches, ring, spinning};
 use crate::baseline::neighbours::Neighbours;
 use crate::channel::checks::InOrder;
@@ -116,6 +116,7 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
         .iter()
         .fold(builder, |builder, change| match change {
             Change::Prepared | Change::Prepare => builder.prepare(true),
+            Change::LockMemory => builder.lock_memory(true),
             _ => builder,
         })
 }
@@ -127,7 +128,10 @@ fn on_engine(
     feature: Feature,
     dir: &Path,
 ) -> Result<Round> {
-    let topic = engine.topic("topic").durability(feature.durability());
+    let topic = engine
+        .topic("topic")
+        .durability(feature.durability())
+        .open()?;
     // Each scene receives as its peer does.
     let mut receive = match feature {
         Feature::Plain | Feature::Mapped => Receive::Spinning,
@@ -136,12 +140,16 @@ fn on_engine(
     let mut disturbances = Vec::new();
     for &change in &row.changes {
         match change {
+            Change::Prepared | Change::Reserve => {
+                if let Some(bytes) = reserve_bytes(feature) {
+                    topic.reserve(bytes)?;
+                }
+            }
             Change::Receive(it) => receive = it,
             Change::Disturb(it) => disturbances.push(it),
             _ => {}
         }
     }
-    let topic = topic.open()?;
     let disturber = Disturber {
         engine,
         topic: &topic,

@@ -30,7 +30,7 @@ pub struct Options {
     /// Length of the first segments, unless `segment_bytes` is less. A power of two from 64 KiB on.
     pub first_segment_bytes: u64,
     /// Whether the files and the memory of a steady load are allocated and touched in advance.
-    /// Segments then have their full length from the start.
+    /// The caller has the files written by [`crate::Log::prepare_files`].
     pub prepare: bool,
     /// Whether the tail file and the reserves of topics are locked in memory, by those who map them.
     pub lock_memory: bool,
@@ -46,7 +46,8 @@ pub struct Options {
     pub read_buffer_bytes: u32,
     /// Bytes in flight at which no further read starts.
     pub reads_in_flight_bytes: u64,
-    /// Limit on bytes appended to durable topics and not yet synced.
+    /// Limit on the bytes of entries that wait for the write or sync that their topic needs. Up to three
+    /// times as many bytes of `Written` topics may be unsynced besides.
     pub gather_bytes_max: u64,
     /// Size at which a commit block is cut.
     pub block_bytes: u32,
@@ -73,6 +74,8 @@ pub struct Options {
     pub tracking_bytes: u64,
     /// Size of the collector's buffer; a multiple of 4 KiB.
     pub collect_bytes: u32,
+    /// The most that the collector writes at once while it keeps up; a multiple of 4 KiB.
+    pub collect_write_bytes: u32,
     /// Maximum size of an entry's body.
     pub entry_bytes_max: u32,
     /// Longest time acks wait for a commit if nothing else is committed, nanoseconds.
@@ -115,6 +118,7 @@ impl Default for Options {
             log_index_bytes: 48 << 20,
             tracking_bytes: 64 << 20,
             collect_bytes: 8 << 20,
+            collect_write_bytes: 256 << 10,
             entry_bytes_max: (5 << 20) + (16 << 10),
             ack_delay_ns: 100_000_000,
             log_id: 0,
@@ -148,10 +152,15 @@ impl Options {
         HURRY_AT * log_bytes + pack_bytes
     }
 
+    /// Returns how many bytes of `Written` entries may wait for a sync without holding appends back.
+    pub(crate) fn cached_bytes_max(&self) -> u64 {
+        // A segment is not reused before its sync, so with small ones more would only add files.
+        self.gather_bytes_max
+            .saturating_mul(3)
+            .min(self.segment_bytes)
+    }
+
     pub(crate) fn segment_sizes(&self) -> RangeInclusive<u64> {
-        if self.prepare {
-            return self.segment_bytes..=self.segment_bytes;
-        }
         self.first_segment_bytes.min(self.segment_bytes)..=self.segment_bytes
     }
 
@@ -180,6 +189,7 @@ impl Options {
             ("segment_bytes", self.segment_bytes),
             ("read_buffer_bytes", u64::from(self.read_buffer_bytes)),
             ("collect_bytes", u64::from(self.collect_bytes)),
+            ("collect_write_bytes", u64::from(self.collect_write_bytes)),
             ("block_bytes", u64::from(self.block_bytes)),
             ("commit_bytes", u64::from(self.commit_bytes)),
             ("slice_bytes", u64::from(self.slice_bytes)),

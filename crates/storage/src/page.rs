@@ -23,6 +23,14 @@ impl PageBuf {
         PageBuf { bytes, start, len }
     }
 
+    /// Creates a buffer with unspecified contents, whose first use takes no page faults.
+    pub(crate) fn touched(len: usize) -> PageBuf {
+        let mut buffer = PageBuf::new(len);
+        // The compiler would drop a store of zeros to a new allocation.
+        buffer.bytes.fill(1);
+        buffer
+    }
+
     /// Reassembles a buffer from parts like those of [`PageBuf::into_parts`].
     ///
     /// # Panics

@@ -8,7 +8,7 @@ use crate::event::{Appended, Events, Fetch, LogEvent, Refused};
 use crate::format::builder::CursorKey;
 use crate::format::{BLOCK_HEADER_BYTES, ENTRIES_HEADER_BYTES, SECTION_HEADER_BYTES};
 use crate::links::Links;
-use crate::op::{DiskDone, DiskError, DiskOp, SegmentId};
+use crate::op::{DiskDone, DiskError, DiskOp, Execute, SegmentId};
 use crate::options::Options;
 use crate::queue::{OpClass, OpId};
 use crate::read::Fetcher;
@@ -35,10 +35,11 @@ const SEGMENT_BYTES_FOR_TAILS: u64 = 8 << 20;
 struct Admission {
     /// A block up to this size is known to have space on the disk.
     block_bytes_max: usize,
-    unsynced_bytes_max: u64,
+    waiting_bytes_max: u64,
     gather_bytes_max: u64,
-    /// An append was refused with `NoMemory`.
+    /// An append was refused with `NoMemory`, and when that first happened.
     starved: bool,
+    starved_ns: u64,
     /// The value of the last `DiskFull` event.
     disk_full: bool,
     /// The largest block refused since the disk became full.
@@ -53,7 +54,7 @@ impl Admission {
     /// the next is known, and the entries beyond them would get no receipt while the disk is full.
     fn fit(&mut self, allocator: &Allocator, segments: &Segments) {
         let size = allocator.size();
-        self.unsynced_bytes_max = match size.can_grow() {
+        self.waiting_bytes_max = match size.can_grow() {
             true => self.gather_bytes_max.min(size.current() / 2),
             false => self.gather_bytes_max,
         };
@@ -67,6 +68,14 @@ impl Admission {
         };
     }
 
+    #[cold]
+    fn starve(&mut self, now_ns: u64) -> Refused {
+        if !std::mem::replace(&mut self.starved, true) {
+            self.starved_ns = now_ns;
+        }
+        Refused::NoMemory
+    }
+
     fn report_disk_full(&mut self, full: bool, events: &mut Events) {
         if std::mem::replace(&mut self.disk_full, full) != full {
             events.push_back(LogEvent::DiskFull(full));
@@ -74,9 +83,9 @@ impl Admission {
     }
 
     /// Returns true once when a refused append can be retried.
-    fn poll_room(&mut self, unsynced_bytes: u64) -> bool {
+    fn poll_room(&mut self, waiting_bytes: u64) -> bool {
         self.starved
-            && unsynced_bytes < self.unsynced_bytes_max / 2
+            && waiting_bytes < self.waiting_bytes_max / 2
             && std::mem::take(&mut self.starved)
     }
 }
@@ -124,6 +133,22 @@ impl Store {
             fetcher: Fetcher::new(options),
             admission,
         }
+    }
+
+    /// See [`crate::Log::prepare_files`].
+    pub(crate) fn prepare_files(&mut self, execute: &mut Execute<'_>) -> Result<(), DiskError> {
+        let (allocator, io) = (&mut self.allocator, &mut self.io);
+        allocator.reclaim(self.writer.synced_seq(), io);
+        let result = allocator.prepare_files(self.writer.position().page, io, execute);
+        self.admission.fit(allocator, &io.segments);
+        // The first `Written` entry would otherwise wait for the sync of the epoch.
+        result.inspect(|()| self.writer.request_barrier())
+    }
+
+    /// See [`crate::Log::disk_wait`].
+    pub(crate) fn disk_wait(&self) -> Option<(u64, u64)> {
+        let waits = self.admission.starved && !self.io.ops.is_poisoned();
+        waits.then(|| (self.admission.starved_ns, self.writer.unsynced_bytes()))
     }
 
     pub(crate) fn segments(&self) -> &Segments {
@@ -210,12 +235,10 @@ impl Store {
         if block_bytes > self.admission.block_bytes_max {
             self.check_space(block_bytes, now_ns, events)?;
         }
-        let unsynced = self.writer.unsynced_bytes();
-        let is_gathered =
-            unsynced > 0 && unsynced + bytes as u64 > self.admission.unsynced_bytes_max;
+        let waiting = self.writer.waiting_bytes();
+        let is_gathered = waiting > 0 && waiting + bytes as u64 > self.admission.waiting_bytes_max;
         if is_gathered || self.holds_appends() {
-            self.admission.starved = true;
-            return Err(Refused::NoMemory);
+            return Err(self.admission.starve(now_ns));
         }
         Ok(())
     }
@@ -259,8 +282,7 @@ impl Store {
             return Ok(());
         }
         if allocator.request_spare(bytes, now_ns, &self.io.segments) {
-            self.admission.starved = true;
-            return Err(Refused::NoMemory);
+            return Err(self.admission.starve(now_ns));
         }
         self.admission.refused_bytes = self.admission.refused_bytes.max(bytes);
         self.admission.report_disk_full(true, events);
@@ -271,12 +293,12 @@ impl Store {
     /// further entries. An append to a tail cannot be refused, so this stands in for the checks above.
     pub(crate) fn tail_room(&self) -> Option<u64> {
         let (admission, allocator) = (&self.admission, &self.allocator);
-        let limit = admission.unsynced_bytes_max.min(allocator.size().current()) / 2;
+        let limit = admission.waiting_bytes_max.min(allocator.size().current()) / 2;
         // Acks and small commits take whole pages, so on a full disk no reservation would last.
         let has_room = self.is_writable()
             && !allocator.is_full()
             && !(admission.are_tails_suspended || admission.disk_full || self.holds_appends())
-            && self.writer.unsynced_bytes() < admission.unsynced_bytes_max
+            && self.writer.waiting_bytes() < admission.waiting_bytes_max
             && (self.writer).has_room_for(limit as usize, allocator, &self.io.segments);
         has_room.then(|| limit.saturating_sub(admission.tail_bytes))
     }
@@ -422,7 +444,7 @@ impl Store {
             // Nothing else may sync the `Written` entries that a refused append waits for.
             writer.set_sync_bytes(match self.admission.starved {
                 true => 0,
-                false => self.admission.unsynced_bytes_max / 4,
+                false => self.admission.waiting_bytes_max / 4,
             });
             let disk_full = writer.flush(allocator, topics, io, events);
             if writer.is_open() {
@@ -450,7 +472,7 @@ impl Store {
         let can_append = self.admission.starved
             && !self.holds_appends()
             && (!self.allocator.is_awaited() || self.io.ops.is_poisoned())
-            && self.admission.poll_room(self.writer.unsynced_bytes());
+            && self.admission.poll_room(self.writer.waiting_bytes());
         let can_read = self.fetcher.poll_room(topics.cache(), now_ns);
         if can_append || can_read {
             events.push_back(LogEvent::Room);

@@ -61,6 +61,8 @@ pub use fs::file::{
     IoMode, SegmentFile, create_dir_tree, create_private_dir, drop_page_cache, make_absolute,
     private_file, sync_dir, zero_range,
 };
+#[cfg(feature = "test-syncs")]
+pub use fs::held_syncs::HeldSyncs;
 pub use fs::kv::{Kv, KvWrite};
 pub use fs::lock::{DirLock, LOCK_FILE, LockError};
 pub use fs::mapped::MappedWords;

@@ -406,6 +406,13 @@ pub enum Why {
         /// The number of consumers that could take a message and hold none.
         idle: u32,
     },
+    /// Sends to the shard's durable topics wait for its disk: for a sync, a new segment or collection.
+    /// Ends when the disk has caught up.
+    #[non_exhaustive]
+    DiskBehind {
+        /// The bytes of the shard's entries that are not synced.
+        unsynced_bytes: u64,
+    },
 }
 
 /// A part of the memory budget that can make a topic wait.
@@ -753,6 +760,10 @@ impl fmt::Display for Why {
                 f,
                 "consumer {consumer:?} holds {unacked} messages while {idle} other consumer(s) are idle; \
                  a pool (open_shared) gives each message to a worker that is free"
+            ),
+            Why::DiskBehind { unsynced_bytes } => write!(
+                f,
+                "sends wait for the disk: {unsynced_bytes} bytes are not synced"
             ),
             Why::Seeking { .. } => f.write_str("a seek is not durable yet"),
             Why::LogPoisoned { error } => {

@@ -1,4 +1,4 @@
-//! Estimates memory, and explains why sends wait for it or for a quota.
+//! Estimates memory, and explains why sends wait for it, for a quota or for the disk.
 
 use std::cell::LazyCell;
 
@@ -96,12 +96,18 @@ impl Broker {
                 let held_by = (Some(wait.held_by.to_owned()), None);
                 now.reason(wait.since_ns, MemoryPart::Queues.full(wait.memory, held_by))
             });
+            let disk = log
+                .disk_wait()
+                .filter(|_| topic.is_some_and(Topic::is_stored));
+            let disk = disk.map(|(since_ns, unsynced_bytes)| {
+                now.reason(since_ns, Why::DiskBehind { unsynced_bytes })
+            });
             // A subscription is only caught up because the sends wait.
             let follows =
                 |it: &Reason| it.consumer.is_some() || matches!(it.why, Why::CaughtUp { .. });
             let reasons = &mut explanation.reasons;
             let at = reasons.iter().position(follows).unwrap_or(reasons.len());
-            reasons.splice(at..at, backlog.into_iter().chain(queues));
+            reasons.splice(at..at, backlog.into_iter().chain(disk).chain(queues));
             if let Some((topic, (Room::Quota, since_ns))) = topic.zip(shortage)
                 && (topic.at_quota(&self.subs, &self.cx))
                     .any(|it| *it.info().name == explanation.subscription)

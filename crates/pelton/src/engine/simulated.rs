@@ -43,6 +43,7 @@ const SEGMENT_BYTES: u64 = 1 << 20;
 pub struct Simulation {
     world: World,
     memory_backlog_bytes: Option<u64>,
+    is_prepared: bool,
 }
 
 impl Engine {
@@ -52,6 +53,7 @@ impl Engine {
         Simulation {
             world: World::new(seed),
             memory_backlog_bytes: None,
+            is_prepared: false,
         }
     }
 }
@@ -62,6 +64,13 @@ impl Simulation {
     #[must_use]
     pub fn memory_backlog_bytes(mut self, bytes: u64) -> Simulation {
         self.memory_backlog_bytes = Some(bytes);
+        self
+    }
+
+    /// Sets [`Builder::prepare`](crate::Builder::prepare) for the engines that it opens.
+    #[must_use]
+    pub fn prepare(mut self, is_prepared: bool) -> Simulation {
+        self.is_prepared = is_prepared;
         self
     }
 
@@ -82,7 +91,9 @@ impl Simulation {
     /// Fails like [`Simulation::open`], and if there are fewer shards than before and an injected
     /// fault keeps their topics from moving.
     pub fn open_with_shards(&self, shards: usize) -> Result<(Engine, Driver), OpenError> {
-        let mut builder = Engine::in_memory().segment_bytes(SEGMENT_BYTES);
+        let mut builder = Engine::in_memory()
+            .segment_bytes(SEGMENT_BYTES)
+            .prepare(self.is_prepared);
         if let Some(bytes) = self.memory_backlog_bytes {
             builder = builder.memory_backlog_bytes(bytes);
         }

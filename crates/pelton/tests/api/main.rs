@@ -47,6 +47,7 @@ mod footprint;
 mod forwarding;
 mod gaps;
 mod handlers;
+mod held_syncs;
 mod jobs_random;
 mod lease_terms;
 mod lone_messages;

@@ -9,6 +9,7 @@ pub(crate) mod layout;
 pub(crate) mod local;
 mod meta_queue;
 mod open_packs;
+pub(crate) mod prepare;
 pub(crate) mod recovery;
 pub(crate) mod replicated;
 pub(crate) mod simulated;

@@ -216,13 +216,19 @@ impl World {
         let inner = &mut *self.inner.borrow_mut();
         let disk = &inner.devices[self.shard].disk;
         let mut read = |id, offset, into: &mut [u8]| disk.read(id, offset, into);
+        let is_prepared = options.prepare;
         let recovered = Log::recover(options, &disk.infos(), &mut read);
-        let recovered = recovered.map_err(|source| OpenError::Recover {
+        let mut recovered = recovered.map_err(|source| OpenError::Recover {
             dir: PathBuf::from("(simulated)"),
             source,
         })?;
         for repair in &recovered.repairs {
             inner.devices[self.shard].disk.repair(repair);
+        }
+        if is_prepared {
+            let disk = &mut inner.devices[self.shard].disk;
+            // As on a real disk, the log works without the files that a fault denies it.
+            let _ = recovered.log.prepare_files(&mut |op| disk.execute(op));
         }
         Ok(recovered)
     }

@@ -42,7 +42,8 @@ pub(crate) fn replay(
     replayed.map_err(|error| replay_error(folder, io::Error::other(error.to_string())))
 }
 
-fn execute(op: DiskOp, backend: &mut Backend, metrics: &mut ShardMetrics) -> DiskDone {
+/// Executes an operation and waits for it.
+pub(super) fn execute(op: DiskOp, backend: &mut Backend, metrics: &mut ShardMetrics) -> DiskDone {
     backend.submit(op, 0, metrics);
     loop {
         backend.flush();

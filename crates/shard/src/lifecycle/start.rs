@@ -21,6 +21,7 @@ use crate::backend::layout::{
     shard_dir,
 };
 use crate::backend::local::LocalDisk;
+use crate::backend::prepare::prepare_files;
 use crate::backend::recovery::{open_segments, recover, report_recovery, report_replay};
 use crate::backend::replicated::{self, ReplicatedDisk};
 use crate::backend::simulated::World;
@@ -223,6 +224,10 @@ impl ShardConfig {
         }
         let mut recovered = self.recover_with_tail(data, &poller, log_options)?;
         let (end, mark) = (recovered.report.end, self.options.log.reached);
+        if self.options.log.prepare {
+            let backend = Backend::new(Device::Local(Box::new(self.open_disk(data, &poller)?)));
+            prepare_files(&mut recovered.log, backend, dir);
+        }
         let mut disk = self.open_disk(data, &poller)?;
         (self.notes).push(format!("shard {shard}: {}", disk.driver().report()));
         if self.options.mapped_tail {

@@ -385,7 +385,7 @@ impl Disk {
                 }
                 let range = offset as usize..(offset + bytes) as usize;
                 let file = self.files.get_mut(&segment);
-                if !file.is_some_and(|it| it.zero_unused(range)) {
+                if !file.is_some_and(|it| it.zero_unused(segment, range)) {
                     self.misuse = Some(format!("zeros over blocks of {segment} at {offset}"));
                 }
                 done(id, Ok(0), None)
@@ -523,7 +523,6 @@ impl Disk {
             self.misuse = Some(format!("recycling missing segment {from}"));
             return;
         };
-        file.recycle();
         if step == 2 {
             file.write(0, header.as_slice());
             file.sync_all();

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::rng::Rng;
+use crate::format::{BlockHeader, BlockKind};
+use crate::op::SegmentId;
 use crate::page::PAGE_BYTES;
 
 /// The unit that the device writes atomically, in bytes.
@@ -18,8 +20,6 @@ pub struct File {
     device: BTreeMap<usize, Vec<u8>>,
     /// Pages that the kernel considers dirty.
     dirty: BTreeSet<usize>,
-    /// The contents when the file was last recycled.
-    stale: Vec<u8>,
 }
 
 /// A copy of a cached page, with its number.
@@ -107,20 +107,25 @@ impl File {
         self.dirty.remove(&page);
     }
 
-    /// Notes that the current contents belong to a previous segment.
-    pub(super) fn recycle(&mut self) {
-        self.stale.clone_from(&self.cached);
+    /// Returns the offset after the last block of the segment `id`, or the file's length if that block
+    /// is a footer.
+    fn used_bytes(&self, id: SegmentId) -> usize {
+        let mut blocks = self.cached.chunks(PAGE_BYTES).filter_map(BlockHeader::peek);
+        // Recovery leaves the remains of torn blocks that lie beyond the end of the chain.
+        let is_intact = |it: &BlockHeader| {
+            (self.cached.get(it.page as usize * PAGE_BYTES..))
+                .is_some_and(|bytes| it.is_intact(bytes))
+        };
+        match blocks.rfind(|it| it.segment == id.0 && is_intact(it)) {
+            Some(last) if last.kind == BlockKind::Footer => self.cached.len(),
+            Some(last) => (last.page + last.pages) as usize * PAGE_BYTES,
+            None => PAGE_BYTES,
+        }
     }
 
-    /// Zeroes whole pages durably. Refuses if they hold anything but zeros and the contents of a
-    /// previous segment.
-    pub(super) fn zero_unused(&mut self, range: Range<usize>) -> bool {
-        let is_unused = |at: usize| {
-            self.cached
-                .get(at)
-                .is_some_and(|it| *it == 0 || self.stale.get(at) == Some(it))
-        };
-        if !range.clone().all(is_unused) {
+    /// Zeroes whole pages of the segment `id` durably. Refuses unless they follow its last block.
+    pub(super) fn zero_unused(&mut self, id: SegmentId, range: Range<usize>) -> bool {
+        if range.start < self.used_bytes(id) || range.end > self.cached.len() {
             return false;
         }
         let pages = range.start / PAGE_BYTES..range.end / PAGE_BYTES;

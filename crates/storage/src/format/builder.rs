@@ -1,5 +1,7 @@
 //! Encoders for blocks and for the sections that both batches and checkpoints write.
 
+use crc_fast::{CrcAlgorithm, Digest};
+
 use crate::entry::{SubKey, TopicKey};
 use crate::format::{
     BLOCK_HEADER_BYTES, BlockHeader, SECTION_HEADER_BYTES, pages, push_section, put_u32, section,
@@ -54,6 +56,27 @@ pub(crate) fn push_sequences_section(
     let mut words = vec![topic.0];
     words.extend(sequences.flat_map(<[u64; 2]>::from));
     push_section(out, section::SEQUENCES, &words);
+}
+
+/// The length and checksum of whole pages that follow the first page of a block, and are written before
+/// the rest of it.
+#[derive(Debug)]
+pub(crate) struct EarlyPages(Digest);
+
+impl Default for EarlyPages {
+    fn default() -> EarlyPages {
+        EarlyPages(Digest::new(CrcAlgorithm::Crc32Iscsi))
+    }
+}
+
+impl EarlyPages {
+    pub(crate) fn count(&self) -> usize {
+        self.0.get_amount() as usize / PAGE_BYTES
+    }
+
+    pub(crate) fn extend(&mut self, pages: &[u8]) {
+        self.0.update(pages);
+    }
 }
 
 /// Fills a buffer, which must be large enough, with the sections of a block.
@@ -112,5 +135,23 @@ impl<'a> BlockBuilder<'a> {
         (header.used, header.pages) = (self.len as u32, pages as u32);
         header.sections = self.sections;
         header.crc = header.seal(&mut self.bytes[..pages * PAGE_BYTES]);
+    }
+
+    /// Like [`BlockBuilder::finish`], for a block whose `early` pages were left out of the buffer.
+    pub(crate) fn finish_around(self, early: &EarlyPages, header: &mut BlockHeader) {
+        if early.count() == 0 {
+            return self.finish(header);
+        }
+        let used = self.len + early.count() * PAGE_BYTES;
+        (header.used, header.pages) = (used as u32, pages(used) as u32);
+        header.sections = self.sections;
+        header.encode(self.bytes);
+        self.bytes[self.len..].fill(0);
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+        digest.update(&self.bytes[8..PAGE_BYTES]);
+        digest.combine(&early.0);
+        digest.update(&self.bytes[PAGE_BYTES..self.len]);
+        header.crc = digest.finalize() as u32;
+        put_u32(self.bytes, 4, header.crc);
     }
 }

@@ -4,9 +4,10 @@ use crate::entry::Hints;
 use crate::format::builder::BlockBuilder;
 use crate::format::entry::{ENTRY_HEADER_BYTES, times_bytes};
 use crate::format::{
-    BlockHeader, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, Reader, SECTION_HEADER_BYTES,
-    push_varint, put_u32, section,
+    BLOCK_HEADER_BYTES, BlockHeader, GROUP_ENTRY_BYTES_MAX, GROUP_HEADER_BYTES, Reader,
+    SECTION_HEADER_BYTES, push_varint, put_u32, section,
 };
+use crate::page::PAGE_BYTES;
 
 /// Collects the footer while the segment is written (or scanned): a few bytes per entry.
 #[derive(Clone, Debug, Default)]
@@ -49,6 +50,8 @@ pub(crate) struct Summary {
 }
 
 const SUMMARY_BYTES: usize = 32;
+/// The bytes of groups that share a page with the block's header.
+const FIRST_PAGE_BYTES: usize = PAGE_BYTES - BLOCK_HEADER_BYTES;
 
 /// Flags for the hints that follow an entry.
 const HAS_KEY_HASH: u8 = 1;
@@ -176,8 +179,31 @@ impl FooterBuilder {
             + entries * GROUP_ENTRY_BYTES_MAX
     }
 
-    /// Appends the summary and the groups to a footer block.
-    pub(crate) fn encode(&self, next_segment: u64, out: &mut BlockBuilder<'_>) {
+    /// Returns the pages of the footer block from its second on, as far as later entries cannot change
+    /// them.
+    pub(crate) fn final_pages(&self) -> &[[u8; PAGE_BYTES]] {
+        self.groups
+            .get(FIRST_PAGE_BYTES..)
+            .unwrap_or_default()
+            .as_chunks()
+            .0
+    }
+
+    /// Makes room for `bytes` of groups, and touches it.
+    pub(crate) fn prepare(&mut self, bytes: usize) {
+        let len = self.groups.len();
+        self.groups.resize(bytes.max(len), 1);
+        self.groups.truncate(len);
+    }
+
+    /// Appends the groups and the summary to a footer block, except for the first `skipped` of its
+    /// [final pages](FooterBuilder::final_pages).
+    pub(crate) fn encode(&self, next_segment: u64, skipped: usize, out: &mut BlockBuilder<'_>) {
+        let (first, rest) = self
+            .groups
+            .split_at(FIRST_PAGE_BYTES.min(self.groups.len()));
+        out.put_sections(first, self.sections);
+        out.put_sections(&rest[skipped * PAGE_BYTES..], 0);
         out.section(section::SUMMARY, |out| {
             out.put_words([
                 self.first_seq,
@@ -189,7 +215,6 @@ impl FooterBuilder {
                 out.put_words([number]);
             }
         });
-        out.put_sections(&self.groups, self.sections);
     }
 
     /// Resets the builder for the next segment.

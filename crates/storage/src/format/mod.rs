@@ -50,7 +50,8 @@
 //!  4 reset        u64 topic, u64 subscription, u64 1 if there is a position, u64 ledger, u64 entry
 //!  5 freed        n x u64 segment or pack: reusable once this block is synced
 //!  6 checkpoint starts   u64 number
-//!  7 live segments       n x u64 segment: must exist (part of a checkpoint)
+//!  7 live segments       n x u64 segment: must exist (part of a checkpoint). A block that pads the space
+//!                 before a footer repeats its own segment here.
 //!  8 cursor       u64 topic, u64 subscription, u32 1 if it has a mark, u32 bitmaps, u64 ledger,
 //!                 u64 entry of the mark,
 //!                 bitmaps x (u64 ledger, u64 first entry, u32 words, u32 zero, words x u64 bits)
@@ -168,6 +169,15 @@ impl BlockHeader {
     pub(crate) fn seal(&self, block: &mut [u8]) -> u32 {
         let used = self.used as usize;
         block[used..].fill(0);
+        self.encode(block);
+        let crc = crc_fast::crc32_iscsi(&block[8..used]);
+        put_u32(block, 4, crc);
+        crc
+    }
+
+    /// Writes all fields but the checksum.
+    #[inline(always)]
+    fn encode(&self, block: &mut [u8]) {
         put_u32(block, 0, BLOCK_MAGIC);
         block[8..10].copy_from_slice(&(self.kind as u16).to_le_bytes());
         block[10..12].copy_from_slice(&VERSION.to_le_bytes());
@@ -183,9 +193,6 @@ impl BlockHeader {
         put_u32(block, 76, self.page);
         put_u32(block, 80, self.sections);
         put_u32(block, 84, 0);
-        let crc = crc_fast::crc32_iscsi(&block[8..used]);
-        put_u32(block, 4, crc);
-        crc
     }
 
     /// Decodes a header and validates its magic, version and lengths. The checksum is not verified,

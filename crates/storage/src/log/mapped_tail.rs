@@ -5,6 +5,7 @@ use pelton_rings::LentMemory;
 use crate::cache::mapped::MappedBlocks;
 use crate::entry::{Durability, TopicSlot};
 use crate::log::Log;
+use crate::page::PAGE_BYTES;
 use crate::topic::Reconciled;
 
 /// Returns the most log space that the entries of blocks with this capacity take. A stored entry is at
@@ -13,10 +14,25 @@ fn log_bytes(capacity: u64) -> u64 {
     capacity / 2 * 3
 }
 
+/// Stores to each page. The first store to a clean page of a mapped file faults, even if it is mapped.
+fn touch(words: &mut [u64]) {
+    for word in words.iter_mut().step_by(PAGE_BYTES / 8) {
+        *word = std::hint::black_box(*word);
+    }
+}
+
 impl Log {
     /// Gives `Written` topics a shared tail. `take_words` returns the next words of a mapping of
     /// [`TailFile::empty`](crate::TailFile::empty), which [`Log::replay_tail`] needs after a crash.
-    pub fn map_tails(&mut self, take_words: impl FnMut(usize) -> LentMemory) {
+    pub fn map_tails(&mut self, mut take_words: impl FnMut(usize) -> LentMemory) {
+        let is_prepared = self.options.prepare;
+        let take_words = |count| {
+            let mut words = take_words(count);
+            if is_prepared {
+                touch((*words).as_mut());
+            }
+            words
+        };
         (self.topics.cache_mut()).set_mapped(MappedBlocks::new(take_words));
     }
 

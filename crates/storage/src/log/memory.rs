@@ -57,7 +57,7 @@ impl Log {
     pub fn memory_use(&self) -> MemoryUse {
         let store = self.store.as_deref();
         MemoryUse {
-            writes: store.map_or(0, |it| it.writer().unsynced_bytes()),
+            writes: store.map_or(0, |it| it.writer().waiting_bytes()),
             index: store.map_or(0, |it| it.stats().index_bytes + it.collector_bytes()),
             ..self.topics.cache().memory_use()
         }

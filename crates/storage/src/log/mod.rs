@@ -23,7 +23,7 @@ use crate::event::{Appended, Events, LogEvent, Refused};
 use crate::format::description::Description;
 use crate::format::entry::PAYLOAD_BYTES_MAX;
 use crate::log::format_gate::FormatGate;
-use crate::op::{DiskDone, DiskError, DiskOp};
+use crate::op::{DiskDone, DiskError, DiskOp, Execute};
 use crate::options::Options;
 use crate::recovery::rebuild::rebuild;
 use crate::recovery::scan::ReadAt;
@@ -126,6 +126,22 @@ impl Log {
             has_crashed: false,
             format_gate: None,
         }
+    }
+
+    /// Creates and zeroes all the segments that a steady load needs, at their full size. The log must be
+    /// newly recovered, and its repairs applied.
+    ///
+    /// # Errors
+    /// Returns the first error of the disk. The log still works, and creates what it lacks when needed.
+    pub fn prepare_files(&mut self, execute: &mut Execute<'_>) -> Result<(), DiskError> {
+        (self.store.as_mut()).map_or(Ok(()), |it| it.prepare_files(execute))
+    }
+
+    /// If appends to durable topics wait for the disk, returns since when, and the bytes of the entries that
+    /// are not synced.
+    #[must_use]
+    pub fn disk_wait(&self) -> Option<(u64, u64)> {
+        self.store.as_ref()?.disk_wait()
     }
 
     /// Returns the id that the next ledger will get.

@@ -1,5 +1,7 @@
 //! Creates spare segments, recycles freed ones and detects a full disk.
 
+mod prepare;
+
 use crate::event::{Events, LogEvent};
 use crate::format::SegmentHeader;
 use crate::op::{DiskDone, DiskOpKind, Fill};

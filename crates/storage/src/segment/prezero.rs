@@ -31,6 +31,8 @@ const INTERVAL_NS: u64 = 5_000_000;
 pub(crate) struct WritePosition {
     /// Where the next block starts in the active segment.
     pub(crate) page: u32,
+    /// Where its footer starts, once pieces of that may be written.
+    pub(crate) footer_page: Option<u32>,
     /// A commit or sync is in flight.
     pub(crate) is_syncing: bool,
 }
@@ -63,7 +65,7 @@ impl Prezero {
             return None;
         }
         let wanted_ns = self.wanted_ns.take().unwrap_or(io.now_ns);
-        let (slot, offset) = next_chunk(position.page, &io.segments)?;
+        let (slot, offset, bytes) = next_chunk(position, &io.segments)?;
         // It is a commit that makes a chunk necessary, and that commit would queue behind it. Only
         // commits that follow each other without a pause leave no better moment.
         if position.is_syncing && io.now_ns.saturating_sub(wanted_ns) < INTERVAL_NS {
@@ -77,7 +79,6 @@ impl Prezero {
         if written / PREZERO_BYTES > late_ns / INTERVAL_NS {
             return None;
         }
-        let bytes = PREZERO_BYTES.min(io.segments.bytes(slot) - offset);
         io.segments.set_zeroed(slot, offset + bytes);
         self.in_flight = Some(Chunk { slot, offset });
         Some(io.ops.push(DiskOpKind::Prewrite {
@@ -109,15 +110,18 @@ impl Prezero {
     }
 }
 
-/// Returns where zeroing continues, unless it is far enough ahead of the writer at `page`.
-fn next_chunk(page: u32, segments: &Segments) -> Option<(SegmentSlot, u64)> {
-    let (mut lead, mut from) = (LEAD_BYTES, u64::from(page) * PAGE_BYTES as u64);
+/// Returns the segment, offset and length of the next chunk, unless zeroing is far enough ahead.
+fn next_chunk(position: WritePosition, segments: &Segments) -> Option<(SegmentSlot, u64, u64)> {
+    let offset_of = |page: u32| u64::from(page) * PAGE_BYTES as u64;
+    let (mut lead, mut from) = (LEAD_BYTES, offset_of(position.page));
+    let mut footer_page = position.footer_page;
     let spare = std::iter::once_with(|| segments.next_spare()).flatten();
     for slot in segments.active().into_iter().chain(spare) {
-        let left = segments.bytes(slot).saturating_sub(from);
+        let end = footer_page.take().map_or(segments.bytes(slot), offset_of);
+        let left = end.saturating_sub(from);
         let offset = segments.zeroed(slot).max(from + GAP_BYTES);
         if offset < from + left.min(lead) {
-            return Some((slot, offset));
+            return Some((slot, offset, PREZERO_BYTES.min(end - offset)));
         }
         (lead, from) = (lead.checked_sub(left)?, PAGE_BYTES as u64);
     }

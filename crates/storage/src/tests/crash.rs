@@ -76,6 +76,8 @@ fn options(rng: &mut Rng) -> Options {
         slice_bytes: 4096 << rng.below(5),
         ack_delay_ns: 20_000,
         log_id: 99,
+        // A draw would change the runs of the seeds that are named below.
+        prepare: rng.0.is_multiple_of(5),
         ..Options::default()
     }
 }

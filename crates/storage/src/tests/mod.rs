@@ -15,12 +15,15 @@ mod linger;
 mod mapped_tail;
 mod memory;
 mod partial_acks;
+mod prepare;
 mod reads;
+mod rolls;
 mod salvage;
 mod segment_corruption;
 mod segment_sizes;
 mod sequences;
 mod trace;
+mod unsynced;
 
 use crate::fake::{Disk, Rng};
 use crate::{
@@ -78,7 +81,7 @@ impl World {
             world_disk.repair(repair);
         }
         let log = std::mem::replace(&mut recovered.log, Log::in_memory(options.clone()));
-        let world = World {
+        let mut world = World {
             disk: world_disk,
             log,
             trace: Vec::new(),
@@ -86,6 +89,11 @@ impl World {
             events: Vec::new(),
             options,
         };
+        if world.options.prepare {
+            let prepared = world.log.prepare_files(&mut |op| world.disk.execute(op));
+            assert!(prepared.is_ok() || !world.disk.has_room());
+            assert_eq!(world.disk.misuse, None);
+        }
         Ok((world, recovered))
     }
 

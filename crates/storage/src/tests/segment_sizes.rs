@@ -111,8 +111,15 @@ fn a_fast_writer_gets_a_receipt_for_all_that_a_full_disk_has_admitted() {
 
 #[test]
 fn written_entries_are_synced_when_an_append_waits_for_them() {
-    let (mut world, _) = started(growing());
+    let (mut world, _) = started(Options {
+        first_segment_bytes: 1 << 20,
+        gather_bytes_max: 16 << 10,
+        ..growing()
+    });
     let slot = world.log.open_topic(TopicKey(2), Durability::Written);
+    // While this is unsynced, a written entry counts against the limit until its own sync.
+    world.append(slot, &[0; 48 << 10]).unwrap();
+    world.turn();
     world.append(slot, b"small").unwrap();
     world.run_until_idle();
     assert_eq!(world.append(slot, &[1; FIRST / 2]), Err(Refused::NoMemory));

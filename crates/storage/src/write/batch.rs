@@ -60,8 +60,8 @@ pub(super) struct Batch {
     resets: Vec<CursorKey>,
     marks: Vec<Mark>,
     freed: Vec<SegmentSlot>,
-    /// Has an entry of a `Written` topic, which does not wait for the sync in flight.
-    has_written: bool,
+    /// The part of `entry_bytes` in `Written` topics. Those do not wait for the sync in flight.
+    written_bytes: usize,
     /// Its block is synced at once. That is so for everything but the entries and acks of `Written`
     /// topics.
     needs_sync: bool,
@@ -123,7 +123,11 @@ impl Batch {
     }
 
     pub(super) fn has_written(&self) -> bool {
-        self.has_written
+        self.written_bytes > 0
+    }
+
+    pub(super) fn written_bytes(&self) -> usize {
+        self.written_bytes
     }
 
     pub(super) fn needs_sync(&self) -> bool {
@@ -168,7 +172,7 @@ impl Batch {
         }
         self.entry_bytes = 0;
         self.clear_records();
-        self.has_written = false;
+        self.written_bytes = 0;
         self.needs_sync = false;
     }
 
@@ -223,7 +227,7 @@ impl Batch {
         self.entry_bytes += bytes;
         match durability {
             Durability::Synced => self.needs_sync = true,
-            _ => self.has_written = true,
+            _ => self.written_bytes += bytes,
         }
         bytes
     }

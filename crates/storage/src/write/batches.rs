@@ -22,7 +22,7 @@ const IDS_MAX: usize = 64;
 /// The open batch and the closed ones that wait to be encoded.
 ///
 /// Tickets increase from batch to batch, except for hoisted records, whose batch may have ticket 0.
-/// An entry counts in `unsynced_bytes` from its append until its batch is recycled.
+/// An entry counts in `waiting_bytes` from its append until it is [released](Batches::release).
 #[derive(Debug)]
 pub(super) struct Batches {
     open: Batch,
@@ -30,7 +30,7 @@ pub(super) struct Batches {
     spare: Vec<Batch>,
     /// Size at which a batch is closed. A larger entry gets a batch of its own.
     bytes_max: usize,
-    unsynced_bytes: u64,
+    waiting_bytes: u64,
     /// The open batch is committed without waiting for entries or the ack delay.
     urgent: bool,
 }
@@ -44,7 +44,7 @@ impl Batches {
             closed: VecDeque::new(),
             spare: Vec::new(),
             bytes_max,
-            unsynced_bytes: 0,
+            waiting_bytes: 0,
             urgent: false,
         }
     }
@@ -78,8 +78,8 @@ impl Batches {
         self.bytes_max = self.bytes_max.min(bytes_max);
     }
 
-    pub(super) fn unsynced_bytes(&self) -> u64 {
-        self.unsynced_bytes
+    pub(super) fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes
     }
 
     pub(super) fn is_urgent(&self) -> bool {
@@ -98,9 +98,13 @@ impl Batches {
         self.urgent = false;
     }
 
-    /// Takes back a batch whose block is synced.
+    /// Stops counting entries that have reached their durability.
+    pub(super) fn release(&mut self, bytes: u64) {
+        self.waiting_bytes -= bytes;
+    }
+
+    /// Takes back a batch whose block is written.
     pub(super) fn recycle(&mut self, mut batch: Batch) {
-        self.unsynced_bytes -= batch.entry_bytes() as u64;
         batch.clear();
         self.spare.push(batch);
     }
@@ -139,7 +143,7 @@ impl Batches {
         let (topic, durability) = (topics.reference(slot), topics.durability(slot));
         let (ordinal, position, group) = topics.append_stored(slot, entry, now_ns);
         let bytes = batch.push_entry(topic, group, ordinal, bytes, durability);
-        self.unsynced_bytes += bytes as u64;
+        self.waiting_bytes += bytes as u64;
         Appended {
             ordinal,
             position,
@@ -167,7 +171,7 @@ impl Batches {
                     publish_ms: entry.publish_ms,
                 };
                 self.open.push_id(topics.key(slot), sent);
-                self.unsynced_bytes += SentId::LONE_BYTES as u64;
+                self.waiting_bytes += SentId::LONE_BYTES as u64;
                 topics.ids_mut(slot).insert(sent);
             }
             on_appended(appended);
@@ -179,7 +183,7 @@ impl Batches {
                 .expect("the entry exists");
             self.open
                 .push_bound_ack(topics.reference(slot), (topics.key(slot), sub), ordinal, at);
-            self.unsynced_bytes += ACKED_SECTION_BYTES as u64;
+            self.waiting_bytes += ACKED_SECTION_BYTES as u64;
         }
         self.open.ticket()
     }
@@ -330,7 +334,7 @@ mod tests {
         let (records, entries) = (batches.pop().unwrap(), batches.pop().unwrap());
         assert_eq!((records.ticket(), entries.ticket()), (Ticket(0), ticket));
         assert!(records.has_records() && entries.needs_sync());
-        batches.recycle(entries);
-        assert_eq!(batches.unsynced_bytes(), 0);
+        batches.release(entries.entry_bytes() as u64);
+        assert_eq!(batches.waiting_bytes(), 0);
     }
 }

@@ -6,8 +6,9 @@ use crate::op::{DiskDone, DiskError, DiskOpKind, SegmentId};
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::queue::OpQueue;
 use crate::segment::Io;
-use crate::segment::table::Segments;
 use crate::write::chain::PendingBlock;
+
+const SPARES_MAX: usize = 4;
 
 /// The write in flight.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +46,12 @@ impl BufferedWriter {
         }
     }
 
+    /// Allocates and touches the buffers.
+    pub(super) fn prepare(&mut self) {
+        self.spare
+            .resize_with(SPARES_MAX, || PageBuf::touched(self.slice_bytes));
+    }
+
     /// Prepares for blocks that are cut at the slice size, and returns that size.
     pub(super) fn limit_to_slices(&mut self) -> usize {
         self.spare_bytes_max = self.spare_bytes_max.min(4 * self.slice_bytes);
@@ -76,17 +83,13 @@ impl BufferedWriter {
         self.block = Some(block);
     }
 
-    /// Starts writing a footer, followed by the trailer in the segment's last page.
+    /// Starts writing the `extents` of a footer and its trailer, each at its offset.
     pub(super) fn start_seal(
         &mut self,
         block: PendingBlock,
-        footer: PageBuf,
-        trailer: PageBuf,
-        segments: &Segments,
+        extents: impl Iterator<Item = (u64, PageBuf)>,
     ) {
-        let last_page = segments.bytes(block.segment) - PAGE_BYTES as u64;
-        self.extents
-            .extend([(block.offset, footer), (last_page, trailer)]);
+        self.extents.extend(extents);
         self.block = Some(block);
     }
 
@@ -165,14 +168,14 @@ impl BufferedWriter {
         });
     }
 
-    fn copy(&mut self, bytes: &[u8]) -> PageBuf {
+    pub(super) fn copy(&mut self, bytes: &[u8]) -> PageBuf {
         let mut buffer = self.take_buffer(bytes.len());
         buffer.as_mut_slice().copy_from_slice(bytes);
         buffer
     }
 
     fn recycle(&mut self, buffer: PageBuf) {
-        if self.spare.len() < 4 && buffer.capacity() <= self.spare_bytes_max {
+        if self.spare.len() < SPARES_MAX && buffer.capacity() <= self.spare_bytes_max {
             self.spare.push(buffer);
         }
     }

@@ -1,10 +1,12 @@
 //! Encodes blocks and links them into the checksum chain.
 
 use crate::entry::TopicKey;
-use crate::format::builder::BlockBuilder;
+use crate::format::builder::{BlockBuilder, EarlyPages};
 use crate::format::entry::encode_entry;
 use crate::format::footer::{FooterBuilder, GroupHead};
-use crate::format::{BLOCK_HEADER_BYTES, BlockHeader, BlockKind, Trailer, pages, section};
+use crate::format::{
+    BLOCK_HEADER_BYTES, BlockHeader, BlockKind, SECTION_HEADER_BYTES, Trailer, pages, section,
+};
 use crate::op::SegmentId;
 use crate::page::{PAGE_BYTES, PageBuf};
 use crate::segment::Io;
@@ -13,6 +15,7 @@ use crate::segment::table::{SegmentSlot, SegmentState, Segments};
 use crate::topic::TopicState;
 use crate::topic::table::Topics;
 use crate::write::batch::{Batch, Group};
+use crate::write::footer_plan::{FooterPlan, Fullness};
 use crate::write::snapshot::Part;
 
 /// Space in the active segment that is reserved for records while there is no spare.
@@ -49,8 +52,16 @@ pub(super) struct PendingBlock {
     /// When its sync has to start, in monotonic nanoseconds: 0 for at once, and [`NO_SYNC`] if it
     /// can wait for that of a later block.
     pub(super) sync_by_ns: u64,
-    /// `None` for a footer.
-    pub(super) batch: Option<Batch>,
+    pub(super) content: Content,
+}
+
+#[derive(Debug)]
+pub(super) enum Content {
+    Batch(Batch),
+    /// All that a roll writes to the old segment.
+    Footer,
+    /// See [`FooterPlan`]. It is no block of the chain, and has the sequence number of the last one.
+    FooterPiece,
 }
 
 /// The end of the block chain.
@@ -67,6 +78,8 @@ pub(crate) struct Chain {
     /// Where the next block starts in the active segment.
     page: u32,
     footer: FooterBuilder,
+    /// No block extends beyond the place that it gives the footer.
+    plan: Option<Box<FooterPlan>>,
 }
 
 impl Chain {
@@ -81,6 +94,7 @@ impl Chain {
             synced_seq: seq,
             page: 1,
             footer: FooterBuilder::default(),
+            plan: None,
         }
     }
 
@@ -140,7 +154,9 @@ impl Chain {
         }
         self.footer.note_block(self.next_seq, self.prev_crc);
         let id = io.segments.id(segment);
-        let header = self.link(out, BlockKind::Commit, id, topics.next_ledger());
+        let header = self.link(BlockKind::Commit, id, topics.next_ledger(), |it| {
+            out.finish(it)
+        });
         io.segments.extend(segment, header.seq, entries > 0);
         io.segments
             .acquire(segment, Live::new(entries, payload_bytes));
@@ -158,7 +174,7 @@ impl Chain {
                 false if batch.has_records() => acks_due_ns,
                 false => NO_SYNC,
             },
-            batch: Some(batch),
+            content: Content::Batch(batch),
         }
     }
 
@@ -199,26 +215,117 @@ impl Chain {
         payload_bytes
     }
 
-    /// Encodes the footer and trailer of the active segment, and activates `next`.
+    /// Allocates and touches the memory for a footer of `bytes`.
+    pub(super) fn prepare_footer(&mut self, bytes: usize) {
+        self.footer.prepare(bytes);
+    }
+
+    /// Returns the page at which the footer is planned to start.
+    pub(super) fn footer_page(&self) -> Option<u32> {
+        self.plan.as_ref().map(|it| it.page() as u32)
+    }
+
+    /// Returns the number of pages that are left for blocks before the planned footer.
+    pub(super) fn pages_before_footer(&self) -> usize {
+        self.footer_page()
+            .map_or(usize::MAX, |it| (it - self.page) as usize)
+    }
+
+    /// Returns whether the footer has no plan, although `pages` of it could be written.
+    pub(super) fn lacks_plan_for(&self, pages: usize) -> bool {
+        self.footer.final_pages().len() >= pages && self.plan.is_none()
+    }
+
+    /// Returns a plan for the footer if it is time for one. See [`FooterPlan::new`].
+    pub(super) fn draft_plan(&self, ends_early: bool, segments: &Segments) -> Option<FooterPlan> {
+        FooterPlan::new(self.fullness(segments.active()?, segments), ends_early)
+    }
+
+    pub(super) fn set_plan(&mut self, plan: Option<FooterPlan>) {
+        self.plan = plan.map(Box::new);
+    }
+
+    fn fullness(&self, active: SegmentSlot, segments: &Segments) -> Fullness {
+        Fullness {
+            page: self.page as usize,
+            footer_pages: pages(BLOCK_HEADER_BYTES + self.footer.bytes_with(0, 0)),
+            trailer_page: segments.bytes(active) as usize / PAGE_BYTES - 1,
+        }
+    }
+
+    /// Returns the piece of the planned footer that is due, which the caller has to write.
+    pub(super) fn take_piece(
+        &mut self,
+        pages_min: usize,
+        segments: &Segments,
+    ) -> Option<(PendingBlock, &[u8])> {
+        let (plan, segment) = self.plan.as_mut().zip(segments.active())?;
+        let (page, piece) =
+            plan.take_piece(self.footer.final_pages(), self.page as usize, pages_min)?;
+        let block = PendingBlock {
+            seq: self.next_seq - 1,
+            segment,
+            offset: offset_of(page),
+            bytes: piece.len(),
+            sync_by_ns: NO_SYNC,
+            content: Content::FooterPiece,
+        };
+        Some((block, piece))
+    }
+
+    /// Fills `buffer` with a block that changes nothing: it only says that its own segment exists.
+    fn pad(&mut self, buffer: &mut [u8], id: SegmentId, next_ledger: u64) {
+        let words = (buffer.len() - BLOCK_HEADER_BYTES - SECTION_HEADER_BYTES) / 8;
+        let mut out = BlockBuilder::new(buffer);
+        out.section(section::LIVE_SEGMENTS, |out| {
+            (0..words).for_each(|_| out.put_words([id.0]))
+        });
+        self.footer.note_block(self.next_seq, self.prev_crc);
+        self.link(BlockKind::Commit, id, next_ledger, |it| out.finish(it));
+    }
+
+    /// Encodes what the active segment lacks of its footer and trailer, and activates `next`. Returns the
+    /// bytes to write, each with their offset. `take_buffer` returns a buffer of the given length.
     pub(super) fn seal(
         &mut self,
         next: SegmentSlot,
         next_ledger: u64,
-        footer: &mut PageBuf,
-        trailer: &mut PageBuf,
+        mut take_buffer: impl FnMut(usize) -> PageBuf,
         io: &mut Io,
-    ) -> PendingBlock {
+    ) -> (PendingBlock, [Option<(u64, PageBuf)>; 3]) {
         let segment = io.segments.active().expect("a segment is active");
-        let id = io.segments.id(segment);
+        let (id, now) = (
+            io.segments.id(segment),
+            self.fullness(segment, &io.segments),
+        );
         if self.page == 1 {
             // The segment was too small for its first block, so the footer takes that place.
             self.footer.note_block(self.next_seq, self.prev_crc);
         }
-        footer.set_len(pages(BLOCK_HEADER_BYTES + self.footer.bytes_with(0, 0)) * PAGE_BYTES);
-        let mut out = BlockBuilder::new(footer.as_mut_slice());
-        self.footer.encode(io.segments.id(next).0, &mut out);
-        let header = self.link(out, BlockKind::Footer, id, next_ledger);
-        footer.set_len(header.pages as usize * PAGE_BYTES);
+        let planned = self.plan.take().and_then(|it| it.finish(now));
+        let (gap, early): (usize, EarlyPages) = planned.unwrap_or_default();
+        let mut front = take_buffer((gap + now.footer_pages - early.count()) * PAGE_BYTES);
+        let (padding, footer) = front.as_mut_slice().split_at_mut(gap * PAGE_BYTES);
+        if gap > 0 {
+            self.pad(padding, id, next_ledger);
+        }
+        let mut out = BlockBuilder::new(footer);
+        self.footer
+            .encode(io.segments.id(next).0, early.count(), &mut out);
+        let header = self.link(BlockKind::Footer, id, next_ledger, |it| {
+            out.finish_around(&early, it)
+        });
+        front.set_len((gap + header.pages as usize - early.count()) * PAGE_BYTES);
+        // The pieces lie between the footer's first page and its last ones.
+        let back = (early.count() > 0).then(|| {
+            let split = (gap + 1) * PAGE_BYTES;
+            let mut back = take_buffer(front.len() - split);
+            back.as_mut_slice()
+                .copy_from_slice(&front.as_slice()[split..]);
+            front.set_len(split);
+            (offset_of(header.page as usize + 1 + early.count()), back)
+        });
+        let mut trailer = take_buffer(PAGE_BYTES);
         Trailer {
             log_id: self.log_id,
             segment: id.0,
@@ -233,24 +340,27 @@ impl Chain {
         io.stats.segments_sealed += 1;
         self.page = 1;
         self.footer.clear();
-        PendingBlock {
+        let offset = offset_of(now.page);
+        let block = PendingBlock {
             seq: header.seq,
             segment,
-            offset: u64::from(header.page) * PAGE_BYTES as u64,
-            bytes: footer.len() + PAGE_BYTES,
+            offset,
+            bytes: (gap + header.pages as usize + 1) * PAGE_BYTES,
             // Blocks of the next segment only count as synced once this one is.
             sync_by_ns: 0,
-            batch: None,
-        }
+            content: Content::Footer,
+        };
+        let trailer = (offset_of(now.trailer_page), trailer);
+        (block, [Some((offset, front)), back, Some(trailer)])
     }
 
-    /// Writes the block's header and advances the chain past it.
+    /// Has `finish` complete and write the header of a block, and advances the chain past that block.
     fn link(
         &mut self,
-        block: BlockBuilder<'_>,
         kind: BlockKind,
         segment: SegmentId,
         next_ledger: u64,
+        finish: impl FnOnce(&mut BlockHeader),
     ) -> BlockHeader {
         let mut header = BlockHeader {
             kind,
@@ -267,12 +377,16 @@ impl Chain {
             pages: 0,
             sections: 0,
         };
-        block.finish(&mut header);
+        finish(&mut header);
         self.next_seq += 1;
         self.prev_crc = header.crc;
         self.page += header.pages;
         header
     }
+}
+
+fn offset_of(page: usize) -> u64 {
+    page as u64 * PAGE_BYTES as u64
 }
 
 /// Returns the pages of the active segment that entries must leave to records. The reserve applies

@@ -5,7 +5,10 @@ use std::collections::VecDeque;
 use crate::op::DiskOpKind;
 use crate::page::PageBuf;
 use crate::segment::Io;
-use crate::write::chain::PendingBlock;
+use crate::write::chain::{Content, PendingBlock};
+
+/// One buffer fills while another is in flight.
+const SPARES_MAX: usize = 2;
 
 /// Stages the blocks of the next commit while the previous one is in flight.
 ///
@@ -28,6 +31,12 @@ impl DirectWriter {
         }
     }
 
+    /// Allocates and touches the buffers.
+    pub(super) fn prepare(&mut self) {
+        self.spare
+            .resize_with(SPARES_MAX, || PageBuf::touched(self.bytes_max));
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.staged.is_empty() && self.in_flight.is_empty()
     }
@@ -37,7 +46,11 @@ impl DirectWriter {
     }
 
     pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.staged.is_empty() || self.buffer.len() + bytes <= self.bytes_max
+        // The next block is not adjacent to a piece of the footer.
+        self.staged.last().is_none_or(|last| {
+            !matches!(last.content, Content::FooterPiece)
+                && self.buffer.len() + bytes <= self.bytes_max
+        })
     }
 
     /// Adds the block that `encode` writes into a buffer of `len` bytes.
@@ -77,8 +90,8 @@ impl DirectWriter {
     }
 
     pub(super) fn recycle(&mut self, buffer: PageBuf) {
-        // One buffer fills while another is in flight. Oversized ones served a single large entry.
-        if self.spare.len() < 2 && buffer.capacity() < 2 * self.bytes_max {
+        // Oversized buffers served a single large entry.
+        if self.spare.len() < SPARES_MAX && buffer.capacity() < 2 * self.bytes_max {
             self.spare.push(buffer);
         }
     }

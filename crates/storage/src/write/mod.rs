@@ -16,7 +16,9 @@ mod buffered;
 pub(crate) mod chain;
 pub(crate) mod checkpoint;
 mod direct;
+mod footer_plan;
 mod linger;
+mod roll;
 mod snapshot;
 mod sync;
 
@@ -34,14 +36,14 @@ use crate::segment::Io;
 use crate::segment::allocator::Allocator;
 use crate::segment::prezero::WritePosition;
 use crate::segment::size::block_bytes_max;
-use crate::segment::table::{SegmentSlot, Segments};
+use crate::segment::table::Segments;
 use crate::topic::TopicState;
 use crate::topic::cursor::AckDelta;
 use crate::topic::table::Topics;
 use crate::write::batch::Batch;
 use crate::write::batches::Batches;
 use crate::write::buffered::BufferedWriter;
-use crate::write::chain::{BlockSize, Chain, reserve_pages};
+use crate::write::chain::{BlockSize, Chain, Content, reserve_pages};
 use crate::write::checkpoint::Checkpoint;
 use crate::write::direct::DirectWriter;
 use crate::write::linger::Linger;
@@ -52,6 +54,12 @@ use crate::write::sync::SyncTracker;
 const ENCODE_BYTES_PER_TURN: usize = 512 << 10;
 /// The least space worth starting a checkpoint part in.
 const PART_BYTES_MIN: usize = 1024;
+/// The most that a checkpoint part adds to a block with entries, which wait for it.
+const PART_BYTES_BESIDE_ENTRIES: usize = 16 << 10;
+/// Likewise for other blocks, behind which an entry can arrive.
+const PART_BYTES_MAX: usize = 48 << 10;
+/// Enough for the footer of 64 MiB of small entries.
+const PREPARED_FOOTER_BYTES: usize = 2 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lifecycle {
@@ -106,6 +114,8 @@ pub(crate) struct Writer {
     linger: Linger,
     /// The memory for the index of the segments, and the length of the log that it has to cover.
     index_budget: (u64, u64),
+    /// The least length of a piece of a footer.
+    piece_pages: usize,
 }
 
 impl Writer {
@@ -113,7 +123,8 @@ impl Writer {
         // A batch of many small groups needs a footer of up to four fifths of its own size.
         let room = block_bytes_max(*options.segment_sizes().start());
         let batch_bytes = (options.block_bytes as usize).min(room / 2);
-        Writer {
+        let mut writer = Writer {
+            piece_pages: pages(options.slice_bytes as usize / 4),
             index_budget: (options.log_index_bytes, options.indexed_log_bytes()),
             batches: Batches::new(batch_bytes),
             chain,
@@ -121,7 +132,7 @@ impl Writer {
             part: Part::default(),
             direct: DirectWriter::new(options.commit_bytes as usize),
             buffered: BufferedWriter::new(options.slice_bytes as usize, batch_bytes),
-            syncs: SyncTracker::default(),
+            syncs: SyncTracker::new(options),
             linger: Linger::default(),
             schedule: Schedule {
                 lifecycle: Lifecycle::Open,
@@ -132,7 +143,13 @@ impl Writer {
                 ack_delay_ns: options.ack_delay_ns,
                 sync_bytes: 0,
             },
+        };
+        if options.prepare {
+            writer.direct.prepare();
+            writer.buffered.prepare();
+            writer.chain.prepare_footer(PREPARED_FOOTER_BYTES);
         }
+        writer
     }
 
     /// Writes all further blocks through the page cache.
@@ -176,6 +193,8 @@ impl Writer {
         if self.is_open() {
             self.schedule.lifecycle = Lifecycle::Draining;
             self.schedule.sync_bytes = 0;
+            // Recovery recognizes the final barrier only if no more than a footer is unsynced before it.
+            self.chain.set_plan(None);
         }
     }
 
@@ -190,6 +209,7 @@ impl Writer {
     pub(crate) fn position(&self) -> WritePosition {
         WritePosition {
             page: self.chain.page(),
+            footer_page: self.chain.footer_page(),
             is_syncing: self.syncs.is_in_flight(),
         }
     }
@@ -198,8 +218,14 @@ impl Writer {
         self.chain.synced_seq()
     }
 
+    /// Returns the bytes of all entries that are not synced.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
-        self.batches.unsynced_bytes()
+        self.waiting_bytes() + self.syncs.cached_bytes()
+    }
+
+    /// Returns the bytes of the entries that count against [`Options::gather_bytes_max`].
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.batches.waiting_bytes()
     }
 
     /// Returns the ticket of the open batch.
@@ -326,24 +352,6 @@ impl Writer {
         }
     }
 
-    /// Seals the active segment early if its entries are all consumed. On a full disk entries may
-    /// not use the last spare, so nothing else would roll the log and free that segment.
-    pub(crate) fn roll_if_consumed(
-        &mut self,
-        allocator: &mut Allocator,
-        topics: &Topics,
-        io: &mut Io,
-    ) {
-        if self.is_open()
-            && self.is_idle()
-            && io.segments.is_active_consumed()
-            && let Some(spare) = io.segments.next_spare()
-            && allocator.writable_pages(self.position(), io).is_none()
-        {
-            self.seal(spare, topics.next_ledger(), io);
-        }
-    }
-
     /// Runs the group commit at the end of a turn: encodes the batches that are due, then submits
     /// at most one slice and one sync or commit. Returns true if a block found the disk full.
     ///
@@ -370,6 +378,9 @@ impl Writer {
         self.linger.set_expects_more(false);
         self.schedule.stalled = false;
         let mut disk_full = false;
+        if self.chain.footer_page().is_some() {
+            self.write_footer_piece(io);
+        }
         // Encoding takes the shard's time, so a long queue of batches is spread over several turns.
         let limit = self.direct.staged_bytes() + ENCODE_BYTES_PER_TURN;
         // Blocks go out in chain order, so none is encoded while the buffered writer has one. A
@@ -381,6 +392,9 @@ impl Writer {
             more = match self.make_space(allocator, topics, io) {
                 Ok(size) => {
                     self.encode_block(size, allocator, topics, io);
+                    if self.chain.lacks_plan_for(self.piece_pages) {
+                        self.plan_footer(allocator, io);
+                    }
                     self.buffered.is_idle()
                         && self.batches.has_closed()
                         && self.direct.staged_bytes() < limit
@@ -481,11 +495,13 @@ impl Writer {
         events: &mut Events,
     ) -> Result<(), DiskError> {
         if let Some(block) = self.buffered.on_done(done, io)? {
-            if block.batch.is_none() && self.schedule.lifecycle != Lifecycle::Closed {
+            if matches!(block.content, Content::Footer)
+                && self.schedule.lifecycle != Lifecycle::Closed
+            {
                 self.checkpoint.on_roll();
             }
-            io.stats.blocks_written += 1;
-            self.syncs.on_written(block, topics, io, events);
+            self.syncs
+                .on_written(block, &mut self.batches, topics, io, events);
             self.syncs.submit(self.schedule.sync_bytes, io);
         }
         Ok(())
@@ -505,9 +521,9 @@ impl Writer {
             self.direct.recycle(buffer);
         }
         while let Some(block) = self.direct.pop_completed() {
-            io.stats.blocks_written += 1;
             io.stats.bytes_written += block.bytes as u64;
-            self.syncs.on_written(block, topics, io, events);
+            self.syncs
+                .on_written(block, &mut self.batches, topics, io, events);
         }
         let through = self.syncs.on_synced(&mut self.batches, topics, io, events);
         io.stats.syncs += 1;
@@ -606,8 +622,9 @@ impl Writer {
             self.checkpoint.on_roll();
         }
         let (index_bytes, log_bytes) = self.index_budget;
-        let rolls_early = io.segments.exceeds_index_share(index_bytes, log_bytes)
-            && has_messages
+        let reaches_footer = size.pages > self.chain.pages_before_footer();
+        let rolls_early = (reaches_footer
+            || io.segments.exceeds_index_share(index_bytes, log_bytes) && has_messages)
             && allocator.has_spare_for_entries(&io.segments);
         let fits = !rolls_early && self.chain.fits(size, reserve, &io.segments);
         let writable = allocator.writable_pages(self.position(), io);
@@ -617,6 +634,10 @@ impl Writer {
             return Err(Wait::Completion);
         }
         if fits {
+            if reaches_footer {
+                // Spares are short, and appends were admitted for all the room of this segment.
+                self.chain.set_plan(None);
+            }
             return Ok(size);
         }
         // The footer is buffered, so the commits before it must complete first.
@@ -637,18 +658,6 @@ impl Writer {
         } else {
             self.direct.has_room(bytes)
         }
-    }
-
-    fn seal(&mut self, next: SegmentSlot, next_ledger: u64, io: &mut Io) {
-        let [mut footer, mut trailer] = [(); 2].map(|()| self.buffered.take_buffer(PAGE_BYTES));
-        let block = self
-            .chain
-            .seal(next, next_ledger, &mut footer, &mut trailer, io);
-        self.checkpoint
-            .on_block(block.seq, block.bytes, &Part::default());
-        (self.schedule.needs_segment, self.schedule.last_block_ns) = (false, io.now_ns);
-        self.buffered
-            .start_seal(block, footer, trailer, &io.segments);
     }
 
     fn encode_block(
@@ -704,7 +713,14 @@ impl Writer {
     ) {
         let segments = &io.segments;
         let writable = allocator.writable_pages(self.position(), io);
-        size.pages = pages(self.batches.bytes_max()).min(writable.unwrap_or(usize::MAX));
+        let part_bytes = match size.entries {
+            0 => PART_BYTES_MAX,
+            _ => PART_BYTES_BESIDE_ENTRIES,
+        };
+        size.pages = ((bytes + part_bytes) / PAGE_BYTES)
+            .min(pages(self.batches.bytes_max()))
+            .min(writable.unwrap_or(usize::MAX))
+            .min(self.chain.pages_before_footer());
         while size.pages > pages(bytes) && !self.chain.fits(size, 0, segments) {
             size.pages -= 1;
         }

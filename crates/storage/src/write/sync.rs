@@ -5,20 +5,46 @@ use std::collections::VecDeque;
 use crate::entry::{Durability, Ticket};
 use crate::event::Events;
 use crate::op::DiskOpKind;
+use crate::options::Options;
 use crate::segment::Io;
-use crate::topic::table::Topics;
-use crate::write::batch::Batch;
+use crate::segment::table::SegmentSlot;
+use crate::topic::table::{TopicRef, Topics};
 use crate::write::batches::Batches;
-use crate::write::chain::{NO_SYNC, PendingBlock};
+use crate::write::chain::{Content, NO_SYNC, PendingBlock};
+
+/// Consecutive blocks of a segment that the same sync will cover. A slow disk can leave 100,000 small
+/// blocks unsynced, so they are not kept one by one.
+#[derive(Debug)]
+struct Span {
+    /// The sequence number of the last block.
+    seq: u64,
+    segment: SegmentSlot,
+    bytes: u64,
+    sync_by_ns: u64,
+    ticket: Ticket,
+    /// The number of its items in [`SyncTracker::ends`].
+    ends: usize,
+    /// The bytes of its entries that still count in [`Batches::waiting_bytes`], and of the others.
+    waiting_bytes: u64,
+    cached_bytes: u64,
+    has_footer: bool,
+}
 
 /// The blocks that are written but not synced, oldest first.
 ///
 /// At most one sync or commit is in flight, and the synced blocks are always a prefix of the chain.
 #[derive(Debug, Default)]
 pub(super) struct SyncTracker {
-    blocks: VecDeque<PendingBlock>,
+    spans: VecDeque<Span>,
+    /// The topics with entries in `spans`, each with the ordinal after those entries.
+    ends: VecDeque<(TopicRef, u64)>,
     bytes: u64,
-    /// The earliest [`PendingBlock::sync_by_ns`] of `blocks`, if any needs a sync.
+    /// The bytes of `Written` entries that no longer hold appends back, and their limit.
+    cached_bytes: u64,
+    cached_bytes_max: u64,
+    /// Whether sealed segments stay in the page cache, for the writes after their reuse.
+    keeps_cache: bool,
+    /// The earliest [`PendingBlock::sync_by_ns`] of `spans`, if any needs a sync.
     sync_by_ns: Option<u64>,
     /// The last block that the sync or commit in flight covers.
     in_flight: Option<u64>,
@@ -30,6 +56,18 @@ pub(super) struct SyncTracker {
 }
 
 impl SyncTracker {
+    pub(super) fn new(options: &Options) -> SyncTracker {
+        SyncTracker {
+            cached_bytes_max: options.cached_bytes_max(),
+            keeps_cache: options.prepare,
+            ..SyncTracker::default()
+        }
+    }
+
+    pub(super) fn cached_bytes(&self) -> u64 {
+        self.cached_bytes
+    }
+
     pub(super) fn written(&self) -> Ticket {
         self.written
     }
@@ -63,42 +101,99 @@ impl SyncTracker {
     }
 
     pub(super) fn is_all_synced(&self) -> bool {
-        self.in_flight.is_none() && self.blocks.is_empty()
+        self.in_flight.is_none() && self.spans.is_empty()
     }
 
+    /// Makes the `Written` entries of a block ready, and keeps what its sync has to complete.
     pub(super) fn on_written(
         &mut self,
         block: PendingBlock,
+        batches: &mut Batches,
         topics: &mut Topics,
         io: &mut Io,
         events: &mut Events,
     ) {
-        self.bytes += block.bytes as u64;
-        self.add_deadline(block.sync_by_ns);
-        if let Some(batch) = &block.batch {
-            self.written = self.written.max(batch.ticket());
-            if self.epoch_synced {
-                make_ready(batch, Durability::Written, topics, io, events);
+        // The sync of its footer covers it.
+        if matches!(block.content, Content::FooterPiece) {
+            return;
+        }
+        io.stats.blocks_written += 1;
+        self.add_block(&block);
+        let span = self.spans.back_mut().expect("the block has a span");
+        let Content::Batch(batch) = block.content else {
+            span.has_footer = true;
+            return;
+        };
+        self.written = self.written.max(batch.ticket());
+        span.ticket = self.written;
+        let is_ready = self.epoch_synced && batch.has_written();
+        for group in batch.groups() {
+            let (topic, end) = (group.topic, group.end());
+            match self.ends.back_mut() {
+                Some(last) if span.ends > 0 && last.0 == topic => last.1 = end,
+                _ => {
+                    self.ends.push_back((topic, end));
+                    span.ends += 1;
+                }
+            }
+            if is_ready {
+                topics.advance_ready(topic, end, Durability::Written, &mut io.segments, events);
             }
         }
-        self.blocks.push_back(block);
+        span.waiting_bytes += batch.entry_bytes() as u64;
+        if is_ready {
+            let bytes =
+                (batch.written_bytes() as u64).min(self.cached_bytes_max - self.cached_bytes);
+            self.cached_bytes += bytes;
+            span.cached_bytes += bytes;
+            span.waiting_bytes -= bytes;
+            batches.release(bytes);
+        }
+        batches.recycle(batch);
+    }
+
+    /// Extends the last span by a block, or starts a new one if another sync will cover the block.
+    fn add_block(&mut self, block: &PendingBlock) {
+        let PendingBlock {
+            seq,
+            segment,
+            sync_by_ns,
+            ..
+        } = *block;
+        let bytes = block.bytes as u64;
+        self.bytes += bytes;
+        self.add_deadline(sync_by_ns);
+        match self.spans.back_mut() {
+            Some(last) if last.segment == segment && self.in_flight != Some(last.seq) => {
+                last.seq = seq;
+                last.bytes += bytes;
+                last.sync_by_ns = last.sync_by_ns.min(sync_by_ns);
+            }
+            _ => self.spans.push_back(Span {
+                seq,
+                segment,
+                bytes,
+                sync_by_ns,
+                ticket: self.written,
+                ends: 0,
+                waiting_bytes: 0,
+                cached_bytes: 0,
+                has_footer: false,
+            }),
+        }
     }
 
     /// Syncs the oldest segment if a block requires it by now or more than `bytes_max` are unsynced. The
     /// sync covers only the blocks that are fully written by now.
     pub(super) fn submit(&mut self, bytes_max: u64, io: &mut Io) {
-        let Some(first) = self.blocks.front() else {
+        let Some(first) = self.spans.front() else {
             return;
         };
         let is_due = self.sync_by_ns.is_some_and(|ns| ns <= io.now_ns) || self.bytes > bytes_max;
         if self.in_flight.is_some() || !is_due {
             return;
         }
-        let covered = self
-            .blocks
-            .iter()
-            .take_while(|it| it.segment == first.segment);
-        self.in_flight = covered.last().map(|block| block.seq);
+        self.in_flight = Some(first.seq);
         let segment = io.segments.id(first.segment);
         io.ops.push(DiskOpKind::Sync { segment });
     }
@@ -118,42 +213,31 @@ impl SyncTracker {
         events: &mut Events,
     ) -> u64 {
         let through = self.in_flight.take().expect("a sync is in flight");
-        let is_first = !std::mem::replace(&mut self.epoch_synced, true);
-        while let Some(block) = self.blocks.pop_front_if(|block| block.seq <= through) {
-            self.bytes -= block.bytes as u64;
-            let Some(batch) = block.batch else {
-                io.segments.on_synced(block.segment);
-                let segment = io.segments.id(block.segment);
-                io.ops.push(DiskOpKind::DropCache { segment });
-                continue;
-            };
-            self.synced = self.synced.max(batch.ticket());
-            if is_first {
-                make_ready(&batch, Durability::Written, topics, io, events);
+        if !std::mem::replace(&mut self.epoch_synced, true) {
+            for &(topic, end) in &self.ends {
+                topics.advance_ready(topic, end, Durability::Written, &mut io.segments, events);
             }
-            make_ready(&batch, Durability::Synced, topics, io, events);
-            batches.recycle(batch);
         }
-        let deadlines = self.blocks.iter().map(|block| block.sync_by_ns);
+        while let Some(span) = self.spans.pop_front_if(|span| span.seq <= through) {
+            self.bytes -= span.bytes;
+            self.cached_bytes -= span.cached_bytes;
+            batches.release(span.waiting_bytes);
+            self.synced = span.ticket;
+            for _ in 0..span.ends {
+                let (topic, end) = self.ends.pop_front().expect("the span has counted it");
+                topics.advance_ready(topic, end, Durability::Synced, &mut io.segments, events);
+            }
+            if span.has_footer {
+                io.segments.on_synced(span.segment);
+                if !(self.keeps_cache && io.uses_page_cache) {
+                    let segment = io.segments.id(span.segment);
+                    io.ops.push(DiskOpKind::DropCache { segment });
+                }
+            }
+        }
+        let deadlines = self.spans.iter().map(|span| span.sync_by_ns);
         self.sync_by_ns = deadlines.min().filter(|&ns| ns != NO_SYNC);
-        if is_first {
-            for batch in self.blocks.iter().filter_map(|block| block.batch.as_ref()) {
-                make_ready(batch, Durability::Written, topics, io, events);
-            }
-        }
         through
-    }
-}
-
-fn make_ready(
-    batch: &Batch,
-    reached: Durability,
-    topics: &mut Topics,
-    io: &mut Io,
-    events: &mut Events,
-) {
-    for group in batch.groups() {
-        topics.advance_ready(group.topic, group.end(), reached, &mut io.segments, events);
     }
 }
 
@@ -161,9 +245,9 @@ fn make_ready(
 mod tests {
     use super::*;
     use crate::op::SegmentId;
-    use crate::options::Options;
     use crate::segment::table::SegmentState;
     use crate::topic::recovered::RecoveredTopics;
+    use crate::write::batch::Batch;
 
     #[test]
     fn a_sync_covers_only_the_oldest_segment() {
@@ -179,9 +263,9 @@ mod tests {
                 offset: 0,
                 bytes: 4096,
                 sync_by_ns: if seq == 3 { 0 } else { NO_SYNC },
-                batch: Some(Batch::default()),
+                content: Content::Batch(Batch::default()),
             };
-            tracker.on_written(block, &mut topics, &mut io, &mut events);
+            tracker.on_written(block, &mut batches, &mut topics, &mut io, &mut events);
         }
         for expected in [2, 3] {
             assert!(!tracker.is_idle());

@@ -185,6 +185,8 @@ impl SegmentFile {
     /// # Errors
     /// After an error, earlier writes may be lost and the call must not be retried.
     pub fn sync_data(&self) -> io::Result<()> {
+        #[cfg(feature = "test-syncs")]
+        crate::fs::held_syncs::wait(&self.path);
         self.buffered.sync_data()?;
         record_effect("sync", &self.path);
         Ok(())

@@ -4,6 +4,8 @@ pub(crate) mod anchored;
 pub(crate) mod copy;
 pub(crate) mod descriptors;
 pub(crate) mod file;
+#[cfg(feature = "test-syncs")]
+pub(crate) mod held_syncs;
 pub(crate) mod kv;
 pub(crate) mod lock;
 pub(crate) mod mapped;

@@ -19,7 +19,9 @@ const STEPS: u64 = 400;
 
 pub(super) fn run(seed: u64) {
     let limit = [256 << 10, 512 << 10, 2 << 20][Random(seed).below(3)];
-    let world = Engine::simulated(seed).memory_backlog_bytes(limit as u64);
+    let world = Engine::simulated(seed)
+        .memory_backlog_bytes(limit as u64)
+        .prepare(seed % 4 == 3);
     let plans = plan::draw(&world);
     println!("seed {seed}: limit {limit}, {plans:?}");
     let ledgers = std::array::from_fn(|it| Ledger::new(&plans[it]));

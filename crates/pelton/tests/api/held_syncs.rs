@@ -1,0 +1,85 @@
+//! `Written` topics of a prepared engine whose disk does not complete a sync.
+
+use std::path::Path;
+
+use pelton::{Durability, Engine, Why};
+use pelton_sys::HeldSyncs;
+
+use crate::common::{receive, until};
+use crate::mappable::mappable_dir;
+
+const MIB: u64 = 1 << 20;
+
+fn payload(number: u64) -> Vec<u8> {
+    number.to_le_bytes().repeat(16)
+}
+
+/// Returns the unsynced bytes if `explain` says that sends wait for the disk.
+fn disk_wait(engine: &Engine) -> Option<u64> {
+    let explanations = engine.explain().unwrap();
+    explanations
+        .first()?
+        .reasons
+        .iter()
+        .find_map(|it| match it.why {
+            Why::DiskBehind { unsynced_bytes, .. } => Some(unsynced_bytes),
+            _ => None,
+        })
+}
+
+fn check(dir: &Path, is_mapped: bool, bound: u64) {
+    let engine = Engine::builder(dir)
+        .prepare(true)
+        .mapped_tail(is_mapped)
+        .open()
+        .unwrap();
+    let topic = engine
+        .topic("t")
+        .durability(Durability::Written)
+        .open()
+        .unwrap();
+    let mut consumer = topic.subscribe("s").open().unwrap();
+    let mut producer = topic.producer().open().unwrap();
+    // This receipt shows that the sync of the open is over.
+    producer.send("first").unwrap().wait().unwrap();
+    receive(&mut consumer, 1);
+
+    let held = HeldSyncs::new(dir);
+    for first in (0..100_000).step_by(500) {
+        let payloads = Vec::from_iter((first..first + 500).map(payload));
+        for payload in &payloads {
+            producer.send(payload).unwrap();
+        }
+        assert!(receive(&mut consumer, 500) == payloads);
+    }
+    assert_eq!(disk_wait(&engine), None);
+
+    // Only one is in flight, so that sends do not wait for the shard instead.
+    let mut sent = 0;
+    while disk_wait(&engine).is_none() {
+        let receipt = producer.send([7; 16 << 10]).unwrap();
+        sent += 1;
+        assert!(sent < 2_000, "the unsynced bytes have no bound");
+        until("a receipt or a reason", || {
+            receipt.try_get().is_some() || disk_wait(&engine).is_some()
+        });
+    }
+    let unsynced = disk_wait(&engine).unwrap();
+    assert!((31 * MIB..=bound).contains(&unsynced), "{unsynced}");
+
+    drop(held);
+    receive(&mut consumer, sent);
+    until("the end of the wait", || disk_wait(&engine).is_none());
+}
+
+#[test]
+fn written_messages_pass_a_held_sync_up_to_a_bound_that_explain_names() {
+    check(tempfile::tempdir().unwrap().path(), false, 32 * MIB);
+}
+
+#[test]
+fn mapped_messages_pass_a_held_sync_up_to_a_bound_that_explain_names() {
+    if let Some(dir) = mappable_dir() {
+        check(dir.path(), true, 36 * MIB);
+    }
+}

@@ -1,0 +1,44 @@
+//! What a log accepts while a sync does not complete.
+
+use super::{World, small};
+use crate::{Durability, LogEvent, Options, Refused, TopicKey};
+
+#[test]
+fn written_entries_pass_a_held_sync_up_to_four_times_the_limit_of_synced_ones() {
+    const LIMIT: u64 = 64 << 10;
+    for (durability, bound) in [
+        (Durability::Written, 4 * LIMIT),
+        (Durability::Synced, LIMIT),
+    ] {
+        let options = Options {
+            segment_bytes: 1 << 20,
+            gather_bytes_max: LIMIT,
+            ..small()
+        };
+        let mut world = World::new(options);
+        let slot = world.log.open_topic(TopicKey(1), durability);
+        world.log.open_topic(TopicKey(2), Durability::Written);
+        world.publish(slot, b"first");
+        // The later rounds show that a sync gives all the room back, also across a roll.
+        for _ in 0..5 {
+            assert_eq!(world.log.disk_wait(), None);
+            while world.append(slot, &[7; 3_000]) != Err(Refused::NoMemory) {
+                world.turn();
+            }
+            let (since_ns, unsynced) = world.log.disk_wait().unwrap();
+            assert_eq!(since_ns, world.now_ns);
+            assert!((bound - 4_096..=bound).contains(&unsynced), "{unsynced}");
+            (0..8).for_each(|_| world.turn());
+            let is_ready = world.log.ready_end(slot) == world.log.end(slot);
+            assert_eq!(is_ready, durability == Durability::Written);
+
+            let (mut killed, _) = World::open(world.disk.snapshot(), small()).unwrap();
+            let found = killed.topic(1);
+            assert!(killed.log.end(found) >= world.log.ready_end(slot));
+
+            world.events.clear();
+            world.run_until_idle();
+            assert!(world.events.contains(&LogEvent::Room));
+        }
+    }
+}

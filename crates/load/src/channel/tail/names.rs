@@ -42,6 +42,7 @@ pub(super) enum Change {
     Prepare,
     Reserve,
     LockMemory,
+    HelperCpus,
     Receive(Receive),
     Bursts,
     Disturb(Disturbance),
@@ -52,6 +53,7 @@ const CHANGES: &[(&str, Change)] = &[
     ("prepare", Change::Prepare),
     ("reserve", Change::Reserve),
     ("lock_memory", Change::LockMemory),
+    ("helper_cpus", Change::HelperCpus),
     ("blocking", Change::Receive(Receive::Blocking)),
     ("spinning", Change::Receive(Receive::Spinning)),
     ("for_each", Change::Receive(Receive::Batches)),
@@ -70,7 +72,8 @@ const DISTURBED: &str = "mapped+scrape mapped+prepared+scrape mapped+clients map
     mapped+bursts mapped+prepared+bursts";
 
 const SETTINGS: &str = "ring memory memory+reserve memory+prepare memory+prepared memory+for_each \
-    mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory";
+    mapped mapped+reserve mapped+prepare mapped+prepared mapped+prepared+lock_memory \
+    mapped+prepared+helper_cpus";
 
 /// A queue with its settings, and what disturbs it.
 #[derive(Clone, Debug)]

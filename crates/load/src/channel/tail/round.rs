@@ -117,6 +117,7 @@ fn builder(row: &Row, feature: Feature, dir: &Path) -> Builder {
         .fold(builder, |builder, change| match change {
             Change::Prepared | Change::Prepare => builder.prepare(true),
             Change::LockMemory => builder.lock_memory(true),
+            Change::HelperCpus => builder.helper_cpus(pelton_sys::cpus_allowed().iter().take(1)),
             _ => builder,
         })
 }

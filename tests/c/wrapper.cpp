@@ -1,6 +1,7 @@
 // The C++ classes, with exceptions.
 #include <cassert>
 #include <cstring>
+#include <filesystem>
 #include <type_traits>
 
 #include <pelton.hpp>
@@ -153,9 +154,22 @@ void a_keyed_pool_keeps_the_order_across_a_retry(const pelton::Topic &topic) {
     assert(throws(PELTON_CLOSED, "", [&] { return other.recv(); }));
 }
 
+void a_control_socket_lasts_as_long_as_its_engine() {
+    {
+        auto inside = pelton::Engine::open("inside", {.control = true, .flight_recorder = true});
+        auto beside = pelton::Engine::open("beside", {.control_path = "./beside.sock"});
+        assert(std::filesystem::is_socket("inside/.control.sock"));
+        assert(std::filesystem::is_socket("beside.sock"));
+    }
+    assert(!std::filesystem::exists("beside.sock"));
+    assert(throws(pelton::Status::Invalid, "with a slash",
+                  [] { (void)pelton::Engine::open("beside", {.control_path = "yes"}); }));
+}
+
 } // namespace
 
 int main() try {
+    a_control_socket_lasts_as_long_as_its_engine();
     auto engine = pelton::Engine::open(
         "data", {.shards = 2, .pin = false, .memory_limit = 256 << 20, .mapped_tail = false});
     a_message_is_settled_once(engine.topic("settled"));

@@ -8,7 +8,7 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use crate::{expect_none, root};
 
 /// The allowed dependencies of each crate, leaves last.
-const ALLOWED: [(&str, &[&str]); 21] = [
+const ALLOWED: [(&str, &[&str]); 22] = [
     ("pelton-c", &["pelton"]),
     ("pelton-cli", &["pelton-commands"]),
     (
@@ -21,6 +21,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
             "pelton-client",
             "pelton-cluster",
             "pelton-codec",
+            "pelton-control",
             "pelton-balance",
             "pelton-wire",
         ],
@@ -46,6 +47,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
             "pelton-cluster",
             "pelton-shard",
             "pelton-codec",
+            "pelton-control",
         ],
     ),
     ("pelton-cluster", &["pelton-shard", "pelton-tls"]),
@@ -54,10 +56,15 @@ const ALLOWED: [(&str, &[&str]); 21] = [
         &[
             "pelton-shard",
             "pelton-codec",
+            "pelton-control",
             "pelton-metrics",
             "pelton-tls",
             "pelton-wire",
         ],
+    ),
+    (
+        "pelton-control",
+        &["pelton-shard", "pelton-codec", "pelton-sys", "pelton-wire"],
     ),
     ("pelton-tls", &["pelton-sys"]),
     ("pelton-codec", &["pelton-broker", "pelton-wire"]),
@@ -93,12 +100,13 @@ const ALLOWED: [(&str, &[&str]); 21] = [
 ];
 
 /// Additional allowed dev-dependencies.
-const ALLOWED_IN_TESTS: [(&str, &str); 8] = [
+const ALLOWED_IN_TESTS: [(&str, &str); 9] = [
     // The counting allocator and forks, which are unsafe code.
     ("pelton", "pelton-sys"),
     // The binary's tests speak the protocol, embed the server and read its files and reports.
     ("pelton-cli", "pelton"),
     ("pelton-cli", "pelton-codec"),
+    ("pelton-cli", "pelton-control"),
     ("pelton-cli", "pelton-load"),
     ("pelton-cli", "pelton-server"),
     ("pelton-cli", "pelton-shard"),

@@ -110,6 +110,9 @@ struct EngineOptions {
     std::optional<bool> pin{};
     std::optional<std::uint64_t> memory_limit{};
     std::optional<bool> mapped_tail{};
+    std::optional<bool> control{};
+    std::optional<std::string> control_path{};
+    std::optional<bool> flight_recorder{};
     Options more{};
 };
 
@@ -255,6 +258,9 @@ inline Options by_name(const EngineOptions &options) {
     add(all, "pin", options.pin);
     add(all, "memory_limit", options.memory_limit);
     add(all, "mapped_tail", options.mapped_tail);
+    add(all, "control", options.control);
+    add(all, "control", options.control_path);
+    add(all, "flight_recorder", options.flight_recorder);
     return all;
 }
 

@@ -27,6 +27,7 @@ classify! {
         Options(_) | Cpus(_) | Foreign { .. } | TooFewShards { .. } => PELTON_INVALID,
         // A lock that fails without an I/O error is held by another engine.
         Lock(cause) if cause.source().is_none() => PELTON_BUSY,
+        Control { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse => PELTON_BUSY,
         Driver(_) | NewerFormat { .. } => PELTON_UNSUPPORTED,
         _ => PELTON_IO,
     }

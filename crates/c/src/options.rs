@@ -1,6 +1,7 @@
 //! The options of engines, topics, producers and consumers. Each is a row that calls the builder's
 //! method of the same name. List a new one in docs/C.md too.
 
+use pelton::diagnostics::ControlSocket;
 use pelton::{
     Builder, Disk, Durability, Idle, KeyRange, OnDrop, ProducerAccess, ProducerBuilder,
     SubscribeBuilder, SubscriptionKind, TopicBuilder,
@@ -18,9 +19,11 @@ pub(crate) const ENGINE: &Table<Builder> = &[
     ("accept_loss", |b, v| Ok(b.accept_loss(boolean(v)?))),
     ("ack_flush_max_delay", |b, v| Ok(b.ack_flush_max_delay(duration(v)?))),
     ("auto_shards", |b, v| flag(b, v, Builder::auto_shards)),
+    ("control", |b, v| Ok(b.control(control(v)?))),
     ("cpus", |b, v| Ok(b.cpus(list(v, number)?))),
     ("disk", |b, v| Ok(b.disk(one_of(v, DISKS)?))),
     ("entry_bytes_max", |b, v| Ok(b.entry_bytes_max(size(v)?))),
+    ("flight_recorder", |b, v| Ok(b.flight_recorder(boolean(v)?))),
     ("idle", |b, v| Ok(b.idle(idle(v)?))),
     ("log_bytes", |b, v| Ok(b.log_bytes(size(v)?))),
     ("mapped_tail", |b, v| Ok(b.mapped_tail(boolean(v)?))),
@@ -34,6 +37,15 @@ pub(crate) const ENGINE: &Table<Builder> = &[
     ("tail_bytes", |b, v| Ok(b.tail_bytes(size(v)?))),
     ("waiting", |b, v| Ok(b.waiting(idle(v)?))),
 ];
+
+/// A path needs a slash, so that a word such as "yes" is an error and not the name of a socket.
+fn control(text: &str) -> Parsed<ControlSocket> {
+    match boolean(text) {
+        Ok(is_on) => Ok(is_on.into()),
+        Err(_) if text.contains('/') => Ok(text.into()),
+        Err(_) => Err("true, false, or a path with a slash, such as ./pelton.sock".to_owned()),
+    }
+}
 
 /// A topic's builder, and what Rust sets only after the topic is open.
 pub(crate) struct TopicOptions {

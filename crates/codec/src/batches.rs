@@ -1,6 +1,6 @@
 //! Removes messages from a batch: the acked ones of a dead letter, or the superseded ones in a view.
 
-use pelton_broker::storage::{Encoding, EntryBuf};
+use pelton_broker::storage::{Encoding, EntryBuf, EntryMeta};
 use pelton_broker::{ACK_SET_PROPERTY, AckSet, Letter, Properties, keys, push_property};
 use pelton_wire::{
     Batch, Entry, MessageMetadata, SingleMessageMetadata, encode_entry, push_single,
@@ -8,6 +8,7 @@ use pelton_wire::{
 
 use crate::compression::{compress, decompress};
 use crate::native::Frame;
+use crate::stored::Stored;
 
 /// How much a batch may grow because our compressor is weaker than its producer's. An entry must
 /// keep fitting the size limit, which allows more than this for metadata.
@@ -22,13 +23,7 @@ pub fn remove_acked(letter: &mut Letter) {
     let Some(kept) = AckSet::of_letter(letter.messages, &letter.properties) else {
         return;
     };
-    let body = match letter.encoding {
-        _ if kept.left() == 0 => None,
-        Encoding::Native => keep_frames(&letter.body, &kept, Others::Omitted),
-        Encoding::Pulsar => keep_singles(&letter.body, &kept, Others::Omitted),
-        Encoding::Unknown => None,
-    };
-    let Some(body) = body else {
+    let Some(body) = keep_only(letter.encoding, &letter.body, &kept) else {
         return;
     };
     if letter.encoding == Encoding::Native {
@@ -40,6 +35,29 @@ pub fn remove_acked(letter: &mut Letter) {
         .filter(|(name, _)| *name != ACK_SET_PROPERTY)
         .for_each(|(name, value)| push_property(&mut properties, name, value));
     (letter.messages, letter.properties, letter.body) = (kept.left(), properties, body);
+}
+
+/// Returns the metadata and the body of a [thinned](thin_batch) entry with only its real messages, or
+/// `None` if it has no others or cannot be rewritten.
+#[must_use]
+pub fn without_placeholders(stored: Stored<'_>) -> Option<(EntryMeta, Vec<u8>)> {
+    let kept = AckSet::of_letter(stored.meta.messages, stored.annotations)?;
+    let body = keep_only(stored.meta.encoding, stored.body, &kept)?;
+    let meta = EntryMeta {
+        messages: kept.left(),
+        bytes: body.len() as u32,
+        ..stored.meta
+    };
+    Some((meta, body))
+}
+
+fn keep_only(encoding: Encoding, body: &[u8], kept: &AckSet) -> Option<Vec<u8>> {
+    match encoding {
+        _ if kept.left() == 0 => None,
+        Encoding::Native => keep_frames(body, kept, Others::Omitted),
+        Encoding::Pulsar => keep_singles(body, kept, Others::Omitted),
+        Encoding::Unknown => None,
+    }
 }
 
 /// A [`pelton_broker::ThinBatchFn`] for both formats.

@@ -19,7 +19,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use batches::{remove_acked, thin_batch};
+pub use batches::{remove_acked, thin_batch, without_placeholders};
 pub use compression::decompress;
 pub use decode::{Decoded, Decoder};
 pub use encode::{Content, to_pulsar, to_pulsar_within};

@@ -42,6 +42,7 @@ fn run() -> Result<(), CliError> {
         Command::Cluster(cluster) => commands::cluster::run(&cluster.command),
         Command::Completions { shell } => commands::completions::run(*shell),
         Command::Consume(consume) => commands::messages::consume::run(consume),
+        Command::Peek(peek) => commands::peek::run(peek),
         Command::Produce(produce) => commands::messages::produce::run(produce),
         Command::Subscriptions(it) => commands::subscriptions::run(&it.command),
         #[cfg(feature = "top")]

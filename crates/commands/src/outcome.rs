@@ -24,6 +24,14 @@ pub(crate) enum CliError {
 }
 
 impl CliError {
+    #[cfg(feature = "top")]
+    pub(crate) fn into_line(self) -> String {
+        match self {
+            CliError::Reported => String::new(),
+            CliError::Failed(line) | CliError::Usage(line) => line,
+        }
+    }
+
     pub(crate) fn failed(error: impl fmt::Display) -> CliError {
         CliError::Failed(error.to_string())
     }

@@ -276,14 +276,15 @@ fn a_child_does_not_keep_the_directory_of_a_dead_parent_locked() {
     let (mut is_started, mut start) = std::io::pipe().unwrap();
     let (mut is_released, mut release) = std::io::pipe().unwrap();
     with_fork((), |()| {
-        std::mem::forget(small(dir.path()).open().unwrap());
+        std::mem::forget(small(dir.path()).control(true).open().unwrap());
         drop(run_in_child(|| {
             start.write_all(&[0]).unwrap();
             is_released.read_exact(&mut [0]).unwrap();
         }));
     });
     is_started.read_exact(&mut [0]).unwrap();
-    let reopened = small(dir.path()).open();
+    // It would also fail if the child kept the control socket alive.
+    let reopened = small(dir.path()).control(true).open();
     release.write_all(&[0]).unwrap();
     reopened.unwrap();
 }

@@ -172,6 +172,14 @@ pub enum OpenError {
         /// The underlying error.
         source: io::Error,
     },
+    /// The control socket cannot be opened.
+    #[error("open the control socket {}: {source}", path.display())]
+    Control {
+        /// The socket.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
 }
 
 impl OpenError {

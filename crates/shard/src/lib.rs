@@ -74,6 +74,7 @@ pub use lifecycle::options::{EngineOptions, auto_shards, default_shards};
 pub use lifecycle::runtime::{DROP_DEADLINE, Runtime, ShutdownReport};
 pub use lifecycle::spawn::{open, open_driven, open_simulated};
 pub use lifecycle::split::Split;
+pub use lifecycle::start::Attachment;
 pub use observe::cycles::STUCK_NS;
 pub use operations::deletion::delete_topics;
 pub use operations::returns;

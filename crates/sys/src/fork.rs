@@ -87,8 +87,8 @@ extern "C" fn close() {
     }
 }
 
-/// The descriptor of a locked file, which a child replaces by `/dev/null`. The child could otherwise
-/// release the parent's lock, or keep it after the parent has died.
+/// The descriptor of a locked file or a socket, which a child replaces by `/dev/null`. The child could
+/// otherwise release the parent's lock, or keep either after the parent has died.
 #[derive(Debug)]
 pub(crate) struct LockedFd(RawFd);
 

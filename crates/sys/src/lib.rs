@@ -18,6 +18,7 @@ pub mod alloc;
 pub mod fork;
 pub mod logging;
 pub mod text;
+pub mod unix;
 
 mod clock;
 mod cpu;

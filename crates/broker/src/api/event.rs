@@ -427,6 +427,18 @@ impl Run {
         }
     }
 
+    /// Returns which messages of the entry in a slot are unacked and not placeholders. It also holds for an
+    /// entry that dispatch has not reached yet.
+    pub fn unacked_at(&self, slot: u32) -> super::AckSet {
+        let messages = self.block.messages(slot);
+        let stored = super::AckSet::of_letter(messages, self.block.properties(slot));
+        let mut unacked = stored.unwrap_or_else(|| super::AckSet::full(messages));
+        if let Some(still) = &self.still {
+            unacked.merge(still);
+        }
+        unacked
+    }
+
     /// Returns the ordinal and the unacked messages of each entry from `slot` to the end of the run.
     /// `ordinal` is that of the entry in `slot`.
     pub fn entries_from(&self, slot: u32, ordinal: u64) -> impl Iterator<Item = (u64, u32)> {

@@ -39,6 +39,9 @@ pub const ACK_SET_PROPERTY: &str = "PELTON_ACK_SET";
 /// The error is kept in memory until the letter is stored, so a restart in between loses it.
 pub const ERROR_PROPERTY: &str = "PELTON_ERROR";
 
+/// The failed deliveries of a dead letter, unless they are one more than its redelivery count.
+pub const ATTEMPTS_PROPERTY: &str = "PELTON_ATTEMPTS";
+
 /// The longest value of an [`ERROR_PROPERTY`].
 pub const ERROR_BYTES_MAX: usize = 1 << 10;
 

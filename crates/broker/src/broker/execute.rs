@@ -94,7 +94,8 @@ impl Broker {
             TopicOp::ReadCompacted { from } => {
                 let view = self.find_sub(topic, COMPACTION_SUBSCRIPTION)?;
                 let view = self.subs[view].as_view();
-                Ok(Some(view.read_kept(from, &mut self.cx.log)))
+                let entries = view.read_kept(from, u32::MAX, &mut self.cx.log);
+                Ok(Some(Reply::Entries(Box::new(entries))))
             }
             TopicOp::Compact {
                 entries,
@@ -175,7 +176,7 @@ impl Broker {
                 Ok(Some(self.subs[sub].count_backlog(from, &self.cx.log)))
             }
             SubscriptionOp::Cancel(position) => self.cancel_entry(id, sub?, position),
-            SubscriptionOp::ReadBacklog { from } => self.read_backlog(sub?, from),
+            SubscriptionOp::ReadBacklog { from, most } => self.read_backlog(sub?, from, most),
             SubscriptionOp::TakeBack(letters) => self.take_back(id, sub?, letters),
             SubscriptionOp::AckReturned(positions) => self.ack_returned(id, sub?, &positions),
             SubscriptionOp::Ack(acks) => self.apply_acks(id, sub.ok(), &acks),

@@ -7,11 +7,15 @@ use crate::api::{Letter, Reply, RequestError, RequestId, Response};
 use crate::ids::SubId;
 
 impl Broker {
-    pub(super) fn read_backlog(&mut self, sub: SubId, from: Option<Position>) -> Response {
+    pub(super) fn read_backlog(
+        &mut self,
+        sub: SubId,
+        from: Option<Position>,
+        most: u32,
+    ) -> Response {
         self.subs.collect_all_acks(sub, &mut self.cx);
-        Ok(Some(
-            self.subs[sub].as_view().read_kept(from, &mut self.cx.log),
-        ))
+        let entries = self.subs[sub].read_backlog(from, most, &mut self.cx);
+        Ok(Some(Reply::Entries(Box::new(entries))))
     }
 
     pub(super) fn take_back(

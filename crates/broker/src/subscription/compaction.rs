@@ -11,7 +11,7 @@ use pelton_storage::{Log, Place, Position, TopicSlot};
 use super::Subscription;
 use super::cursor::Cursor;
 use super::cursor::window::State;
-use crate::api::{AckSet, Entries, Reply, RequestError, Run};
+use crate::api::{AckSet, Entries, RequestError, Run};
 use crate::context::Ctx;
 
 /// One read of the view ends after this many entries, or with the run that reaches this many bytes.
@@ -77,12 +77,13 @@ impl View<'_> {
     }
 
     /// Returns entries of the view, up to the first that is not in memory.
-    pub(crate) fn read_kept(&self, from: Option<Position>, log: &mut Log) -> Reply {
+    pub(crate) fn read_kept(&self, from: Option<Position>, most: u32, log: &mut Log) -> Entries {
+        let most = most.min(READ_ENTRIES_MAX);
         let (slot, window) = (self.slot, self.cursor.window());
         let (mut ordinal, end) = (self.next_kept(from, log), log.ready_end(slot));
         let (mut runs, mut entries, mut bytes) = (Vec::new(), 0, 0);
-        while ordinal < end && entries < READ_ENTRIES_MAX && bytes < READ_BYTES_MAX {
-            let count = match self.kept_run(ordinal, READ_ENTRIES_MAX - entries, log) {
+        while ordinal < end && entries < most && bytes < READ_BYTES_MAX {
+            let count = match self.kept_run(ordinal, most - entries, log) {
                 Some(run) => {
                     let slots = run.first_slot..run.first_slot + run.count;
                     bytes += slots.map(|it| run.block.body(it).len() as u64).sum::<u64>();
@@ -97,7 +98,11 @@ impl View<'_> {
             ordinal = window.next_unacked(ordinal + u64::from(count));
         }
         let next = log.position(slot, ordinal).filter(|_| ordinal < end);
-        Reply::Entries(Entries { runs, next })
+        Entries {
+            runs,
+            statuses: Vec::new(),
+            next,
+        }
     }
 
     /// Returns whole entries from `ordinal` on, or the rest of one batch.

@@ -84,6 +84,17 @@ impl AdminArgs {
     }
 }
 
+/// The flags of a command that also works with a program that embeds the library.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SourceArgs {
+    /// Data directory or control socket of a program that embeds Pelton, in place of a server
+    #[arg(long, value_name = "PATH")]
+    pub(crate) dir: Option<PathBuf>,
+
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+}
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct PulsarArgs {
     /// Address of the server, pulsar:// or pulsar+ssl://

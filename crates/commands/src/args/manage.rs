@@ -7,13 +7,58 @@ use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 use jiff::Timestamp;
 use pelton::Position;
+use pelton_control::report::peek::COUNT_MAX;
 use pelton_load::parse;
 
-use super::connection::AdminArgs;
+use super::connection::{AdminArgs, SourceArgs};
 use super::messages::Start;
 use super::values::{Topic, at_least_1, namespace, partitions};
 
-/// The flags of every subcommand.
+/// The flags of the commands that a control socket serves too.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Inspect {
+    /// Prints the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+
+    #[command(flatten)]
+    pub(crate) source: SourceArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InspectTopic {
+    /// NAME, or TENANT/NAMESPACE/NAME
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) topic: String,
+
+    #[command(flatten)]
+    pub(crate) common: Inspect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Peek {
+    /// The topic, such as jobs, or jobs-workers-DLQ for its dead letters
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) topic: String,
+
+    /// The subscription (default: all)
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) subscription: Option<String>,
+
+    /// Messages to show of each subscription and partition, oldest first
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 10, value_parser = peek_count)]
+    pub(crate) count: u32,
+
+    #[command(flatten)]
+    pub(crate) common: Inspect,
+}
+
+fn peek_count(text: &str) -> Result<u32, String> {
+    let count = at_least_1(text).ok().filter(|&it| it <= COUNT_MAX);
+    count.ok_or_else(|| format!("expected an integer from 1 to {COUNT_MAX}"))
+}
+
+/// The flags of the commands that need a server.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Common {
     /// Prints the result as JSON
@@ -37,10 +82,10 @@ pub(crate) enum TopicsCommand {
         #[arg(value_name = "TENANT/NAMESPACE", default_value = "public/default", value_parser = namespace)]
         namespace: String,
         #[command(flatten)]
-        common: Common,
+        common: Inspect,
     },
     /// Shows a topic's rates, size and subscriptions
-    Stats(OnTopic),
+    Stats(InspectTopic),
     /// Creates a topic
     Create {
         /// Partitions; 0 leaves it unpartitioned
@@ -50,6 +95,8 @@ pub(crate) enum TopicsCommand {
         on: OnTopic,
     },
     /// Moves dead letters back to the subscriptions that gave them up
+    ///
+    /// With --dir, the program may be running or stopped.
     ReturnDeadLetters(ReturnDeadLetters),
     /// Deletes a topic with its messages and subscriptions
     Delete {
@@ -78,12 +125,8 @@ pub(crate) struct ReturnDeadLetters {
     #[arg(long, value_name = "NAME", default_value = "dlq", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) subscription: String,
 
-    /// Opens the data directory of a stopped program instead of asking a server
-    #[arg(long, value_name = "DIR")]
-    pub(crate) dir: Option<PathBuf>,
-
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: Inspect,
 }
 
 fn position(text: &str) -> Result<Position, String> {
@@ -126,7 +169,7 @@ pub(crate) struct Subscriptions {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SubscriptionsCommand {
     /// Shows the subscriptions of a topic with their backlogs
-    List(OnTopic),
+    List(InspectTopic),
     /// Creates a subscription, so that the topic keeps messages for it
     Create {
         #[command(flatten)]
@@ -238,7 +281,7 @@ pub(crate) struct Top {
     pub(crate) interval: Duration,
 
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: Inspect,
 }
 
 /// Open the file at ui.perfetto.dev or in chrome://tracing.
@@ -249,7 +292,7 @@ pub(crate) struct Trace {
     pub(crate) file: PathBuf,
 
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) source: SourceArgs,
 }
 
 #[cfg(test)]

@@ -23,7 +23,9 @@ use pelton_load::{DiskDriver, parse};
 
 use crate::outcome::CliError;
 pub(crate) use bench::{Bench, BenchCommand};
+#[cfg(feature = "server")]
 pub(crate) use connection::AdminArgs;
+pub(crate) use connection::SourceArgs;
 pub(crate) use cpus::{Cpus, Idle, Shards};
 pub(crate) use flow::Flow;
 #[cfg(feature = "server")]
@@ -65,6 +67,7 @@ Start here:
   pelton consume orders        print its messages
   pelton top                   watch its shards, topics and subscriptions
   pelton explain               show why subscriptions are waiting
+  pelton top --dir DATA        watch a program that embeds Pelton
   pelton simulate --compare    compare load-balancing strategies
   pelton bench run --topics 10 --rate 100k --size 1KiB
   pelton bench replay --input events.ndjson --speed 1000
@@ -73,7 +76,7 @@ Exit codes: 0 success, 1 failure or failed check, 2 usage error.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Writes a consistent copy of a running server's data directory
+    /// Writes a consistent copy of the data directory of a running server or program
     Backup(Backup),
     /// Benchmarks an engine against the hardware baseline and verifies every message
     Bench(Box<Bench>),
@@ -89,10 +92,12 @@ pub(crate) enum Command {
     },
     /// Prints the messages of a server's topic
     Consume(messages::Consume),
-    /// Shows why a server's subscriptions and consumers are not receiving messages
+    /// Shows why subscriptions and consumers are not receiving messages
     Explain(Explain),
     /// Verifies, dumps or repairs a data directory; only repair changes it
     Log(Log),
+    /// Shows waiting messages and dead letters with their attempts and errors, and consumes nothing
+    Peek(manage::Peek),
     /// Sends messages to a server's topic
     Produce(messages::Produce),
     /// Serves Apache Pulsar clients until SIGTERM or Ctrl-C
@@ -103,17 +108,17 @@ pub(crate) enum Command {
     /// Load is measured in points; one point is one percent of a shard. A unit is the smallest thing
     /// that can move: a topic. No engine runs, and the same arguments give the same output.
     Simulate(Simulate),
-    /// Lists, creates, moves and deletes a server's subscriptions
+    /// Lists, creates, moves and deletes subscriptions
     Subscriptions(manage::Subscriptions),
     /// Creates signing secrets and authentication tokens
     #[cfg(feature = "server")]
     Token(Token),
-    /// Shows a server's shards, topics and subscriptions live
+    /// Shows the shards, topics and subscriptions of a server or program live
     #[cfg(feature = "top")]
     Top(manage::Top),
-    /// Lists, inspects, creates and deletes a server's topics
+    /// Lists, inspects, creates and deletes topics
     Topics(manage::Topics),
-    /// Saves a server's flight recorder as a trace for Perfetto, and lists its longest delays
+    /// Saves the flight recorder as a trace for Perfetto, and lists its longest delays
     Trace(manage::Trace),
 }
 
@@ -190,8 +195,8 @@ pub(crate) struct Check {
     pub(crate) json: bool,
 }
 
-/// The server writes the copy on its own host, while it keeps serving. To restore it, serve the copy
-/// with --data. A server that requires authentication needs the token of a superuser.
+/// The server or program writes the copy on its own host, while it keeps running. The copy opens like
+/// any data directory. A server that requires authentication needs the token of a superuser.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Backup {
     /// Directory to create, outside the data directory
@@ -199,7 +204,7 @@ pub(crate) struct Backup {
     pub(crate) destination: PathBuf,
 
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) source: SourceArgs,
 
     /// Prints the response as JSON
     #[arg(long)]
@@ -216,7 +221,7 @@ pub(crate) struct Explain {
     pub(crate) subscription: Option<String>,
 
     #[command(flatten)]
-    pub(crate) admin: AdminArgs,
+    pub(crate) source: SourceArgs,
 
     /// Prints the response as JSON
     #[arg(long)]

@@ -76,7 +76,7 @@ pub(super) fn namespace(text: &str) -> Result<String, String> {
 pub(crate) struct Topic(String);
 
 impl Topic {
-    pub(super) fn parse(text: &str) -> Result<Topic, String> {
+    pub(crate) fn parse(text: &str) -> Result<Topic, String> {
         let topic = TopicName::parse(text).map(|it| Topic(it.to_string()));
         topic.map_err(|_| {
             "expected NAME or [persistent://]TENANT/NAMESPACE/NAME, of at most 1,024 bytes".into()

@@ -1,23 +1,12 @@
-//! `pelton backup`: has a running server write a backup.
+//! `pelton backup`: has a running server or program write a backup.
 
-use pelton_client::Method;
+use pelton_control::protocol::Request;
+use pelton_control::report;
 use pelton_load::text::printable;
-use serde::Deserialize;
-use serde_json::json;
 
+use super::source::Source;
 use crate::args::Backup;
 use crate::outcome::{CliError, json_line, print};
-
-/// The response of `/pelton/backup`.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Report {
-    path: String,
-    files: u64,
-    bytes: u64,
-    pause_ns: u64,
-    took_ns: u64,
-}
 
 pub(crate) fn run(args: &Backup) -> Result<(), CliError> {
     let path = std::path::absolute(&args.destination).map_err(|error| {
@@ -31,14 +20,12 @@ pub(crate) fn run(args: &Backup) -> Result<(), CliError> {
             "the destination {path:?} is not UTF-8"
         )));
     };
-    // The duration depends on the data.
-    let client = args.admin.client()?.with_timeout(None);
-    let body = json!({ "path": path }).to_string();
-    let text = client.call(Method::POST, "/pelton/backup", &body)?;
+    let source = Source::new(&args.source)?;
+    let text = source.call(&Request::Backup { path: path.into() })?;
     if args.json {
         return print(&json_line(text));
     }
-    let report: Report = client.parse(&text)?;
+    let report: report::Backup = source.parse(&text)?;
     print(&format!(
         "wrote {} files, {:.1} MiB, to {} in {:.1} s; writes paused for {:.1} ms\n",
         report.files,

@@ -1,11 +1,12 @@
-//! `pelton explain`: shows why a server's subscriptions are not receiving messages.
+//! `pelton explain`: shows why subscriptions are not receiving messages.
 
-use pelton_client::{Method, path_segment};
+use pelton_control::protocol::Request;
 use pelton_load::render::table;
 use pelton_load::text::printable;
 use pelton_shard::cluster::ShardStatus;
 use serde::Deserialize;
 
+use super::source::Source;
 use crate::args::Explain;
 use crate::outcome::{CliError, json_line, print};
 
@@ -45,26 +46,14 @@ struct Report {
 }
 
 pub(crate) fn run(args: &Explain) -> Result<(), CliError> {
-    let mut path = "/pelton/explain".to_owned();
-    if let Some(topic) = &args.topic {
-        path += &format!("?topic={}", path_segment(topic));
-    }
-    if let Some(name) = &args.subscription {
-        path += &format!("&subscription={}", path_segment(name));
-    }
-    let client = args.admin.client()?;
-    let text = client
-        .call(Method::GET, &path, "")
-        .map_err(|error| match error.status() {
-            Some(404 | 412) => CliError::Failed(format!(
-                "{error}; check the name, or omit it to list all waiting subscriptions"
-            )),
-            Some(429 | 500..) => CliError::Failed(format!("{error}; try again later")),
-            _ => error.into(),
-        })?;
+    let source = Source::new(&args.source)?;
+    let text = source.call(&Request::Explain {
+        topic: args.topic.clone(),
+        subscription: args.subscription.clone(),
+    })?;
     match args.json {
         true => print(&json_line(text)),
-        false => print(&render(&client.parse(&text)?)),
+        false => print(&render(&source.parse(&text)?)),
     }
 }
 

@@ -26,8 +26,12 @@ const RUNS_SHOWN: usize = 20;
 const TEXT_SHOWN: usize = 160;
 
 pub(crate) fn verify(dir: &Path) -> Result<(), CliError> {
-    let (report, damage) = inspect::locate_damage(dir).map_err(|error| unreadable(dir, error))?;
-    let server_fault = repair::server_store_fault(dir).map_err(|error| unreadable(dir, error))?;
+    check_stopped(dir)?;
+    let (found, server_fault) = (inspect::locate_damage(dir), repair::server_store_fault(dir));
+    // A program may have started meanwhile.
+    check_stopped(dir)?;
+    let (report, damage) = found.map_err(|error| unreadable(dir, error))?;
+    let server_fault = server_fault.map_err(|error| unreadable(dir, error))?;
     let is_sound = report.is_sound() && server_fault.is_none();
     print(&render(&report, &damage, server_fault, is_sound))?;
     match is_sound {
@@ -51,7 +55,10 @@ pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), CliError> {
             Err(_) => ControlFlow::Break(()),
         }
     };
-    let report = inspect::dump(dir, &mut each).map_err(|error| unreadable(dir, error))?;
+    let report = inspect::dump(dir, &mut each).or_else(|error| {
+        check_stopped(dir)?;
+        Err(unreadable(dir, error))
+    })?;
     check_stdout(written.and_then(|()| out.flush()))?;
     drop(out);
     let damaged = report
@@ -59,6 +66,7 @@ pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), CliError> {
         .iter()
         .find_map(|shard| shard.error.as_ref().map(|e| (shard, e)));
     if let Some((shard, error)) = damaged {
+        check_stopped(dir)?;
         return Err(CliError::Failed(format!(
             "reading {} stopped: {error}; see pelton log verify {}",
             shard.dir.display(),
@@ -66,6 +74,18 @@ pub(crate) fn dump(dir: &Path, limit: Option<u64>) -> Result<(), CliError> {
         )));
     }
     Ok(())
+}
+
+/// The files of a running engine change while they are read, which can look like damage.
+fn check_stopped(dir: &Path) -> Result<(), CliError> {
+    match pelton_control::Client::new(dir).holder() {
+        None => Ok(()),
+        Some(holder) => Err(CliError::Failed(format!(
+            "{} is in use by process {holder}, so its files are changing and get no verdict; stop it, or read a \
+             copy from `pelton backup`, for which a program needs Builder::control(true)",
+            dir.display()
+        ))),
+    }
 }
 
 fn unreadable(dir: &Path, error: impl std::fmt::Display) -> CliError {
@@ -129,7 +149,7 @@ fn shard_lines(out: &mut String, shard: &ShardLog, damage: &[BadEntry]) {
     }
     let stop = match found.clean {
         true => "shut down cleanly",
-        false => "not shut down cleanly, or still running",
+        false => "not shut down cleanly",
     };
     let _ = writeln!(
         out,

@@ -10,6 +10,7 @@ pub(crate) mod explain;
 pub(crate) mod flow;
 pub(crate) mod log;
 pub(crate) mod messages;
+pub(crate) mod peek;
 #[cfg(feature = "server")]
 mod placement;
 pub(crate) mod repair;
@@ -17,6 +18,7 @@ mod returns;
 #[cfg(feature = "server")]
 pub(crate) mod serve;
 pub(crate) mod simulate;
+mod source;
 pub(crate) mod subscriptions;
 #[cfg(feature = "server")]
 pub(crate) mod token;

@@ -1,16 +1,18 @@
-//! `pelton topics return-dead-letters`: through a server, or in the directory of a stopped program.
+//! `pelton topics return-dead-letters`: through a running engine, or in a stopped directory.
 
 use std::path::Path;
 use std::time::Duration;
 
 use pelton::{Engine, Letters};
-use pelton_client::{Method, path_segment, topic_path};
+use pelton_control::Client;
+use pelton_control::protocol::Request;
 use pelton_load::units;
-use pelton_wire::{TopicName, partition_name};
+use pelton_shard::names::short;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::topic_stats::{partition_count, print_done};
+use super::source::Source;
+use super::topic_stats::print_done;
 use crate::args::manage::ReturnDeadLetters;
 use crate::outcome::CliError;
 
@@ -22,35 +24,24 @@ struct Report {
 }
 
 pub(super) fn run(args: &ReturnDeadLetters) -> Result<(), CliError> {
-    let returned = match &args.dir {
-        Some(dir) => in_directory(args, dir)?,
-        None => on_server(args)?,
+    let is_stopped = |it: &Client| !it.is_socket() && it.holder().is_none();
+    let returned = match Source::new(&args.common.source)? {
+        Source::Program(client) if is_stopped(&client) => in_directory(args, client.path())?,
+        source => in_running(args, &source)?,
     };
     let text = format!("returned {}", units::many(returned, "dead letter"));
     print_done(args.common.json, &text, &json!({ "returned": returned }))
 }
 
-fn on_server(args: &ReturnDeadLetters) -> Result<u64, CliError> {
-    let topic = TopicName::parse(&args.topic).map_err(|it| CliError::Usage(it.to_string()))?;
-    let admin = args.common.admin.client()?;
+fn in_running(args: &ReturnDeadLetters, source: &Source) -> Result<u64, CliError> {
     // The engine sends every dead letter to the first partition.
-    let name = match partition_count(&admin, &topic)? {
-        0 => topic.to_string(),
-        _ => partition_name(topic, 0),
-    };
-    let path = format!(
-        "{}/subscription/{}/returnDeadLetters",
-        topic_path(&TopicName::parse(&name).map_err(CliError::failed)?),
-        path_segment(&args.subscription)
-    );
-    let ids = (args.ids.iter()).map(|it| json!({ "ledgerId": it.ledger, "entryId": it.entry }));
-    let body = match args.all {
-        true => String::new(),
-        false => Value::from_iter(ids).to_string(),
-    };
-    // The duration depends on the backlog.
-    let admin = admin.with_timeout(None);
-    let report: Report = admin.parse(&admin.call(Method::POST, &path, &body)?)?;
+    let first = source.members(&args.topic)?.into_iter().next();
+    let ids = args.ids.iter().map(|it| [it.ledger, it.entry]);
+    let report: Report = source.get(&Request::ReturnDeadLetters {
+        topic: first.unwrap_or_default(),
+        subscription: args.subscription.clone(),
+        only: (!args.all).then(|| ids.collect()),
+    })?;
     Ok(report.returned)
 }
 
@@ -61,13 +52,11 @@ fn in_directory(args: &ReturnDeadLetters, dir: &Path) -> Result<u64, CliError> {
             "{dir:?} is not a data directory: it has no meta.redb"
         )));
     }
-    // The library would trim what only a server keeps, such as topics without a subscription.
+    let mut builder = Engine::builder(dir);
     if dir.join(pelton_shard::SERVER_FILE).exists() {
-        return Err(CliError::Failed(format!(
-            "{dir:?} belongs to a server; start that, and leave out --dir"
-        )));
+        builder = builder.keep_server_data();
     }
-    let engine = Engine::builder(dir).open().map_err(CliError::failed)?;
+    let engine = builder.open().map_err(CliError::failed)?;
     let returned = in_engine(args, &engine);
     let report = engine.shutdown(SHUTDOWN_WAIT);
     match returned? {
@@ -82,7 +71,10 @@ fn in_engine(args: &ReturnDeadLetters, engine: &Engine) -> Result<u64, CliError>
         pelton_shard::partition::name(&args.topic, 0),
     ];
     let topics = engine.topics().map_err(CliError::failed)?;
-    let Some(found) = topics.iter().find(|it| names.contains(&it.name)) else {
+    let exact = topics.iter().find(|it| names.contains(&it.name));
+    // A topic that a server has created is stored under its full name.
+    let is_alias = |stored: &str| names.iter().any(|it| short(it) == short(stored));
+    let Some(found) = exact.or_else(|| topics.iter().find(|it| is_alias(&it.name))) else {
         return Err(CliError::Failed(format!(
             "the directory has no topic {:?}",
             args.topic

@@ -2,11 +2,15 @@
 
 use pelton::Clock;
 use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
+use pelton_control::protocol::Request;
 use pelton_wire::{TopicName, partition_name};
 use serde_json::{Value, json};
 
+use super::source::Source;
 use super::topic_stats::{self, TopicStats, partition_count, print_done};
-use crate::args::manage::{OnSubscription, OnTopic, SeekTarget, SkipCount, SubscriptionsCommand};
+use crate::args::manage::{
+    InspectTopic, OnSubscription, SeekTarget, SkipCount, SubscriptionsCommand,
+};
 use crate::args::messages::Start;
 use crate::outcome::{CliError, json_line, print};
 
@@ -144,7 +148,7 @@ fn apply(on: &OnSubscription, change: &Change) -> Result<(), CliError> {
     json[verb] = json!(name);
     let mut sentence = format!("{verb} subscription {name} of {topic}");
     if change.method != Method::DELETE {
-        let stats: Value = admin.parse(&topic_stats::fetch(&admin, &topic)?.1)?;
+        let stats: Value = admin.parse(&topic_stats::fetch(&admin, &topic)?)?;
         json["backlog"] = stats["subscriptions"][name]["msgBacklog"].clone();
         sentence += &format!("; its backlog is {}", json["backlog"]);
     }
@@ -172,11 +176,13 @@ pub(super) fn suggest_force(error: ClientError) -> CliError {
     }
 }
 
-fn list(on: &OnTopic) -> Result<(), CliError> {
-    let admin = on.common.admin.client()?;
-    let (_, text) = topic_stats::fetch(&admin, &on.topic.name())?;
+fn list(on: &InspectTopic) -> Result<(), CliError> {
+    let source = Source::new(&on.common.source)?;
+    let text = source.call(&Request::Stats {
+        topic: on.topic.clone(),
+    })?;
     match on.common.json {
-        true => print(&json_line(&admin.parse::<Value>(&text)?["subscriptions"])),
-        false => print(&admin.parse::<TopicStats>(&text)?.subscriptions_table()),
+        true => print(&json_line(&source.parse::<Value>(&text)?["subscriptions"])),
+        false => print(&source.parse::<TopicStats>(&text)?.subscriptions_table()),
     }
 }

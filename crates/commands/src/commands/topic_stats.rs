@@ -19,7 +19,9 @@ pub(super) struct TopicStats {
     pub(super) msg_rate_out: f64,
     pub(super) msg_in_counter: u64,
     pub(super) storage_size: f64,
-    pub(super) publishers: Vec<IgnoredAny>,
+    publishers: Vec<IgnoredAny>,
+    metadata: Value,
+    pelton: Value,
     subscriptions: BTreeMap<String, SubscriptionStats>,
 }
 
@@ -34,6 +36,16 @@ struct SubscriptionStats {
 }
 
 impl TopicStats {
+    pub(super) fn partitions(&self) -> u64 {
+        self.metadata["partitions"].as_u64().unwrap_or(0)
+    }
+
+    /// Only Pulsar clients are listed as publishers, and only Pelton counts the others.
+    pub(super) fn producers(&self) -> u64 {
+        let all = self.pelton["producers"].as_u64().unwrap_or(0);
+        all.max(self.publishers.len() as u64)
+    }
+
     pub(super) fn subscriptions_table(&self) -> String {
         let rows = self.subscriptions.iter().map(|(name, it)| {
             [
@@ -68,18 +80,13 @@ pub(super) fn partition_count(admin: &Admin, topic: &TopicName<'_>) -> Result<u3
     }
 }
 
-/// Returns the number of partitions and the statistics over all of them, as JSON.
-pub(super) fn fetch(admin: &Admin, topic: &TopicName<'_>) -> Result<(u32, String), CliError> {
-    let partitions = partition_count(admin, topic)?;
-    let route = if partitions > 0 {
-        "/partitioned-stats"
-    } else {
-        "/stats"
+/// Returns the statistics over all partitions, as JSON.
+pub(super) fn fetch(admin: &Admin, topic: &TopicName<'_>) -> Result<String, CliError> {
+    let route = match partition_count(admin, topic)? {
+        0 => "/stats",
+        _ => "/partitioned-stats",
     };
-    Ok((
-        partitions,
-        admin.call(Method::GET, &(topic_path(topic) + route), "")?,
-    ))
+    Ok(admin.call(Method::GET, &(topic_path(topic) + route), "")?)
 }
 
 /// Reports a change as a sentence, or else as JSON.

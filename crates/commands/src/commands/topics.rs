@@ -1,15 +1,15 @@
 //! `pelton topics`: lists, inspects, creates and deletes topics.
 
-use std::collections::BTreeSet;
-
 use pelton_client::{Method, topic_path};
+use pelton_control::protocol::Request;
 use pelton_load::text::printable;
 use pelton_load::units;
 use pelton_wire::TopicName;
 use serde_json::json;
 
-use super::topic_stats::{self, TopicStats, partition_count, print_done};
-use crate::args::manage::{Common, OnTopic, TopicsCommand};
+use super::source::Source;
+use super::topic_stats::{TopicStats, partition_count, print_done};
+use crate::args::manage::{Inspect, InspectTopic, TopicsCommand};
 use crate::outcome::{CliError, json_line, print};
 
 pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
@@ -55,21 +55,9 @@ pub(crate) fn run(command: &TopicsCommand) -> Result<(), CliError> {
     }
 }
 
-fn list(namespace: &str, common: &Common) -> Result<(), CliError> {
-    let admin = common.admin.client()?;
-    let mut topics = BTreeSet::<String>::new();
-    for domain in ["persistent", "non-persistent"] {
-        topics.extend(
-            admin.get::<Vec<String>>(&format!("/admin/v2/{domain}/{namespace}/partitioned"))?,
-        );
-    }
-    let all: Vec<String> =
-        admin.get(&format!("/admin/v2/namespaces/{namespace}/topics?mode=ALL"))?;
-    let is_partition = |name: &String| {
-        TopicName::parse(name).is_ok_and(|it| topics.contains(&it.parent().to_string()))
-    };
-    let others = Vec::from_iter(all.into_iter().filter(|name| !is_partition(name)));
-    topics.extend(others);
+fn list(namespace: &str, common: &Inspect) -> Result<(), CliError> {
+    let namespace = namespace.to_owned();
+    let topics: Vec<String> = Source::new(&common.source)?.get(&Request::Topics { namespace })?;
     match common.json {
         true => print(&json_line(json!(topics))),
         false => print(&String::from_iter(
@@ -78,16 +66,19 @@ fn list(namespace: &str, common: &Common) -> Result<(), CliError> {
     }
 }
 
-fn stats(on: &OnTopic) -> Result<(), CliError> {
-    let admin = on.common.admin.client()?;
-    let topic = on.topic.name();
-    let (partitions, text) = topic_stats::fetch(&admin, &topic)?;
+fn stats(on: &InspectTopic) -> Result<(), CliError> {
+    let source = Source::new(&on.common.source)?;
+    let text = source.call(&Request::Stats {
+        topic: on.topic.clone(),
+    })?;
     if on.common.json {
         return print(&json_line(text));
     }
-    let stats: TopicStats = admin.parse(&text)?;
+    let stats: TopicStats = source.parse(&text)?;
+    let topic = TopicName::parse(&on.topic).map_or_else(|_| on.topic.clone(), |it| it.to_string());
+    let partitions = stats.partitions();
     let facts = [
-        ("topic", printable(&topic.to_string()).into_owned()),
+        ("topic", printable(&topic).into_owned()),
         (
             "partitions",
             if partitions > 0 {
@@ -96,7 +87,7 @@ fn stats(on: &OnTopic) -> Result<(), CliError> {
                 "none".into()
             },
         ),
-        ("producers", stats.publishers.len().to_string()),
+        ("producers", stats.producers().to_string()),
         ("published", units::many(stats.msg_in_counter, "message")),
         ("stored", units::bytes(stats.storage_size)),
         ("in", units::rate(stats.msg_rate_in, "msg")),

@@ -1,10 +1,11 @@
-//! `pelton trace`: saves a server's flight recorder and lists its longest delays.
+//! `pelton trace`: saves an engine's flight recorder and lists its longest delays.
 
-use pelton_client::Method;
+use pelton_control::protocol::Request;
 use pelton_load::render::table;
 use pelton_load::units;
 use serde::Deserialize;
 
+use super::source::Source;
 use crate::args::manage::Trace;
 use crate::files::{check_output, is_stdout, write};
 use crate::outcome::{CliError, print};
@@ -40,12 +41,12 @@ pub(crate) fn run(args: &Trace) -> Result<(), CliError> {
     if !is_stdout(&args.file) {
         check_output(&args.file, None)?;
     }
-    let client = args.admin.client()?;
-    let text = client.call(Method::GET, "/pelton/trace", "")?;
+    let source = Source::new(&args.source)?;
+    let text = source.call(&Request::Trace)?;
     let TraceFile {
         other_data,
         trace_events: mut delays,
-    } = client.parse(&text)?;
+    } = source.parse(&text)?;
     if is_stdout(&args.file) {
         return print(&text);
     }

@@ -8,6 +8,8 @@
 //! | Do a topic's messages bypass the shard, and if not, why? | [`Engine::explain_fast_path`] | [`FastPath`] |
 //! | Is this host set up well? | [`host_report`] | [`HostReport`] |
 //!
+//! With [`Builder::control`], the `pelton` command asks such questions from a terminal.
+//!
 //! # Warnings
 //!
 //! The engine counts likely mistakes in its [metrics](Engine::metrics), and logs each through
@@ -31,6 +33,7 @@
 #[cfg(doc)]
 use crate::*;
 
+pub use crate::engine::ControlSocket;
 #[doc(inline)]
 pub use pelton_shard::broker::flow::{ScopeKind as LimitScope, Unit as LimitUnit};
 #[doc(inline)]

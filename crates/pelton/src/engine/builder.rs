@@ -6,6 +6,7 @@ use std::time::Duration;
 use pelton_shard::broker::EntryFormat;
 use pelton_shard::{EngineOptions, StallTraces, World, auto_shards, default_shards};
 
+use super::control::{ControlSocket, Reserved};
 use super::{Driver, Engine};
 use crate::message::MESSAGE_HEADER_BYTES;
 use crate::ownership::Ownership;
@@ -20,6 +21,7 @@ pub struct Builder {
     /// `None` uses `PELTON_DISK`.
     disk: Option<Disk>,
     waiting: Option<Idle>,
+    control: ControlSocket,
 }
 
 /// How [`Builder::open`] chooses the number of shards.
@@ -46,6 +48,7 @@ impl Builder {
             shards: ShardCount::Default,
             disk: None,
             waiting: None,
+            control: ControlSocket::Off,
         }
     }
 
@@ -348,6 +351,47 @@ impl Builder {
         self
     }
 
+    /// Opens a Unix socket through which the `pelton` command looks inside the running engine: in the data
+    /// directory with `true`, or else at a path. Disabled by default.
+    ///
+    /// `pelton top`, `explain`, `peek`, `trace`, `backup`, the lists and statistics, and the return of dead
+    /// letters then take `--dir` with that directory or path. Only the engine's user and root may connect,
+    /// and nothing that they can ask for deletes, seeks or skips. It adds no work per message: one thread
+    /// sleeps until a command connects.
+    ///
+    /// The shutdown removes the socket, and one that a crash has left is replaced. Opening fails with
+    /// [`OpenError::Control`] if anything else has the path. A simulation ignores the option.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use pelton::Engine;
+    ///
+    /// // pelton top --dir data
+    /// let durable = Engine::builder("data").control(true).open()?;
+    /// // pelton top --dir /run/feed/pelton.sock
+    /// let in_memory = Engine::in_memory().control("/run/feed/pelton.sock").open()?;
+    /// # Ok::<(), pelton::error::OpenError>(())
+    /// ```
+    pub fn control(mut self, socket: impl Into<ControlSocket>) -> Builder {
+        self.control = socket.into();
+        if let ControlSocket::At(path) = &mut self.control {
+            pelton_shard::make_absolute(path);
+        }
+        self
+    }
+
+    pub(super) fn reserve_control(&self) -> Result<Reserved, OpenError> {
+        self.control.reserve(self.options.dir.as_deref())
+    }
+
+    /// For the `pelton` command: opens a directory without releasing anything that a server keeps in it.
+    #[doc(hidden)]
+    pub fn keep_server_data(mut self) -> Builder {
+        self.options.keep_server_data();
+        self.options.format.publish_time = Some(pelton_codec::pulsar_publish_time);
+        self
+    }
+
     /// Opens the engine.
     ///
     /// Creates and locks the data directory, recovers its contents and starts the shards. Blocks
@@ -376,10 +420,13 @@ impl Builder {
             ShardCount::Auto => auto_shards(cpus.as_deref(), dir.as_deref()),
             ShardCount::Given => self.options.shards,
         };
+        let control = self.reserve_control()?;
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
         let runtime = pelton_shard::open(options)?;
-        Ok(Engine::new(runtime, log, waiting, Ownership::default()))
+        let mut engine = Engine::new(runtime, log, waiting, Ownership::default());
+        engine.serve_control(control)?;
+        Ok(engine)
     }
 
     /// Opens a single-shard engine that runs on the calling thread.
@@ -390,10 +437,13 @@ impl Builder {
     /// # Errors
     /// Fails like [`Builder::open`], and if more than one shard is configured.
     pub fn open_driven(self) -> Result<(Engine, Driver), OpenError> {
+        let control = self.reserve_control()?;
         let (options, waiting) = self.resolve()?;
         let log = options.log.clone();
         let driven = pelton_shard::open_driven(options)?;
-        Ok(Engine::driven(driven, log, waiting))
+        let (mut engine, driver) = Engine::driven(driven, log, waiting);
+        engine.serve_control(control)?;
+        Ok((engine, driver))
     }
 
     /// Like [`Builder::open_driven`], with a simulated clock and disk.

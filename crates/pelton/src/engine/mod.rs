@@ -3,6 +3,7 @@
 mod backup;
 mod balance;
 mod builder;
+mod control;
 mod deletion;
 mod driver;
 mod fallbacks;
@@ -42,6 +43,7 @@ use crate::{
 
 pub use balance::Balance;
 pub use builder::Builder;
+pub use control::ControlSocket;
 pub use driver::Driver;
 pub use metrics::{EngineMetrics, PROMETHEUS_CONTENT_TYPE};
 pub use simulated::Simulation;

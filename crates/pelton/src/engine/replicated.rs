@@ -24,6 +24,7 @@ impl Builder {
 
     /// Checks the options of the active engine, and opens the standby.
     pub(crate) fn open_standby(self) -> Result<Engine, OpenError> {
+        drop(self.reserve_control()?);
         let (options, _) = self.resolve()?;
         options.check_replicated()?;
         let standby = EngineOptions {
@@ -42,18 +43,19 @@ impl Builder {
     }
 
     pub(crate) fn open_active(self, volume: Arc<dyn Volume>) -> Result<Engine, OpenError> {
+        let control = self.reserve_control();
         let (mut options, waiting) = self.resolve()?;
         let (log, ownership) = (options.log.clone(), Ownership::of(Arc::clone(&volume)));
         options.replica = Some(Replica {
             volume,
             letters: None,
         });
-        Ok(Engine::new(
-            pelton_shard::open(options)?,
-            log,
-            waiting,
-            ownership,
-        ))
+        let mut engine = Engine::new(pelton_shard::open(options)?, log, waiting, ownership);
+        // A takeover matters more than the socket.
+        if let Err(error) = control.and_then(|it| engine.serve_control(it)) {
+            pelton_shard::log!(ERROR, "control_failed", "{error}");
+        }
+        Ok(engine)
     }
 }
 

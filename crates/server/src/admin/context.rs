@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pelton_control::report::{Activity, Collector, Measured, RATE_NS_MIN, Reported, Snapshots};
 use pelton_shard::broker::{Explanation, FastPath, FoundTopic, TopicId, TopicStats};
 use pelton_shard::port::ShardTotals;
 use pelton_shard::{Clock, Retry, ShardCall, ShardHandle, ShardStats};
@@ -13,10 +14,8 @@ use tokio::sync::Mutex;
 use tokio::time;
 
 use super::call::{RETRY_DELAY, call};
-use super::collector::{Activity, Collector, Reported, Snapshots};
 use super::compaction::Compactor;
 use super::detail::MetricsDetail;
-use super::measured::{Measured, RATE_NS_MIN};
 use super::request::Request;
 use super::response::Result;
 use crate::auth::Right;
@@ -26,9 +25,6 @@ use crate::member::Member;
 use crate::registry::{OwnerRequest, Registration};
 use crate::state::Shared;
 use crate::topic::{LISTING_TIMEOUT_NS, TopicPath, namespace_of};
-
-/// An older snapshot does not show the current load, unless measuring takes a good part of that.
-const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
 
 /// The state of the admin thread that outlives a request.
 pub(super) struct Admin {
@@ -252,7 +248,7 @@ impl Context {
             let now_ns = self.clock.now_ns();
             let activity = self.admin.snapshots.borrow_mut().record(
                 (now_ns, self.now_unix_ms()),
-                SNAPSHOT_AGE_NS_MAX.max(10 * (now_ns - began_ns)),
+                now_ns - began_ns,
                 &stats.shards,
                 stats.topics.iter().map(Measured::stats),
             );

@@ -6,7 +6,6 @@
 
 mod access;
 mod call;
-mod collector;
 mod compaction;
 mod context;
 mod detail;
@@ -15,7 +14,6 @@ mod handlers;
 mod hosted;
 mod hosts;
 mod http;
-mod measured;
 mod node;
 mod path;
 mod reader;

@@ -247,6 +247,7 @@ fn topic<'a>(domain: Domain, ns: Namespace<'a>, local: &'a str, path: &[&'a str]
             .put(on(any, compaction::start)),
         ["lastMessageId"] => route.get(on(single, messages::last_id)),
         ["messageid", time] => route.get(on(single, move |it| messages::id_at(it, time))),
+        ["peek"] => route.get(on(single, messages::backlogs)),
         ["examinemessage"] => route.get(on(single, messages::examine)),
         ["ledger", ledger, "entry", entry] => {
             route.get(on(single, move |it| messages::by_id(it, ledger, entry)))

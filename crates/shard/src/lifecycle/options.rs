@@ -17,6 +17,12 @@ use crate::port::memory::Budget;
 use crate::trace::StallTraces;
 use crate::volume::Replica;
 
+/// The retention of [`EngineOptions::keep_server_data`].
+pub(super) const KEEP_ALL: Retention = Retention {
+    retention_time_in_minutes: -1,
+    retention_size_in_mb: -1,
+};
+
 /// Options for opening an engine. The default is one shard in memory.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
@@ -108,6 +114,13 @@ pub fn default_shards(dir: Option<&Path>) -> usize {
 }
 
 impl EngineOptions {
+    /// Keeps what only a server would: acked entries, and those of topics without a subscription. This is
+    /// for a tool that opens a directory briefly, and leaves that decision to the next engine.
+    pub fn keep_server_data(&mut self) {
+        self.unclaimed = KEEP_ALL;
+        self.acked_tail_entries = u32::MAX.into();
+    }
+
     pub(super) fn is_durable(&self) -> bool {
         self.dir.is_some() || self.replica.is_some()
     }

@@ -13,7 +13,7 @@ use pelton_sys::{AnchoredPath, Clock, DiskReport, Flag, Kv, SetOnDrop, ThreadPol
 
 use crate::backup::Backups;
 use crate::event_loop::shutdown::ShardReport;
-use crate::lifecycle::start::Resources;
+use crate::lifecycle::start::{Attachment, Resources};
 use crate::placement::balancer::Balancer;
 use crate::placement::routes::{Owners, Router, Routes};
 use crate::port::{ShardHandle, Shared, on_shard_thread};
@@ -217,6 +217,17 @@ impl Runtime {
             first_report: OnceLock::new(),
             balancer: OnceLock::new(),
             process: Process::default(),
+        }
+    }
+
+    /// Keeps `value` until the shutdown, and drops it just before the directory is unlocked.
+    ///
+    /// # Panics
+    /// If it is called twice.
+    pub fn attach(&mut self, value: impl Attachment + 'static) {
+        if let Some(resources) = self.resources.take() {
+            resources.attach(Box::new(value));
+            self.resources = TakeOnce::new(resources);
         }
     }
 

@@ -2,9 +2,11 @@
 //! that created it.
 
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::ops::Range;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use pelton_broker::storage::{Log, Options as LogOptions, RecoverError, RecoverReport, Recovered};
 use pelton_broker::{
@@ -29,7 +31,7 @@ use crate::backend::{Backend, Device, high_water, tail_file};
 use crate::error::OpenError;
 use crate::event_loop::idle::Parker;
 use crate::health::{FailureKind, FileWatch};
-use crate::lifecycle::options::EngineOptions;
+use crate::lifecycle::options::{EngineOptions, KEEP_ALL};
 use crate::observe::Observer;
 use crate::observe::recorder::FlightRecorder;
 use crate::port::Shared;
@@ -53,9 +55,14 @@ pub(crate) struct ShardConfig {
     pub(super) isolation: Isolation,
 }
 
+/// A value that lives as long as an engine runs. See [`Runtime::attach`](crate::Runtime::attach).
+pub trait Attachment: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {}
+
 /// Resources shared by all shards and released when the last one exits.
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
+    /// Declared first, so that it is gone when the directory is unlocked.
+    attached: OnceLock<Box<dyn Attachment>>,
     data_dir: Option<DataDir>,
     cpus: CpuClaim,
 }
@@ -110,7 +117,9 @@ impl Resources {
             }
         }
         let folders = create_shard_dirs(dir, options.shards)?;
-        note_unclaimed(dir, options.unclaimed != Retention::default());
+        if options.unclaimed != KEEP_ALL {
+            note_unclaimed(dir, options.unclaimed != Retention::default());
+        }
         let pool = IoPool::new(pool_threads(options.shards)).map_err(OpenError::Pool)?;
         let data_dir = Some(DataDir {
             path: dir.clone(),
@@ -120,8 +129,11 @@ impl Resources {
             pool,
             lock: Some(lock),
         });
-        let cpus = CpuClaim::default();
-        Ok((Resources { data_dir, cpus }, records))
+        let resources = Resources {
+            data_dir,
+            ..Resources::default()
+        };
+        Ok((resources, records))
     }
 
     /// Removes shards that own no topic. If this is interrupted, the shards that remain are whole.
@@ -141,6 +153,12 @@ impl Resources {
             discard_removed(path);
         }
         Ok(())
+    }
+
+    pub(super) fn attach(&self, value: Box<dyn Attachment>) {
+        self.attached
+            .set(value)
+            .expect("an engine has one attachment");
     }
 
     pub(super) fn with_cpus(self, cpus: CpuClaim) -> Resources {

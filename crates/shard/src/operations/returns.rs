@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use pelton_broker::storage::{Encoding, Position};
 use pelton_broker::{
-    ACK_SET_PROPERTY, AckSet, CHUNK_PROPERTY, ERROR_PROPERTY, FoundTopic, Letter, Properties,
-    Request, Run, SubscriptionOp, push_property,
+    ACK_SET_PROPERTY, ATTEMPTS_PROPERTY, CHUNK_PROPERTY, ERROR_PROPERTY, FoundTopic, Letter,
+    Properties, Request, Run, SubscriptionOp, push_property,
 };
 use pelton_wire::Entry;
 
@@ -18,12 +18,13 @@ use crate::port::ShardCall;
 const LETTERS_MAX: usize = 128;
 
 /// The properties that an entry got when it became a dead letter.
-const LETTER_PROPERTIES: [&str; 7] = [
+const LETTER_PROPERTIES: [&str; 8] = [
     "REAL_TOPIC",
     "REAL_SUBSCRIPTION",
     "ORIGIN_MESSAGE_ID",
     "PELTON_REASON",
     "PELTON_REDELIVERY_COUNT",
+    ATTEMPTS_PROPERTY,
     ERROR_PROPERTY,
     ACK_SET_PROPERTY,
 ];
@@ -56,6 +57,18 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the number of letters if all were returned, and otherwise describes the failure.
+    pub fn into_count(self) -> Result<u64, String> {
+        let (returned, failed) = (self.returned, self.failed);
+        match self.failure {
+            None => Ok(returned),
+            Some((Position { ledger, entry }, why)) => Err(format!(
+                "returning dead letters failed for {failed} of {}, such as {ledger}:{entry}: {why}",
+                failed + returned
+            )),
+        }
+    }
+
     fn fail(&mut self, position: Position, why: &str) {
         self.failed += 1;
         self.failure
@@ -79,7 +92,7 @@ pub async fn return_letters<C: Caller>(
     let mut outcome = Outcome::default();
     let mut from = only.as_ref().and_then(|it| it.first().copied());
     loop {
-        let read = ShardCall::read_backlog(id, subscription, from);
+        let read = ShardCall::read_backlog(id, subscription, from, u32::MAX);
         let entries = caller.call(topic, read).await?;
         let mut letters = Vec::new();
         for run in entries.runs {
@@ -195,11 +208,7 @@ fn letter_of(run: &Run, slot: u32) -> Result<Letter, &'static str> {
     for (name, value) in own.filter(|(name, _)| !LETTER_PROPERTIES.contains(name)) {
         push_property(&mut properties, name, value);
     }
-    let unacked = AckSet::of_letter(meta.messages, run.block.properties(slot));
-    let mut unacked = unacked.unwrap_or_else(|| AckSet::full(meta.messages));
-    if let Some(still) = &run.still {
-        unacked.merge(still);
-    }
+    let unacked = run.unacked_at(slot);
     if unacked.left() < meta.messages {
         unacked.push_to(&mut properties);
     }

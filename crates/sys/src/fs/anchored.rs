@@ -326,11 +326,11 @@ impl AnchoredPath {
         )?)
     }
 
-    fn fd(&self) -> BorrowedFd<'_> {
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
         self.anchor.0.as_fd()
     }
 
-    fn name(&self) -> &Path {
+    pub(crate) fn name(&self) -> &Path {
         or_dot(&self.relative)
     }
 }

@@ -77,8 +77,24 @@ impl DirLock {
         }
     }
 
+    /// Returns the id of the process that has locked `dir`, or "unknown", or `None` if it is not locked.
+    #[must_use]
+    pub fn holder(dir: &AnchoredPath) -> Option<String> {
+        // Taking the lock, even briefly, would fail an engine that starts at that moment. So that is only
+        // for a file system without record locks.
+        let opened = dir.open_file(Access::Read).ok()?;
+        match lock_records(&opened, libc::F_OFD_GETLK, libc::F_WRLCK) {
+            Ok(libc::F_UNLCK) => None,
+            Ok(_) => {
+                let file = dir.join(LOCK_FILE).open_file(Access::Read);
+                Some(file.map_or_else(|_| "unknown".to_owned(), |it| read_holder(&it)))
+            }
+            Err(_) => Self::try_take(dir, false).ok()?.err(),
+        }
+    }
+
     fn try_take(dir: &AnchoredPath, writes: bool) -> io::Result<Result<Self, String>> {
-        let mut file = match writes {
+        let file = match writes {
             true => dir.join(LOCK_FILE).open_or_create()?,
             false => dir.join(LOCK_FILE).open_file(Access::Read)?,
         };
@@ -90,15 +106,7 @@ impl DirLock {
             if error.raw_os_error() != Some(libc::EWOULDBLOCK) {
                 return Err(error);
             }
-            let mut text = String::new();
-            let _ = file.read_to_string(&mut text);
-            let holder = text.trim();
-            let known = !holder.is_empty() && holder.bytes().all(|byte| byte.is_ascii_digit());
-            return Ok(Err(if known {
-                holder.to_owned()
-            } else {
-                "unknown".to_owned()
-            }));
+            return Ok(Err(read_holder(&file)));
         }
         let _fds = [fd, dir.as_raw_fd()].map(LockedFd::new);
         let mut lock = Self { _fds, file, dir };
@@ -121,6 +129,14 @@ impl DirLock {
             _ => Ok(Ok(lock)),
         }
     }
+}
+
+fn read_holder(mut file: &File) -> String {
+    let mut text = String::new();
+    let _ = file.read_to_string(&mut text);
+    let holder = text.trim();
+    let is_known = !holder.is_empty() && holder.bytes().all(|byte| byte.is_ascii_digit());
+    if is_known { holder } else { "unknown" }.to_owned()
 }
 
 /// Runs an `fcntl` lock command on all of `file`, and returns the kind of lock that it reports.

@@ -30,7 +30,7 @@ pub enum Reply {
     /// The size of a part of a backlog.
     BacklogCount(Box<BacklogCount>),
     /// Some entries of a backlog or of the compacted view, in order. Damaged ones are left out.
-    Entries(Entries),
+    Entries(Box<Entries>),
     /// The number of dead letters that were taken back.
     Returned(usize),
     /// A size.
@@ -118,11 +118,26 @@ pub struct BacklogCount {
     pub has_more: bool,
 }
 
-/// Some entries of the compacted view, in order. Damaged ones are left out.
+/// Where an unacked entry is on its way through a subscription.
+#[derive(Debug)]
+pub struct EntryStatus {
+    /// A few words, such as "waiting".
+    pub state: &'static str,
+    /// The name of the consumer that has it.
+    pub consumer: Option<String>,
+    /// The deliveries that have failed.
+    pub attempts: u32,
+    /// The error of the last of those, if it is known.
+    pub error: Option<String>,
+}
+
+/// Some entries of a backlog or of the compacted view, in order. Damaged ones are left out.
 #[derive(Debug)]
 pub struct Entries {
     /// May be empty even if more follow.
     pub runs: Vec<Run>,
+    /// One for each entry of a backlog, and none for the view.
+    pub statuses: Vec<EntryStatus>,
     /// Where to continue, unless the end was reached.
     pub next: Option<Position>,
 }

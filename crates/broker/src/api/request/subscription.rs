@@ -58,6 +58,8 @@ pub enum SubscriptionOp {
     },
     /// Returns the next few unacked entries, without delivering them.
     ReadBacklog {
+        /// The most entries to return. Each comes with its [`crate::EntryStatus`].
+        most: u32,
         /// From [`crate::Reply::Entries`]; `None` for the start.
         from: Option<Position>,
     },
@@ -105,7 +107,7 @@ impl SubscriptionOp {
             &Self::CountBacklog { from } => Handling::immediate(Needs::Deliveries)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Backlog { subscription, from }),
-            &Self::ReadBacklog { from } => Handling::immediate(Needs::Deliveries)
+            &Self::ReadBacklog { from, .. } => Handling::immediate(Needs::Deliveries)
                 .behind(Fence::Data)
                 .looks_up(Lookup::Unacked { subscription, from }),
             Self::TakeBack(_) => Handling::ordered(Needs::Closed),

@@ -112,6 +112,10 @@ impl Pools {
         self.all.iter_mut().for_each(|it| it.observe(cx));
     }
 
+    pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
+        self.all.iter().any(|it| it.is_on_offer(ordinal))
+    }
+
     pub(super) fn interrupt(&self, ordinals: Range<u64>, why: Interruption) {
         self.all
             .iter()

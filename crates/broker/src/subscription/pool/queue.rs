@@ -86,6 +86,17 @@ impl Queue {
                 .sum::<u64>()
     }
 
+    /// Returns whether an entry is among the [unclaimed](Queue::unclaimed) ones.
+    pub(super) fn is_unclaimed(&self, ordinal: u64) -> bool {
+        let cursor = self.writer.cursor();
+        self.open.iter().enumerate().any(|(index, it)| {
+            let ordinals = it.offer.ordinals();
+            ordinals.contains(&ordinal)
+                && (index >= self.published
+                    || ordinal - ordinals.start >= it.entries_before(cursor).into())
+        })
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }

@@ -64,6 +64,10 @@ impl Pool {
         self.attach(consumer);
     }
 
+    pub(super) fn is_on_offer(&self, ordinal: u64) -> bool {
+        self.queue.is_unclaimed(ordinal)
+    }
+
     pub(super) fn port(&self) -> Port {
         self.port
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use pelton_storage::{EntryBuf, Place};
 
 use crate::api::{
-    AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect, Letter,
-    NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
+    ATTEMPTS_PROPERTY, AckSet, Chunk, ConsumerId, DeadLetter, DeliveryId, ERROR_PROPERTY, Effect,
+    Letter, NAME_BYTES_MAX, Policy, Properties, Reason, Why, push_property,
 };
 use crate::context::Ctx;
 use crate::dead_letter::{DeadEntry, DeadReason, SendOutcome, counter_of};
@@ -191,8 +191,12 @@ impl Subscription {
         );
         add("ORIGIN_MESSAGE_ID", &origin);
         add("PELTON_REASON", reason.name());
-        let count = self.redelivery_count(ordinal).to_string();
-        add("PELTON_REDELIVERY_COUNT", &count);
+        let count = self.redelivery_count(ordinal);
+        add("PELTON_REDELIVERY_COUNT", &count.to_string());
+        let attempts = self.final_attempts(ordinal, reason);
+        if attempts != count.saturating_add(1) {
+            add(ATTEMPTS_PROPERTY, &attempts.to_string());
+        }
         if let Some(error) = self.redeliveries.errors().and_then(|it| it.get(ordinal)) {
             add(ERROR_PROPERTY, error);
         }
@@ -203,10 +207,12 @@ impl Subscription {
             }
             set.push_to(&mut properties);
         }
-        // The entry may be a dead letter itself. Its error would not match the new reason.
+        // The entry may be a dead letter itself. Its error and attempts would not match the new reason.
         let own = Properties::of(block.properties(at));
         for (name, value) in Vec::from_iter(own).into_iter().rev() {
-            if name != ERROR_PROPERTY && Properties::of(&properties).get(name).is_none() {
+            if ![ERROR_PROPERTY, ATTEMPTS_PROPERTY].contains(&name)
+                && Properties::of(&properties).get(name).is_none()
+            {
                 push_property(&mut properties, name, value);
             }
         }

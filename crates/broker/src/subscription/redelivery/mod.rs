@@ -8,6 +8,7 @@ pub(super) mod expiry;
 pub(super) mod history;
 pub(super) mod probation;
 pub(super) mod replay;
+mod status;
 mod stored;
 mod timeout;
 pub(super) mod timing;

@@ -1,6 +1,5 @@
-//! `pelton top`: a live view of a server's shards, topics and subscriptions.
+//! `pelton top`: a live view of an engine's shards, topics and subscriptions.
 
-mod overview;
 mod screen;
 
 use std::io::{self, IsTerminal as _};
@@ -10,17 +9,18 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use pelton::Clock;
-use pelton_client::{Admin, Method, path_segment};
+use pelton_control::protocol::Request;
+use pelton_control::report::overview::Overview;
 use ratatui::DefaultTerminal;
 use ratatui::buffer::Buffer;
 use ratatui::crossterm::event::{self, Event};
 use ratatui::layout::Rect;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::source::Source;
 use crate::args::manage::Top;
 use crate::outcome::{CliError, json_line, print};
 use crate::signals::stop_flag;
-use overview::Overview;
 use screen::{Reaction, Screen};
 
 /// The width of the screen that is printed without a terminal.
@@ -33,24 +33,20 @@ const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 const PAUSE_FACTOR: u32 = 4;
 
 pub(crate) fn run(args: &Top) -> Result<(), CliError> {
-    let admin = args.common.admin.client()?;
+    let source = Source::new(&args.common.source)?;
     let search = args.search.clone().unwrap_or_default();
-    let first = admin.call(Method::GET, &path(&search), "")?;
+    let first = source.call(&request(&search))?;
     if args.common.json {
         return print(&json_line(first));
     }
-    let mut screen = Screen::new(
-        admin.address().to_string(),
-        search.clone(),
-        admin.parse(&first)?,
-    );
+    let mut screen = Screen::new(source.to_string(), search.clone(), source.parse(&first)?);
     if !io::stdout().is_terminal() {
         return print(&snapshot(&mut screen));
     }
     let ((searches, searched), (updated, updates)) = (unbounded(), unbounded());
     let interval = args.interval;
     // A slow server must not hold up the keys.
-    let poller = Builder::new().spawn(move || poll(&admin, search, interval, &searched, &updated));
+    let poller = Builder::new().spawn(move || poll(&source, search, interval, &searched, &updated));
     poller.map_err(CliError::failed)?;
     let stop = stop_flag(&[SIGINT, SIGTERM, SIGHUP])?;
     let result = ratatui::try_init()
@@ -60,12 +56,15 @@ pub(crate) fn run(args: &Top) -> Result<(), CliError> {
     result.map_err(|error| CliError::Failed(format!("using the terminal failed: {error}")))
 }
 
-fn path(search: &str) -> String {
-    format!("/pelton/overview?limit=500&search={}", path_segment(search))
+fn request(search: &str) -> Request {
+    Request::Overview {
+        search: search.to_owned(),
+        limit: 500,
+    }
 }
 
 fn poll(
-    admin: &Admin,
+    source: &Source,
     mut search: String,
     interval: Duration,
     searches: &Receiver<String>,
@@ -80,7 +79,7 @@ fn poll(
             Err(RecvTimeoutError::Disconnected) => return,
         }
         let start_ns = clock.now_ns();
-        let update = admin.get(&path(&search)).map_err(|error| error.to_string());
+        let update = source.get(&request(&search)).map_err(CliError::into_line);
         took = Duration::from_nanos(if update.is_ok() {
             clock.now_ns() - start_ns
         } else {

@@ -1,5 +1,6 @@
 //! The state of `pelton top`, its keys and its layout.
 
+use pelton_control::report::overview::{Overview, Subscription, Topic};
 use pelton_load::text::printable;
 use pelton_load::units;
 use ratatui::buffer::Buffer;
@@ -11,8 +12,6 @@ use ratatui::text::Line;
 use ratatui::widgets::{
     Block, Borders, Paragraph, Row, StatefulWidget, Table, TableState, Widget, Wrap,
 };
-
-use super::overview::{Overview, Subscription, Topic};
 
 const DEFAULT_NAMESPACE: &str = "persistent://public/default/";
 const PAGE_ROWS: usize = 10;

@@ -16,6 +16,7 @@
 //! `PELTON_SIM_SEEDS=N` runs N seeds, and `PELTON_SIM_SEED=N` replays one.
 
 mod ledger;
+mod peek;
 mod plan;
 mod process;
 mod scenario;

@@ -147,6 +147,9 @@ impl<'w> Scenario<'w> {
                 let reserve = self.topics[topic].topic.begin_reserve(512 << 10);
                 let _may_be_refused = self.process.finish(reserve);
             }
+            (198 | 199, _) => {
+                super::peek::check(&mut self.process, &plan.name, &self.ledgers[topic])
+            }
             (137..142, _) => self.run_for(Duration::from_millis(world.below(1_500))),
             _ => self.run_for(Duration::from_micros(world.below(2_000))),
         }

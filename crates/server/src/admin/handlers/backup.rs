@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use pelton_control::report::Backup;
 use pelton_shard::BackupError;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::admin::context::Context;
 use crate::admin::response::{self, HttpError, Result};
@@ -34,13 +34,7 @@ pub(in crate::admin) async fn create(cx: &Context) -> Result {
     }
     let store = cx.catalog().database().await??;
     let report = cx.shared().backups.start(path, store).await??;
-    Ok(response::json(json!({
-        "path": report.path.to_string_lossy(),
-        "files": report.files,
-        "bytes": report.bytes,
-        "pauseNs": report.pause_ns,
-        "tookNs": report.took_ns,
-    })))
+    Ok(response::json(Backup::from(report)))
 }
 
 impl From<BackupError> for HttpError {

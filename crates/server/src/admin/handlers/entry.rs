@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hyper::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use jiff::Timestamp;
-use pelton_codec::{Content, Decoder, Stored, to_pulsar};
+use pelton_codec::{Content, Decoder, Stored, to_pulsar, without_placeholders};
 use pelton_wire::{Entry, MessageMetadata, push_single};
 use serde_json::{Map, Value};
 
@@ -12,6 +12,14 @@ use crate::admin::path::Dialect;
 use crate::admin::response::{self, HttpError, Result};
 
 pub(super) fn respond(stored: Stored<'_>, dialect: Dialect) -> Result {
+    // The response has no ack set, so a client would show the placeholders of a compacted batch as empty
+    // messages.
+    let kept = without_placeholders(stored);
+    let stored = kept.as_ref().map_or(stored, |(meta, body)| Stored {
+        meta: *meta,
+        body,
+        ..stored
+    });
     let (mut buffer, mut plain_buffer) = (Vec::new(), Vec::new());
     let entry = as_pulsar(stored, &mut buffer)?;
     let metadata = &entry.metadata;

@@ -1,9 +1,8 @@
 //! Reports why subscriptions are not receiving messages.
 
+use pelton_control::report::explain::{Report, to_json};
 use pelton_shard::broker::{Explanation, FastPath};
-use pelton_shard::cluster::ShardStatus;
-use serde::{Serialize, Serializer};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::ownership;
 use crate::admin::context::Context;
@@ -52,33 +51,10 @@ pub(in crate::admin) async fn get(cx: &Context) -> Result {
     Ok(response::json(Report {
         now_unix_ms,
         waiting: (waiting, elsewhere),
-        fast_path: fast_path.iter().map(fast_path_json).collect(),
+        fast_path,
         logical_shards,
         node: ownership::status(cx).map(|it| it.node),
     }))
-}
-
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct Report {
-    now_unix_ms: u64,
-    /// Those of this server, and of the other logical shards of a spread topic.
-    #[serde(serialize_with = "one_by_one")]
-    waiting: (Vec<Explanation>, Vec<Value>),
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    fast_path: Vec<Value>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    logical_shards: Option<Vec<ShardStatus>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<String>,
-}
-
-/// A JSON tree of all explanations would be ten times as large as their text.
-fn one_by_one<S: Serializer>(
-    (here, elsewhere): &(Vec<Explanation>, Vec<Value>),
-    serializer: S,
-) -> std::result::Result<S::Ok, S::Error> {
-    serializer.collect_seq(here.iter().map(to_json).chain(elsewhere.iter().cloned()))
 }
 
 /// Explains one subscription. It has no reasons if it is making progress.
@@ -121,19 +97,6 @@ async fn explain_topic(topic: &Topic<'_>) -> Result<Vec<Explanation>> {
     Ok(waiting)
 }
 
-/// Serializes an explanation, adding a readable `text` to each reason.
-fn to_json(explanation: &Explanation) -> Value {
-    let mut value = json!(explanation);
-    value["schema"] = json!(1);
-    value["sinceUnixMs"] = json!(explanation.first().map(|first| first.since_unix_ms));
-    if let Some(reasons) = value["reasons"].as_array_mut() {
-        for (value, reason) in reasons.iter_mut().zip(&explanation.reasons) {
-            value["text"] = reason.why.to_string().into();
-        }
-    }
-    value
-}
-
 /// Returns the fast path of a topic, or of each of its partitions.
 async fn fast_paths(topic: &Topic<'_>) -> Result<Vec<FastPath>> {
     let partitions = topic.partitions().await?;
@@ -143,11 +106,4 @@ async fn fast_paths(topic: &Topic<'_>) -> Result<Vec<FastPath>> {
         paths.extend(topic.cx.fast_path(name).await?);
     }
     Ok(paths)
-}
-
-/// Serializes a fast path, adding a readable `text`.
-fn fast_path_json(path: &FastPath) -> Value {
-    let mut value = json!(path);
-    value["text"] = path.to_string().into();
-    value
 }

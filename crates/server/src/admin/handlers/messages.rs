@@ -1,6 +1,7 @@
 //! Finds single entries of a topic by their place, and responds with their id or their content.
 
 use pelton_codec::Stored;
+use pelton_control::report::peek;
 use pelton_shard::ShardCall;
 use pelton_shard::broker::storage::Position;
 use pelton_shard::broker::{InitialPosition, SkipTo};
@@ -44,6 +45,21 @@ pub(in crate::admin) async fn by_id(topic: Topic<'_>, ledger: &str, entry: &str)
 pub(in crate::admin) async fn peek(sub: Subscription<'_>, place: &str) -> Result {
     let position = nth(&sub, parse_place(place)?).await?;
     read(&sub.topic, position.ok_or_else(no_message)?).await
+}
+
+/// Responds with the oldest messages of each subscription, for `pelton peek`.
+pub(in crate::admin) async fn backlogs(topic: Topic<'_>) -> Result {
+    let request = topic.cx.request();
+    let count = number(request.query("count")?.as_deref().unwrap_or("10"))?;
+    if !(1..=u64::from(peek::COUNT_MAX)).contains(&count) {
+        return Err(HttpError::invalid(format!(
+            "count {count} is not between 1 and {}",
+            peek::COUNT_MAX
+        )));
+    }
+    let only = request.query("subscription")?;
+    let all = peek::backlogs(topic.cx, &topic.path.name, only.as_deref(), count as u32);
+    all.await.map(response::json)
 }
 
 /// Responds with the entry at a place from the start or the end of the topic, counted from 1.

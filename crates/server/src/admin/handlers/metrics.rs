@@ -7,6 +7,7 @@ mod topics;
 
 use std::sync::atomic::Ordering;
 
+use pelton_control::report::Measured;
 use pelton_metrics::{Kind, Page, shard_page};
 use pelton_shard::{ShardStats, exposition};
 
@@ -14,7 +15,6 @@ use self::topics::Topics;
 use super::ownership;
 use super::stats::sum;
 use crate::admin::context::{Context, ServerStats};
-use crate::admin::measured::Measured;
 use crate::admin::response::Result;
 use crate::admin::stream;
 use crate::cluster::ClusterName;

@@ -38,14 +38,8 @@ pub(in crate::admin) async fn dead_letters(sub: Subscription<'_>) -> Result {
     };
     let only = ids.map(|ids| ids.into_iter().map(position).collect());
     let outcome = return_letters(cx, &sub.topic.path.name, &sub.name, only).await?;
-    let (returned, failed) = (outcome.returned, outcome.failed);
-    match outcome.failure {
-        None => Ok(response::json(json!({ "returned": returned }))),
-        Some((Position { ledger, entry }, why)) => Err(HttpError::conflict(format!(
-            "returning dead letters failed for {failed} of {}, such as {ledger}:{entry}: {why}",
-            failed + returned
-        ))),
-    }
+    let returned = outcome.into_count().map_err(HttpError::conflict)?;
+    Ok(response::json(json!({ "returned": returned })))
 }
 
 impl Caller for Context {

@@ -186,17 +186,19 @@ impl ShardCall<()> {
     #[must_use]
     pub fn read_compacted(topic: TopicId, from: Option<Position>) -> ShardCall<Entries> {
         let request = Request::Topic(topic, TopicOp::ReadCompacted { from });
-        call!(request, Reply::Entries(entries) => entries)
+        call!(request, Reply::Entries(entries) => *entries)
     }
 
     /// Sends [`SubscriptionOp::ReadBacklog`].
-    pub(crate) fn read_backlog(
+    #[must_use]
+    pub fn read_backlog(
         topic: TopicId,
         name: &str,
         from: Option<Position>,
+        most: u32,
     ) -> ShardCall<Entries> {
-        let op = SubscriptionOp::ReadBacklog { from };
-        call!(Request::Subscription(topic, name.to_owned(), op), Reply::Entries(it) => it)
+        let op = SubscriptionOp::ReadBacklog { from, most };
+        call!(Request::Subscription(topic, name.to_owned(), op), Reply::Entries(it) => *it)
     }
 
     /// Sends [`SubscriptionOp::TakeBack`].

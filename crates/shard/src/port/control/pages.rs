@@ -9,6 +9,7 @@
 use pelton_broker::{
     BrokerStats, Explanation, Paged, StorageStats, TopicStats, TopicSummary, TopicTotals,
 };
+use pelton_metrics::ShardMetrics;
 
 use crate::port::memory::MemoryStats;
 use crate::port::{
@@ -66,7 +67,16 @@ impl ShardHandle {
     /// Returns the statistics of every topic, and the metrics since the shard started. The first
     /// request is sent immediately.
     pub fn totals(&self) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
-        let (shard, spare) = (self.clone(), Box::default());
+        self.totals_in(Box::default())
+    }
+
+    /// Like [`ShardHandle::totals`], and reuses the memory of `spare`.
+    pub fn totals_in(
+        &self,
+        mut spare: Box<ShardMetrics>,
+    ) -> impl Future<Output = Result<ShardTotals, NoReply>> + use<> {
+        spare.clear();
+        let shard = self.clone();
         let first = self.ask(|reply| Control::Totals { spare, reply });
         async move {
             shard

@@ -3,12 +3,11 @@
 //! Each of its buckets is a family of its own, with the entries of one minute that lie between the
 //! bucket's bounds. To keep the page small, a topic lists only the series that are not 0.
 
+use pelton_control::report::{Collector, Measured, Timing};
 use pelton_metrics::{Histogram, Kind, Page, SHARD_DIGITS};
 use pelton_shard::ShardStats;
 
 use super::Label;
-use crate::admin::collector::Collector;
-use crate::admin::measured::Measured;
 
 /// The period that Pulsar's buckets cover, and by which its dashboards divide.
 const PERIOD_SECONDS: f64 = 60.0;
@@ -84,7 +83,7 @@ pub(super) fn publish_latency(
 ) {
     let mut all = Histogram::new(SHARD_DIGITS);
     for shard in shards {
-        all.merge(collector.recent(shard).stages.publish());
+        all.merge(&collector.recent(shard, Timing::Publish));
     }
     let help = "Milliseconds from an entry's arrival until it is durable; sampled at its ack.";
     page.family("pulsar_broker_publish_latency", Kind::Gauge, help);

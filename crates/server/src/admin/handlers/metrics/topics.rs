@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use pelton_control::report::Measured;
+use pelton_control::report::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES};
 use pelton_metrics::{Kind, Page, THROTTLED_FAMILIES};
 use pelton_shard::broker::{ConsumerStats, SubscriptionStats, TopicStats};
 use pelton_shard::exposition::{
@@ -15,8 +17,7 @@ use pelton_shard::exposition::{
 
 use super::{Label, storage};
 use crate::admin::detail::MetricsDetail;
-use crate::admin::handlers::stats::{CONSUMER_RATES, SUBSCRIPTION_RATES, sum};
-use crate::admin::measured::Measured;
+use crate::admin::handlers::stats::sum;
 use crate::admin::stream::BodyWriter;
 use crate::topic::TopicPath;
 

@@ -1,10 +1,10 @@
 //! Pulsar's `internalStats`: the log of a topic, and its cursors.
 
+use pelton_control::report::stats::format_position;
 use pelton_shard::broker::FoundTopic;
 use pelton_shard::{ShardCall, ShardHandle};
 use serde_json::{Map, Value, json};
 
-use super::format_position;
 use crate::admin::call::call;
 use crate::admin::compaction::horizon_of;
 use crate::admin::response::{self, Result};

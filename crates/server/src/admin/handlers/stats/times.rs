@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, FoundTopic, InitialPosition, TopicStats};
 use pelton_shard::{ShardCall, ShardHandle};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::{self, Instant};
 
 use crate::admin::call::call;
@@ -42,10 +42,8 @@ pub(super) async fn add(
         let own = &mut value["subscriptions"][&sub.name];
         own["earliestMsgPublishTimeInBacklog"] =
             backlog_ms.map_or(no_backlog, u64::cast_signed).into();
-        own["lastExpireTimestamp"] = json!(found.times.expired_ms.get(&sub.name).unwrap_or(&0));
     }
     value["earliestMsgPublishTimeInBacklogs"] = earliest_ms.unwrap_or(0).into();
-    value["topicCreationTimeStamp"] = found.times.created_ms.into();
     let mut last_ms = found.times.published_ms;
     if last_ms == 0 && stats.entries > 0 && Instant::now() < deadline {
         last_ms = read_last_ms(owner, found, deadline).await.unwrap_or(0);

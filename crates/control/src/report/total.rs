@@ -4,19 +4,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use super::as_i32;
+use super::stats::as_i32;
 
 /// Fields that describe one log, and have no total.
 const OMITTED: [&str; 4] = ["markDeletePosition", "ownerBroker", "shard", "topicEpoch"];
 
-/// Returns the total of the statistics by partition name.
-pub(super) fn of(partitions: &Map<String, Value>) -> Value {
-    let mut sorted = Vec::from_iter(partitions);
+/// Returns the statistics of a topic with `count` partitions, given those of each by name.
+#[must_use]
+pub fn of(count: u32, partitions: Map<String, Value>) -> Value {
+    let mut sorted = Vec::from_iter(&partitions);
     // The names differ only in their numbers, so this is numeric order.
     sorted.sort_by_key(|&(name, _)| (name.len(), name));
     let empty = json!({ "publishers": [], "subscriptions": {} });
     let parts = sorted.into_iter().map(|(_, part)| part).chain([&empty]);
-    combine("", Vec::from_iter(parts))
+    let mut total = combine("", Vec::from_iter(parts));
+    total["metadata"] = json!({ "partitions": count });
+    total["partitions"] = partitions.into();
+    total
 }
 
 /// Combines the values that the partitions have for the field `name`.
@@ -66,6 +70,8 @@ fn numbers(name: &str, parts: &[&Value]) -> Value {
         _ if starts(&["first", "earliest", "topicCreation"]) => {
             json!(all().filter(|&ms| ms > 0).min().unwrap_or(0))
         }
+        // A producer of a partitioned topic is attached to every partition.
+        "producers" => json!(all().max()),
         _ if starts(&["last", "avg"]) => json!(all().max()),
         _ => sum.into(),
     }

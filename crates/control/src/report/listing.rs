@@ -2,13 +2,10 @@
 
 use std::cmp::Reverse;
 
-use pelton_shard::broker::SubscriptionStats;
-use serde::Serialize;
+use pelton_shard::broker::{SubscriptionStats, TopicStats};
+use serde::{Deserialize, Serialize};
 
-use crate::admin::collector::{Activity, Flow};
-use crate::admin::context::Context;
-use crate::admin::measured::Measured;
-use crate::admin::response::{HttpError, Result};
+use super::activity::{Activity, Flow};
 
 const TOPICS_DEFAULT: usize = 100;
 const TOPICS_MAX: usize = 1_000;
@@ -17,14 +14,15 @@ const TOPICS_MAX: usize = 1_000;
 const SUBSCRIPTIONS_MAX: usize = 2_000;
 
 /// Sums over one topic or many.
-#[derive(Clone, Copy, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Totals {
-    pub(super) rate_in: f64,
-    pub(super) rate_out: f64,
-    pub(super) backlog_messages: u64,
-    pub(super) subscriptions: usize,
-    pub(super) stuck_subscriptions: usize,
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[expect(missing_docs, reason = "docs/METRICS.md describes the fields")]
+pub struct Totals {
+    pub rate_in: f64,
+    pub rate_out: f64,
+    pub backlog_messages: u64,
+    pub subscriptions: u64,
+    pub stuck_subscriptions: u64,
 }
 
 impl Totals {
@@ -42,42 +40,45 @@ impl Totals {
 }
 
 /// A topic and the subscriptions to list with it.
+#[derive(Debug)]
 pub(super) struct Row<'a> {
-    pub(super) topic: &'a Measured,
+    pub(super) shard: u32,
+    pub(super) stats: &'a TopicStats,
     /// Includes the subscriptions that are not listed.
     pub(super) totals: Totals,
     pub(super) subscriptions: Vec<(&'a SubscriptionStats, Flow)>,
 }
 
 impl<'a> Row<'a> {
-    pub(super) fn new(topic: &'a Measured, activity: &Activity) -> Row<'a> {
-        let stats = topic.stats();
+    pub(super) fn new(shard: u32, stats: &'a TopicStats, activity: &Activity) -> Row<'a> {
         let with_flow = |sub: &'a SubscriptionStats| (sub, activity.flow(&stats.name, &sub.name));
         let subscriptions = Vec::from_iter(stats.subscriptions.iter().map(with_flow));
         let mut totals = Totals {
             rate_in: activity.rate_in(&stats.name),
-            subscriptions: subscriptions.len(),
+            subscriptions: subscriptions.len() as u64,
             ..Totals::default()
         };
         for (sub, flow) in &subscriptions {
             totals.rate_out += flow.rate_out;
             totals.backlog_messages += sub.backlog_messages;
-            totals.stuck_subscriptions += usize::from(flow.is_stuck);
+            totals.stuck_subscriptions += u64::from(flow.is_stuck);
         }
         Row {
-            topic,
+            shard,
+            stats,
             totals,
             subscriptions,
         }
     }
 
     pub(super) fn name(&self) -> &'a str {
-        &self.topic.stats().name
+        &self.stats.name
     }
 }
 
-/// The query parameters of the overview.
-pub(super) struct Selection {
+/// Which topics the overview lists.
+#[derive(Debug)]
+pub struct Selection {
     /// In lower case.
     search: String,
     topic: Option<String>,
@@ -85,22 +86,14 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    pub(super) fn parse(cx: &Context) -> Result<Selection> {
-        let query = |key| cx.request().query(key);
-        let limit = match query("limit")? {
-            None => TOPICS_DEFAULT,
-            Some(text) => text.parse().map_err(|_| {
-                HttpError::invalid(format!(
-                    "parameter limit must be a non-negative integer, not {text:?}"
-                ))
-            })?,
-        };
-        let router = &cx.shared().router;
-        Ok(Selection {
-            search: query("search")?.unwrap_or_default().to_lowercase(),
-            topic: query("topic")?.map(|name| router.full_name(&name).unwrap_or(name.into())),
-            limit: limit.min(TOPICS_MAX),
-        })
+    /// Selects names that contain `search`, in one `topic` if it is given.
+    #[must_use]
+    pub fn new(search: &str, topic: Option<String>, limit: Option<usize>) -> Selection {
+        Selection {
+            search: search.to_lowercase(),
+            topic,
+            limit: limit.unwrap_or(TOPICS_DEFAULT).min(TOPICS_MAX),
+        }
     }
 
     /// Keeps what is to be listed, most urgent first. Returns how many topics matched.

@@ -5,13 +5,16 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use pelton_metrics::Counter;
 use pelton_shard::broker::{COMPACTION_SUBSCRIPTION, SubscriptionStats, TopicStats};
+use pelton_shard::metrics::Counter;
 use pelton_shard::{STUCK_NS, ShardStats};
 
-use crate::admin::measured::RATE_NS_MIN;
+use super::measured::RATE_NS_MIN;
 
-/// The counters of the whole server at one instant.
+/// An older snapshot does not show the current load, unless measuring takes a good part of that.
+const SNAPSHOT_AGE_NS_MAX: u64 = 3_000_000_000;
+
+/// The counters of the whole engine at one instant.
 #[derive(Debug)]
 struct Snapshot {
     at_ns: u64,
@@ -46,21 +49,22 @@ impl TopicCounts {
 
 /// The two newest snapshots, at least [`RATE_NS_MIN`] apart.
 #[derive(Debug, Default)]
-pub(in crate::admin) struct Snapshots {
+pub struct Snapshots {
     older: Option<Rc<Snapshot>>,
     newer: Option<Rc<Snapshot>>,
 }
 
 impl Snapshots {
-    /// Records every shard and topic. Returns `None` if there is no snapshot to compare with whose
-    /// age is between [`RATE_NS_MIN`] and `age_ns_max`.
-    pub(in crate::admin) fn record<'a>(
+    /// Records every shard and topic. Returns `None` if there is no recent snapshot to compare with that is
+    /// at least [`RATE_NS_MIN`] old. `took_ns` is the time since the request began.
+    pub fn record<'a>(
         &mut self,
         (now_ns, now_unix_ms): (u64, u64),
-        age_ns_max: u64,
+        took_ns: u64,
         shards: &[ShardStats],
         topics: impl Iterator<Item = &'a TopicStats>,
     ) -> Option<Activity> {
+        let age_ns_max = SNAPSHOT_AGE_NS_MAX.max(10 * took_ns);
         let age_ns = |snapshot: &Snapshot| now_ns.saturating_sub(snapshot.at_ns);
         let before = ([&self.newer, &self.older].into_iter().flatten())
             .find(|it| (RATE_NS_MIN..=age_ns_max).contains(&age_ns(it)))
@@ -121,34 +125,34 @@ fn quiet_ns(sub: &SubscriptionStats, now_unix_ms: u64) -> u64 {
 
 /// The difference between two snapshots. What the earlier one lacks has counted from 0.
 #[derive(Debug)]
-pub(in crate::admin) struct Activity {
+pub struct Activity {
     before: Rc<Snapshot>,
     now: Rc<Snapshot>,
 }
 
 /// The activity of one subscription.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::admin) struct Flow {
+pub(super) struct Flow {
     /// Messages delivered per second.
-    pub(in crate::admin) rate_out: f64,
-    pub(in crate::admin) is_stuck: bool,
+    pub(super) rate_out: f64,
+    pub(super) is_stuck: bool,
 }
 
 impl Activity {
     /// Returns the share of its time that a shard spent in busy turns.
-    pub(in crate::admin) fn busy_share(&self, shard: u32) -> f64 {
+    pub(super) fn busy_share(&self, shard: u32) -> f64 {
         let [before, now] = [&self.before, &self.now].map(|it| it.busy_ns[&shard]);
         // A turn is counted when it ends, so it may have begun before the interval.
         (self.rate(before, now) / 1e9).min(1.0)
     }
 
     /// Returns the messages published per second.
-    pub(in crate::admin) fn rate_in(&self, topic: &str) -> f64 {
+    pub(super) fn rate_in(&self, topic: &str) -> f64 {
         let [before, now] = self.topic(topic).map(|it| it.map_or(0, |it| it.messages));
         self.rate(before, now)
     }
 
-    pub(in crate::admin) fn flow(&self, topic: &str, subscription: &str) -> Flow {
+    pub(super) fn flow(&self, topic: &str, subscription: &str) -> Flow {
         let [before, now] = self.topic(topic).map(|it| it?.subscription(subscription));
         let Some(now) = now else {
             return Flow::default();
@@ -183,7 +187,7 @@ mod tests {
             ..TopicStats::default()
         };
         let now = (at_ms * 1_000_000, at_ms);
-        all.record(now, 3_000_000_000, &[], [&topic].into_iter())
+        all.record(now, 0, &[], [&topic].into_iter())
     }
 
     /// Returns the seconds from 100 to 109 at which a subscription, last served at 1 s, is stuck.

@@ -1,28 +1,53 @@
 //! Keeps the samples that rates and recent latencies are computed from.
 //!
-//! Samples are taken on request and not on a timer, so an unobserved server pays nothing. Each topic
+//! Samples are taken on request and not on a timer, so an unobserved engine pays nothing. Each topic
 //! has its own, so that a request for one topic need not visit the others.
-
-mod activity;
 
 use std::collections::BTreeMap;
 
-use pelton_metrics::ShardMetrics;
 use pelton_shard::ShardStats;
 use pelton_shard::broker::{TopicStats, TopicTotals};
+use pelton_shard::metrics::{Histogram, ShardMetrics};
 
-pub(super) use self::activity::{Activity, Flow, Snapshots};
 use super::measured::{Measured, Sample};
 
 /// The minimum time between samples. Rates are measured from the second newest one.
 const SAMPLE_NS: u64 = 10_000_000_000;
 
 /// A topic's statistics and totals, as its shard reports them.
-pub(super) type Reported = (TopicStats, TopicTotals);
+pub type Reported = (TopicStats, TopicTotals);
+
+/// The histograms of a shard whose recent part is reported. Copying all of them would cost several times
+/// as much.
+#[derive(Clone, Copy, Debug)]
+#[expect(missing_docs, reason = "they are named after the histograms")]
+pub enum Timing {
+    Turn,
+    Sync,
+    Read,
+    ControlWait,
+    DataWait,
+    Publish,
+    EndToEnd,
+}
+
+impl Timing {
+    fn all_of(metrics: &ShardMetrics) -> [&Histogram; 7] {
+        [
+            &metrics.turn,
+            &metrics.sync,
+            &metrics.read,
+            &metrics.control_wait,
+            &metrics.data_wait,
+            metrics.stages.publish(),
+            metrics.stages.end_to_end(),
+        ]
+    }
+}
 
 /// The two newest samples of each shard and topic.
 #[derive(Debug, Default)]
-pub(super) struct Collector {
+pub struct Collector {
     shards: BTreeMap<u32, ShardHistory>,
     topics: BTreeMap<String, History>,
     /// When all topics were last recorded. A topic without a history was created since.
@@ -33,8 +58,9 @@ pub(super) struct Collector {
 /// Samples of a shard's totals.
 #[derive(Debug, Default)]
 struct ShardHistory {
-    older: ShardMetrics,
-    newer: ShardMetrics,
+    /// By [`Timing`], or empty.
+    older: Vec<Histogram>,
+    newer: Vec<Histogram>,
     newer_ns: Option<u64>,
 }
 
@@ -48,16 +74,17 @@ struct History {
 
 impl Collector {
     /// Keeps a shard's totals as a sample if one is due.
-    pub(super) fn record_shard(&mut self, now_ns: u64, stats: &ShardStats) {
+    pub fn record_shard(&mut self, now_ns: u64, stats: &ShardStats) {
         let shard = self.shards.entry(stats.shard).or_default();
         if shard.newer_ns.is_none_or(|ns| now_ns >= ns + SAMPLE_NS) {
-            shard.older = std::mem::replace(&mut shard.newer, (*stats.metrics).clone());
+            let sample = Timing::all_of(&stats.metrics).map(Histogram::clone);
+            shard.older = std::mem::replace(&mut shard.newer, sample.into());
             shard.newer_ns = Some(now_ns);
         }
     }
 
     /// Records every topic with its shard, and forgets those that no longer exist.
-    pub(super) fn record_all(
+    pub fn record_all(
         &mut self,
         now_ns: u64,
         topics: impl Iterator<Item = (u32, Reported)>,
@@ -77,7 +104,7 @@ impl Collector {
     }
 
     /// Records one topic, after discarding its samples that are too old for a current rate.
-    pub(super) fn record_topic(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
+    pub fn record_topic(&mut self, now_ns: u64, shard: u32, topic: Reported) -> Measured {
         let is_stale = |sample: &Sample| now_ns > sample.at_ns() + 2 * SAMPLE_NS;
         // If nothing ever scans all topics, this is what forgets the deleted ones.
         if now_ns >= self.pruned_ns + SAMPLE_NS {
@@ -92,11 +119,13 @@ impl Collector {
         history.measure(now_ns, shard, topic)
     }
 
-    /// Returns the last 10 to 20 s of a shard's totals, provided that it is polled often.
-    pub(super) fn recent(&self, stats: &ShardStats) -> ShardMetrics {
-        match self.shards.get(&stats.shard) {
-            Some(shard) => stats.metrics.since(&shard.older),
-            None => (*stats.metrics).clone(),
+    /// Returns the last 10 to 20 s of a shard's histogram, provided that it is polled often.
+    pub fn recent(&self, stats: &ShardStats, timing: Timing) -> Histogram {
+        let total = Timing::all_of(&stats.metrics)[timing as usize];
+        let shard = self.shards.get(&stats.shard);
+        match shard.and_then(|it| it.older.get(timing as usize)) {
+            Some(older) => total.since(older),
+            None => total.clone(),
         }
     }
 
@@ -164,7 +193,7 @@ mod tests {
                 notes: Vec::new(),
             };
             collector.record_shard(at_s * SECOND, &shard);
-            recent_turns.push(collector.recent(&shard).turn.count());
+            recent_turns.push(collector.recent(&shard, Timing::Turn).count());
             let topics = [(0, topic("t", messages))].into_iter();
             collector.record_all(at_s * SECOND, topics)[0].rate_in()
         };

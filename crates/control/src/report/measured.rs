@@ -7,7 +7,7 @@ use pelton_shard::broker::{
 };
 
 /// The shortest interval that gives a meaningful rate.
-pub(super) const RATE_NS_MIN: u64 = 500_000_000;
+pub const RATE_NS_MIN: u64 = 500_000_000;
 
 /// A topic's statistics at one instant. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ impl Sample {
 
 /// A topic's current statistics and rates. A rate is 0 without an earlier sample.
 #[derive(Debug)]
-pub(super) struct Measured {
+pub struct Measured {
     shard: u32,
     now_ns: u64,
     stats: TopicStats,
@@ -71,69 +71,70 @@ impl Measured {
         }
     }
 
-    pub(super) fn shard(&self) -> u32 {
+    /// Returns the topic's shard.
+    pub fn shard(&self) -> u32 {
         self.shard
     }
 
-    pub(super) fn stats(&self) -> &TopicStats {
+    /// Returns the current statistics.
+    pub fn stats(&self) -> &TopicStats {
         &self.stats
     }
 
-    pub(super) fn delivered(&self) -> Delivered {
+    /// Returns the deliveries of all its subscriptions.
+    pub fn delivered(&self) -> Delivered {
         self.totals.delivered
     }
 
-    pub(super) fn backlog_bytes_max(&self) -> Option<u64> {
+    /// Returns the size limit of its backlog quota.
+    pub fn backlog_bytes_max(&self) -> Option<u64> {
         self.totals.backlog_bytes_max
     }
 
-    pub(super) fn fast_path(&self) -> Option<&FastPath> {
+    /// Returns its fast path, if it has had a producer of the library.
+    pub fn fast_path(&self) -> Option<&FastPath> {
         self.totals.fast_path.as_deref()
     }
 
     /// Returns how much later the topic must be measured again to have rates.
-    pub(super) fn wait_ns(&self) -> u64 {
+    pub fn wait_ns(&self) -> u64 {
         let oldest = self.earlier.iter().flatten().next();
         (oldest.map_or(self.now_ns, Sample::at_ns) + RATE_NS_MIN).saturating_sub(self.now_ns)
     }
 
     /// Returns the messages published per second.
-    pub(super) fn rate_in(&self) -> f64 {
+    pub fn rate_in(&self) -> f64 {
         self.rate(|topic| topic.messages)
     }
 
     /// Returns the bytes published per second.
-    pub(super) fn bytes_in(&self) -> f64 {
+    pub fn bytes_in(&self) -> f64 {
         self.rate(|topic| topic.published_bytes)
     }
 
     /// Returns the messages that all subscriptions delivered per second.
-    pub(super) fn rate_out(&self) -> f64 {
+    pub fn rate_out(&self) -> f64 {
         self.rate_of_all(|sub| sub.delivered_messages)
     }
 
     /// Returns the bytes that all subscriptions delivered per second.
-    pub(super) fn bytes_out(&self) -> f64 {
+    pub fn bytes_out(&self) -> f64 {
         self.rate_of_all(|sub| sub.delivered_bytes)
     }
 
     /// Returns the increase per second of a topic's counter.
-    pub(super) fn rate(&self, count: fn(&TopicStats) -> u64) -> f64 {
+    pub fn rate(&self, count: fn(&TopicStats) -> u64) -> f64 {
         self.increase(|sample| Some(count(&sample.stats)), count(self.stats()))
     }
 
     /// Returns the increase per second of a count of written entries.
-    pub(super) fn write_rate(&self, count: impl Fn(&WriteCounts) -> u64) -> f64 {
+    pub fn write_rate(&self, count: impl Fn(&WriteCounts) -> u64) -> f64 {
         let now = self.totals.writes.as_deref().map_or(0, &count);
         self.increase(|sample| sample.writes.as_deref().map(&count), now)
     }
 
     /// Returns the increase per second of a subscription's counter.
-    pub(super) fn rate_of(
-        &self,
-        sub: &SubscriptionStats,
-        count: fn(&SubscriptionStats) -> u64,
-    ) -> f64 {
+    pub fn rate_of(&self, sub: &SubscriptionStats, count: fn(&SubscriptionStats) -> u64) -> f64 {
         self.increase(
             |sample| sample.subscription(&sub.name).map(count),
             count(sub),
@@ -141,7 +142,7 @@ impl Measured {
     }
 
     /// Returns the increase per second of a consumer's counter.
-    pub(super) fn rate_of_consumer(
+    pub fn rate_of_consumer(
         &self,
         sub: &SubscriptionStats,
         consumer: &ConsumerStats,

@@ -1,0 +1,167 @@
+//! Asks a server's admin API or a program's control socket. Both give the same JSON.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use pelton_client::{Admin, ClientError, Method, path_segment, topic_path};
+use pelton_control::Client;
+use pelton_control::protocol::Request;
+use pelton_wire::{TopicName, partition_name};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::topic_stats::{self, partition_count};
+use crate::args::SourceArgs;
+use crate::args::values::Topic;
+use crate::outcome::CliError;
+
+pub(super) enum Source {
+    Server(Box<Admin>),
+    Program(Client),
+}
+
+impl Source {
+    pub(super) fn new(args: &SourceArgs) -> Result<Source, CliError> {
+        Ok(match &args.dir {
+            Some(path) => Source::Program(Client::new(path)),
+            None => Source::Server(Box::new(args.admin.client()?)),
+        })
+    }
+
+    /// Returns the JSON of the response.
+    pub(super) fn call(&self, request: &Request) -> Result<String, CliError> {
+        match self {
+            Source::Server(admin) => call_server(admin, request),
+            Source::Program(client) => client.call(request).map_err(CliError::failed),
+        }
+    }
+
+    pub(super) fn parse<T: DeserializeOwned>(&self, json: &str) -> Result<T, CliError> {
+        match self {
+            Source::Server(admin) => Ok(admin.parse(json)?),
+            Source::Program(_) => serde_json::from_str(json).map_err(|error| {
+                CliError::Failed(format!(
+                    "request to {self} failed: unexpected response: {error}"
+                ))
+            }),
+        }
+    }
+
+    pub(super) fn get<T: DeserializeOwned>(&self, request: &Request) -> Result<T, CliError> {
+        self.parse(&self.call(request)?)
+    }
+
+    /// Returns the names of a topic's partitions, or else its own.
+    pub(super) fn members(&self, topic: &str) -> Result<Vec<String>, CliError> {
+        self.get(&Request::Members {
+            topic: topic.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Source::Server(admin) => admin.address().fmt(f),
+            Source::Program(client) => client.path().display().fmt(f),
+        }
+    }
+}
+
+fn call_server(admin: &Admin, request: &Request) -> Result<String, CliError> {
+    let get = |path: &str| admin.call(Method::GET, path, "");
+    // Their duration depends on the data.
+    let post = |path: &str, body: &str| {
+        admin
+            .clone()
+            .with_timeout(None)
+            .call(Method::POST, path, body)
+    };
+    let parameter = |start: &str, value: &Option<String>| {
+        value
+            .as_ref()
+            .map_or_else(String::new, |it| format!("{start}={}", path_segment(it)))
+    };
+    Ok(match request {
+        Request::Overview { search, limit } => get(&format!(
+            "/pelton/overview?limit={limit}&search={}",
+            path_segment(search)
+        ))?,
+        Request::Explain {
+            topic,
+            subscription,
+        } => {
+            let query = parameter("?topic", topic) + &parameter("&subscription", subscription);
+            get(&format!("/pelton/explain{query}")).map_err(explain_error)?
+        }
+        Request::Topics { namespace } => json!(topics(admin, namespace)?).to_string(),
+        Request::Members { topic } => {
+            let topic = parse_topic(topic)?;
+            let names = match partition_count(admin, &topic.name())? {
+                0 => vec![topic.name().to_string()],
+                count => Vec::from_iter((0..count).map(|it| partition_name(topic.name(), it))),
+            };
+            json!(names).to_string()
+        }
+        Request::Stats { topic } => topic_stats::fetch(admin, &parse_topic(topic)?.name())?,
+        Request::Peek {
+            topic,
+            subscription,
+            count,
+        } => {
+            let only = parameter("&subscription", subscription);
+            get(&format!("{}/peek?count={count}{only}", path_of(topic)?))?
+        }
+        Request::Trace => get("/pelton/trace")?,
+        Request::Backup { path } => post("/pelton/backup", &json!({ "path": path }).to_string())?,
+        Request::ReturnDeadLetters {
+            topic,
+            subscription,
+            only,
+        } => {
+            let id = |[ledger, entry]: &[u64; 2]| json!({ "ledgerId": ledger, "entryId": entry });
+            let body = only
+                .as_ref()
+                .map(|ids| Value::from_iter(ids.iter().map(id)).to_string());
+            let name = path_segment(subscription);
+            let path = format!("{}/subscription/{name}/returnDeadLetters", path_of(topic)?);
+            post(&path, &body.unwrap_or_default())?
+        }
+    })
+}
+
+/// A server takes only Pulsar's names, while the library has others too.
+fn parse_topic(name: &str) -> Result<Topic, CliError> {
+    Topic::parse(name).map_err(|why| CliError::Usage(format!("invalid topic {name:?}: {why}")))
+}
+
+fn path_of(topic: &str) -> Result<String, CliError> {
+    Ok(topic_path(&parse_topic(topic)?.name()))
+}
+
+fn explain_error(error: ClientError) -> CliError {
+    match error.status() {
+        Some(404 | 412) => CliError::Failed(format!(
+            "{error}; check the name, or omit it to list all waiting subscriptions"
+        )),
+        Some(429 | 500..) => CliError::Failed(format!("{error}; try again later")),
+        _ => error.into(),
+    }
+}
+
+fn topics(admin: &Admin, namespace: &str) -> Result<BTreeSet<String>, CliError> {
+    let mut topics = BTreeSet::<String>::new();
+    for domain in ["persistent", "non-persistent"] {
+        topics.extend(
+            admin.get::<Vec<String>>(&format!("/admin/v2/{domain}/{namespace}/partitioned"))?,
+        );
+    }
+    let all: Vec<String> =
+        admin.get(&format!("/admin/v2/namespaces/{namespace}/topics?mode=ALL"))?;
+    let is_partition = |name: &String| {
+        TopicName::parse(name).is_ok_and(|it| topics.contains(&it.parent().to_string()))
+    };
+    let others = Vec::from_iter(all.into_iter().filter(|name| !is_partition(name)));
+    topics.extend(others);
+    Ok(topics)
+}

@@ -1,0 +1,150 @@
+//! The bytes on a control socket. A connection carries one request and one response.
+//!
+//! ```text
+//! request:   pelton VERSION JSON LF
+//! response:  ok LENGTH LF JSON
+//!            error LENGTH LF TEXT
+//! ```
+//!
+//! Only this framing is the same in every version, so that the engine can refuse another version by name.
+
+use std::io::{self, BufRead, Read as _};
+
+use serde::{Deserialize, Serialize};
+
+/// The longest request, which has room for more than 20,000 message ids.
+pub const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+const GREETING: &str = "pelton ";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The longest first line of a response.
+const HEAD_BYTES_MAX: u64 = 32;
+
+/// The most characters of a refusal, which may quote the request.
+const REFUSAL_CHARS_MAX: usize = 200;
+
+/// JSON, or the reason for a failure.
+pub type Response = Result<String, String>;
+
+/// All that a client can ask for. Nothing here deletes, seeks or skips.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[expect(missing_docs, reason = "the fields are the arguments of the commands")]
+pub enum Request {
+    /// The [overview](crate::report::overview).
+    Overview { search: String, limit: usize },
+    /// The [reasons](crate::report::explain) for which subscriptions wait.
+    Explain {
+        topic: Option<String>,
+        subscription: Option<String>,
+    },
+    /// The names of a namespace's topics, with a partitioned one in place of its partitions.
+    Topics { namespace: String },
+    /// The names of a topic's partitions, or else its own.
+    Members { topic: String },
+    /// The [statistics](crate::report::stats) of a topic.
+    Stats { topic: String },
+    /// The [oldest messages](crate::report::peek) of an unpartitioned topic.
+    Peek {
+        topic: String,
+        subscription: Option<String>,
+        count: u32,
+    },
+    /// The contents of the flight recorder.
+    Trace,
+    /// Writes a backup to an absolute path.
+    Backup { path: String },
+    /// Returns all dead letters, or `only` those with these ledgers and entries.
+    ReturnDeadLetters {
+        topic: String,
+        subscription: String,
+        only: Option<Vec<[u64; 2]>>,
+    },
+}
+
+impl Request {
+    /// Returns the bytes to send.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let json = serde_json::to_string(self).expect("it has no map");
+        format!("{GREETING}{VERSION} {json}\n").into_bytes()
+    }
+
+    /// Returns whether its duration depends on the data, so that it has no time limit.
+    pub(crate) fn is_untimed(&self) -> bool {
+        matches!(
+            self,
+            Request::Backup { .. } | Request::ReturnDeadLetters { .. }
+        )
+    }
+}
+
+/// Collects the bytes of a request. Its result does not depend on how they are split.
+#[derive(Debug, Default)]
+pub struct RequestParser {
+    line: Vec<u8>,
+}
+
+impl RequestParser {
+    /// Adds bytes. Returns the request, or why it is refused, as soon as that is known.
+    pub fn push(&mut self, bytes: &[u8]) -> Option<Result<Request, String>> {
+        let end = bytes.iter().position(|&byte| byte == b'\n');
+        self.line
+            .extend_from_slice(&bytes[..end.map_or(bytes.len(), |at| at + 1)]);
+        if self.line.iter().zip(GREETING.bytes()).any(|(&a, b)| a != b) {
+            return Some(Err("this is the control socket of a Pelton engine; use the `pelton` command with --dir".to_owned()));
+        }
+        if self.line.len() > REQUEST_BYTES_MAX {
+            return Some(Err(format!(
+                "the request is larger than the limit of {REQUEST_BYTES_MAX} bytes"
+            )));
+        }
+        let shorten = |why: String| why.chars().take(REFUSAL_CHARS_MAX).collect();
+        end.map(|_| parse(&self.line[GREETING.len()..]).map_err(shorten))
+    }
+}
+
+fn parse(line: &[u8]) -> Result<Request, String> {
+    let line = str::from_utf8(line).map_err(|_| "the request is malformed: it is not UTF-8")?;
+    match line.split_once(' ') {
+        Some((VERSION, json)) => {
+            serde_json::from_str(json).map_err(|error| format!("the request is malformed: {error}"))
+        }
+        Some((other, _)) => Err(format!(
+            "the program has Pelton {VERSION}, and this command is version {other}; use the command of version {VERSION}"
+        )),
+        None => Err("the request is malformed: expected a version and JSON".to_owned()),
+    }
+}
+
+/// Returns the bytes of a response.
+#[must_use]
+pub fn encode_response(response: &Response) -> Vec<u8> {
+    let (status, body) = match response {
+        Ok(json) => ("ok", json),
+        Err(why) => ("error", why),
+    };
+    format!("{status} {}\n{body}", body.len()).into_bytes()
+}
+
+/// Reads a response.
+///
+/// # Errors
+/// `UnexpectedEof` if it is incomplete, and `InvalidData` if it is none.
+pub fn read_response(mut from: impl BufRead) -> io::Result<Response> {
+    let (mut head, mut body) = (String::new(), Vec::new());
+    if from.by_ref().take(HEAD_BYTES_MAX).read_line(&mut head)? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let fields = head.strip_suffix('\n').and_then(|it| it.split_once(' '));
+    let Some((status @ ("ok" | "error"), Ok(length))) = fields.map(|it| (it.0, it.1.parse()))
+    else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    if (from.take(length).read_to_end(&mut body)? as u64) < length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let body = String::from_utf8(body).map_err(|_| io::ErrorKind::InvalidData)?;
+    Ok(if status == "ok" { Ok(body) } else { Err(body) })
+}

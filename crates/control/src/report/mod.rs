@@ -1,0 +1,19 @@
+//! The reports that the admin API and the control socket both give, and that the commands print.
+
+pub mod explain;
+pub mod overview;
+pub mod peek;
+pub mod stats;
+pub mod total;
+
+mod activity;
+mod backup;
+mod collector;
+mod listing;
+mod measured;
+
+pub use activity::{Activity, Snapshots};
+pub use backup::Backup;
+pub use collector::{Collector, Reported, Timing};
+pub use listing::{Selection, Totals};
+pub use measured::{Measured, RATE_NS_MIN};

@@ -242,6 +242,18 @@ impl<H> Block<H> {
         }
     }
 
+    /// Prefetches the bytes after the record at `index`, where its writer will put the next.
+    #[inline]
+    pub fn prefetch_after(&self, index: u32) {
+        let word = self.cells()[index as usize].load();
+        let start = self.at(offset_of(word)
+            .wrapping_add(Shape::of(word).len())
+            .wrapping_add(7)
+            & !7);
+        prefetch_for_read(start);
+        prefetch_for_read(start.wrapping_add(CACHE_LINE_BYTES));
+    }
+
     /// Registers waiter bits in a cell. Returns `false` if the cell is already filled. All earlier
     /// cells must be records.
     ///

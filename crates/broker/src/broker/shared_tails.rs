@@ -212,7 +212,14 @@ impl Broker {
         if needs == Needs::OwnLeases
             && let Some(sub) = self.addressed_sub(request)
         {
-            self.subs[sub].revoke_leases(ReceiveFallback::Request, &mut self.cx);
+            // If the only consumer closes, nobody falls back from the fast path.
+            let is_last =
+                matches!(request, Request::Consumer(..)) && self.subs[sub].ports().len() == 1;
+            let cause = match is_last {
+                true => ReceiveFallback::Pending,
+                false => ReceiveFallback::Request,
+            };
+            self.subs[sub].revoke_leases(cause, &mut self.cx);
         }
         self.catch_up(topic, needs);
     }

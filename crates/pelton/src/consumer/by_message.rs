@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::held::Held;
 use super::received::Tally;
+use super::take::Next;
 use super::{Consumer, Delivery, IntoMessages, ReceivedMessage};
 use crate::error::RecvError;
 
@@ -20,6 +21,14 @@ pub(super) struct OpenBatch {
     /// the compiler would put the return value of `recv_message` in memory, also on the fast path,
     /// which otherwise keeps it in registers.
     awaited: Option<ReceivedMessage>,
+}
+
+/// What a poll for a message has found.
+enum Found {
+    Nothing,
+    /// An entry of the current run that is one message.
+    Single,
+    Other,
 }
 
 impl Consumer {
@@ -119,7 +128,34 @@ impl Consumer {
     /// messages.into_iter().for_each(|message| message.ack());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[inline]
     pub fn try_recv_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
+        match if self.has_single() {
+            Found::Single
+        } else {
+            self.look_for_single()
+        } {
+            Found::Single => Ok(Some(ReceivedMessage::single(self.hold_next(1)))),
+            Found::Nothing => self.check_end().map(|()| None),
+            Found::Other => self.try_recv_any_message(),
+        }
+    }
+
+    #[inline(never)]
+    fn look_for_single(&mut self) -> Found {
+        self.pace();
+        if self.batch.rest.is_some() {
+            return Found::Other;
+        }
+        match self.next() {
+            None => Found::Nothing,
+            Some(Next::Run) if self.count_singles() => Found::Single,
+            Some(_) => Found::Other,
+        }
+    }
+
+    #[inline(never)]
+    fn try_recv_any_message(&mut self) -> Result<Option<ReceivedMessage>, RecvError> {
         self.next_message(Consumer::try_recv)
     }
 

@@ -115,9 +115,12 @@ impl Consumer {
     /// [`Consumer::has_single`] can answer for those without looking at them.
     #[inline(always)]
     pub(super) fn find_singles(&mut self) -> bool {
-        if self.next() != Some(Next::Run) {
-            return false;
-        }
+        self.next() == Some(Next::Run) && self.count_singles()
+    }
+
+    /// The second half of [`Consumer::find_singles`], once the current run is known to be next.
+    #[inline(always)]
+    pub(super) fn count_singles(&mut self) -> bool {
         let is_single = |run: &&Run| run.messages == run.count && run.still.is_none();
         let Some(run) = self.current.as_ref().filter(is_single) else {
             return false;
@@ -166,7 +169,7 @@ impl Consumer {
         }
     }
 
-    /// Pauses a blocking receive, if the [pacer](super::pacer) asks for that.
+    /// Pauses a receive, if the [pacer](super::pacer) asks for that.
     #[inline(always)]
     pub(super) fn pace(&mut self) {
         if self.is_run_finished() && self.pacer.is_due() {

@@ -32,6 +32,7 @@ impl Window {
         (self.received >= refill_at).then(|| std::mem::take(&mut self.received))
     }
 
+    #[inline]
     pub(super) fn size(&self) -> u32 {
         self.size
     }

@@ -15,6 +15,10 @@ use crate::cache::buffer::EntryBuf;
 /// memory, bounds the work of one turn, and keeps the ack counter from overflowing.
 pub(super) const RECONCILE_BITS: u32 = 13;
 
+/// A consumer that finds nothing this many times in a row is waiting for a lone entry. In a stream,
+/// [prefetching](LeaseReader::on_empty_poll) would take cache lines from the producer while it writes them.
+const IDLE_POLLS: u8 = 4;
+
 /// The consumer's side of a [`ReadLease`].
 #[derive(Debug)]
 pub struct LeaseReader {
@@ -32,6 +36,8 @@ pub struct LeaseReader {
     reported: Option<(u64, u64)>,
     /// Whether the shard has to be notified.
     has_notice: bool,
+    /// The polls since the last take, up to [`IDLE_POLLS`].
+    empty_polls: u8,
 }
 
 /// How much of its terms a consumer has used.
@@ -101,6 +107,7 @@ impl LeaseReader {
             bit,
             reported: None,
             has_notice: false,
+            empty_polls: 0,
         }
     }
 
@@ -155,13 +162,27 @@ impl LeaseReader {
         };
         match run.count {
             0 if self.lease.is_revoked() => Taken::Revoked,
-            0 => Taken::Nothing,
+            0 => {
+                self.on_empty_poll();
+                Taken::Nothing
+            }
             count => Taken::Run(TakenRun {
                 first_slot: self.slot.wrapping_sub(count),
                 first_ordinal: self.ordinal.wrapping_sub(count.into()),
                 count,
                 messages: run.messages,
             }),
+        }
+    }
+
+    /// Lets the next record travel from the producer's core together with its cell. Otherwise the consumer
+    /// would learn its place from the cell, and wait for two cache misses in a row.
+    #[inline]
+    fn on_empty_poll(&mut self) {
+        if self.empty_polls < IDLE_POLLS {
+            self.empty_polls = self.empty_polls.wrapping_add(1);
+        } else if let Some(last) = self.slot.checked_sub(1) {
+            self.block.shared_block().prefetch_after(last);
         }
     }
 
@@ -308,6 +329,7 @@ impl LeaseReader {
             self.has_notice = true;
         }
         (self.slot, self.ordinal) = (self.slot.wrapping_add(passed), to);
+        self.empty_polls = 0;
         Some(RunSize {
             count: scanned.count,
             messages: scanned.messages,

@@ -68,23 +68,21 @@ impl Consumer {
         }
     }
 
-    /// If `IS_PACED`, it stops where the next blocking receive would pause.
+    /// If `STOPS_AT_PAUSE`, it leaves a pause that is due to the next blocking receive.
     #[inline]
-    fn drain<const IS_PACED: bool>(
+    fn drain<const STOPS_AT_PAUSE: bool>(
         &mut self,
         max: usize,
         mut handle: impl FnMut(Entry<'_>) -> Verdict,
     ) -> usize {
         let mut count = 0;
-        while count < max
-            && let Some(next) = self.next()
-        {
+        while count < max { if !STOPS_AT_PAUSE { self.pace(); } let Some(next) = self.next() else { break };
             count += match next {
                 Next::Run => self.drain_run(max - count, &mut handle),
                 Next::Converted | Next::Screened => self.drain_screened(&mut handle),
                 Next::Failure => break,
             };
-            if IS_PACED && self.pacer.is_due() {
+            if STOPS_AT_PAUSE && self.pacer.is_due() {
                 break;
             }
         }

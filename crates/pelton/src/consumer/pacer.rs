@@ -1,8 +1,8 @@
 //! Keeps a consumer a little behind a fast producer.
 //!
 //! Polling a shared tail takes the cache lines that the producer is about to write, which can slow a
-//! stream to a third. So a blocking receive or `try_recv_message` leaves the tail alone for a moment after
-//! a long run. Lone messages cause a pause only just after such a run.
+//! stream to a third. So blocking receives, `try_recv_message` and `try_for_each` leave the tail alone for a
+//! moment after a long run. Lone messages cause a pause only just after such a run.
 
 use crate::Clock;
 use crate::wait::Waiter;

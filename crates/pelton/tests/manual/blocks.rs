@@ -126,6 +126,21 @@ let interval = metrics.merged().since(&earlier);
 let p99_ns = interval.stages.end_to_end().as_hdr().value_at_quantile(0.99);
 }
 
+("docs/LATENCY.md", 1) => {
+let engine = Engine::in_memory().prepare(true).waiting(Idle::Busy).open()?;
+let ticks = engine.topic("ticks").open()?;
+ticks.reserve(16 << 20)?;
+let mut consumer = ticks.subscribe("screen").open()?;
+let mut producer = ticks.producer().open()?;
+
+producer.send("tick")?;
+consumer.recv_message()?.ack();
+
+for (cause, times) in engine.metrics()?.send_fallbacks() {
+    eprintln!("sends left the fast path {times} times: {cause}");
+}
+}
+
 ("docs/MESSAGES.md", 1) => {
 let order = Message::from("one espresso")
     .key(b"customer-7")

@@ -4,7 +4,7 @@ mod activity;
 mod cap;
 mod demand;
 
-use pelton_flow::{Account, Average, Entries, Messages};
+use pelton_flow::{Account, Average, Entries, Granter, Messages};
 use pelton_storage::ReadLease;
 
 use self::activity::Activity;
@@ -186,9 +186,9 @@ impl Consumer {
         }
     }
 
-    /// Starts a new attachment without permits in the same port, after a seek. Returns the
-    /// notification.
-    pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Effect {
+    /// Starts a new attachment without permits in the same port, after a seek. Returns the source
+    /// of its permits.
+    pub(crate) fn reset(&mut self, serial: u32, paused: bool, now_ns: u64) -> Granter {
         let (granter, account) = self.account.renewed();
         self.revoke_permits();
         self.account = account;
@@ -199,13 +199,8 @@ impl Consumer {
         self.reset_demand();
         self.sent_ns = now_ns;
         self.set_writable(true, paused, now_ns);
-        let consumer = self.id;
         self.id.serial = serial;
-        Effect::Reset {
-            consumer,
-            becomes: self.id,
-            granter,
-        }
+        granter
     }
 
     /// Revokes the remaining permits, including any debt.

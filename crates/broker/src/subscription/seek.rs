@@ -12,7 +12,7 @@ use super::missed::Missed;
 use super::redelivery::Return;
 use super::redelivery::timing::{Lifetime, Timing};
 use crate::api::{
-    AckSet, ConsumerId, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
+    AckSet, ConsumerId, Effect, InitialPosition, LastPosition, Policy, Reason, Reply, SeekTo, Why,
 };
 use crate::context::{Ctx, Serials};
 
@@ -208,9 +208,24 @@ impl Subscription {
             self.resume_consumer(port, cx);
             let consumer = &mut cx.consumers[port];
             violations += u64::from(!self.stats.end_attachment(consumer, false));
-            let reset = consumer.reset(serials.issue(), paused, now_ns);
-            let reset = self.pools.on_reset(port, reset, cx);
-            cx.effects.push_back(reset);
+            let old = consumer.id();
+            let granter = consumer.reset(serials.issue(), paused, now_ns);
+            let becomes = consumer.id();
+            cx.effects.push_back(match self.pools.get_mut(port) {
+                // A pool's permits stay in the core.
+                Some(pool) => {
+                    pool.reset(granter, consumer);
+                    Effect::PoolReset {
+                        consumer: old,
+                        becomes,
+                    }
+                }
+                None => Effect::Reset {
+                    consumer: old,
+                    becomes,
+                    granter,
+                },
+            });
             self.wake_consumer(port, cx);
         }
         if !self.info.durable {

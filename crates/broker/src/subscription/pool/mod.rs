@@ -88,22 +88,8 @@ impl Pools {
         self.all.retain(|it| it.port() != port);
     }
 
-    /// Returns the effect for a consumer's [`Effect::Reset`]. A pool's permits stay in the core.
-    pub(super) fn on_reset(&mut self, port: Port, reset: Effect, cx: &Ctx) -> Effect {
-        match (self.index_of(port), reset) {
-            (
-                Some(index),
-                Effect::Reset {
-                    consumer,
-                    becomes,
-                    granter,
-                },
-            ) => {
-                self.all[index].reset(granter, &cx.consumers[port]);
-                Effect::PoolReset { consumer, becomes }
-            }
-            (_, reset) => reset,
-        }
+    pub(super) fn get_mut(&mut self, port: Port) -> Option<&mut Pool> {
+        self.all.iter_mut().find(|it| it.port() == port)
     }
 
     /// Frees the offers that have been claimed, and with them their blocks.
@@ -186,9 +172,9 @@ impl Subscription {
             let hints = cx.log.hints(self.info.topic.slot, ordinal);
             hints.map_or(u64::MAX, |it| Lifetime::of(&it, &self.policy).end_ms())
         };
-        let index = self.pools.index_of(port).expect("the consumer is a pool");
+        let pool = self.pools.get_mut(port).expect("the consumer is a pool");
         let expiry_of = self.is_timed.then_some(expiry_of);
-        self.pools.all[index].push(
+        pool.push(
             (run, bytes),
             chunk,
             expiry_of,
@@ -200,15 +186,18 @@ impl Subscription {
     /// Publishes what the pools have been given.
     #[inline(never)]
     pub(super) fn publish_offers(&mut self, cx: &mut Ctx) {
-        let mut needs_pass = false;
-        for pool in &mut self.pools.all {
-            if let Some(tick_ns) = pool.publish(cx) {
-                self.wakeup
-                    .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
-            }
-            needs_pass |= !pool.watch(&cx.consumers[pool.port()]);
+        for index in 0..self.pools.all.len() {
+            self.publish_pool(index, cx);
         }
-        if needs_pass {
+    }
+
+    fn publish_pool(&mut self, index: usize, cx: &mut Ctx) {
+        let pool = &mut self.pools.all[index];
+        if let Some(tick_ns) = pool.publish(cx) {
+            self.wakeup
+                .advance_timer(self.info.id, tick_ns, &mut cx.scheduler);
+        }
+        if !pool.watch(&cx.consumers[pool.port()]) {
             self.schedule(cx);
         }
     }
@@ -217,20 +206,25 @@ impl Subscription {
     #[inline]
     pub(super) fn recall(&mut self, ordinals: Range<u64>, cx: &mut Ctx) {
         for index in 0..self.pools.all.len() {
-            self.recall_from(self.pools.all[index].port(), ordinals.clone(), cx);
+            self.recall_pool(index, ordinals.clone(), cx);
         }
     }
 
     /// Like [`Subscription::recall`], for one consumer, which need not be a pool.
-    #[inline(never)]
     pub(super) fn recall_from(&mut self, port: Port, ordinals: Range<u64>, cx: &mut Ctx) {
-        let Some(index) = self.pools.index_of(port) else {
+        if let Some(index) = self.pools.index_of(port) {
+            self.recall_pool(index, ordinals, cx);
+        }
+    }
+
+    #[inline(never)]
+    fn recall_pool(&mut self, index: usize, ordinals: Range<u64>, cx: &mut Ctx) {
+        let pool = &mut self.pools.all[index];
+        let (removed, true) = pool.withdraw(&ordinals, cx) else {
             return;
         };
-        let (removed, true) = self.pools.all[index].withdraw(&ordinals, cx) else {
-            return;
-        };
-        self.publish_offers(cx);
+        let port = pool.port();
+        self.publish_pool(index, cx);
         for offer in &removed {
             self.missed.add(offer.missed.into());
             let chunks = offer.earlier_chunks().iter().map(|it| it.first_ordinal);
@@ -262,7 +256,7 @@ impl Subscription {
     fn limit_pools(&mut self, cx: &mut Ctx) {
         for index in 0..self.pools.all.len() {
             if self.pools.all[index].set_limit(self.pools.by_rate) {
-                self.recall_from(self.pools.all[index].port(), ALL, cx);
+                self.recall_pool(index, ALL, cx);
             }
         }
     }

@@ -7,6 +7,7 @@ use pelton_flow::Granter;
 use pelton_rings::OFFER_ITEMS_MAX;
 use pelton_storage::{LeaseReader, PoolLease};
 
+use super::ALL;
 use super::assembly::Assembly;
 use super::queue::{Amount, Queue, bytes_of, skip};
 use super::ticks::Ticks;
@@ -57,10 +58,10 @@ impl Pool {
     }
 
     /// Switches to the consumer's new id and permits after a seek. Nothing may be on offer.
-    pub(super) fn reset(&mut self, granter: Granter, consumer: &Consumer) {
+    pub(crate) fn reset(&mut self, granter: Granter, consumer: &Consumer) {
         self.granter = granter;
         self.ticks.iter_mut().for_each(Ticks::clear);
-        self.workers.interrupt(0..u64::MAX, Interruption::Cancelled);
+        self.workers.interrupt(ALL, Interruption::Cancelled);
         self.attach(consumer);
     }
 

@@ -247,11 +247,11 @@ fn a_million_messages_allocate_nothing() {
             it.window(16).ack_timeout(std::time::Duration::from_secs(1))
         }),
         pooled(BURST, |it| it.kind(KeyShared)),
+        // Most jobs wait for an earlier one of their key.
+        pooled(10, |it| it.kind(KeyShared)),
+        pooled(50, |it| it.kind(KeyShared).window(16)),
     ];
-    assert_eq!(pools, [Counted::default(); 3]);
-    // Jobs that wait for their keys are kept in a B-tree, whose nodes hold several.
-    let waiting = pooled(10, |it| it.kind(KeyShared));
-    assert!(waiting.allocations < JOBS / 5, "{waiting:?}");
+    assert_eq!(pools, [Counted::default(); 5]);
 
     let by_delivery = driven(1, |consumer| {
         let delivery = consumer.recv().unwrap();

@@ -12,6 +12,7 @@ mod queues;
 mod ring;
 mod split;
 mod sticky;
+mod tree;
 
 #[cfg(test)]
 mod order_model;

@@ -19,12 +19,13 @@
 //! the first in its list. Each eligible owner is listed by that entry, so finding the next one of all
 //! never scans the blocked ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pelton_flow::routing_hash;
 
 use crate::keys::lookup::{KnownOwners, Slots};
 use crate::keys::queues::OwnerQueues;
+use crate::keys::tree::Tree;
 use crate::keys::{AssignError, Change, KeyRange, Owners};
 
 /// The hash of all entries without a key in a serial order. They never wait for each other.
@@ -48,10 +49,10 @@ pub struct KeyOrder {
     free: Vec<u16>,
     queues: OwnerQueues,
     /// The waiting entries that are not queued, by hash and ordinal.
-    tree: BTreeMap<(u16, u64), Wait>,
+    tree: Tree<(u16, u64), Wait>,
     /// Owner, ordinal and hash of those among them that wait only for their owner. In ordered mode,
     /// at most one per hash.
-    ready: BTreeSet<(u32, u64, u16)>,
+    ready: Tree<(u32, u64, u16)>,
     /// The lowest ready ordinal of each eligible owner.
     fronts: BTreeSet<(u64, u32)>,
     eligible: Slots,
@@ -172,8 +173,8 @@ impl KeyOrder {
             states: Vec::new(),
             free: Vec::new(),
             queues: OwnerQueues::default(),
-            tree: BTreeMap::new(),
-            ready: BTreeSet::new(),
+            tree: Tree::new(),
+            ready: Tree::new(),
             fronts: BTreeSet::new(),
             eligible: Slots::default(),
             in_replay: 0,
@@ -227,8 +228,11 @@ impl KeyOrder {
         size_of_val(&*self.index) + size_of_val(&*self.states) + self.known.bytes()
     }
 
-    /// Frees the unused states, if they are far more than `expected` busy hashes need.
+    /// Frees the unused memory, if it is far more than `expected` entries need.
     pub(crate) fn shrink(&mut self, expected: usize) {
+        self.queues.shrink(expected);
+        self.tree.shrink(expected);
+        self.ready.shrink(expected);
         let busy = self.states.len() - self.free.len();
         if self.states.capacity() / 4 <= expected.max(busy) {
             return;
@@ -389,7 +393,7 @@ impl KeyOrder {
             return Some((ordinal, hash, owner));
         }
         let from = (owner, ordinal, 0);
-        let &(_, _, hash) = self.ready.range(from..).next().expect("a front is ready");
+        let ((_, _, hash), ()) = self.ready.first_from(from).expect("a front is ready");
         Some((ordinal, hash, owner))
     }
 
@@ -453,7 +457,7 @@ impl KeyOrder {
         let at = self.find_or_add(hash);
         let state = self.states[at];
         let is_newest = |&owner: &u32| {
-            let later = || self.tree.range((hash, ordinal)..=(hash, u64::MAX)).next();
+            let later = || self.first_in_tree(hash, ordinal);
             self.queues.ends_before(owner, ordinal)
                 && (state.waiting == state.queued || later().is_none())
         };
@@ -487,7 +491,7 @@ impl KeyOrder {
                 self.move_queue_to_tree(owner);
             }
         }
-        let Some(wait) = self.tree.remove(&(hash, ordinal)) else {
+        let Some(wait) = self.tree.remove((hash, ordinal)) else {
             return;
         };
         self.count(hash, wait, false);
@@ -694,9 +698,12 @@ impl KeyOrder {
         if self.tree.is_empty() {
             return None;
         }
-        let all = (hash, 0)..=(hash, u64::MAX);
-        let (&(_, ordinal), &wait) = self.tree.range(all).next()?;
-        Some((ordinal, wait))
+        self.first_in_tree(hash, 0)
+    }
+
+    fn first_in_tree(&self, hash: u16, from: u64) -> Option<(u64, Wait)> {
+        let ((found, ordinal), wait) = self.tree.first_from((hash, from))?;
+        (found == hash).then_some((ordinal, wait))
     }
 
     // Ready lists.
@@ -748,9 +755,9 @@ impl KeyOrder {
     }
 
     fn replay_of(&self, hash: u16) -> Vec<u64> {
-        let all = self.tree.range((hash, 0)..=(hash, u64::MAX));
-        let replay = all.filter(|&(_, &wait)| wait == Wait::Replay);
-        replay.map(|(&(_, ordinal), _)| ordinal).collect()
+        let all = std::iter::successors(self.lowest(hash), |it| self.first_in_tree(hash, it.0 + 1));
+        let replay = all.filter(|&(_, wait)| wait == Wait::Replay);
+        replay.map(|(ordinal, _)| ordinal).collect()
     }
 
     fn list(&mut self, owner: Option<u32>, ordinal: u64, hash: u16) {
@@ -758,7 +765,7 @@ impl KeyOrder {
             return;
         };
         let before = self.first_ready(owner);
-        self.ready.insert((owner, ordinal, hash));
+        self.ready.insert((owner, ordinal, hash), ());
         self.move_front(owner, before);
     }
 
@@ -767,7 +774,7 @@ impl KeyOrder {
             return;
         };
         let before = self.first_ready(owner);
-        self.ready.remove(&(owner, ordinal, hash));
+        self.ready.remove((owner, ordinal, hash));
         self.move_front(owner, before);
     }
 
@@ -796,8 +803,8 @@ impl KeyOrder {
         if self.ready.is_empty() {
             return None;
         }
-        let all = (owner, 0, 0)..=(owner, u64::MAX, u16::MAX);
-        self.ready.range(all).next().map(|&(_, ordinal, _)| ordinal)
+        let ((found, ordinal, _), ()) = self.ready.first_from((owner, 0, 0))?;
+        (found == owner).then_some(ordinal)
     }
 }
 

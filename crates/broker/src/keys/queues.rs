@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// An empty queue keeps room for this many entries, so that short waits do not allocate.
-const ENTRIES_KEPT: usize = 256;
-
 /// The ordinals and hashes of entries, by owner and in ascending order.
 #[derive(Debug, Default)]
 pub(super) struct OwnerQueues(BTreeMap<u32, VecDeque<(u64, u16)>>);
@@ -37,11 +34,17 @@ impl OwnerQueues {
 
     #[inline]
     pub(super) fn pop(&mut self, owner: u32) {
-        if let Some(queue) = self.0.get_mut(&owner)
-            && queue.pop_front().is_some()
-            && queue.is_empty()
-        {
-            queue.shrink_to(ENTRIES_KEPT);
+        if let Some(queue) = self.0.get_mut(&owner) {
+            queue.pop_front();
+        }
+    }
+
+    /// Frees the capacity that is far more than `expected` entries need.
+    pub(super) fn shrink(&mut self, expected: usize) {
+        for queue in self.0.values_mut() {
+            if queue.capacity() / 4 > expected.max(queue.len()) {
+                queue.shrink_to(expected);
+            }
         }
     }
 

@@ -101,7 +101,9 @@ pub enum SendError {
         error: String,
     },
     /// The producer or the engine is closed.
-    #[error("sending to {topic:?} failed: the producer or its engine is closed; open a new one")]
+    #[error(
+        "sending to {topic:?} failed: the producer or its engine is closed; stop sending, or open a new producer if the engine still runs"
+    )]
     Closed {
         /// The topic.
         topic: String,
@@ -359,8 +361,8 @@ pub enum RecvError {
     },
     /// The consumer or engine is closed, and no queued entries remain.
     #[error(
-        "receiving from subscription {subscription:?} of {topic:?} failed: the consumer or its \
-         engine is closed; subscribe again"
+        "receiving from subscription {subscription:?} of {topic:?} failed: its engine is closed \
+         or its pool has stopped; end the loop that receives"
     )]
     Closed {
         /// The topic.
@@ -421,7 +423,7 @@ pub enum RecvError {
     /// A [`PartitionedConsumer`](crate::PartitionedConsumer) could not attach to a partition that
     /// was added. Every later receive fails too, so that the partition is not overlooked.
     #[error(
-        "following a new partition failed: {cause}; then close the consumer and subscribe again"
+        "following a new partition failed: {cause}; then close the consumer or the workers, and open them again"
     )]
     #[non_exhaustive]
     NewPartition {

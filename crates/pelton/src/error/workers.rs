@@ -1,6 +1,7 @@
 //! Errors of workers.
 
 use super::{AckError, PolicyError, RecvError, SubscribeError};
+use crate::SubscriptionKind;
 
 /// An error opening or running [`Workers`](crate::workers::Workers). No job is lost: one whose ack is not
 /// stored runs again.
@@ -8,8 +9,8 @@ use super::{AckError, PolicyError, RecvError, SubscribeError};
 #[non_exhaustive]
 pub enum WorkersError {
     /// An option is invalid, or subscribing failed.
-    #[error(transparent)]
-    Subscribe(#[from] SubscribeError),
+    #[error("{}", for_workers(.0))]
+    Subscribe(SubscribeError),
     /// The limit of attempts could not be stored.
     #[error(transparent)]
     Policy(#[from] PolicyError),
@@ -45,4 +46,45 @@ pub enum WorkersError {
         /// The reason.
         cause: String,
     },
+}
+
+// Not derived, because the error would then be the source too, with its advice for consumers.
+impl From<SubscribeError> for WorkersError {
+    fn from(error: SubscribeError) -> WorkersError {
+        WorkersError::Subscribe(error)
+    }
+}
+
+/// Describes a refusal without naming options that workers do not have.
+fn for_workers(error: &SubscribeError) -> String {
+    let (topic, subscription, why) = match error {
+        SubscribeError::ConsumerBusy {
+            topic,
+            subscription,
+            kind,
+            consumers,
+        } => {
+            let remedy = match kind {
+                SubscriptionKind::Shared => "leave out by_key()",
+                SubscriptionKind::KeyShared => "add by_key() if those are pools or workers too",
+                _ => "use another subscription",
+            };
+            (
+                topic,
+                subscription,
+                format!("it has {consumers} {kind:?} consumer(s); {remedy}"),
+            )
+        }
+        SubscribeError::KeySharedMode {
+            topic,
+            subscription,
+        } => {
+            let why = "its KeyShared consumers are not pools or workers; use another subscription";
+            (topic, subscription, why.to_owned())
+        }
+        _ => return error.to_string(),
+    };
+    format!(
+        "subscribing workers as {subscription:?} to {topic:?} failed: {why}, or close the others first"
+    )
 }

@@ -224,6 +224,25 @@ fn consumer_busy_errors_suggest_a_subscription_kind() {
 }
 
 #[test]
+fn the_advice_for_workers_names_only_their_own_options() {
+    use pelton::SubscriptionKind::{Exclusive, Failover, KeyShared, Shared};
+    let engine = memory();
+    let topic = engine.topic("t").open().unwrap();
+    for (kind, workers, advice) in [
+        (Exclusive, topic.workers("s"), "another subscription"),
+        (Failover, topic.workers("s"), "another subscription"),
+        (Shared, topic.workers("s").by_key(), "leave out by_key()"),
+        (KeyShared, topic.workers("s"), "add by_key()"),
+        (KeyShared, topic.workers("s").by_key(), "not pools"),
+    ] {
+        let _other = topic.subscribe("s").kind(kind).open().unwrap();
+        let error = workers.open().unwrap_err();
+        check_text(&error, &[advice]);
+        assert!(!error.to_string().contains("kind("), "{error}");
+    }
+}
+
+#[test]
 fn an_engine_in_memory_refuses_durable_topics() {
     let engine = memory();
     for asked in [Durability::Written, Durability::Synced] {
@@ -343,7 +362,10 @@ fn every_handle_reports_a_closed_engine() {
     }
     let error = consumer.try_recv().unwrap_err();
     assert!(matches!(error, RecvError::Closed { .. }));
-    check_text(&error, &["\"t\"", "\"s\"", "subscribe again"]);
+    check_text(
+        &error,
+        &["\"t\"", "\"s\"", "engine is closed", "end the loop"],
+    );
     assert!(consumer.flush_acks().is_err());
 }
 

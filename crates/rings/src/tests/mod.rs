@@ -27,6 +27,8 @@ mod mutants;
 #[cfg(loom)]
 mod offer_models;
 #[cfg(loom)]
+mod pool_lease_models;
+#[cfg(loom)]
 mod reply_models;
 #[cfg(loom)]
 mod wake_models;

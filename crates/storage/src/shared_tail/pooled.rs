@@ -2,6 +2,8 @@
 //!
 //! The holder of an ordinary lease knows where it is. A worker may have been away for any time, so it derives
 //! its place from two shared values: the lease's cursor, and the block that the cursor is in.
+//!
+//! `pool_lease_models.rs` in `pelton-rings` repeats these steps for loom, and has to change with them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
